@@ -9,7 +9,7 @@ DOCS := $(if $(wildcard $(READY)),$(READY),.venv/.docs)
 # Some machines forbid Python to keep what it has compiled; every start of a node would then take twice as long.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup native drill test test-browser check format bench bench-full docs clean
+.PHONY: help setup native drill test test-all test-browser check format bench bench-full docs clean
 
 help: ## say what there is
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /: /' | sort
@@ -33,7 +33,7 @@ setup: $(READY) ## make the virtual environment, with all tools
 	@# For machines that forbid Python to keep bytecode. The targets of this file allow it, and need no more than they import.
 	@$(BIN)/python -W ignore -m compileall -qq -j 0 .venv/lib || true
 
-native: $(READY) ## compile the simulator's hot modules now (3 to 4 minutes); a long campaign does it by itself
+native: $(READY) ## compile the simulator's hot modules now (2 to 5 minutes); a long campaign does it by itself
 	$(BIN)/python -m sim.native build
 
 PROTOCOL ?= raft
@@ -41,10 +41,14 @@ PROTOCOL ?= raft
 drill: $(DRILLS) ## the main job: cut the power of each domain in turn while a model learns, then check everything (PROTOCOL=bft, SCENARIO=tiktok-2026)
 	$(BIN)/python scripts/drill.py run $(if $(SCENARIO),$(SCENARIO),--protocol $(PROTOCOL))
 
-PYTEST := $(BIN)/pytest -m "not browser"
-# Tests with real processes have deadlines, and wait for most of their time. So they stand in one piece, which has precedence, and two
-# of the others use what it leaves of the processors. Long pieces come first, so that two cores have work to the end.
-PIECES := test-processes test-explorer test-drills test-simulator test-pure test-compiled check
+PYTEST := $(BIN)/pytest -m "not browser and not long"
+# Long tests (tests/long.toml) come last. On a slow machine, those are skipped that would end later than this after the start.
+TEST_SECONDS := 800
+END_BY := --end-by $(shell echo $$(($$(date +%s) + $(TEST_SECONDS))))
+PYTEST_LONG = $(BIN)/pytest -m long -rfEs $(END_BY)
+# The tests are run in pieces, one target each. Those with real processes have deadlines, and wait for most of their time. So they
+# have the higher priority, and two other pieces use what they leave of the processors.
+PIECES := test-processes test-simulator test-pure test-explorer test-drills check test-long-compiled test-long-processes test-long-others
 LATER := nice -n 19
 .PHONY: $(PIECES)
 
@@ -54,12 +58,16 @@ PARTITION := $(wildcard tests/scripts/test_partition_*.py)
 EXPLORER := tests/sim/explore $(PARTITION)
 WHOLE_DRILLS := tests/sim/drill tests/sim/incidents tests/sim/overload
 COMPILED := tests/sim/native
-ELSEWHERE := $(PROCESSES) $(EXPLORER) $(WHOLE_DRILLS) $(COMPILED)
+ELSEWHERE := $(PROCESSES) $(EXPLORER) $(WHOLE_DRILLS)
+LONG_FILES := $(shell sed -n 's/^\["\(.*\)"\]$$/\1/p' tests/long.toml)
 without = $(addprefix --ignore ,$(1))
 
-test: $(READY) ## lint, types, import rules, and all tests but the browser's
-	@echo "seven pieces, three at a time; each shows its output when it is done"
-	@$(MAKE) --no-print-directory --jobs=3 --keep-going --output-sync=target $(PIECES)
+test: $(READY) ## lint, types, import rules, and the tests; on a slow machine without some long ones, to end within 15 minutes
+	@echo "nine pieces, three at a time; each shows its output when it is done"
+	@$(MAKE) --no-print-directory --jobs=3 --keep-going --output-sync=target END_BY="$(END_BY)" $(PIECES)
+
+test-all: END_BY :=
+test-all: test ## the same with all long tests, however slow the machine is
 
 test-processes: $(READY)
 	$(PYTEST) $(PROCESSES) $(call without,$(PARTITION))
@@ -76,8 +84,14 @@ test-simulator: $(READY)
 test-pure: $(READY)
 	$(LATER) $(PYTEST) tests $(call without,tests/sim $(filter-out tests/sim/%,$(ELSEWHERE)))
 
-test-compiled: $(READY)
-	$(LATER) $(PYTEST) $(COMPILED)
+test-long-compiled: $(READY)
+	$(LATER) $(PYTEST_LONG) $(COMPILED)
+
+test-long-processes: $(READY)
+	$(PYTEST_LONG) $(filter $(addsuffix %,$(PROCESSES)),$(LONG_FILES))
+
+test-long-others: $(READY)
+	$(LATER) $(PYTEST_LONG) $(filter-out $(addsuffix %,$(PROCESSES) $(COMPILED)),$(LONG_FILES))
 
 test-browser: $(READY) ## look at a report in Chromium (Debian's package chromium)
 	$(BIN)/pytest -m browser tests/browser

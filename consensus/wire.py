@@ -43,6 +43,7 @@ LONGEST_LIST: Final = 1 << 16
 """Maximum number of elements of a list in an untrusted message."""
 
 T = TypeVar("T")
+_ONLY_BYTES: Final = {bytes}
 
 
 class WireError(ValueError):
@@ -67,6 +68,24 @@ def _int(value: Any) -> bool:
     return type(value) is int and 0 <= value <= MAX_INT
 
 
+def is_int_list(value: Any) -> bool:
+    """Return whether `value` is a list of integers from 0 to `MAX_INT`."""
+    if type(value) is not list:
+        return False
+    for item in value:
+        if type(item) is not int:
+            return False
+        number: int = item
+        if not 0 <= number <= MAX_INT:
+            return False
+    return True
+
+
+def is_bytes_list(value: Any) -> bool:
+    """Return whether `value` is a list of byte strings."""
+    return type(value) is list and {*map(type, value)} <= _ONLY_BYTES
+
+
 def _is(cls: type) -> Check:
     return lambda value: type(value) is cls
 
@@ -80,6 +99,8 @@ def _check_for(hint: Any) -> Check:
         return lambda value: True
     origin, args = get_origin(hint), get_args(hint)
     if origin is list:
+        if args[0] in (int, bytes):  # these lists can be long
+            return is_int_list if args[0] is int else is_bytes_list
         inner = _check_for(args[0])
         return lambda value: type(value) is list and all(map(inner, value))
     if origin is dict:
@@ -154,12 +175,13 @@ def _show(value: Any) -> str:
     return f"a {type(value).__name__}"
 
 
-_packer = msgpack.Packer(use_bin_type=True, autoreset=True)
+_pack: Final = msgpack.Packer(use_bin_type=True, autoreset=True).pack
+_unpack: Final = msgpack.unpackb
 
 
 def encode(message: Any) -> bytes:
     """Encode a registered message. Raises KeyError if its class is not in the table."""
-    packed: bytes = _packer.pack(_fields_of[type(message)](message))
+    packed: bytes = _pack(_fields_of[type(message)](message))
     return packed
 
 
@@ -167,7 +189,7 @@ def encode_for(message: Any, version: int) -> bytes:
     """Like `encode`, for a receiver that speaks `version`. Fields that were added in later versions are left out."""
     fields = _fields_of[type(message)](message)
     unknown = sum(since > version for since in _added.get(type(message), {}).values())
-    packed: bytes = _packer.pack(fields[: len(fields) - unknown])
+    packed: bytes = _pack(fields[: len(fields) - unknown])
     return packed
 
 
@@ -181,10 +203,7 @@ def decode(body: bytes, accepted: Collection[int] | None = None) -> Any:
     None if the sender is trusted. Messages of untrusted senders are unpacked within limits, so an invalid one takes no longer
     than a valid one."""
     try:
-        if accepted is None or len(body) <= SHORT:
-            value = msgpack.unpackb(body, raw=False, strict_map_key=True, use_list=True)
-        else:
-            value = _unpack_long(body, accepted)
+        value = _unpack(body) if accepted is None or len(body) <= SHORT else _unpack_long(body, accepted)
     except WireError:
         raise
     except Exception as error:
@@ -223,7 +242,7 @@ def unpack_arrays(data: bytes, most: int) -> Any:
     if it contains a map or more than `most` arrays. Data of up to `SMALL` bytes may contain any number of both. With these
     limits, invalid data takes no longer than valid data of the same length."""
     if len(data) <= SMALL:
-        return msgpack.unpackb(data, raw=False, use_list=True)
+        return _unpack(data)
     left = most
 
     def count(value: list[Any]) -> list[Any]:

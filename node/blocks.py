@@ -95,7 +95,7 @@ def decode_block(payload: bytes, most_arrays: int = 0) -> list[list[Any]]:
     ValueError if the block is malformed. `most_arrays`: the maximum number of arrays, for a block that may come from a Byzantine
     node; 0 means no limit."""
     try:
-        groups = unpack_arrays(payload, most_arrays) if most_arrays else msgpack.unpackb(payload, raw=False, use_list=True)
+        groups = unpack_arrays(payload, most_arrays) if most_arrays else msgpack.unpackb(payload)
     except Exception as error:
         raise ValueError(f"the block is not valid msgpack: {error}") from None
     if type(groups) is not list:

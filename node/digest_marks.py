@@ -24,6 +24,9 @@ PART: Final = 300
 digests take about 1 % of the time."""
 LONGEST: Final = 5
 """But do not wait longer than this many intervals: a replica that has diverged must be found soon."""
+PORTION_PAUSE: Final = 30
+"""A large state is hashed in portions. The next one begins after this many microseconds, times `Settings.digest_parts`. All
+replicas hash at the same time. Without pauses, writes would be slow until they have finished."""
 
 
 class DigestMarks:
@@ -45,6 +48,8 @@ class DigestMarks:
         """Log index of the newest mark that was applied. A leader proposes no further mark while this is also the last entry that
         was applied. It is -1 after the start, and after a member has asked for a comparison of all states. The next mark is then
         proposed in any case."""
+        self.portion_at = 0
+        """When the next portion of an unfinished digest is hashed."""
         self._interval = interval
         self._driver = driver
         self._digests = digests

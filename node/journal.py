@@ -184,11 +184,6 @@ class Journal:
         return self._end - self._base
 
     @property
-    def incarnation(self) -> int:
-        """Number of this start of the node."""
-        return self._incarnation
-
-    @property
     def mark(self) -> int:
         """The position after everything appended so far."""
         return self._number << _MARK_BITS | self._end

@@ -25,7 +25,7 @@ from node.answers import answer_queries
 from node.clients import Clients
 from node.compaction import Compaction
 from node.core_driver import CoreDriver, restore
-from node.digest_marks import DigestMarks
+from node.digest_marks import PORTION_PAUSE, DigestMarks
 from node.digests import ByzantineDigestWatch, DigestWatch
 from node.disk import SNAPSHOT, Disk
 from node.durability_gate import Gate
@@ -260,7 +260,8 @@ class Replica:
             if token is not None:
                 core.read(token, now, self._out, desk.lazy)
                 self._driver.carry_out(now, self._effects)
-        if self.state.digest_unfinished:
+        if self.state.digest_unfinished and now >= self._marks.portion_at:
+            self._marks.portion_at = now + PORTION_PAUSE * self.settings.digest_parts
             self._handle(self.state.continue_digest(), now)
         if self._to_apply and not self._repair.halted and not desk.blocking:
             self._apply(now)
@@ -278,7 +279,7 @@ class Replica:
             self._write()
         effects = self._effects
         applies = self._to_apply and not self._repair.halted and not desk.blocking
-        again = bool(applies or self.state.digest_unfinished or (desk.answerable and desk.can_answer(now)))
+        again = bool(applies or (desk.answerable and desk.can_answer(now)))
         if not (again or effects.peers or effects.jobs or effects.clients or effects.bulk or effects.events):
             return _NOTHING
         # Use two objects alternately. Creating a new one in each turn took 2.5% of a simulation's run time.
@@ -299,7 +300,6 @@ class Replica:
             or effects.bulk
             or self._out.records
             or (self._to_apply and not self._repair.halted and not desk.blocking)
-            or self.state.digest_unfinished
             or self.writes.unproposed
             or desk.returned
             or (desk.answerable and desk.can_answer(now))
@@ -317,6 +317,8 @@ class Replica:
         other = self._compaction.deadline
         if other < due:
             due = other
+        if self.state.digest_unfinished and self._marks.portion_at < due:
+            due = self._marks.portion_at
         if not self.stopping:
             other = self._repair.deadline
             if other < due:
@@ -334,7 +336,7 @@ class Replica:
 
     def _may_mark(self) -> bool:
         """Return whether a leader should propose a digest mark when its time has come."""
-        return not self.stopping and self._marks.compared_index != self.state.applied_index
+        return not (self.stopping or self.state.digest_unfinished) and self._marks.compared_index != self.state.applied_index
 
     def _run_timers(self, now: int) -> None:
         """Do the work whose time has come, except for queries."""

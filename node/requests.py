@@ -17,7 +17,7 @@ import msgpack
 
 from consensus.core import EntryKind
 from consensus.marks import sometimes
-from consensus.wire import MAX_INT
+from consensus.wire import MAX_INT, is_bytes_list, is_int_list
 from node.blocks import MOST_GROUPS, PLACES, SIGNED_COMMANDS, SIGNED_OPEN, WINDOW, decode_block
 from node.machine import check_command
 
@@ -102,10 +102,10 @@ def _shape_problem(group: Sequence[Any]) -> str | None:
         _, session, low, seqs, commands, key, signature = group
         if type(seqs) is not list or type(commands) is not list or len(seqs) != len(commands):
             return "there must be one sequence number for each command"
-        if not all(type(command) is bytes for command in commands):
+        if not is_bytes_list(commands):
             return "a command that is not bytes"
         numbers = [session, low, *seqs]
-    if not all(type(number) is int and 0 <= number <= MAX_INT for number in numbers):
+    if not is_int_list(numbers):
         return f"a number is not an integer from 0 to {MAX_INT}"
     if type(key) is not bytes or len(key) != KEY_BYTES:
         return f"a key that is not {KEY_BYTES} bytes long"

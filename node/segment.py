@@ -120,14 +120,16 @@ def encode_batch(records: Sequence[Record], incarnation: int, synced_upto: int, 
     except struct.error:
         bad = next(kind for kind, data in records if not 0 <= kind <= MAX_KIND or len(data) > MAX_PAYLOAD)
         raise ValueError(f"a record of kind {bad} does not fit: kinds are 0 to {MAX_KIND}, data below 4 GiB") from None
-    pieces += [data for _, data in records]
-    payload = b"".join(pieces)
-    if len(payload) > MAX_PAYLOAD:
-        raise ValueError(f"a batch of {len(payload)} bytes does not fit; its limit is {MAX_PAYLOAD}")
-    fields = _FIELDS.pack(BATCH_MAGIC, len(payload), len(records), incarnation, synced_upto)
-    chain = crc32(payload, crc32(fields, chain))
+    pieces = [b"".join(pieces), *[data for _, data in records]]
+    size = sum([len(piece) for piece in pieces])
+    if size > MAX_PAYLOAD:
+        raise ValueError(f"a batch of {size} bytes does not fit; its limit is {MAX_PAYLOAD}")
+    fields = _FIELDS.pack(BATCH_MAGIC, size, len(records), incarnation, synced_upto)
+    chain = crc32(fields, chain)
+    for piece in pieces:
+        chain = crc32(piece, chain)
     head = fields + _CRC.pack(chain)
-    return b"".join((head, _CRC.pack(crc32(head, seed)), payload)), chain
+    return b"".join([head, _CRC.pack(crc32(head, seed)), *pieces]), chain
 
 
 @dataclass(slots=True)

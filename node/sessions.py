@@ -70,6 +70,10 @@ def _number_of(name: int) -> int:
     return name // PLACES + name % PLACES
 
 
+def _ascending(seqs: list[int]) -> bool:
+    return all(seqs[place - 1] < seqs[place] for place in range(1, len(seqs)))
+
+
 def _merged(answers: list[Outcome | Refused]) -> list[Outcome | Refused]:
     """Merge consecutive outcomes that belong to the same log entry."""
     merged: list[Outcome | Refused] = []
@@ -223,7 +227,7 @@ class Sessions:
 
     def _forget(self, name: int) -> None:
         session = self._table.pop(name)
-        self._rows -= len(session.done)
+        self._rows -= session.rows
         self._excess -= session.excess
         self._tree.changed[name] = None
         key = session.owner
@@ -279,14 +283,14 @@ class Sessions:
             return [_unknown(name, seqs)]
         session.last_index = index
         places = list(range(place, place + len(seqs)))
-        before, excess = len(session.done), session.excess
+        before, excess = session.rows, session.excess
         if low > session.low and self._is_full(session, before):
             # Settle first, to free memory for the new results. But do not settle the commands of this group before they are
             # applied.
             self._excess -= session.settle(min(low, max(session.low, min(seqs, default=low + 1) - 1)))
         # The common case first: all numbers are new and ascending.
-        if seqs and seqs[0] > session.high and (len(seqs) == 1 or all(map(int.__lt__, seqs, seqs[1:]))):
-            if len(seqs) <= SLICE and not self._is_full(session, len(session.done)):
+        if seqs and seqs[0] > session.high and _ascending(seqs):
+            if len(seqs) <= SLICE and not self._is_full(session, session.rows):
                 results = apply(commands)
                 self._excess += session.remember(seqs, index, places, chain, results)
                 answers: list[Outcome | Refused] = [Outcome(name, index, chain, seqs, places, results)]
@@ -300,7 +304,7 @@ class Sessions:
                 answers = _merged(answers)
         if low > session.low:
             self._excess -= session.settle(low)
-        self._rows += len(session.done) - before
+        self._rows += session.rows - before
         self._tree.changed[name] = None
         self._tree.keep_up(self._hash_of, SHORT * len(seqs) + max(0, session.excess - excess))
         return answers
@@ -321,18 +325,12 @@ class Sessions:
         results: list[bytes] = []
         for start in range(0, len(seqs), SLICE):
             stop = start + SLICE
-            if self._is_full(session, len(session.done)):
+            if self._is_full(session, session.rows):
                 sometimes("a session remembers too many results to take another command")
-                if start or seqs[0] != session.low + 1:
-                    break
-                # Apply the command with the lowest unsettled number anyway. Without its result, the client could never settle
-                # anything, and no memory would be freed.
-                stop = 1
+                break
             part = apply(commands[start:stop])
             self._excess += session.remember(seqs[start:stop], index, places[start:stop], chain, part)
             results += part
-            if stop == 1:
-                break
         taken = len(results)
         if taken == len(seqs):
             return [Outcome(name, index, chain, seqs, places, results)]
@@ -372,7 +370,8 @@ class Sessions:
             known = session.done.get(seq)
             if known is not None:
                 sometimes("a retried command is answered from memory")
-            elif seq != session.low + 1 and self._is_full(session, len(session.done)):
+            elif seq != session.low + 1 and self._is_full(session, session.rows):
+                # The lowest unsettled number is applied anyway. Without its result, the client could never free any memory.
                 answers.append(_full(name, [seq]))
                 continue
             else:
@@ -430,7 +429,7 @@ class Sessions:
         heapify(self._idle)
         self._rows = self._excess = 0
         for name, session in table.items():
-            self._rows += len(session.done)
+            self._rows += session.rows
             self._excess += session.excess
             self._tree.changed[name] = None
             self._of_owner.setdefault(session.owner, {})[name] = None

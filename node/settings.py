@@ -26,9 +26,9 @@ class Settings:
     digest: int = 1_000_000
     """Interval at which all replicas compare hashes of their states while there are writes (Raft only; with BFT, see
     `consensus.bft.timing.Timing.mark_heights`)."""
-    digest_parts: int = 512
-    """The hash of a large state is computed in several turns. In each, at most this many changed parts are hashed, which takes 1
-    to 2 ms."""
+    digest_parts: int = 128
+    """The hash of a large state is computed in several turns. In each, this many changed parts are hashed, which takes about
+    half a millisecond. The portions grow if there are very many parts."""
     session_ttl: int = 600_000_000
     """A session that has not been used for this long is forgotten (Raft only)."""
     max_command_bytes: int = 65_536

@@ -78,10 +78,12 @@ class FairQueue(Generic[T]):
     def take(self) -> T:
         """Remove and return the next item. Raises StopIteration if the queue is empty."""
         owner = next(iter(self._lines))
-        line = self._lines.pop(owner)
+        line = self._lines[owner]
         item = line.popleft()
-        if line:
-            self._lines[owner] = line
+        if not line or len(self._lines) > 1:
+            del self._lines[owner]
+            if line:
+                self._lines[owner] = line  # now it is the last
         self.shares.give(owner)
         return item
 

@@ -28,6 +28,12 @@ VERSION: Final = 2
 CHUNK: Final = 1 << 20
 """Maximum bytes of a snapshot chunk."""
 
+_GROWTH: Final = 32
+"""After this many portions of a digest, the next ones are larger by `digest_parts`. So the digest of millions of keys is complete
+before the next one is due, too."""
+_LONG: Final = 4096
+"""From this many bytes on, it pays to hash an entry without copying it."""
+
 # Constants, because it takes long to look up an enum member for every entry.
 _BLOCK: Final = EntryKind.BLOCK
 _DIGEST: Final = EntryKind.DIGEST
@@ -84,7 +90,7 @@ class _Unfinished:
     """A digest that is not complete, because the state machine still has parts to hash. `advance`: the function that hashes them
     (`node.machine.HasGradualDigest`). `rest`: the hashes of the sessions and limits. The other fields are as in `DigestDue`."""
 
-    __slots__ = ("advance", "chain", "index", "parts", "rest")
+    __slots__ = ("advance", "chain", "index", "parts", "portions", "rest")
 
     def __init__(self, index: int, chain: bytes, rest: bytes, parts: int, advance: Callable[[int], bytes | None]) -> None:
         self.index = index
@@ -92,6 +98,8 @@ class _Unfinished:
         self.rest = rest
         self.parts = parts
         self.advance = advance
+        self.portions = 0
+        """How often `advance` was called."""
 
 
 Applied = Outcome | Refused | Opened | SignedOutcome | DigestDue | LimitsSet
@@ -100,7 +108,11 @@ Applied = Outcome | Refused | Opened | SignedOutcome | DigestDue | LimitsSet
 
 def extend_chain(chain: bytes, entry: bytes) -> bytes:
     """Return the chain value after an encoded entry."""
-    return sha256(chain + entry).digest()
+    if len(entry) < _LONG:
+        return sha256(chain + entry).digest()
+    hashed = sha256(chain)
+    hashed.update(entry)
+    return hashed.digest()
 
 
 class ReplicatedState:
@@ -122,7 +134,7 @@ class ReplicatedState:
         self.chain = GENESIS
         self.commands_applied = 0
         self.digest_parts = 1 << 30
-        """Maximum number of changed parts of the state machine that `apply` and `continue_digest` hash for a digest."""
+        """How many changed parts of the state machine `apply` and `continue_digest` hash for a digest, at first (`_GROWTH`)."""
         self._unfinished: _Unfinished | None = None
 
     def apply(self, entry: bytes, compare: bool = True) -> list[Applied]:
@@ -163,7 +175,8 @@ class ReplicatedState:
         """Hash more of the state as it was at the last DIGEST entry. Returns the digest if it is complete now."""
         due = self._unfinished
         assert due is not None
-        found = due.advance(self.digest_parts)
+        found = due.advance(self.digest_parts * (1 + due.portions // _GROWTH))
+        due.portions += 1
         if found is None:
             return []
         self._unfinished = None

@@ -10,11 +10,10 @@ from sim import native
 if __name__ == "__main__":
     # Imports take a second or more. If the user presses Ctrl-C meanwhile, the program ends without a traceback.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
-    if sys.argv[1:2] == ["check"]:
-        # Must run before any of the compiled modules is imported. Only `check` needs them in this process.
-        modules = native.use()
-        if modules != "native":
-            print(f"bench: {modules}", file=sys.stderr)
+    # Must run before any of the compiled modules is imported. They include the client and the history checker.
+    modules = native.use()
+    if modules != "native" and sys.argv[1:2] == ["check"]:
+        print(f"bench: {modules}", file=sys.stderr)
 
 from sim import command_line
 from sim.bench.command import main

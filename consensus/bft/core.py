@@ -146,7 +146,7 @@ class BftCore:
         """Records that `recover` found to be missing in the journal."""
 
         # The state that the parts share
-        self._keyring = keys = CachingKeyring(keyring)
+        self._keyring = keys = CachingKeyring(keyring, node)
         first = genesis(committee)
         verifier = CertificateVerifier(committee, keys, first.digest)
         self.state = state = PersistentState(committee)

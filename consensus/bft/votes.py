@@ -9,6 +9,7 @@ V3  Only votes and timeouts with a verified signature get into a certificate.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -31,31 +32,37 @@ MOST_EVIDENCE: Final = 8
 class CachingKeyring:
     """A keyring that caches the latest valid signatures, so that they are not verified again."""
 
-    __slots__ = ("_inner", "_known", "failures")
+    __slots__ = ("_inner", "_known", "_node", "failures")
 
-    def __init__(self, inner: Keyring) -> None:
+    def __init__(self, inner: Keyring, node: NodeId) -> None:
+        """`node`: the member as which `inner` signs."""
         self._inner = inner
-        self._known: dict[tuple[NodeId, bytes, bytes], None] = {}
+        self._node = node
+        self._known: OrderedDict[tuple[NodeId, bytes, bytes], None] = OrderedDict()
         self.failures = 0
         """Number of invalid signatures so far."""
 
     def sign(self, data: bytes) -> bytes:
-        """See `Keyring.sign`."""
-        return self._inner.sign(data)
+        """See `Keyring.sign`. The signature is cached, because it will come back in certificates."""
+        signature = self._inner.sign(data)
+        self._remember((self._node, data, signature))
+        return signature
 
     def verify(self, node: NodeId, data: bytes, signature: bytes) -> bool:
         """See `Keyring.verify`. Only valid signatures are cached, so that invalid ones cannot displace them."""
         key = (node, data, signature)
-        known = self._known
-        if key in known:
+        if key in self._known:
             return True
         if not self._inner.verify(node, data, signature):
             self.failures += 1
             return False
-        if len(known) >= MOST_SIGNATURES:
-            del known[next(iter(known))]
-        known[key] = None
+        self._remember(key)
         return True
+
+    def _remember(self, key: tuple[NodeId, bytes, bytes]) -> None:
+        if len(self._known) >= MOST_SIGNATURES:
+            self._known.popitem(last=False)
+        self._known[key] = None
 
 
 class CertificateVerifier:

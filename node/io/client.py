@@ -139,7 +139,7 @@ class Client:
 
         self._links = Links(link, members)
         self.links = self._links.all
-        clock, number = trio.current_time, self._numbers.__next__
+        clock, number = self._sender.now, self._numbers.__next__
         self.writes: Writes | BftWrites
         self._signs = signing is not None
         """Whether requests are signed, as in a BFT cluster."""

@@ -379,8 +379,7 @@ class BftWrites(Commands):
             if pending.attempts:
                 pending.fail(SessionLost(f"session {session} does not exist any more ({reason})"))
             else:
-                del pending.seq
-                pending.session = None
+                pending.seq, pending.session = 0, None
                 again.append(pending)
         self._fresh.extendleft(reversed(again))
         self._wake()

@@ -114,4 +114,4 @@ def confirmed(pending: Pending, node: str, report: Any, need: int) -> bool:
         pending.reports = {node: report}
         return need <= 1
     reports[node] = report
-    return sum(bool(other == report) for other in reports.values()) >= need
+    return list(reports.values()).count(report) >= need

@@ -28,6 +28,7 @@ class Commands:
         self.session: int | None = None
         """The open session; None if there is none."""
         self._settings = settings
+        self._most_fresh = settings.queue
         self._clock = clock
         self._wake = wake
         self._send_new = send
@@ -49,7 +50,7 @@ class Commands:
         fresh = self._fresh
         if self._closed is not None:
             raise NotDone(self._closed)
-        if len(fresh) >= self._settings.queue:
+        if len(fresh) >= self._most_fresh:
             raise Overloaded(f"{len(fresh)} commands wait to be sent already; wait for some of them, or raise Settings.queue")
         if len(command) > LONGEST_COMMAND:
             raise BadCommand(f"the command has {len(command)} bytes; no node accepts more than {LONGEST_COMMAND}")
@@ -60,7 +61,7 @@ class Commands:
         fresh.append(pending)
         if len(fresh) == self._part:
             self._send_new()
-        else:
+        elif len(fresh) == 1:  # later ones are sent together with the first
             self._wake()
         return pending
 

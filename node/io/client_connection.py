@@ -5,7 +5,6 @@ A client that does not read its replies, or that sends more than the node can qu
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any, Final
 
 import trio
@@ -160,22 +159,22 @@ class ClientConnection:
             self.drop(f"has read nothing for {CLIENT_STUCK_S:g} s, with {outbox.queued} bytes waiting")
 
 
-def _in_frames(message: Any) -> Iterator[Any]:
+def _in_frames(message: Any) -> list[Any]:
     """Split a message into messages that fit into frames. An answer that is too long is replaced by a refusal."""
     kind = type(message)
     if kind is Answer and len(message.result) > LONGEST_ANSWER:
         reason = f"the answer has {len(message.result)} bytes; the limit is {LONGEST_ANSWER}"
-        yield QueryRefused(message.request, Code.BAD_QUERY, reason, None)
-    elif kind is Outcome and sum(map(len, message.results)) > LONGEST_RESULT:
-        start = size = 0
-        for place, result in enumerate(message.results):
-            if place > start and size + len(result) > LONGEST_RESULT:
-                yield _part(message, start, place)
-                start, size = place, 0
-            size += len(result)
-        yield _part(message, start, len(message.results))
-    else:
-        yield message
+        return [QueryRefused(message.request, Code.BAD_QUERY, reason, None)]
+    if kind is not Outcome or sum(map(len, message.results)) <= LONGEST_RESULT:
+        return [message]
+    parts: list[Any] = []
+    start = size = 0
+    for place, result in enumerate(message.results):
+        if place > start and size + len(result) > LONGEST_RESULT:
+            parts.append(_part(message, start, place))
+            start, size = place, 0
+        size += len(result)
+    return [*parts, _part(message, start, len(message.results))]
 
 
 def _part(whole: Outcome, start: int, end: int) -> Outcome:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
@@ -12,11 +13,13 @@ from consensus import wire
 from node.io.client_sender import Sender
 from node.io.client_types import Event, EventHook, ProtocolViolation, Settings
 from node.io.config import Member
-from node.io.frames import FrameError, FrameStream, HandshakeError
+from node.io.frames import FrameError, Frames, FrameStream, HandshakeError
+from node.io.listen import listen
 from node.io.outbox import Outbox
+from node.io.reactor import HOST
 from node.protocol import Goodbye, Hello, Leader, Ping, Pong
 
-Dial = Callable[[Member], Awaitable[FrameStream]]
+Dial = Callable[[Member], Awaitable[Frames]]
 """Opens a connection to a member. Raises HandshakeError or OSError."""
 
 Handlers = Mapping[type, Callable[["Channel", Any], None]]
@@ -116,7 +119,7 @@ class Link:
         self.last_error = detail
         self._events(Event(trio.current_time(), kind, self.member.id, detail))
 
-    async def _serve(self, frames: FrameStream) -> bool:
+    async def _serve(self, frames: Frames) -> bool:
         """Use one connection until it ends. Returns whether the node has sent a valid `Hello` and no invalid message after it. If
         so, the wait before the next connection is short."""
         outbox = Outbox(frames, self._settings.outbox_bytes, flush_soon=self._sender.flush_soon)
@@ -129,15 +132,7 @@ class Link:
                 nursery.start_soon(outbox.run)
                 nursery.start_soon(self._heartbeat, channel, frames, nursery.cancel_scope)
                 try:
-                    while messages := await frames.receive():
-                        self.heard = trio.current_time()
-                        self._sender.handling = True
-                        try:
-                            for message in messages:
-                                self._handle(channel, message)
-                        finally:
-                            self._sender.handling = False
-                            self._sender.flush()
+                    await self._read(channel, frames)
                     channel.end_reason = channel.end_reason or frames.ended or ""
                 except (FrameError, ProtocolViolation) as error:
                     channel.end_reason = f"sent an invalid message: {error}"
@@ -153,6 +148,26 @@ class Link:
             self._note("disconnected", reason)
             await frames.aclose()
         return valid and greeted
+
+    async def _read(self, channel: Channel, frames: Frames) -> None:
+        """Handle the node's messages until the connection has ended. Raises FrameError, ProtocolViolation."""
+        reactor = HOST.get()
+        if reactor is not None and isinstance(frames, FrameStream):
+            await listen(frames, reactor, lambda messages: self._handle_all(channel, messages), math.inf)
+        else:
+            while messages := await frames.receive():
+                self._handle_all(channel, messages)
+
+    def _handle_all(self, channel: Channel, messages: list[Any]) -> str | None:
+        """Handle messages that have arrived together, then send what they have caused. Returns None, which tells `listen` to go
+        on."""
+        self.heard = self._sender.begin_handling()
+        try:
+            for message in messages:
+                self._handle(channel, message)
+        finally:
+            self._sender.end_handling()
+        return None
 
     def _handle(self, channel: Channel, message: Any) -> None:
         kind = type(message)
@@ -180,7 +195,7 @@ class Link:
             # A `Leader` message that arrives before the node's `Hello` is ignored. The node sends another one after its `Hello`.
             raise ProtocolViolation(f"unexpected {kind.__name__}")
 
-    async def _heartbeat(self, channel: Channel, frames: FrameStream, scope: trio.CancelScope) -> None:
+    async def _heartbeat(self, channel: Channel, frames: Frames, scope: trio.CancelScope) -> None:
         """Send heartbeats. If nothing arrives for `Settings.silence_ms`, although the link is not `slow`, cancel `scope`, which
         ends the connection."""
         ping, silence = self._settings.ping_ms / 1000, self._settings.silence_ms / 1000

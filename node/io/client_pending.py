@@ -20,8 +20,6 @@ class Pending:
         "maybe_applied", "place", "reports", "result", "sent_at", "seq", "session",
     )  # fmt: skip
 
-    seq: int
-    """Its sequence number in the session. The attribute does not exist before the command is sent."""
     sent_at: float
     """When the latest copy was sent."""
     index: int
@@ -37,6 +35,8 @@ class Pending:
         self.error: ClientError | None = None
         self.attempts = 0
         """How many copies were sent."""
+        self.seq = 0
+        """Its sequence number in the session; 0 before the command is sent."""
         self.session: int | None = None
         """The session that `seq` belongs to; None before the command is sent."""
         self.awaiting: Channel | None = None

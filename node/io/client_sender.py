@@ -15,17 +15,35 @@ class Sender:
 
     def __init__(self, collect: Callable[[], None]) -> None:
         """`collect` puts messages for all new commands into outboxes, the queues of the connections."""
-        self.handling = False
-        """Set while messages from a node are handled. The connection's task calls `flush` afterwards."""
+        self._handling = False
+        self._began = 0.0
+        self._clock: Callable[[], float] = trio.lowlevel.current_clock().current_time
         self._collect = collect
         self._outboxes: list[Outbox] = []
         self._due = False
         self._event: trio.Event | None = None
 
+    def now(self) -> float:
+        """Returns the time by trio's clock. The clock is read only once for messages that are handled together, and for
+        the commands that their callbacks start. Reading it takes longer than starting a command."""
+        return self._began if self._handling else self._clock()
+
+    def begin_handling(self) -> float:
+        """Called before messages from a node are handled. Returns the time."""
+        self._handling, self._began = True, self._clock()
+        return self._began
+
+    def end_handling(self) -> None:
+        """Called after messages from a node were handled. Sends what they have caused."""
+        try:
+            self.flush()
+        finally:
+            self._handling = False
+
     def wake(self) -> None:
         """Called when there are new commands: send them soon."""
         self._due = True
-        if self._event is not None and not self.handling:
+        if self._event is not None and not self._handling:
             self._event.set()
             self._event = None
 
@@ -36,8 +54,8 @@ class Sender:
 
     def flush(self) -> None:
         """Send everything now, as far as the sockets take it."""
-        self._due = False
         self._collect()
+        self._due = False
         for outbox in self._outboxes:
             outbox.flush()
         self._outboxes.clear()

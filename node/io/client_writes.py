@@ -39,8 +39,8 @@ _FRAME_BYTES: Final = 1 << 20
 _FRAME_COMMANDS: Final = 4096
 """Maximum number of bytes and of commands in one message."""
 _MANY: Final = 256
-"""If at least this many commands are in flight, new ones are sent when half as many wait. If all travelled together, the client
-would wait for the nodes, and the nodes for the client."""
+"""If at least this many commands are in flight, new ones are sent as soon as there are half as many as in flight. If all
+travelled together, the client would wait for the nodes, and the nodes for the client."""
 _MOST_HINTS: Final = 3
 """How many times in a row the client follows a refusal that names another leader. Two nodes may name each other forever."""
 
@@ -344,8 +344,7 @@ class Writes(Commands):
             if pending.maybe_applied or pending.awaiting is not None:
                 pending.fail(SessionLost(f"session {self.session} does not exist any more ({reason}); {pending.last_problem}"))
             else:
-                del pending.seq
-                pending.session = None
+                pending.seq, pending.session = 0, None
                 again.append(pending)
         self._fresh.extendleft(reversed(again))
         if not self._open:

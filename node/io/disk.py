@@ -113,9 +113,9 @@ class FileDisk:
         if platter is not None:
             try:
                 self._marks = self._write_mark(".", Marks, folder, platter)
-            except ValueError as error:
+            except ValueError as flaw:
                 self.close()
-                raise DiskError(str(error)) from None
+                raise DiskError(str(flaw)) from None
             except DiskError:
                 self.close()
                 raise

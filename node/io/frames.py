@@ -12,13 +12,14 @@ import os
 import ssl
 import struct
 from collections.abc import Collection, Sequence
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import trio
 
 from consensus import wire
 from node.io.certificates import CertificateError, Identity
 from node.io.credentials import Credentials
+from node.io.direct import Direct
 from node.io.intake import MESSAGE_COST, Pace
 from node.io.memory import Account
 from node.io.tls import (
@@ -38,6 +39,7 @@ __all__ = [
     "CertificateError",
     "FrameError",
     "FrameStream",
+    "Frames",
     "HandshakeError",
     "Identity",
     "TlsStream",
@@ -48,8 +50,8 @@ __all__ = [
     "server_context",
 ]
 
-_LENGTH: Final = struct.Struct(">I")
-_HEADER: Final = _LENGTH.size
+_pack_length: Final = struct.Struct(">I").pack
+_HEADER: Final = 4
 _READ_SIZE: Final = 1 << 18
 FIRST_FRAME: Final = 4 << 10
 """Longest first frame from an untrusted sender (see `FrameStream`). It contains only the short message `Hello`."""
@@ -67,6 +69,24 @@ class NoMemoryLeft(FrameError):
     """There is no memory for an incomplete frame. That is not the sender's fault."""
 
 
+class Frames(Protocol):
+    """The part of `FrameStream` that a client uses. The simulator has another class with this interface."""
+
+    max_frame: int
+    direct: Direct | None
+    ended: str | None
+    read_at: float
+
+    @property
+    def stream(self) -> Any:
+        """The byte stream that carries the frames. Hostile test clients send invalid bytes with its method `send_all`."""
+
+    def is_slow(self) -> bool: ...
+    async def receive(self) -> list[Any]: ...
+    async def send(self, bodies: Sequence[bytes]) -> None: ...
+    async def aclose(self) -> None: ...
+
+
 class FrameStream:
     """Messages over a byte stream. One task may receive and one may send at the same time.
 
@@ -77,12 +97,14 @@ class FrameStream:
     many bytes are decoded."""
 
     __slots__ = (
-        "_acknowledged", "_buffer", "_charged", "_failure", "_more", "accepted", "account", "bytes_received", "ended",
-        "frames_received", "identity", "max_frame", "pace", "read_at", "stream",
+        "_acknowledged", "_buffer", "_charged", "_failure", "_more", "_needed", "accepted", "account", "bytes_received",
+        "direct", "ended", "frames_received", "identity", "max_frame", "pace", "read_at", "stream",
     )  # fmt: skip
 
     def __init__(self, stream: trio.abc.Stream, max_frame: int = wire.MAX_FRAME, identity: Identity | None = None) -> None:
         self.stream = stream
+        self.direct: Direct | None = stream.direct if isinstance(stream, TlsStream) and stream.fd >= 0 else None
+        """Reads and writes without waiting. None unless the stream is TLS over a socket."""
         self.identity = identity
         """The other side's identity, from its certificate; None without TLS (tests, memory streams)."""
         self.max_frame = max_frame
@@ -91,7 +113,7 @@ class FrameStream:
         self.bytes_received = 0
         """Total size of all frames decoded so far."""
         self.read_at = 0.0
-        """When `receive` last got any bytes, by trio's clock. A long message arrives in many parts."""
+        """When any bytes last arrived, by trio's clock. A long message arrives in many parts."""
         self.accepted: Collection[int] | None = None
         self.account: Account | None = None
         self.pace: Pace | None = None
@@ -99,17 +121,12 @@ class FrameStream:
         self._charged = 0  # bytes that are charged to `account`
         self._more = False  # whether the buffer may contain more complete frames
         self._buffer = bytearray()
+        self._needed = _HEADER  # bytes that the buffer must have before decoding can continue
         self._failure: FrameError | None = None  # raised by the next `receive`
-
-    @property
-    def direct(self) -> TlsStream | None:
-        """The TLS stream if it runs over a socket, so that `receive_now` and `send_now` work; else None."""
-        stream = self.stream
-        return stream if isinstance(stream, TlsStream) and stream.fd >= 0 else None
 
     def sent(self) -> tuple[int, int]:
         """Bytes that the other side has acknowledged, and bytes still on their way (see `TlsStream.sent`)."""
-        return (0, 0) if self.direct is None else self.direct.sent()
+        return self.stream.sent() if isinstance(self.stream, TlsStream) else (0, 0)
 
     def is_slow(self) -> bool:
         """Whether the link is slow, and not silent: pings and their answers wait behind a long message. This is so if at least
@@ -126,12 +143,12 @@ class FrameStream:
         used."""
         self._raise_failure()
         while True:
-            data: bytes | bytearray = b""
+            data = b""
             try:
                 if self._more:
                     await trio.lowlevel.checkpoint()
                 else:
-                    data = await self.stream.receive_some(_READ_SIZE)
+                    data = bytes(await self.stream.receive_some(_READ_SIZE))
                     self.read_at = trio.current_time()
             except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
                 self.ended = explain(error)
@@ -156,7 +173,7 @@ class FrameStream:
         """Whether `receive` may have something to return or raise before more data arrives."""
         return self._more or self._failure is not None
 
-    def take(self, data: bytes | bytearray) -> list[Any]:
+    def take(self, data: bytes) -> list[Any]:
         """Add received data, and return the messages that are complete now. Raises no exception: an error is raised by the next
         `receive`, and `pending` is true until then."""
         messages = self._decode(data)
@@ -177,63 +194,53 @@ class FrameStream:
             self._buffer.clear()
         self._charged = len(self._buffer)
 
-    def _decode(self, data: bytes | bytearray) -> list[Any]:
+    def _decode(self, data: bytes) -> list[Any]:
+        messages: list[Any] = []
         buffer = self._buffer
         if buffer:
-            # A long frame arrives in many reads. It stays in the buffer until it is complete, so each byte is copied only once.
+            # A long frame arrives in many reads. They are collected until it is complete, so that it is not copied each time.
             buffer += data
-            data = buffer
-        size = len(data)
-        position = 0
-        messages: list[Any] = []
-        decode, unpack, longest, accepted = wire.decode, _LENGTH.unpack_from, self.max_frame, self.accepted
+            if len(buffer) < self._needed:
+                return messages
+            data = bytes(buffer)
+            buffer.clear()
+        size, position = len(data), 0
+        longest, accepted = self.max_frame, self.accepted
         limit = longest if accepted is None or self.frames_received else min(FIRST_FRAME, longest)
-        self._more = False
-        with memoryview(data) as view:
-            while size - position >= _HEADER:
-                if accepted is not None and len(messages) >= MOST_AT_ONCE:
-                    self._more = True
-                    break
-                (length,) = unpack(view, position)
-                if length > limit:
-                    self._failure = FrameError(f"a frame of {length} bytes is announced; the limit is {limit}")
-                    break
-                end = position + _HEADER + length
-                if end > size:
-                    break
-                try:
-                    messages.append(decode(bytes(view[position + _HEADER : end]), accepted))
-                except wire.WireError as error:
-                    self._failure = FrameError(f"a frame of {length} bytes holds no message: {error}")
-                    break
-                limit = longest
-                position = end
-        if data is buffer:
-            del buffer[:position]
-        elif position < size:
+        self._more, self._needed = False, _HEADER
+        while size - position >= _HEADER:
+            if accepted is not None and len(messages) >= MOST_AT_ONCE:
+                self._more = True
+                break
+            length = _length_at(data, position)
+            if length > limit:
+                self._failure = FrameError(f"a frame of {length} bytes is announced; the limit is {limit}")
+                break
+            end = position + _HEADER + length
+            if end > size:
+                self._needed = _HEADER + length
+                break
+            try:
+                messages.append(wire.decode(data[position + _HEADER : end], accepted))
+            except wire.WireError as error:
+                self._failure = FrameError(f"a frame of {length} bytes holds no message: {error}")
+                break
+            limit = longest
+            position = end
+        if position < size:
             buffer += data[position:]
         self.frames_received += len(messages)
         self.bytes_received += position
         return messages
 
     async def send(self, bodies: Sequence[bytes]) -> None:
-        """Send encoded messages (`wire.encode`) in one write.
+        """Send encoded messages (`wire.encode`) in one write, after the data that `Direct.send_now` has left over.
 
         Raises FrameError if a message is longer than `max_frame`; nothing is sent then. Raises trio.BrokenResourceError or
         trio.ClosedResourceError if the connection is closed."""
-        if data := self.pack(bodies):
+        data, direct = pack(bodies, self.max_frame), self.direct
+        if data or (direct is not None and direct.unsent):
             await self.stream.send_all(data)
-
-    def pack(self, bodies: Sequence[bytes]) -> bytes:
-        """Returns the frames of encoded messages. Raises FrameError if one is longer than `max_frame`."""
-        pieces: list[bytes] = []
-        pack, limit = _LENGTH.pack, self.max_frame
-        for body in bodies:
-            if len(body) > limit:
-                raise FrameError(f"a message of {len(body)} bytes cannot be sent; the limit is {limit}")
-            pieces.append(pack(len(body)))
-            pieces.append(body)
-        return b"".join(pieces)
 
     async def farewell(self, reason: str, timeout_s: float = 0.5) -> None:
         """Send `Goodbye` with a reason, give the other side time to read it, and close the stream. Takes at most about twice
@@ -246,6 +253,22 @@ class FrameStream:
     async def aclose(self) -> None:
         """Close the stream at once, without waiting for the other side."""
         await trio.aclose_forcefully(self.stream)
+
+
+def pack(bodies: Sequence[bytes], limit: int) -> bytes:
+    """Returns the frames of encoded messages. Raises FrameError if one is longer than `limit` bytes."""
+    pieces: list[bytes] = []
+    for body in bodies:
+        if len(body) > limit:
+            raise FrameError(f"a message of {len(body)} bytes cannot be sent; the limit is {limit}")
+        pieces.append(_pack_length(len(body)))
+        pieces.append(body)
+    return b"".join(pieces)
+
+
+def _length_at(data: bytes, at: int) -> int:
+    """Returns the length that the frame at position `at` announces."""
+    return data[at] << 24 | data[at + 1] << 16 | data[at + 2] << 8 | data[at + 3]
 
 
 async def connect(

@@ -11,7 +11,9 @@ attacker can construct. With different libraries, nodes could disagree on whethe
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import cache
 from pathlib import Path
+from types import ModuleType
 from typing import Final
 
 from cryptography.hazmat.primitives import serialization
@@ -29,19 +31,36 @@ class SigningKeyError(Exception):
     """A signing key cannot be written or read. The text names the file and the reason."""
 
 
+@cache
+def _sodium() -> ModuleType:
+    """Returns libsodium, which signs and verifies in half the time that OpenSSL needs. It is loaded when first used, because Raft
+    nodes start faster without it."""
+    import nacl.bindings
+
+    return nacl.bindings
+
+
+def _bad_signature() -> type[Exception]:
+    from nacl.exceptions import BadSignatureError
+
+    return BadSignatureError
+
+
 class SigningKey:
     """A private key, and its public key as 32 bytes."""
 
-    __slots__ = ("_private", "public")
+    __slots__ = ("_pair", "_private", "public")
 
     def __init__(self, private: Ed25519PrivateKey | None = None) -> None:
         """Without `private`, a new key is generated."""
         self._private = private or Ed25519PrivateKey.generate()
         self.public: bytes = self._private.public_key().public_bytes_raw()
+        self._pair = self._private.private_bytes_raw() + self.public  # the form in which libsodium takes a private key
 
     def sign(self, data: bytes) -> bytes:
         """Returns the signature of `data`, 64 bytes."""
-        return self._private.sign(data)
+        signed: bytes = _sodium().crypto_sign(data, self._pair)
+        return signed[:SIGNATURE_BYTES]
 
     def save(self, path: Path) -> None:
         """Write a PEM file that only its owner can read. Raises SigningKeyError if the file exists or cannot be written."""
@@ -87,15 +106,11 @@ def read_public(text: str) -> bytes:
 def verify(key: bytes, data: bytes, signature: bytes) -> bool:
     """Whether `signature` is a valid signature of `data` for the public key `key`. Returns False for malformed keys and
     signatures."""
-    # Imported here, because Raft nodes start faster without it. libsodium verifies in half the time that OpenSSL needs.
-    from nacl.bindings import crypto_sign_open
-    from nacl.exceptions import BadSignatureError
-
     if len(key) != PUBLIC_BYTES or len(signature) != SIGNATURE_BYTES:
         return False
     try:
-        crypto_sign_open(signature + data, key)
-    except BadSignatureError:
+        _sodium().crypto_sign_open(signature + data, key)
+    except _bad_signature():
         return False
     return True
 

@@ -61,8 +61,8 @@ class Lane:
         self._queue: queue.SimpleQueue[Job | None] = queue.SimpleQueue()
         self._token = trio.lowlevel.current_trio_token()
         self._call_soon = call_soon or self._token.run_sync_soon
-        self._thread = threading.Thread(target=self._work, name=name, daemon=True)
-        self._thread.start()
+        self._worker = threading.Thread(target=self._work, name=name, daemon=True)
+        self._worker.start()
 
     def put(self, job: Job) -> None:
         self.idle = False
@@ -128,10 +128,9 @@ class Lane:
         job = self._queue.get()
         while job is not None:
             jobs.append(job)
-            try:
-                job = self._queue.get_nowait()
-            except queue.Empty:
+            if self._queue.empty():
                 return jobs, False
+            job = self._queue.get()
         return jobs, True
 
     def _job_done(self, number: int, took: float) -> None:
@@ -139,8 +138,10 @@ class Lane:
         self._done(self._lane, number, took)
 
     def _report(self, function: Callable[..., None], *args: object) -> None:
-        with contextlib.suppress(trio.RunFinishedError):
+        try:
             self._call_soon(functools.partial(function, *args))
+        except trio.RunFinishedError:
+            return  # nobody waits for the report any more
 
 
 def log_wait(reason: str, over: bool) -> None:

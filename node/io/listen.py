@@ -35,7 +35,7 @@ async def listen(
         if messages and (reason := handle(list(messages))) is not None:
             return reason
         messages = ()
-        if not frames.pending and frames.direct is not None:
+        if not frames.pending and frames.direct is not None and frames.direct.fileno() >= 0:
             reader = _DirectReader(frames, reactor, handle, client)
             reason = await reader.run(silence_s)
             if reason is not None:
@@ -63,17 +63,17 @@ class _DirectReader:
     def __init__(self, frames: FrameStream, reactor: Reactor, handle: Handle, client: ClientConnection | None) -> None:
         assert frames.direct is not None
         self._frames = frames
-        self._stream = frames.direct
-        self._fd = self._stream.fd
+        self._direct = frames.direct
+        self._fd = self._direct.fileno()
         self._reactor = reactor
         self._handle = handle
         self._client = client
-        self._last_data = trio.current_time()
+        frames.read_at = trio.current_time()
         self.paused = False
         """Whether reading has stopped only because a limit was reached."""
         self._stopped = trio.Event()
         self._reason: str | None = None
-        self._error: Exception | None = None
+        self._error: BaseException | None = None
 
     async def run(self, silence_s: float) -> str | None:
         """Returns the reason to close the connection, or None if the caller must continue with `FrameStream.receive`. Raises what
@@ -81,9 +81,9 @@ class _DirectReader:
         self._reactor.watch(self._fd, self._ready)
         try:
             while not self._stopped.is_set():
-                with trio.move_on_at(self._last_data + silence_s):
+                with trio.move_on_at(self._frames.read_at + silence_s):
                     await self._stopped.wait()
-                if not self._stopped.is_set() and trio.current_time() >= self._last_data + silence_s:
+                if not self._stopped.is_set() and trio.current_time() >= self._frames.read_at + silence_s:
                     return f"silent for {silence_s:g} s"
         finally:
             self._reactor.forget(self._fd, self._ready)
@@ -98,20 +98,20 @@ class _DirectReader:
             self.paused = True
             self._stop()
             return
-        data = self._stream.receive_now()
+        data = self._direct.receive_now()
         if data is None:
             return
         if data:
-            self._last_data = trio.current_time()  # a part of a long message is a sign of life, too
+            frames.read_at = self._reactor.now  # a part of a long message is a sign of life, too
         if data and (messages := frames.take(data)):
             try:
                 self._reason = self._handle(messages)
-            except Exception as error:  # `run` raises it in the connection's task; other connections continue
+            except BaseException as error:  # `run` raises it in the connection's task; other connections continue
                 self._error = error
             if self._reason is not None or self._error is not None:
                 self._stop()
                 return
-        if not data or frames.pending:
+        if self._direct.ended or frames.pending:
             self._stop()
 
     def _stop(self) -> None:

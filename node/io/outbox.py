@@ -8,7 +8,7 @@ from typing import Final
 
 import trio
 
-from node.io.frames import FrameStream
+from node.io.frames import Frames, pack
 from node.io.memory import MESSAGE_BYTES, Account
 
 LONG: Final = 1 << 16
@@ -26,12 +26,13 @@ class Outbox:
     (rule 5 of `consensus.core`)."""
 
     __slots__ = (
-        "_account", "_closing", "_event", "_flush_soon", "_frames", "_queue", "_writing", "dropped", "limit", "queued", "sent",
+        "_account", "_closing", "_direct", "_event", "_flush_soon", "_frames", "_queue", "_writing", "dropped", "limit", "queued",
+        "sent",
     )  # fmt: skip
 
     def __init__(
         self,
-        frames: FrameStream,
+        frames: Frames,
         limit: int = 16 << 20,
         account: Account | None = None,
         flush_soon: Callable[[Outbox], None] | None = None,
@@ -39,6 +40,7 @@ class Outbox:
         """`account`: counts the memory of the queued messages. `flush_soon(self)` is called when a message is put into the empty
         queue, and must arrange that `flush` is called soon. Without it, only `run` sends."""
         self._frames = frames
+        self._direct = frames.direct
         self._account = account
         self._flush_soon = flush_soon
         self._queue: list[bytes] = []
@@ -77,13 +79,13 @@ class Outbox:
     def flush(self) -> None:
         """Send as much as the socket accepts, without waiting. `run` sends the rest. If more than `WRITE_SIZE` bytes are queued,
         `run` sends them all."""
-        stream, batch = self._frames.direct, self._queue
+        direct, batch = self._direct, self._queue
         if not batch or self._event is None:
             return  # nothing to send, or `run` is sending and will take the new messages as well
-        if stream is not None and stream.can_send_now and self.queued <= WRITE_SIZE:
-            data = self._frames.pack(batch)
+        if direct is not None and direct.can_send_now and self.queued <= WRITE_SIZE:
+            data = pack(batch, self._frames.max_frame)
             try:
-                complete = stream.send_now(data)
+                complete = direct.send_now(data)
             except ssl.SSLError:
                 complete = False  # `run` gets the same error and ends
             else:
@@ -108,7 +110,7 @@ class Outbox:
         try:
             while True:
                 if self._writing:
-                    await self._frames.stream.send_all(b"")  # sends the data that `flush` could not send
+                    await self._frames.send(())  # sends the data that `flush` could not send
                     self._written(self.queued - sum(map(len, self._queue)))
                 elif self._queue:
                     await self._write()

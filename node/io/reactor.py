@@ -24,6 +24,10 @@ from node.io.outbox import Outbox
 
 IDLE_S: Final = 60.0
 """Longest wait while there is no deadline."""
+EVENTS: Final = 256
+"""Maximum number of sockets that are read between two turns. The kernel reports the others first the next time."""
+HOST: Final[trio.lowlevel.RunVar[Any]] = trio.lowlevel.RunVar("host", None)
+"""The reactor that runs the current trio loop (`Reactor.host`). None after an ordinary `trio.run`."""
 
 
 class Reactor:
@@ -32,25 +36,35 @@ class Reactor:
 
     def __init__(self) -> None:
         self._epoll = select.epoll()
+        self._poll = self._epoll.poll
         self._handlers: dict[int, Callable[[], None]] = {}
         self._soon: deque[Callable[[], object]] = deque()
         """Functions that `call_soon` has received."""
         self._wake_fd = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
-        """Writing to it ends the wait for sockets, also from another thread."""
-        self._epoll.register(self._wake_fd, select.EPOLLIN)
+        """Writing to it ends the wait for sockets, also from another thread. Each write is reported once (EPOLLET), so it need
+        not be read."""
+        self._epoll.register(self._wake_fd, select.EPOLLIN | select.EPOLLET)
         self._wake_sent = False
-        """Whether `_wake_fd` has been written to and not been read since."""
+        """Whether `_wake_fd` has been written to since the loop was last woken by it."""
         self._to_flush: list[Outbox] = []
         self._drive_waits = False  # whether `drive` waits for sockets; always False in a loop run by `host`
         self._hosting = False
         self._turn: Callable[[], float | None] | None = None
         self._failure: BaseException | None = None
         self._over = trio.Event()
+        self._clock: Callable[[], float] = lambda: 0.0
+        self.now = 0.0
+        """When the last wait for sockets has ended, by trio's clock."""
 
     def watch(self, fd: int, ready: Callable[[], None]) -> None:
         """Call `ready` whenever the socket `fd` has data or its connection has ended. `ready` must not raise."""
+        self._use_trio_clock()
         self._handlers[fd] = ready
         self._epoll.register(fd, select.EPOLLIN)
+
+    def _use_trio_clock(self) -> None:
+        """A reactor is created before trio runs, so it learns of trio's clock later."""
+        self._clock = trio.lowlevel.current_clock().current_time
 
     def forget(self, fd: int, ready: Callable[[], None]) -> None:
         """Stop watching a socket. `ready`: as in `watch`. Does nothing if the socket was closed and another one has got the same
@@ -73,8 +87,10 @@ class Reactor:
     def _end_wait(self) -> None:
         if not self._wake_sent:
             self._wake_sent = True
-            with contextlib.suppress(OSError):  # the reactor is closed
+            try:
                 os.eventfd_write(self._wake_fd, 1)
+            except OSError:
+                return  # the reactor is closed
 
     def flush_soon(self, outbox: Outbox) -> None:
         """Send the messages in `outbox` at the end of this turn, or of the next one if none is in progress."""
@@ -91,6 +107,7 @@ class Reactor:
         """Call `turn` whenever something has been received, until it returns None. Otherwise `turn` returns a number of seconds:
         it is called again after this time even if nothing arrives. `host` or `drive` must run at the same time. Raises what
         `turn` raises."""
+        self._use_trio_clock()
         self._turn = turn
         self.call_soon(lambda: None)
         await self._over.wait()
@@ -116,9 +133,11 @@ class Reactor:
             main, *args, run_sync_soon_threadsafe=self.call_soon, run_sync_soon_not_threadsafe=self._soon.append,
             done_callback=outcomes.append,
         )  # fmt: skip
+        HOST.set(self)
         while not outcomes:
             seconds = self._take_turn()
             self._serve(0 if self._soon else seconds)
+        self._hosting = False
         return outcomes[0].unwrap()
 
     def _take_turn(self) -> float:
@@ -137,8 +156,8 @@ class Reactor:
 
     def close(self) -> None:
         """Release the descriptors. Call this when no task uses the reactor any more, and no thread can call `call_soon`.
-        Otherwise `call_soon` could write to another file that has got the same descriptor. Does nothing if `host` runs the loop,
-        because the process ends then."""
+        Otherwise `call_soon` could write to another file that has got the same descriptor. Does nothing while `host` runs the
+        loop."""
         if self._hosting:
             return
         self._wake_sent = True  # so that `_end_wait` does not write to the closed descriptor
@@ -149,15 +168,24 @@ class Reactor:
         """Wait for at most `seconds`, then call the handlers of all ready sockets and the functions that `call_soon` has
         received."""
         handlers = self._handlers
-        for fd, _ in self._epoll.poll(seconds):
+        ready: list[tuple[int, int]] = self._poll(seconds, EVENTS)
+        self.now = self._clock()
+        for fd, _ in ready:
             handler = handlers.get(fd)
             if handler is not None:
                 handler()
             elif fd == self._wake_fd:
-                # Read first, then reset the flag. In the opposite order, another thread could call `call_soon` between the two
-                # steps. Its signal would be read here while the flag stays set, and no later call would wake the loop.
-                os.eventfd_read(fd)
-                self._wake_sent = False
+                self._wake_sent = False  # before `_soon` is emptied: no signal would be sent for a function added in between
         soon = self._soon
         for _ in range(len(soon)):
             soon.popleft()()
+
+
+def run_hosted(main: Callable[..., Awaitable[Any]], *args: object) -> Any:
+    """Like `trio.run(main, *args)`, but clients (`node.io.client`) read their connections without waking a task. This is faster
+    for a program that starts commands from callbacks (`Client.begin`), and slower for one that awaits each result. Linux only."""
+    reactor = Reactor()
+    try:
+        return reactor.host(main, *args)
+    finally:
+        reactor.close()

@@ -66,11 +66,12 @@ SHORTEST_WAIT_S: Final = 0.0002
 again."""
 
 log = structlog.get_logger()
+_monotonic_ns: Final = time.monotonic_ns
 
 
 def now_us() -> int:
     """Returns the time of the replica's clock in microseconds. It is monotonic, and the same for all processes on one machine."""
-    return time.monotonic_ns() // 1000
+    return _monotonic_ns() // 1000
 
 
 class Node:

@@ -10,25 +10,22 @@ learn the reason. Both streams are equally fast (about 190,000 messages of 256 b
 from __future__ import annotations
 
 import contextlib
-import os
 import socket
 import ssl
 import sys
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any, Final
 
 import trio
 
 from node.io.certificates import CertificateError, Identity, identity_from_uris
+from node.io.direct import READ, RECORD, Direct
 from node.io.tls_files import key_of
 
 HANDSHAKE_TIMEOUT_S: Final = 3.0
-_RECORD: Final = 1 << 14
-"""Longest TLS record."""
 _CURVE: Final = "prime256v1"
 """Curve of the key exchange, which every implementation of TLS 1.3 has."""
-_READ: Final = 1 << 18
-"""Maximum number of bytes read from the socket at once."""
 _NO_CHECK_TIME: Final = ssl.VerifyFlags(0x200000)
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python's ssl has no name for."""
 _ACKNOWLEDGED: Final = slice(120, 128)
@@ -97,13 +94,11 @@ class TlsStream(trio.abc.HalfCloseableStream):
 
     def __init__(self, transport: trio.abc.Stream, context: ssl.SSLContext, *, server_side: bool) -> None:
         self.transport = transport
-        self._incoming = ssl.MemoryBIO()
-        self._outgoing = ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=server_side)
-        self._sending = trio.Lock()
-        self._unsent = b""  # encrypted data that `send_now` could not send
-        self._broken: OSError | None = None  # an error that `receive_now` got; `receive_some` raises it
         self._socket = transport.socket if isinstance(transport, trio.SocketStream) else None
+        self.direct = Direct(context, server_side, (lambda: -1) if self._socket is None else self._socket.fileno)
+        """Reads and writes without waiting. Usable only if the transport is a socket."""
+        self._incoming, self._outgoing, self._tls = self.direct.incoming, self.direct.outgoing, self.direct.tls
+        self._lock = trio.Lock()
 
     async def do_handshake(self) -> None:
         """Do the handshake. If it fails, sends the TLS alert to the other side and raises trio.BrokenResourceError from
@@ -127,9 +122,8 @@ class TlsStream(trio.abc.HalfCloseableStream):
 
     @property
     def fd(self) -> int:
-        """The file descriptor of the socket, which `receive_now` and `send_now` need. -1 if the transport is no socket, or if
-        this process has closed it."""
-        return -1 if self._socket is None else self._socket.fileno()
+        """The file descriptor of the socket. -1 if the transport is no socket, or if this process has closed it."""
+        return self.direct.fileno()
 
     @property
     def closed(self) -> bool:
@@ -143,12 +137,20 @@ class TlsStream(trio.abc.HalfCloseableStream):
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         """Wait for data and return all that has arrived, or b"" at the end of the stream. `max_bytes` is ignored. Raises
         trio.BrokenResourceError if the connection fails."""
+        direct = self.direct
+        while not (direct.ended or self._incoming.pending) and (fd := direct.fileno()) >= 0:
+            await trio.lowlevel.wait_readable(fd)
+            if data := direct.receive_now():
+                return data
+        if direct.broken is not None:
+            await self._flush()  # OpenSSL may have an alert for the other side
+            raise trio.BrokenResourceError from direct.broken
         read = self._tls.read
         while True:
             records: list[bytes] = []
             try:
                 ended = True
-                while record := read(_RECORD):
+                while record := read(RECORD):
                     records.append(record)
                     if not self._incoming.pending:
                         ended = False
@@ -170,58 +172,19 @@ class TlsStream(trio.abc.HalfCloseableStream):
                 return b""
             await self._fill()
 
-    def receive_now(self) -> bytes | None:
-        """Returns the data that has arrived, without waiting. Returns None if no complete TLS record has arrived. Returns b"" at
-        the end of the stream or after an error: call `receive_some` then, which distinguishes them."""
+    @contextlib.asynccontextmanager
+    async def _sending(self) -> AsyncIterator[None]:
+        """Wait until no other task sends. Data must be sent in the order in which it was encrypted."""
+        self.direct.senders += 1
         try:
-            data = os.read(self.fd, _READ)
-        except BlockingIOError:
-            return None
-        except OSError as error:
-            self._broken = error
-            return b""
-        if not data:
-            return b""
-        incoming, read = self._incoming, self._tls.read
-        incoming.write(data)
-        records: list[bytes] = []
-        try:
-            while record := read(_RECORD):
-                records.append(record)
-                if not incoming.pending:
-                    break  # another `read` would raise SSLWantReadError, which takes longer than reading a record
-        except ssl.SSLWantReadError:
-            if not records:
-                return None
-        except ssl.SSLError:
-            pass  # `receive_some` raises it again
-        return records[0] if len(records) == 1 else b"".join(records)
-
-    def send_now(self, data: bytes) -> bool:
-        """Encrypt data and send as much as the socket accepts, without waiting. Returns False if some could not be sent. Then the
-        caller must call `send_all`, which sends the rest first; `send_all(b"")` sends only the rest. Call `send_now` only if
-        `can_send_now`."""
-        self._tls.write(data)
-        data = self._outgoing.read()
-        try:
-            sent = os.write(self.fd, data)
-        except BlockingIOError:
-            sent = 0
-        except OSError:
-            sent = 0  # `send_all` gets the same error and raises it
-        if sent == len(data):
-            return True
-        self._unsent = data[sent:]
-        return False
-
-    @property
-    def can_send_now(self) -> bool:
-        """Whether no task is sending, and all earlier data has been sent."""
-        return self.fd >= 0 and not (self._unsent or self._sending.locked() or self._outgoing.pending)
+            async with self._lock:
+                yield
+        finally:
+            self.direct.senders -= 1
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         """Encrypt and send data. Raises trio.BrokenResourceError if the connection fails."""
-        async with self._sending:
+        async with self._sending():
             while len(data) > _PORTION:
                 # Encrypt and send long data in portions: encryption makes a copy, in a buffer of OpenSSL that never shrinks.
                 self._encrypt(data[:_PORTION])
@@ -244,7 +207,7 @@ class TlsStream(trio.abc.HalfCloseableStream):
 
     async def send_eof(self) -> None:
         """Close the sending direction. The other side can still read all data that was sent."""
-        async with self._sending:
+        async with self._sending():
             if isinstance(self.transport, trio.abc.HalfCloseableStream):
                 await self.transport.send_eof()
 
@@ -273,37 +236,20 @@ class TlsStream(trio.abc.HalfCloseableStream):
 
     async def _fill(self) -> None:
         """Wait for encrypted data and pass it to OpenSSL."""
-        if self._broken is not None:
-            raise trio.BrokenResourceError from self._broken
-        data = await (self.transport.receive_some(_READ) if self._socket is None else self._read_socket())
+        data = await self.transport.receive_some(READ)
         if data:
             self._incoming.write(data)
         else:
             self._incoming.write_eof()
 
-    async def _read_socket(self) -> bytes:
-        """Wait for data on the socket and read it. trio's own method first tries to read in vain, and lets other tasks run twice,
-        which delays every answer."""
-        while True:
-            if (fd := self.fd) < 0:
-                raise trio.ClosedResourceError("this process has closed the connection")
-            await trio.lowlevel.wait_readable(fd)
-            try:
-                return os.read(fd, _READ)
-            except BlockingIOError:
-                continue
-            except OSError as error:
-                raise trio.BrokenResourceError from error
-
     async def _flush(self) -> None:
-        if self._outgoing.pending or self._unsent:
-            async with self._sending:
+        if self._outgoing.pending or self.direct.unsent:
+            async with self._sending():
                 await self._send_outgoing()
 
     async def _send_outgoing(self) -> None:
-        """Send the encrypted data. Call this only with the lock held, because data must be sent in the order in which it was
-        encrypted."""
-        data, self._unsent = self._unsent + self._outgoing.read(), b""
+        """Send the encrypted data. Call this only within `_sending`."""
+        data, self.direct.unsent = self.direct.unsent + self._outgoing.read(), b""
         if data:
             await self.transport.send_all(data)
 
@@ -335,7 +281,7 @@ async def close_after_reading(stream: trio.abc.Stream, timeout_s: float = 0.5) -
         with trio.move_on_after(timeout_s):
             if isinstance(stream, trio.abc.HalfCloseableStream):
                 await stream.send_eof()
-                while await stream.receive_some(_READ):
+                while await stream.receive_some(READ):
                     pass
     except (trio.BrokenResourceError, trio.ClosedResourceError, trio.BusyResourceError):
         pass

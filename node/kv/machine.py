@@ -11,8 +11,9 @@ from zlib import crc32
 import msgpack
 
 from consensus.marks import sometimes
-from consensus.wire import SMALL, unpack_arrays
+from consensus.wire import unpack_arrays
 from node.hash_tree import HashTree
+from node.kv.snapshots import from_chunks, to_chunks
 from node.machine import QueryError, apply_each
 
 PUT: Final = 1
@@ -41,18 +42,22 @@ KEY_COST: Final = 512
 """Approximate bytes of memory that each key needs in addition to the key and its value."""
 _ARGUMENTS: Final = {PUT: 3, APPEND: 3, CAS: 4}
 """Kind -> number of elements of the command, including the kind."""
-CHUNK: Final = 1 << 20
-"""Maximum bytes of a snapshot chunk."""
+_BIN_8: Final = 0xC4
+_BIN_16: Final = 0xC5
+"""In msgpack, these bytes begin a byte string. Its length follows in one or two bytes."""
+_SHORT_PUT: Final = bytes((0x93, PUT, _BIN_8))
+"""How a put with a short key begins: an array of three, the kind, a byte string."""
+_KEY_AT: Final = 4
+"""Where its key begins, after one byte for the key's length."""
 SHORT: Final = 1024
 """Values up to this length are hashed in negligible time, so their size is not reported to `HashTree.keep_up`."""
 
 
-_packer: Final = msgpack.Packer(use_bin_type=True, autoreset=True)
-_unpack: Final = msgpack.unpackb
+_encode: Final = msgpack.Packer(use_bin_type=True, autoreset=True).pack
 
 
 def _pack(value: Any) -> bytes:
-    packed: bytes = _packer.pack(value)
+    packed: bytes = _encode(value)
     return packed
 
 
@@ -101,7 +106,7 @@ def _problem(command: Any) -> str | None:
 def _parse(data: bytes) -> Any:
     """Decode a command or query. Returns None if it is malformed."""
     try:
-        return _unpack(data, raw=False) if len(data) <= SMALL else unpack_arrays(data, 1)
+        return unpack_arrays(data, 1)
     except MemoryError:
         raise  # other replicas may have enough memory (`node.machine.LOCAL_ERRORS`)
     except Exception:
@@ -109,37 +114,25 @@ def _parse(data: bytes) -> Any:
 
 
 def _hash(key: bytes, value: bytes) -> bytes:
-    return sha256(_packer.pack((key, value))).digest()
+    return sha256(_encode((key, value))).digest()
 
 
 def _failed(error: str) -> bytes:
     return _pack([FAILED, f"the machine trips over this command ({error}); nothing was changed"])
 
 
-def _chunks(values: dict[bytes, bytes]) -> list[bytes]:
-    """Return a snapshot of these keys and values."""
-    # Sort many short lists: sorting one long list would block all other threads.
-    count = len(values) // 256 + 1
-    buckets: list[list[bytes]] = [[] for _ in range(count)]
-    for key in values:
-        buckets[crc32(key) % count].append(key)
-    pack = msgpack.Packer(use_bin_type=True).pack  # a new one: two threads must not share it
-    chunks: list[bytes] = []
-    rows: list[list[bytes]] = []
-    size = 0
-    for keys in buckets:
-        for key in sorted(keys):
-            value = values[key]
-            # Long values are split, so that no chunk exceeds its limit. A further row [key, part] continues the value of the key.
-            for start in range(0, max(len(value), 1), CHUNK // 2):
-                part = value[start : start + CHUNK // 2]
-                if size + len(key) + len(part) > CHUNK - 4096:
-                    chunks.append(pack(rows))
-                    rows, size = [], 0
-                rows.append([key, part])
-                size += len(key) + len(part) + 16
-    chunks.append(pack(rows))
-    return chunks
+def _value_at(data: bytes) -> int:
+    """Return where the value begins if `data` is a put with a key below 256 bytes and a value below 64 KiB. Otherwise return 0.
+    The key begins at `_KEY_AT`. Most commands are such puts, and this takes a fraction of the time of decoding them."""
+    size = len(data)
+    if size < _KEY_AT + 2 or not data.startswith(_SHORT_PUT):
+        return 0
+    at = _KEY_AT + data[_KEY_AT - 1]
+    if at + 2 <= size and data[at] == _BIN_8 and at + 2 + data[at + 1] == size:
+        return at + 2
+    if at + 3 <= size and data[at] == _BIN_16 and at + 3 + (data[at + 1] << 8 | data[at + 2]) == size:
+        return at + 3
+    return 0
 
 
 class KvMachine:
@@ -160,7 +153,7 @@ class KvMachine:
         self._changed = self._tree.changed
 
     def check(self, command: bytes) -> str | None:
-        return _problem(_parse(command))
+        return None if _value_at(command) else _problem(_parse(command))
 
     def apply(self, commands: Sequence[bytes]) -> list[bytes]:
         results = apply_each(commands, self._apply_one, _failed)
@@ -171,6 +164,8 @@ class KvMachine:
         self._most = most
 
     def _apply_one(self, data: bytes) -> bytes:
+        if at := _value_at(data):
+            return self._set(data[_KEY_AT : _KEY_AT + data[_KEY_AT - 1]], data[at:]) or _DONE
         command = _parse(data)
         problem = _problem(command)
         if problem is not None:
@@ -199,7 +194,7 @@ class KvMachine:
             return _pack([FULL, f"the state is limited to {self._most} bytes and takes {self._size}"])
         self._size += more
         self._values[key] = value
-        counted = len(old) if old is not None and key in self._changed else 0
+        counted = len(old) if size > SHORT and old is not None and key in self._changed else 0
         self._changed[key] = None
         if size > SHORT:
             self._tree.keep_up(self._hash_of, size - counted)
@@ -224,21 +219,13 @@ class KvMachine:
         return len(frozen), self._tree.advance
 
     def snapshot(self) -> list[bytes]:
-        return _chunks(dict(self._values))
+        return to_chunks(dict(self._values))
 
     def freeze(self) -> Callable[[], list[bytes]]:
-        return partial(_chunks, dict(self._values))
+        return partial(to_chunks, dict(self._values))
 
     def restore(self, chunks: Sequence[bytes]) -> None:
-        values: dict[bytes, bytes] = {}
-        try:
-            for chunk in chunks:
-                for key, part in msgpack.unpackb(chunk, raw=False):
-                    if type(key) is not bytes or type(part) is not bytes:
-                        raise ValueError("a row is [key, part of the value]")
-                    values[key] = values.get(key, b"") + part
-        except Exception as error:
-            raise ValueError(f"not a snapshot of a key-value machine: {error}") from None
+        values = from_chunks(chunks)
         self._clear()
         for key, value in values.items():
             self._size += len(key) + len(value) + KEY_COST

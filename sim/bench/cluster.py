@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, nullcontext
 from functools import partial
 from importlib import metadata
+from itertools import cycle
 from pathlib import Path
 from typing import Any, Final
 
@@ -26,6 +27,7 @@ from node.io.client_pending import Pending
 from node.io.client_types import ClientError, Settings, Signing
 from node.io.config import BFT
 from node.io.disk import FileDisk
+from node.io.reactor import run_hosted
 from node.journal import Identity, Journal
 from node.kv import get, put
 from node.protocol import Consistency
@@ -111,7 +113,8 @@ class OwnCluster:
     def measure(self, load: Load, warm_up: float, seconds: float) -> Measured:
         """Put a load on the cluster. The first `warm_up` seconds are not measured, the next `seconds` are. Raises BenchError."""
         try:
-            return trio.run(self._measure, load, warm_up, seconds)
+            measured: Measured = run_hosted(self._measure, load, warm_up, seconds)
+            return measured
         except ClientError as error:
             raise BenchError(str(error)) from error
 
@@ -205,23 +208,18 @@ class OwnCluster:
 async def drive(client: Client, recorder: Recorder, commands: list[bytes], leader: str) -> None:
     """Put a load on a cluster. `commands` are used in turn. For a load of reads they are queries, and `leader` is asked first."""
     clock = time.perf_counter
-    number = 0
+    following = cycle(commands).__next__
 
-    def following() -> bytes:
-        nonlocal number
-        number += 1
-        return commands[number % len(commands)]
-
-    def write(intended: float) -> None:
+    def write(intended: float, previous: Pending | None = None) -> None:
+        """Start an update. If `previous` is given, it has an outcome now: record that, and go on only in a closed loop."""
+        if previous is not None:
+            began, intended = intended, clock()
+            if not recorder.finish(began, intended, "" if previous.error is None else str(previous.error)):
+                return
         try:
-            client.begin(following(), callback=partial(settled, intended))
+            client.begin(following(), callback=partial(write, intended))
         except ClientError as error:
             recorder.refuse(str(error))
-
-    def settled(intended: float, pending: Pending) -> None:
-        now = clock()
-        if recorder.finish(intended, now, "" if pending.error is None else str(pending.error)):
-            write(now)
 
     async def read(intended: float) -> None:
         more = True

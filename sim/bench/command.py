@@ -15,6 +15,7 @@ from sim.bench.outage_command import failover, recovery, soak_, staleness, timeo
 from sim.bench.output import console, show_environment, show_table
 from sim.bench.reproduce.command import reproduce
 from sim.bench.throughput_command import compare_, payload, scale, targets, throughput
+from sim.bench.wan.command import wan
 from sim.command_line import HELP
 from sim.finite import Finite
 
@@ -24,7 +25,7 @@ def main() -> None:
     pass
 
 
-for command in (throughput, payload, scale, targets, compare_, failover, timeouts_, recovery, staleness, soak_, reproduce):
+for command in (throughput, payload, scale, wan, targets, compare_, failover, timeouts_, recovery, staleness, soak_, reproduce):
     main.add_command(command)
 
 

@@ -16,7 +16,7 @@ from node.io.client_types import ClientError
 from node.io.config import BFT
 from sim.bench import soak, timeouts
 from sim.bench.loads import Load
-from sim.bench.measurement import PLOTS, Measurement, measurement_options
+from sim.bench.measurement import PLOTS, Measurement, json_option, measurement_options
 from sim.bench.outages import measure_recovery, measure_staleness
 from sim.bench.output import check_output, console, fail, show_environment, show_table
 from sim.bench.page import shown
@@ -40,7 +40,6 @@ folder_option = click.option(
     type=click.Path(path_type=Path, exists=True, file_okay=False, writable=True),
     help="folder for the nodes' data (default: the temp folder)",
 )
-json_option = click.option("--json", "as_json", is_flag=True, help="print JSON instead of text")
 
 
 @click.command()

@@ -42,6 +42,17 @@ def show_environment(environment: dict[str, Any]) -> None:
     console.print(words, style="dim", soft_wrap=True)
 
 
+def show_machines(machines: dict[str, dict[str, Any]]) -> None:
+    """Print one line for each machine. `machines`: its name -> its environment."""
+    for name, environment in machines.items():
+        show_environment({"machine": name, **environment})
+
+
+def say(words: str) -> None:
+    """Print a progress message on standard error."""
+    click.echo(words, err=True)
+
+
 def show_table(columns: Sequence[str], rows: Sequence[Sequence[str]], spare: tuple[str, ...] = ()) -> None:
     """Print a table. The `spare` columns are omitted if the terminal is too narrow."""
     grid = tables.Grid("", columns, rows, right=frozenset(columns), spare=spare, framed=False)

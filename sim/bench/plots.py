@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from sim.bench.results import SHARES, Figure, Run, figures
 
-_COLOURS: Final = ("#0072b2", "#d55e00", "#009e73", "#cc79a7", "#56b4e9", "#e69f00")
+COLOURS: Final = ("#0072b2", "#d55e00", "#009e73", "#cc79a7", "#56b4e9", "#e69f00")
 """Okabe and Ito's colours. People with any kind of colour vision can tell them apart."""
 STYLE: Final[Any] = {
     "font.size": 8,
@@ -45,12 +45,17 @@ def plot(runs: Sequence[Run], path: Path) -> None:
             _draw_latency(axes[1][column], shown, names)
             axes[0][column].set_title(fill(load, 24), fontsize=8)
         axes[1][0].set_ylabel("latency, ms")
-        canvas.savefig(path, metadata={"Date": None} if path.suffix == ".svg" else None)
+        save(canvas, path)
+
+
+def save(canvas: Any, path: Path) -> None:
+    """Write a plot to a file. An SVG file gets no date, so that the same figures give the same file."""
+    canvas.savefig(path, metadata={"Date": None} if path.suffix == ".svg" else None)
 
 
 def _colour(name: str, names: Sequence[str]) -> str:
     """Returns the colour of a system, the same in all parts of a plot."""
-    return _COLOURS[names.index(name) % len(_COLOURS)]
+    return COLOURS[names.index(name) % len(COLOURS)]
 
 
 def _draw_throughput(axes: Any, shown: Sequence[Figure], names: Sequence[str]) -> None:

@@ -7,8 +7,10 @@ the leader is asked over one connection, without retries. etcd's load client wor
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Sequence
+from typing import Any, Final
 
 import trio
 
@@ -16,16 +18,22 @@ from consensus import wire
 from node.io.config import Member, TlsFiles
 from node.io.credentials import Credentials
 from node.io.frames import FrameError, FrameStream, HandshakeError, connect
+from node.io.listen import listen
+from node.io.outbox import Outbox
+from node.io.reactor import HOST
 from node.protocol import Answer, Consistency, Hello, Ping, Pong, Query, QueryRefused
 from sim.bench.loads import Recorder
 from sim.bench.systems import DRAIN_S, BenchError
+from sim.exception_groups import first
 
-_PATIENCE_US = int(DRAIN_S * 1e6)
+_PATIENCE_US: Final = int(DRAIN_S * 1e6)
+_LINEARIZABLE: Final = int(Consistency.LINEARIZABLE)
+_OVER: Final = "the load is over"
 
 
 async def drive_reads(leader: Member, tls: TlsFiles, cluster: str, recorder: Recorder, queries: Sequence[bytes]) -> None:
-    """Put a closed loop of reads on the leader: each answer starts the next read. `queries` are used in turn. Raises BenchError
-    if the connection is lost."""
+    """Put a closed loop of reads on the leader: each answer starts the next read. `queries` are used in turn. Must run within
+    `node.io.reactor.run_hosted`. Raises BenchError if the connection is lost."""
     try:
         frames = await connect(leader.address.host, leader.address.port, Credentials(tls), cluster=cluster, expect_node=leader.id)
         try:
@@ -34,8 +42,8 @@ async def drive_reads(leader: Member, tls: TlsFiles, cluster: str, recorder: Rec
                 await _run_load(frames, recorder, queries)
         finally:
             await frames.aclose()
-    except (HandshakeError, FrameError, trio.BrokenResourceError) as error:
-        raise BenchError(f"the connection to the leader failed: {error}") from error
+    except* (HandshakeError, FrameError, trio.BrokenResourceError) as errors:
+        raise BenchError(f"the connection to the leader failed: {first(errors)}") from errors
     recorder.give_up()
 
 
@@ -43,28 +51,32 @@ async def _run_load(frames: FrameStream, recorder: Recorder, queries: Sequence[b
     """Send reads and receive answers until the load is over."""
     clock = time.perf_counter
     intended: dict[int, float] = {}
+    outbox = Outbox(frames, flush_soon=lambda outbox: None)
     number = 0
 
-    def begin(at: float) -> bytes:
+    def begin(at: float) -> None:
         nonlocal number
         number += 1
         intended[number] = at
-        query = queries[number % len(queries)]
-        return wire.encode(Query(number, int(Consistency.LINEARIZABLE), 0, _PATIENCE_US, query))
+        outbox.put(wire.encode(Query(number, _LINEARIZABLE, 0, _PATIENCE_US, queries[number % len(queries)])))
 
-    outgoing = [begin(at) for at in recorder.due(clock())]
-    while recorder.open:
-        await frames.send(outgoing)
-        messages = await frames.receive()
-        if not messages:
-            raise BenchError(f"the connection to the leader was lost: {frames.ended}")
+    def handle(messages: list[Any]) -> str | None:
         now = clock()
-        outgoing = []
         for message in messages:
             kind = type(message)
             if kind is Answer or kind is QueryRefused:
-                error = "" if kind is Answer else message.reason
-                if recorder.finish(intended.pop(message.request), now, error):
-                    outgoing.append(begin(now))
+                if recorder.finish(intended.pop(message.request), now, "" if kind is Answer else message.reason):
+                    begin(now)
             elif kind is Ping:
-                outgoing.append(wire.encode(Pong(message.stamp)))
+                outbox.put(wire.encode(Pong(message.stamp)))
+        outbox.flush()
+        return None if recorder.open else _OVER
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(outbox.run)
+        for at in recorder.due(clock()):
+            begin(at)
+        over = await listen(frames, HOST.get(), handle, math.inf) == _OVER
+        nursery.cancel_scope.cancel()
+    if not over:
+        raise BenchError(f"the connection to the leader was lost: {frames.ended}")

@@ -66,6 +66,8 @@ class Run:
     """Updates in one log entry; 0 if not measured."""
     updates_per_signature: float = 0.0
     """BFT only: updates that the client signed together; 0 if not measured."""
+    machine: str = ""
+    """Name of the machine on which it was measured."""
 
     @property
     def cores_used(self) -> float:
@@ -90,6 +92,8 @@ class Setting:
     """Processor cores of the machine."""
     cores_per_server: int
     """How many of them one server process can use."""
+    machine: str = ""
+    """The machine's name."""
 
 
 def summarise(setting: Setting, load: Load, repetition: int, seconds: float, measured: Measured) -> Run:
@@ -120,6 +124,7 @@ def summarise(setting: Setting, load: Load, repetition: int, seconds: float, mea
         client_cores=round(usage.client, 3),
         server_cores=round(servers, 3),
         other_cores=round(max(0.0, setting.cores - usage.client - servers - usage.idle), 3),
+        machine=setting.machine,
         **{name: round(value, 2) for name, value in measured.more.items()},
     )
 
@@ -151,8 +156,8 @@ def figures(runs: Iterable[Run]) -> list[Figure]:
 
 
 def parse_runs(rows: Any) -> list[Run]:
-    """Returns the runs from a result in JSON. Raises ValueError if the rows are not runs."""
+    """Returns the runs from a result in JSON. Raises ValueError if the rows are not runs. `machine` may be missing."""
     names = {field.name for field in fields(Run)}
-    if not isinstance(rows, list) or not all(isinstance(row, dict) and set(row) == names for row in rows):
+    if not isinstance(rows, list) or not all(isinstance(row, dict) and {*row, "machine"} == names for row in rows):
         raise ValueError("it has no list `runs` with the fields of this version")
     return [Run(**row) for row in rows]

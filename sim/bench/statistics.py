@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from math import ceil, exp, inf, log, sqrt
+from math import ceil, exp, inf, isfinite, log, sqrt
 from statistics import fmean, variance
 from typing import Final
 
@@ -23,6 +23,15 @@ class Interval:
     low: float
     high: float
     repetitions: int
+
+    def as_json(self) -> dict[str, float | None]:
+        """Returns the mean and the ends of the interval. The ends are None if the interval is infinite."""
+        known = isfinite(self.high)
+        return {
+            "mean": round(self.middle, 4),
+            "low": round(self.low, 4) if known else None,
+            "high": round(self.high, 4) if known else None,
+        }
 
 
 def percentile(ordered: Sequence[float], share: float) -> float:

@@ -6,6 +6,7 @@ repetition goes through the systems in reverse order. So a machine that becomes 
 
 from __future__ import annotations
 
+import gc
 import os
 import shutil
 import statistics
@@ -25,6 +26,7 @@ from sim.bench.apply import environment
 from sim.bench.loads import Load
 from sim.bench.results import Run, Setting, summarise
 from sim.bench.systems import BenchError, Missing, System
+from sim.bench.workers import machine_name
 from sim.native import node_program
 
 Open = Callable[[Path, int, int], AbstractContextManager[System]]
@@ -55,6 +57,16 @@ class Results:
     problems: list[str] = field(default_factory=list)
     missing: dict[str, str] = field(default_factory=dict)
     """Competitor that is not installed -> a text that names its package."""
+    machines: dict[str, dict[str, Any]] = field(default_factory=dict)
+    """Name of a machine that has measured -> its description (`describe_machine`)."""
+
+    def add(self, other: Results) -> None:
+        """Add the results of another repetition."""
+        self.runs += other.runs
+        self.problems += other.problems
+        self.missing = other.missing | self.missing
+        for name, description in other.machines.items():
+            self.machines.setdefault(name, description)
 
 
 def check_bytes(in_flight: int, size: int) -> None:
@@ -72,13 +84,28 @@ def measure_all(
 ) -> Results:
     """Put all loads on all systems, `repeat` times. `seconds`: the measured time of each load. `folder`: where the nodes' data is
     stored; None: the temp folder. `say` receives progress messages."""
-    results = Results()
+    results = Results(machines={machine_name(): describe_machine(folder)})
     for repetition in range(1, repeat + 1):
-        for contender in contenders if repetition % 2 else reversed(contenders):
+        for contender in _in_order(contenders, repetition):
             if contender.system not in results.missing:
                 say(f"{repetition} of {repeat}: {contender.nodes} nodes of {contender.system}, {contender.value_bytes} bytes")
                 _measure_one(contender, repetition, seconds, folder, say, results)
     return results
+
+
+def measure_repetition(contenders: Sequence[Contender], seconds: float, folder: Path | None, repetition: int) -> Results:
+    """Like `measure_all`, but only one repetition, for a worker of `--engine`. Problems name this machine."""
+    machine = machine_name()
+    results = Results(machines={machine: describe_machine(folder)})
+    for contender in _in_order(contenders, repetition):
+        _measure_one(contender, repetition, seconds, folder, lambda words: None, results)
+    results.problems = [f"on {machine}: {problem}" for problem in results.problems]
+    results.missing = {f"{name} on {machine}": f"on {machine}: {text}" for name, text in results.missing.items()}
+    return results
+
+
+def _in_order(contenders: Sequence[Contender], repetition: int) -> Sequence[Contender]:
+    return contenders if repetition % 2 else contenders[::-1]
 
 
 def _measure_one(
@@ -90,10 +117,14 @@ def _measure_one(
     try:
         with (OWN | PEERS)[name](home, contender.nodes, contender.value_bytes) as system:
             setting = Setting(
-                name, system.version, contender.nodes, contender.value_bytes, os.cpu_count() or 1, system.cores_per_server
-            )
+                name, system.version, contender.nodes, contender.value_bytes, os.cpu_count() or 1, system.cores_per_server,
+                machine_name(),
+            )  # fmt: skip
             for load in contender.loads:
                 say(f"    {load}")
+                # A garbage collection that visits all objects of this program would stop the load client for 0.1 s.
+                gc.collect()
+                gc.freeze()
                 try:
                     measured = system.measure(load, min(2.0, seconds / 3), seconds)
                     results.runs.append(summarise(setting, load, repetition, seconds, measured))

@@ -12,19 +12,14 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, ProcessPoolExecutor
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any
 
 from sim import native
+from sim.engine import EngineError as EngineError
+from sim.engine import connected
 from sim.explore import spawned
 from sim.explore.request import Request
 from sim.explore.sources import fingerprint
-
-PATIENCE: Final = "10s"
-"""How long to wait for an answer of the dask scheduler."""
-
-
-class EngineError(Exception):
-    """The engine does not exist or cannot be used. The text says what to do."""
 
 
 @dataclass(slots=True)
@@ -79,27 +74,5 @@ def processes(jobs: int, request: Request, method: str = "") -> Iterator[Engine]
 @contextlib.contextmanager
 def cluster(address: str, request: Request) -> Iterator[Engine]:
     """Connect to a dask.distributed cluster. `address`: that of its scheduler. Raises EngineError."""
-    try:
-        from distributed import Client
-    except ImportError:
-        raise EngineError(
-            "--engine needs dask.distributed, the optional extra `cluster`: pip install -c constraints.txt -e '.[cluster]'"
-        ) from None
-    try:
-        client = Client(address, timeout=PATIENCE)
-    except (OSError, ValueError, TimeoutError) as error:
-        raise EngineError(f"--engine {address}: no scheduler answers there: {error}") from None
-    try:
-        threads = sum(worker["nthreads"] for worker in client.scheduler_info(n_workers=-1)["workers"].values())
-        if not threads:
-            raise EngineError(
-                f"--engine {address}: the scheduler has no workers; in a checkout of this commit, run: dask worker {address}"
-            )
-        executor = client.get_executor(pure=False, retries=2)
-        try:
-            words = f"{threads} workers at {address}"
-            yield Engine(executor, threads, fingerprint(request.modules()), lambda: None, words)
-        finally:
-            executor.shutdown(wait=False)
-    finally:
-        client.close()
+    with connected(address) as (executor, threads):
+        yield Engine(executor, threads, fingerprint(request.modules()), lambda: None, f"{threads} workers at {address}")

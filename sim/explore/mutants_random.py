@@ -37,7 +37,7 @@ RESULTS: Final = (CAUGHT, TESTED, SURVIVED, EQUIVALENT, SAME, NOT_RUN)
 control's, but no check failed. `equivalent`: no run failed, and it is known why the change is no bug
 (`sim.explore.mutants_equivalent`). `same behaviour`: on all seeds, every message and answer was the same as in the control.
 `never evaluated`: no seed evaluated the condition."""
-LONGEST_S: Final = 3.0
+LONGEST_S: Final = 6.0
 """Limit on the processor time of each run of the control, in seconds. Slower runs are left out. After `MOST_HANGS` slower runs
 (`sim.explore.mutants_worker`), a worker process also leaves out the rest of its runs."""
 MOST_MISSING: Final = 0.5
@@ -116,7 +116,7 @@ class Control:
 class Draw:
     """Which random mutants are tested, and how. `draw`: the number of the draw, which determines the order of all possible
     changes (`sim.explore.conditions`). `count`: how many changes are tested, from the first on. `first`: the first seed.
-    `budget`: time limit in seconds for the seeds of a mutant, and again for its unit tests."""
+    `budget`: time limit in seconds for the seeds of a mutant. Its unit tests may take three times as long."""
 
     protocol: str
     draw: int
@@ -189,7 +189,7 @@ def run_mutant(mutant: Mutant, draw: Draw, control: Control) -> Fate:
     if argument:
         fate.result, fate.text = EQUIVALENT, argument
         return fate
-    test = failing_test(mutant.name, draw.budget)
+    test = failing_test(mutant.name, 3 * draw.budget)
     if test:
         fate.result, fate.by = TESTED, test
     fate.truncated = fate.truncated or test is None

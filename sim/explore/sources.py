@@ -5,30 +5,14 @@ from __future__ import annotations
 
 import hashlib
 import importlib.util
-import platform
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final
 
-ROOT: Final = Path(__file__).parents[2]
-PACKAGES: Final = ("consensus", "node", "sim")
+from sim.engine import LOADED
 
 
 class OtherSources(Exception):
     """A worker runs different code than the main process."""
-
-
-def _of_packages() -> str:
-    digest = hashlib.sha256(platform.python_version().encode())
-    for package in PACKAGES:
-        for path in sorted((ROOT / package).rglob("*.py")):
-            digest.update(path.relative_to(ROOT).as_posix().encode() + b"\0" + path.read_bytes() + b"\0")
-    return digest.hexdigest()
-
-
-LOADED: Final = _of_packages()
-"""Hash of the Python version and the project's packages. It is computed on import, because files that change later do not affect
-this process."""
 
 
 def fingerprint(modules: Sequence[str] = ()) -> str:

@@ -33,7 +33,7 @@ def make(advice: str = "") -> Path:
         say(f"\r  {seconds:4.0f} s  {words}  " if terminal else f"  {seconds:4.0f} s  {words}", "" if terminal else "\n")
 
     say(
-        f"compiling {len(MODULES)} modules of the simulator, once for these sources: 3 to 4 minutes on two cores"
+        f"compiling {len(MODULES)} modules of the simulator, once for these sources: 2 to 5 minutes on two cores"
         + (f" ({advice})" if advice else "")
     )
     try:

@@ -35,7 +35,10 @@ _PACKAGES: Final = {
         "unapplied waiting writes"
     ),
     "node.kv": "machine",
-    "node.io": "client_connection frames intake listen memory mistakes outbox peers reactor server turn_times",
+    "node.io": (
+        "client_bft_writes client_bundles client_commands client_connection client_link client_pending client_sender "
+        "client_writes direct disk frames intake lanes listen memory mistakes outbox peers reactor server turn_times"
+    ),
     "sim.byzantine": "keys",
     "sim.check": "acknowledged_writes claims history linear replicated",
     "sim.faults": "running",

@@ -5,18 +5,53 @@ from __future__ import annotations
 
 import os
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
+
+from mypyc.build import mypycify
+from setuptools import Distribution
+from setuptools.command.build_ext import build_ext
 
 from sim.native.modules import level, source
 
 SETTINGS = "[mypy]\nstrict = True\nfollow_untyped_imports = False\nignore_missing_imports = True\n"
+CORES = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else 1
+
+
+class FileByFile(build_ext):  # type: ignore[misc]
+    """Compiles the C files of an extension in parallel. setuptools does that only with whole extensions, and nearly all the code
+    is in one of them."""
+
+    def build_extensions(self) -> None:
+        self._compile = self.compiler.compile
+        self.compiler.compile = self._compile_each
+        with ThreadPoolExecutor(CORES) as self._pool:
+            super().build_extensions()
+
+    def _compile_each(self, sources: list[str], **options: Any) -> list[str]:
+        """Compile C files, and return their object files."""
+        modules = [source for source in sources if "___" in source]  # mypyc writes the module `a.b` as `a___b`
+        shared = self._precompile_headers(options) if modules else []
+
+        def compile_one(source: str) -> str:
+            return str(self._compile([source], **options, extra_preargs=shared if source in modules else [])[0])
+
+        return list(self._pool.map(compile_one, sources))
+
+    def _precompile_headers(self, options: dict[str, Any]) -> list[str]:
+        """Parse the headers that all modules include, which takes longer than compiling most of the modules. Returns the compiler
+        options with which the result is used."""
+        text = "".join(f'#include "{path.name}"\n' for path in sorted(Path("c").glob("__native_*.h"), key=lambda p: len(p.name)))
+        for name in ("c/headers.h", "c/headers.c"):
+            Path(name).write_text(text, encoding="utf-8")
+        (made,) = self._compile(["c/headers.c"], **options, extra_preargs=["-x", "c-header"])
+        Path(made).rename("c/headers.h.gch")
+        return ["-include", "c/headers.h"]
 
 
 def main() -> None:
     """Compile the modules. Each extension gets the same path in FOLDER as its module has in the sources."""
-    from mypyc.build import mypycify
-    from setuptools import Distribution
-
     made, *modules = sys.argv[1:]
     settings = Path("native.ini")
     settings.write_text(SETTINGS, encoding="utf-8")
@@ -28,10 +63,11 @@ def main() -> None:
         target_dir="c",
     )
     distribution = Distribution({"name": "native", "ext_modules": extensions})
+    distribution.cmdclass["build_ext"] = FileByFile
     command = distribution.get_command_obj("build_ext")
     command.build_lib = made
     command.build_temp = "objects"
-    command.parallel = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else 1
+    command.parallel = CORES
     command.ensure_finalized()
     command.run()
 

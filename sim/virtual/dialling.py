@@ -13,7 +13,7 @@ from node.io.client import Client as ProjectClient
 from node.io.client import open_client
 from node.io.client_types import EventHook, Signing
 from node.io.config import Address, Member
-from node.io.frames import FrameStream
+from node.io.direct import Direct
 from node.protocol import Ping, Pong, SignedOpen, SignedSubmit
 from sim.byzantine.committee import notary
 from sim.virtual.connection import HANG_UP, Connection
@@ -26,10 +26,10 @@ if TYPE_CHECKING:
 
 
 class Frames:
-    """The part of `node.io.frames.FrameStream` that a client uses, over a simulated connection."""
+    """Implements `node.io.frames.Frames` over a simulated connection."""
 
-    max_frame = wire.MAX_FRAME
-    direct = None
+    max_frame: int = wire.MAX_FRAME
+    direct: Direct | None = None
     read_at = 0.0
     """When a part of a message last arrived. Always 0 here, because messages arrive as a whole."""
 
@@ -131,7 +131,7 @@ class Dialler:
             signing = Signing(world.may_lie, key, clock=lambda: world.timeline.now * 1000)
         return open_client(self.members(), cluster=CLUSTER, name=name, seed=seed, events=events, dial=self.dial, signing=signing)
 
-    async def dial(self, member: Member) -> FrameStream:
+    async def dial(self, member: Member) -> Frames:
         """Connect to a node. Waits forever if the node does not answer, for example because it has no power. See
         `node.io.client_link.Dial`."""
         connection = Connection(cast("Client", self), self.world.hosts[member.id])
@@ -144,7 +144,7 @@ class Dialler:
         except BaseException:
             self.forget(connection)
             raise
-        return cast(FrameStream, frames)
+        return frames
 
     def forget(self, connection: Connection) -> None:
         """Remove a closed connection."""

@@ -14,7 +14,7 @@ from consensus import wire
 from node.blocks import PLACES
 from node.io.client_link import Dial
 from node.io.config import Member
-from node.io.frames import FrameError, FrameStream, HandshakeError
+from node.io.frames import FrameError, Frames, HandshakeError
 from node.protocol import Consistency, Hello, OpenSession, Query, Status, StatusRequest, Submit
 
 CLOSED: Final = (OSError, HandshakeError, FrameError, trio.BrokenResourceError, trio.ClosedResourceError)
@@ -58,10 +58,10 @@ class Attacker:
                 pass  # the node refuses or closes the connection, as it should
             await trio.sleep(self._rng.uniform(0.02, 0.1))
 
-    async def _send(self, stream: FrameStream, messages: Sequence[Any]) -> None:
+    async def _send(self, stream: Frames, messages: Sequence[Any]) -> None:
         await stream.send([wire.encode(message) for message in messages])
 
-    async def greedy(self, stream: FrameStream, name: str) -> None:
+    async def greedy(self, stream: Frames, name: str) -> None:
         """Open many sessions (numbered series of commands) and send many queries that wait for a quorum: far more of both than a
         node allows one client."""
         for number in range(20):
@@ -71,7 +71,7 @@ class Attacker:
             if not await _read_answers(stream, 0.05):
                 return
 
-    async def flooding(self, stream: FrameStream, name: str) -> None:
+    async def flooding(self, stream: Frames, name: str) -> None:
         """Send commands that must be refused, as fast as the node reads them."""
         for _ in range(50):
             bad = [Submit(self._rng.getrandbits(40), 0, [1], [b"nonsense"]) for _ in range(100)]
@@ -80,13 +80,13 @@ class Attacker:
             if not await _read_answers(stream, 0.02):
                 return
 
-    async def never_reading(self, stream: FrameStream, name: str) -> None:
+    async def never_reading(self, stream: Frames, name: str) -> None:
         """Send hundreds of queries and read no answers."""
         await self._send(stream, [Query(n, 0, 0, PATIENCE_US, self._query) for n in range(400)])
         self.counts[name] += 1
         await trio.sleep(3)
 
-    async def guessing(self, stream: FrameStream, name: str) -> None:
+    async def guessing(self, stream: Frames, name: str) -> None:
         """Write in the sessions of other clients, also in those that are yet to be opened. If a node accepted this, it would
         take the owner's later writes for duplicates. A session's number can be guessed from the length of the log."""
         for _ in range(20):
@@ -108,7 +108,7 @@ class Attacker:
             self.counts[name] += 1
             await trio.sleep(0.2)
 
-    async def invalid_bytes(self, stream: FrameStream, name: str) -> None:
+    async def invalid_bytes(self, stream: Frames, name: str) -> None:
         """Send a frame that is not a valid message but takes long to decode."""
         body = b"\xdd" + struct.pack(">I", EMPTY_MAPS) + b"\x80" * EMPTY_MAPS
         await stream.stream.send_all(struct.pack(">I", len(body)) + body)
@@ -116,9 +116,9 @@ class Attacker:
         while await stream.receive():
             pass
 
-    async def crowding(self, stream: FrameStream, name: str) -> None:
+    async def crowding(self, stream: Frames, name: str) -> None:
         """Keep many connections open."""
-        held: list[FrameStream] = []
+        held: list[Frames] = []
         try:
             for _ in range(30):
                 with trio.move_on_after(1):
@@ -130,7 +130,7 @@ class Attacker:
                 await other.aclose()
 
 
-async def _read_answers(stream: FrameStream, seconds: float) -> bool:
+async def _read_answers(stream: Frames, seconds: float) -> bool:
     """Read for at most `seconds`. Returns whether the connection is still open."""
     with trio.move_on_after(seconds):
         while await stream.receive():
@@ -139,7 +139,7 @@ async def _read_answers(stream: FrameStream, seconds: float) -> bool:
     return True
 
 
-Attack = Callable[[Attacker, FrameStream, str], Awaitable[None]]
+Attack = Callable[[Attacker, Frames, str], Awaitable[None]]
 WAYS: Final[tuple[Attack, ...]] = (
     Attacker.greedy,
     Attacker.flooding,

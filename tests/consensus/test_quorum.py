@@ -106,3 +106,13 @@ def test_every_election_quorum_meets_every_commit_that_spans_domains(values: lis
     index = min(quorum.reached_by_quorum(groups, reached), quorum.reached_in_domains(reached, domains, count))
     having = {node for node in NODES if reached[node] >= index}
     assert all(having & electing for electing in quorums(groups))
+
+
+@pytest.mark.parametrize("size", range(1, 8))
+def test_the_most_witnesses_are_one_fewer_than_a_majority(size: int) -> None:
+    assert quorum.most_witnesses(size) == quorum.majority(NODES[:size]) - 1
+
+
+@pytest.mark.parametrize(("failed", "expected"), [("", 1), ("a", 0), ("ab", -1), ("abc", -2)])
+def test_each_failed_member_leaves_one_spare_member_fewer_until_all_have_failed(failed: str, expected: int) -> None:
+    assert quorum.spare([("a", "b", "c")], failed) == expected

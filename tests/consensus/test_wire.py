@@ -251,3 +251,26 @@ def test_an_older_receiver_gets_only_the_fields_that_it_knows_and_they_have_defa
     shorter = msgpack.packb(msgpack.unpackb(older)[:-1])
     with pytest.raises(wire.WireError, match="AppendEntriesReply has 9 fields, got 7"):
         wire.decode(shorter)
+
+
+def test_this_program_speaks_exactly_the_versions_from_the_oldest_to_its_own() -> None:
+    spoken = [version for version in range(wire.VERSION + 3) if wire.speaks(version)]
+    assert spoken == list(range(wire.OLDEST, wire.VERSION + 1))
+
+
+def test_a_field_of_any_type_takes_every_value_but_no_long_one_from_an_untrusted_sender(monkeypatch: pytest.MonkeyPatch) -> None:
+    for table in ("_by_kind", "_kind_of", "_fields_of", "_lists_of"):
+        monkeypatch.setattr(wire, table, dict(getattr(wire, table)))
+    free = dataclasses.make_dataclass("free", [("value", Any)], slots=True)
+    wire.register(18)(free)
+    for value in (None, -1, "text", [[b"x"]]):
+        assert decode(encode(free(value)), {18}) == free(value)
+    long = free(bytes(wire.SHORT))
+    assert decode(encode(long)) == long
+    with pytest.raises(WireError, match=f"kind 18 may have at most {wire.SHORT} bytes"):
+        decode(encode(long), {18})
+
+
+def test_a_long_body_that_begins_with_an_empty_array_is_not_a_message() -> None:
+    with pytest.raises(WireError, match="not a message: expected an array"):
+        decode(msgpack.packb([]) + bytes(wire.SHORT), {5})

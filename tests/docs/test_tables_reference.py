@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from sim.bench.results import Run
+from sim.bench.wan.results import WanRun
 from sim.explore.mutants_table import MutantRow
 from sim.explore.seed_table import SeedRow
 from sim.report.run_tables import TABLES
@@ -21,6 +22,7 @@ ROWS: dict[str, type[Any]] = {
     "seeds": SeedRow,
     "mutants": MutantRow,
     "Benchmarks": Run,
+    "Benchmarks between regions": WanRun,
 }
 TYPES = {"integer": int, "number": float, "text": str, "JSON": str, "true or false": bool}
 

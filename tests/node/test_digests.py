@@ -9,7 +9,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from node.digests import KEPT, DigestWatch
+from node.digests import KEPT, ByzantineDigestWatch, DigestWatch
 from node.protocol import DigestReport
 
 GOOD, BAD, WORSE = b"g" * 32, b"b" * 32, b"w" * 32
@@ -155,3 +155,18 @@ def test_no_replica_is_named_whose_report_equals_the_majoritys_and_memory_is_lim
                 assert values.count(best) >= 3
                 assert said[index][found.node] != best
     assert len(one._marks) <= KEPT
+
+
+def test_only_the_newest_findings_are_remembered() -> None:
+    one = watch()
+    for index in range(1, 5 * KEPT + 1):
+        one.add("n1", report(index))
+        one.add("n2", report(index, BAD))
+    assert [index for _, index in one._found] == list(range(KEPT + 1, 5 * KEPT + 1))
+
+
+def test_a_byzantine_watch_knows_a_mark_once_any_member_has_reported_it() -> None:
+    one = ByzantineDigestWatch("n1", ["n1", "n2", "n3", "n4"])
+    one.add("n3", report(5))
+    assert one.knows(5)
+    assert not one.knows(6)

@@ -225,3 +225,26 @@ def test_random_bytes_raise_no_proof_and_no_other_exception(blocks: list[bytes],
 def test_the_first_entry_of_a_block_follows_the_last_of_its_parent() -> None:
     for parent, child in itertools.pairwise(PATH):
         assert first_index(child) == parent.index + 1
+
+
+def test_a_complete_proof_in_another_format_version_is_refused_with_both_versions() -> None:
+    with pytest.raises(NoProof, match="format version 2; this program reads version 1"):
+        from_json(json.dumps({**to_json(forged()), "version": 2}))
+
+
+@pytest.mark.parametrize("change", [{"epoch": "1"}, {"index": 3.0}, {"kind": True}, {"cluster": 7}])
+def test_a_proof_with_a_field_of_a_wrong_type_is_refused(change: dict[str, object]) -> None:
+    with pytest.raises(NoProof, match="not a proof"):
+        from_json(json.dumps({**to_json(forged()), **change}))
+
+
+def test_an_entry_whose_payload_is_no_longer_stored_has_no_proof() -> None:
+    with pytest.raises(NoProof, match="payload of entry 1 is no longer stored"):
+        prove(COMMITTEE, PATH, certify(PATH[-1]), lambda digest: None, 1)
+
+
+def test_no_proof_is_made_that_has_more_blocks_than_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("node.finality.MOST_BLOCKS", 2)
+    assert len(proof_of(PATH, 1).blocks) == 2
+    with pytest.raises(NoProof, match="only 3 blocks later; a proof holds 2"):
+        proof_of(PATH, PATH[1].index)

@@ -117,3 +117,21 @@ def _check_frozen_digest(before: list, after: list, most: int, interrupted: bool
     fresh.values = dict(parts.values)
     fresh.tree.changed.update(dict.fromkeys(fresh.values))
     assert parts.digest() == fresh.digest()
+
+
+def test_a_digest_that_begins_before_the_last_one_is_finished_covers_the_changes_of_both() -> None:
+    parts, built_once = Parts(), Parts()
+    for names in (range(3), range(3, 6)):
+        parts.set(names, 1)
+        parts.tree.freeze(parts.hash_of)
+    built_once.set(range(6), 1)
+    assert parts.tree.advance(FEW) == built_once.digest()
+
+
+def test_removing_a_part_keeps_the_others_in_its_bucket() -> None:
+    parts, built_once = Parts(), Parts()
+    parts.set(range(0, 2 * hash_tree.BUCKETS, hash_tree.BUCKETS), 1)
+    parts.digest()
+    parts.set(range(hash_tree.BUCKETS, hash_tree.BUCKETS + 1), None)
+    built_once.set(range(1), 1)
+    assert parts.digest() == built_once.digest()

@@ -8,7 +8,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node.kv import KvMachine, append, cas, get, put
-from node.kv.machine import BAD, CHUNK, FULL, LONG_MISMATCH, MAX_KEY, MAX_RETURNED, MAX_VALUE, MISMATCH, OK
+from node.kv.machine import BAD, FULL, LONG_MISMATCH, MAX_KEY, MAX_RETURNED, MAX_VALUE, MISMATCH, OK, PUT, _value_at
+from node.kv.snapshots import CHUNK
 from node.machine import QueryError
 
 _key = st.sampled_from([b"", b"a", b"b", b"\x00\xff"])
@@ -146,3 +147,18 @@ def test_a_failed_compare_and_set_returns_the_value_or_only_its_length_if_it_is_
     ):
         machine.apply([put(b"k", bytes(length))])
         assert msgpack.unpackb(machine.apply([cas(b"k", None, b"x")])[0]) == result
+
+
+_sized = st.sampled_from([0, 1, 254, 255, 256, 257, 1024]).map(lambda size: b"\xc4" * size)
+
+
+@settings(max_examples=300, deadline=None)
+@given(_sized, _sized | st.just(bytes(65_535)) | st.just(bytes(65_536)), st.data())
+def test_the_shortcut_for_puts_reads_what_msgpack_reads(key: bytes, value: bytes, data: st.DataObject) -> None:
+    command = put(key, value)
+    assert bool(_value_at(command)) == (len(key) < 256 and len(value) < 65_536)
+    at = data.draw(st.sampled_from([0, 1, 2, 3, 4 + len(key), 5 + len(key), 6 + len(key), len(command)]))
+    changed = command[:at] + data.draw(st.binary(max_size=2)) + command[at + data.draw(st.sampled_from([0, 1, 2, 1 << 20])) :]
+    for one in (command, changed):
+        if begin := _value_at(one):
+            assert msgpack.unpackb(one) == [PUT, one[4 : 4 + one[3]], one[begin:]]

@@ -80,3 +80,14 @@ def test_the_lead_has_a_limit_and_vanishes_when_the_log_stands_still() -> None:
         target.heard("n1", 5, entry)
         target.heard("n2", 5, entry)
     assert lead.entries == 0
+
+
+def test_answers_differ_only_if_enough_nodes_have_answered_and_not_all_from_the_same_entry() -> None:
+    target = TargetEntry(3, Lead())
+    target.heard("n1", 10, 0)
+    target.heard("n2", 11, 0)
+    assert not target.differ()
+    target.heard("n3", 11, 0)
+    assert target.differ()
+    target.heard("n1", 11, 0)
+    assert not target.differ()

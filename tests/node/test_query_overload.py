@@ -149,3 +149,34 @@ def test_answered_queries_do_not_stay_in_memory_until_half_of_their_time_limit()
         one.add("a", query(request, ANY, patience=60_000_000), request * 100)
         assert taken(one, request * 100) == request
     assert len(one._check_times) <= 2 * one.capacity + 1
+
+
+def test_a_client_that_gives_way_loses_its_own_query_and_not_a_newer_one_of_another_client() -> None:
+    one = desk(capacity=4)
+    for request, owner in enumerate(["greedy", "greedy", "greedy", "modest"]):
+        one.add(owner, query(request, LINEARIZABLE), 0, owner)
+    refused = one.add("late", query(4, LINEARIZABLE), 0, "late")
+    assert refused is not None
+    assert (refused[0], refused[1].request) == ("greedy", 2)
+
+
+@pytest.mark.parametrize("refuse_late", [False, True])
+def test_a_query_without_a_cheaper_one_is_refused_after_its_time_limit_unless_that_is_switched_off(refuse_late: bool) -> None:
+    one = QueryDesk(8, PACE, FRESH, 0, Settings(refuse_late=refuse_late, model=1))
+    one.add("a", query(1, ANY, patience=2_000), 0)
+    refused: list[Any] = []
+    assert list(one.take_overdue(1_500, lambda _: None, refused)) == refused == []
+    assert len(one._check_times) == refuse_late
+    assert list(one.take_overdue(2_001, lambda _: None, refused)) == []
+    assert len(refused) == refuse_late
+    assert ready(one, 2_001) == ([] if refuse_late else [1])
+
+
+def test_a_new_query_is_refused_if_all_queries_of_the_client_with_the_most_are_pinned() -> None:
+    one = desk(capacity=3)
+    for request in range(3):
+        one.add("greedy", query(request, ANY, entry=9), 0, "greedy")
+    assert ready(one, 0) == []
+    refused = one.add("modest", query(3, LINEARIZABLE), 0, "modest")
+    assert refused is not None
+    assert (refused[0], refused[1].code, len(one.pinned)) == ("modest", Code.BUSY, 3)

@@ -15,6 +15,7 @@ from node.blocks import MOST_GROUPS, PLACES, WINDOW, commands_group, decode_bloc
 from node.clients import MOST_MISSED
 from node.kv import KvMachine, get, put
 from node.protocol import (
+    ChangeMembers,
     Code,
     Consistency,
     Leader,
@@ -364,3 +365,22 @@ def test_slow_commands_of_one_message_are_divided_into_many_entries_in_order() -
     assert [seq for group in groups for seq in group[3]] == list(seqs)
     assert all(len(payload) <= 1_100 for _, payload in bench.core.proposed)
     assert len(bench.core.proposed) > 3
+
+
+def test_a_closed_connection_does_not_take_away_the_refusal_for_another_one() -> None:
+    bench = leading()
+    bench.core.refusal = Refusal(RefusalCode.NO_QUORUM, "no quorum")
+    for who in ("alice", "bob"):
+        bench.replica.receive_client(who, OpenSession(1), bench.now)
+    bench.replica.client_gone("bob")
+    assert [(who, type(message)) for who, message in bench.turn().clients] == [("alice", Refused)]
+
+
+@pytest.mark.parametrize("operator", [False, True])
+def test_a_request_to_change_the_members_needs_the_certificate_of_the_operator(operator: bool) -> None:
+    bench = leading()
+    owner = bench.replica.settings.operator if operator else "client/eve"
+    bench.replica.receive_client("alice", ChangeMembers(7, [], []), bench.now, owner)
+    (answer,) = said(bench)
+    assert answer.request == 7
+    assert ("only the operator" in answer.reason) is not operator

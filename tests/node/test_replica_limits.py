@@ -10,7 +10,7 @@ from consensus.core import Refusal, RefusalCode
 from node.blocks import PLACES, commands_group, decode_block, limits_group, open_group
 from node.kv import KvMachine, cas, get, put
 from node.kv.machine import FAILED, FULL, KEY_COST, OK
-from node.limits import Limits
+from node.limits import DEFAULT, Limits
 from node.machine import ApplyFailed
 from node.protocol import Code, OpenSession, Outcome, Refused, SessionOpened, Submit
 from node.replica import Settings
@@ -190,3 +190,10 @@ def test_requests_that_are_never_proposed_leave_nothing_in_memory() -> None:
         bench.core.refusal = Refusal(code, "not now")
         propose(bench, "eve's", Submit(PLACES * 950, 0, [1], [put(b"k", b"")]), EVE)
         assert (desk._reply_to, desk._claimed) == ({}, {})
+
+
+def test_the_first_limits_come_from_the_configuration_only_if_requests_are_signed() -> None:
+    settings = Settings(max_sessions=7, limits_revision=3)
+    first = settings.first_limits(signed=True)
+    assert (first.sessions, first.revision) == (7, 0)
+    assert settings.first_limits(signed=False) == DEFAULT

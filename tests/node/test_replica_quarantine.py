@@ -136,6 +136,7 @@ def test_a_digest_that_is_ready_after_the_state_was_found_wrong_does_not_end_the
             sent += bench.commit(commands_group(PLACES, 0, list(range(first, first + 5)), commands)).peers
             sent += bench.commit(kind=EntryKind.DIGEST).peers
         while bench.state.digest_unfinished:
+            bench.now = bench.replica.deadline
             sent += bench.turn().peers
         return [message for to, message in sent if to == "n2" and type(message) is DigestReport]
 

@@ -7,6 +7,7 @@ import pytest
 from replica_bench import Bench
 from replica_requests import SESSION, ask, commit_proposed, leading, said, submit
 
+from consensus.core import NEVER
 from node.blocks import commands_group
 from node.kv import append, get
 from node.pinned_queries import HOLD
@@ -130,3 +131,14 @@ def test_the_status_counts_the_answers_to_clients_but_not_those_to_the_node_itse
         bench.replica.receive_client("alice", Query(request, Consistency.ANY, 0, 100_000, query), bench.now, owner)
     assert [type(answer) for answer in said(bench)].count(Answer) == 3
     assert bench.replica.status(bench.now)["queries_answered"] == 2
+
+
+def test_a_query_that_has_waited_half_of_its_time_limit_gets_the_result_of_a_cheaper_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    bench = Bench(Settings(barrier=NEVER, digest=NEVER, model=1_000_000))
+    monkeypatch.setattr(bench.state, "cheaper", lambda query: b"cheap")
+    monkeypatch.setattr(bench.state, "query", lambda query: query + b" result")
+    for request in (1, 2):
+        bench.replica.receive_client("alice", Query(request, Consistency.ANY, 0, 100_000, b"full"), bench.now)
+    assert [(answer.request, answer.result) for answer in said(bench)] == [(1, b"full result")]
+    bench.now += 50_000
+    assert [(answer.request, answer.result) for answer in said(bench)] == [(2, b"cheap result")]

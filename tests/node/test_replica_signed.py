@@ -265,6 +265,13 @@ def test_a_connection_that_sends_an_invalid_signature_is_dropped_after_one_verif
     assert len(one.core.proposed) == 2
 
 
+def test_a_dropped_connection_gets_no_status() -> None:
+    one = bench()
+    ask(one, "liar", SignedOpen(BOB.key, 1, ANN.open(1).signature))
+    assert ask(one, "liar", StatusRequest(1)) == []
+    assert len(ask(one, "bob", StatusRequest(1))) == 1
+
+
 def test_no_connection_is_dropped_for_a_command_that_the_machine_refuses() -> None:
     one = bench()
     one.replica.receive_client("ann", ANN.submit(LATER, 0, [1], [b"nonsense"]), one.now)

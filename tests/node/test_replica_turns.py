@@ -7,7 +7,7 @@ from replica_bench import Bench
 
 from consensus.core import NEVER, EntryKind
 from node.blocks import PLACES, commands_group, open_group
-from node.digest_marks import LONGEST, PART
+from node.digest_marks import LONGEST, PART, PORTION_PAUSE
 from node.kv import get, put
 from node.protocol import Consistency, OpenSession, Query, StateWanted, StatusRequest
 from node.replica import Settings
@@ -71,8 +71,11 @@ def test_a_large_state_is_hashed_over_several_turns_and_compared_less_often(keys
     effects = bench.commit(kind=EntryKind.DIGEST)
     turns = 1
     while not effects.peers:
-        assert effects.again
-        assert bench.replica.idle_until(bench.now) == 0
+        assert not effects.again
+        if turns > 1:
+            assert not bench.turn().peers
+            assert bench.replica.idle_until(bench.now) == bench.now + 1_000 * PORTION_PAUSE, "others get the processor meanwhile"
+        bench.now = max(bench.now, bench.replica.deadline)
         effects = bench.turn()
         turns += 1
     assert turns == -(-keys // 1_000)
@@ -80,3 +83,17 @@ def test_a_large_state_is_hashed_over_several_turns_and_compared_less_often(keys
     assert bench.replica._marks.deadline == bench.now + intervals * interval
     bench.replica.receive_peer("n2", StateWanted(0), bench.now)
     assert bench.replica._marks.deadline == bench.now + interval, "n2 waits for the next comparison"
+
+
+def test_the_portions_of_a_long_digest_grow_and_no_further_mark_is_proposed_meanwhile() -> None:
+    bench = Bench(Settings(barrier=NEVER, digest=1, digest_parts=1))
+    bench.commit(open_group("elsewhere", 1))
+    bench.commit(commands_group(PLACES, 0, list(range(1, 1_001)), [put(b"%d" % key, b"") for key in range(1_000)]))
+    bench.commit(kind=EntryKind.DIGEST)
+    turns = 0
+    while bench.state.digest_unfinished:
+        assert not bench.replica._may_mark()
+        bench.now += PORTION_PAUSE
+        bench.turn()
+        turns += 1
+    assert 100 < turns < 300

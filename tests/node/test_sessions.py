@@ -13,6 +13,7 @@ from session_table import Tally, apply, chain
 from node.blocks import PLACES, commands_group, decode_block, encode_block, expire_group, open_group
 from node.limits import Limits
 from node.protocol import Code, Outcome, Refused
+from node.session import Session, excess_of
 from node.sessions import Sessions
 
 
@@ -300,3 +301,24 @@ def test_the_digest_depends_only_on_the_table_and_not_on_earlier_digests(steps: 
     if len(table):
         fresh.expire(*next(iter(table.last_used().items())))
         assert fresh.digest() != table.digest()
+
+
+@settings(max_examples=300, deadline=None)
+@given(
+    st.lists(st.tuples(st.sampled_from(["remember", "settle", "look"]), st.sets(st.integers(1, 12), min_size=1), st.booleans()))
+)
+def test_a_session_remembers_the_same_whether_or_not_somebody_looks_at_its_results(steps: list[Any]) -> None:
+    session, model = Session(0), dict[int, Any]()
+    for index, (step, numbers, long) in enumerate(steps):
+        seqs = [seq for seq in sorted(session.low + number for number in numbers) if seq not in model]
+        if step == "remember" and seqs:
+            result = bytes(100 if long and index % 4 == 0 else 1)
+            session.remember(seqs, index, seqs, b"chain", [result] * len(seqs))
+            model |= {seq: (seq, index, seq, b"chain", result) for seq in seqs}
+        elif step == "settle":
+            session.settle(session.low + min(numbers))
+            model = {seq: row for seq, row in model.items() if seq > session.low}
+        elif step == "look":
+            assert session.done == model
+        assert (session.rows, session.excess) == (len(model), sum(excess_of(row[4]) for row in model.values()))
+    assert session.done == model

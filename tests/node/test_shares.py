@@ -58,3 +58,11 @@ def test_a_fair_queue_returns_every_item_exactly_once(steps: list[tuple[str, boo
     assert sorted(odd) == [item for item in inside if item % 2]
     assert sorted(queue.clear()) == [item for item in inside if item % 2 == 0]
     assert not queue
+
+
+def test_an_owner_whose_only_item_was_dropped_gets_no_turn() -> None:
+    queue: FairQueue[str] = FairQueue()
+    queue.put("a", "a1")
+    queue.put("b", "b1")
+    assert queue.drop_last("a") == "a1"
+    assert queue.take() == "b1"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from hashlib import sha256
 from random import Random
+from typing import Any
 
 import pytest
 from hypothesis import given, settings
@@ -219,3 +220,41 @@ def test_random_bytes_are_refused_as_a_manifest(data: bytes) -> None:
     meta = replace(manifest_at(7).meta, root=sha256(data).digest())
     with pytest.raises((SnapshotCorrupt, SnapshotVersion, SnapshotForeign)):
         Assembly(meta, ME).add(0, data)
+
+
+def test_a_manifest_above_the_limit_is_neither_made_nor_accepted_from_a_peer(monkeypatch: pytest.MonkeyPatch) -> None:
+    manifest = manifest_at(7)
+    monkeypatch.setattr("node.snapshot.MAX_MANIFEST", len(manifest.encode()))
+    assert Assembly(manifest_at(7).meta, ME).add(0, manifest.encode())
+    monkeypatch.setattr("node.snapshot.MAX_MANIFEST", len(manifest.encode()) - 1)
+    with pytest.raises(ValueError, match="use longer chunks"):
+        manifest_at(7)
+    with pytest.raises(SnapshotCorrupt, match="the limit is"):
+        Assembly(manifest.meta, ME).add(0, manifest.encode())
+
+
+@pytest.mark.parametrize(
+    ("field", "value"),
+    [
+        ("cluster", 1),
+        ("index", -1),
+        ("index", 1 << 63),
+        ("term", "3"),
+        ("chain", "c" * 32),
+        ("chain", bytes(31)),
+        ("members", (1,)),
+        ("sizes", (-1, 0, 0)),
+        ("sizes", (MAX_CHUNK + 1, 0, 0)),
+        ("hashes", (bytes(32),)),
+    ],
+)
+def test_a_manifest_with_a_field_of_the_wrong_type_or_size_is_corrupt(field: str, value: Any) -> None:
+    with pytest.raises(SnapshotCorrupt, match="wrong type or size"):
+        decode_manifest(replace(manifest_at(7), **{field: value}).encode())
+
+
+def test_the_error_about_a_malformed_manifest_that_matches_its_root_names_the_file() -> None:
+    disk = MemoryDisk()
+    disk.perform(write_ops(replace(manifest_at(7), term=-1), CHUNKS))
+    with pytest.raises(SnapshotCorrupt, match=rf"{snapshot_name(7)}, offset \d+: a field of the manifest"):
+        read(disk, snapshot_name(7))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from hashlib import sha256
 
 import msgpack
@@ -14,7 +15,7 @@ from node.blocks import PLACES, Group, commands_group, encode_block, expire_grou
 from node.kv import KvMachine, append, cas, get, put
 from node.limits import Limits
 from node.protocol import Code, Outcome, Refused
-from node.state import CHUNK, GENESIS, DigestDue, Opened, ReplicatedState, extend_chain
+from node.state import CHUNK, GENESIS, VERSION, DigestDue, Opened, ReplicatedState, WatchedState, extend_chain
 
 
 def entry(index: int, *groups: Group, kind: int = EntryKind.BLOCK, term: int = 1) -> bytes:
@@ -228,3 +229,104 @@ def test_an_invalid_snapshot_is_refused_and_the_old_state_stays(number: int) -> 
     with pytest.raises(ValueError, match=r"snapshot|table"):
         state.restore(broken()[number])
     assert (state.digest(), state.chain, state.applied_index, state.snapshot()) == before
+
+
+class PlainMachine:
+    """A machine that remembers its commands. It has none of the optional methods of `node.machine`."""
+
+    def __init__(self) -> None:
+        self.commands: list[bytes] = []
+
+    def check(self, command: bytes) -> str | None:
+        return None
+
+    def apply(self, commands: Sequence[bytes]) -> list[bytes]:
+        self.commands += commands
+        return list(commands)
+
+    def query(self, query: bytes) -> bytes:
+        return b"".join(self.commands)
+
+    def digest(self) -> bytes:
+        return sha256(repr(self.commands).encode()).digest()
+
+    def snapshot(self) -> list[bytes]:
+        return list(self.commands)
+
+    def restore(self, chunks: Sequence[bytes]) -> None:
+        self.commands = list(chunks)
+
+
+def test_a_machine_without_a_gradual_digest_is_hashed_at_once() -> None:
+    state = ReplicatedState(PlainMachine())
+    (due,) = state.apply(entry(1, kind=EntryKind.DIGEST))
+    assert isinstance(due, DigestDue)
+    assert (due.index, due.digest, due.chain, due.snapshot) == (1, state.digest(), state.chain, False)
+
+
+def test_a_machine_that_cannot_freeze_is_copied_when_the_state_is_frozen() -> None:
+    state, other = ReplicatedState(PlainMachine()), ReplicatedState(PlainMachine())
+    state.apply(entry(1, open_group("a", 1), commands_group(PLACES, 0, [1], [b"before"])))
+    write = state.freeze()
+    state.apply(entry(2, commands_group(PLACES, 0, [2], [b"after"])))
+    other.restore(write())
+    assert other.query(b"") == b"before"
+
+
+def test_there_is_a_cheaper_query_only_if_the_machine_offers_one() -> None:
+    class Thrifty(PlainMachine):
+        def cheaper(self, query: bytes) -> bytes:
+            return b"cheap " + query
+
+    assert ReplicatedState(PlainMachine()).cheaper(b"query") is None
+    assert ReplicatedState(Thrifty()).cheaper(b"query") == b"cheap query"
+
+
+def test_a_group_of_an_unknown_kind_is_skipped() -> None:
+    state = fresh()
+    (opened,) = state.apply(entry(1, (99, 1, 2, 3, 4), open_group("a", 1)))
+    assert isinstance(opened, Opened)
+    assert (opened.message.session, state.limits) == (PLACES, fresh().limits)
+
+
+@pytest.mark.parametrize("fields", [[1, 2, 3], [1, 2, 3, 4, 5], [1, 2, "3", 4], [1, 2, 3, -1], [1, 0, 3, 4]])
+def test_limits_are_four_integers_that_are_not_negative_and_allow_a_session(fields: list[object]) -> None:
+    assert Limits.read([0, 1, 0, 0]) == Limits(0, 1, 0, 0)
+    with pytest.raises(ValueError, match="limits are four integers"):
+        Limits.read(fields)
+
+
+def test_a_snapshot_in_a_later_format_is_refused_with_both_versions() -> None:
+    head, *rest = fresh().snapshot()
+    later = msgpack.packb([VERSION + 1, *msgpack.unpackb(head)[1:]])
+    with pytest.raises(ValueError, match=f"state version {VERSION + 1}; this program reads up to version {VERSION}"):
+        fresh().restore([later, *rest])
+
+
+def test_a_witness_follows_the_position_in_the_log_and_executes_nothing() -> None:
+    state, witness = fresh(), ReplicatedState(KvMachine(), witness=True)
+    empty = witness.digest()
+    first = entry(1, open_group("a", 1), commands_group(PLACES, 0, [1], [put(b"a", b"1")]))
+    state.apply(first)
+    assert witness.apply(first) == []
+    assert (witness.applied_index, witness.chain, witness.digest()) == (1, state.chain, empty)
+
+
+def test_a_witness_takes_only_the_position_from_a_snapshot_and_never_goes_back() -> None:
+    state, witness = fresh(), ReplicatedState(KvMachine(), witness=True)
+    empty = witness.digest()
+    state.apply(entry(1, open_group("a", 1)))
+    older = state.snapshot()
+    state.apply(entry(2, kind=EntryKind.NOOP, term=3))
+    for chunks in (state.snapshot(), older):
+        witness.restore(chunks)
+        assert (witness.applied_index, witness.applied_term, witness.chain, witness.digest()) == (2, 3, state.chain, empty)
+
+
+def test_a_watched_state_shows_each_entry_to_its_hooks_before_it_applies_it() -> None:
+    seen: list[tuple[bytes, int]] = []
+    state: WatchedState = WatchedState(KvMachine(), Limits(), [lambda shown: seen.append((shown, state.applied_index))])
+    first, second = entry(1, kind=EntryKind.DIGEST), entry(2, kind=EntryKind.DIGEST)
+    assert len(state.apply(first)) == 1
+    assert state.apply(second, compare=False) == []
+    assert seen == [(first, 0), (second, 1)]

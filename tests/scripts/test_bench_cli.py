@@ -12,11 +12,17 @@ import pytest
 from click.testing import CliRunner
 from script_inside import run_inside
 
-from sim.bench import command, measurement, systems, throughput, throughput_command
+from sim.bench import command, measurement, systems, throughput, throughput_command, workers
 from sim.bench.loads import READ, Load, Recorder, Usage
 from sim.bench.systems import BenchError, Measured, Missing, Servers
 from sim.bench.throughput import Contender
 from sim.bench.throughput_command import contender
+
+
+@pytest.fixture(autouse=True)
+def own_lock(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The tests must not wait for a real benchmark on this machine."""
+    monkeypatch.setattr(workers, "LOCK", tmp_path_factory.mktemp("lock") / "lock")
 
 
 @pytest.mark.parametrize(

@@ -122,6 +122,7 @@ class Bench:
         requests: RequestCheck | None = None,
         max_sessions: int = 4096,
         rerun_to: int = 0,
+        witness: bool = False,
     ) -> None:
         """`rerun_to`: the last index of the log that the core reports at the start."""
         self.now = 1_000_000
@@ -131,7 +132,7 @@ class Bench:
         self.journal, recovered = Journal.open(self.disk, self.identity, reserve=4096)
         self.core = ScriptedCore("n1") if requests is None else MarkedCore("n1", (*MEMBERS, "n4"))
         self.core.view.last_index = rerun_to
-        self.state = ReplicatedState(machine or KvMachine(), Limits(sessions=max_sessions))
+        self.state = ReplicatedState(machine or KvMachine(), Limits(sessions=max_sessions), witness)
         # By default, the replica requests no read barriers and no digest comparisons by itself.
         settings = settings or Settings(barrier=NEVER, digest=NEVER)
         self.replica = Replica(

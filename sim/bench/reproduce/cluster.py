@@ -36,7 +36,8 @@ class Node:
 class Cluster:
     """Starts and runs cores. `sync_us`: how long a write to disk takes.
 
-    `on_commit` is called with the node's name and each committed entry that the node's core hands out.
+    `on_commit` is called with the node's name and each committed entry that the node's core hands out. `timeline`: the
+    virtual time, if `route` needs it while the cores start.
     """
 
     def __init__(
@@ -45,8 +46,9 @@ class Cluster:
         route: Route,
         sync_us: int,
         on_commit: Callable[[NodeId, bytes], None] = lambda node, entry: None,
+        timeline: Timeline | None = None,
     ) -> None:
-        self.timeline = Timeline()
+        self.timeline = timeline or Timeline()
         self._nodes = {name: Node(name, core) for name, core in cores.items()}
         self._route = route
         self._sync_us = sync_us

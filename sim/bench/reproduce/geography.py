@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from functools import partial
 from itertools import product
 from math import asin, cos, inf, isfinite, radians, sin, sqrt
 from pathlib import Path
@@ -11,6 +12,8 @@ from typing import Any, Final
 
 Latency = Callable[[str, str], int]
 """Returns the microseconds that a message takes from one region to another."""
+RoundTrips = dict[tuple[str, str], float]
+"""(region that measured, other region) -> milliseconds there and back."""
 
 LOCAL_US: Final = 2_500
 """Time that a message needs in addition to its time in the cables. Chosen so that five members in one region commit a block in
@@ -56,11 +59,33 @@ def computed() -> Latency:
 def measured(path: Path, regions: set[str]) -> Latency:
     """Returns latencies from a JSON file {"data": {region: {region: milliseconds there and back}}}, the form that
     cloudping.co publishes. Raises OSError, and LatencyError if the file has another form or lacks one of the `regions`."""
+    return partial(one_way_us, round_trips_between(read_table(path), regions, str(path)))
+
+
+def one_way_us(round_trips: RoundTrips, source: str, target: str) -> int:
+    """Returns half of the round trip that was measured from `source` to `target`, in microseconds."""
+    return int(round_trips[source, target] * 500)
+
+
+def read_table(path: Path) -> dict[str, Any]:
+    """Returns what stands under "data" in a file for `measured`. Raises OSError and LatencyError."""
     try:
-        table: Any = json.loads(path.read_text(encoding="utf-8"))["data"]
-        times = {(a, b): float(table[a][b]) for a, b in product(regions, repeat=2)}
+        return dict(json.loads(path.read_text(encoding="utf-8"))["data"])
     except (KeyError, TypeError, ValueError) as error:
         raise LatencyError(f"{path} has no table of round trips between regions: {error!r}") from None
+
+
+def round_trips_between(table: dict[str, Any], regions: set[str], name: str) -> RoundTrips:
+    """Returns the round trips between `regions` from a table {region: {region: milliseconds}}. `name`: what to call the table in
+    errors. Raises LatencyError."""
+    if unknown := sorted(regions - set(table)):
+        raise LatencyError(f"{name} has no region {', '.join(unknown)}; its regions are: {', '.join(sorted(table)) or 'none'}")
+    times = {}
+    for a, b in product(sorted(regions), repeat=2):
+        try:
+            times[a, b] = float(table[a][b])
+        except (KeyError, TypeError, ValueError):
+            raise LatencyError(f"{name} has no number for the round trip from {a} to {b}") from None
     if not all(isfinite(time) and time >= 0 for time in times.values()):
-        raise LatencyError(f"{path} has times that are negative or not finite")
-    return lambda a, b: int(times[a, b] * 500)
+        raise LatencyError(f"{name} has times that are negative or not finite")
+    return times

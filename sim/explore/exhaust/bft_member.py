@@ -173,8 +173,8 @@ class Member(BftCore):
         rounds._proposals.clear()
 
     def _reset_signed(self) -> None:
-        """Forget what this member signed in earlier rounds, since it has been sent. Remember only up to which round the member may
-        not vote."""
+        """Forget what this member signed in earlier rounds, since it has been sent. Remember only up to which round the member
+        may not vote."""
         state, signed, safety = self.state, self.state.last_signed, self.state.safety
         if safety.timeout_round < self.round:
             safety.voted_round = max(safety.voted_round, safety.timeout_round)

@@ -181,3 +181,11 @@ def test_a_server_knows_what_is_missing_even_after_the_damaged_snapshot_was_repl
         assert again.core.observe().lost_up_to == 6
         again.give("n2", RequestVote(4, 5, 3))
         assert granted(again) == [False], "this candidate lacks an entry that the server had confirmed"
+
+
+@pytest.mark.parametrize(("snapshot_term", "expected"), [(3, (3, "n2")), (5, (5, None))])
+def test_its_promised_term_and_vote_count_unless_its_snapshot_is_of_a_later_term(
+    snapshot_term: int, expected: tuple[int, str | None]
+) -> None:
+    solo = Damaged([records.hard_state(1, None)], [promise(3, "n2", (3, 3))], snapshot(9, snapshot_term))
+    assert (solo.core.term, solo.core.state.voted_for) == expected

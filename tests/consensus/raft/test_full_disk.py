@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
 from raft_solo import Solo, entries
 
 from consensus.core import UNLIMITED_SPACE, EntryKind, RefusalCode, Role, encode_entry
 from consensus.raft import Timing
-from consensus.raft.messages import AppendEntries, AppendEntriesReply, RequestVote, RequestVoteReply
+from consensus.raft.messages import AppendEntries, AppendEntriesReply, PreVote, RequestVote, RequestVoteReply
 
 TIMING = Timing()
 
@@ -113,3 +114,42 @@ def test_a_proposal_that_is_refused_as_busy_uses_up_no_disk_space() -> None:
         assert refusal.code == RefusalCode.BUSY
     assert not solo.core.state.full
     assert solo.core.state.room == 100
+
+
+def test_a_leader_refuses_a_proposal_that_does_not_fit_on_its_own_disk() -> None:
+    solo = Solo()
+    solo.lead()
+    set_room(solo, 100)
+    refusal = solo.propose(bytes(101))
+    assert refusal is not None
+    assert (refusal.code, refusal.reason) == (RefusalCode.NO_SPACE, "the disk of n1 is full; another node will lead")
+    assert solo.core.state.log.last_index == 1
+
+
+@pytest.mark.parametrize(("committed", "full", "stays"), [(True, True, True), (True, False, False), (False, True, False)])
+def test_a_leader_that_commits_nothing_stays_only_if_disks_are_full_and_it_has_committed_an_entry_of_its_term(
+    committed: bool, full: bool, stays: bool
+) -> None:
+    solo = Solo()
+    solo.lead(commit=committed)
+    assert solo.propose(b"x") is None
+    solo.sync()
+    for _ in range(3 * TIMING.stall // TIMING.heartbeat + 2):
+        for peer in ("n2", "n3"):
+            answer(solo, peer, solo.core.state.commit_index, full)
+        solo.later(TIMING.heartbeat)
+    assert solo.core.role == (Role.LEADER if stays else Role.FOLLOWER)
+
+
+def test_a_follower_without_space_that_loses_its_leader_lets_the_others_ask_for_votes_first() -> None:
+    solo = Solo()
+    solo.follow(1, entries(1))
+    set_room(solo)
+    solo.clock = solo.core.deadline
+    solo.core.timeout(solo.clock, solo.out)
+    assert solo.out.changed
+    solo.take()
+    assert (solo.core.observe().leader, solo.said(PreVote)) == (None, [])
+    assert solo.core.deadline >= solo.clock + 3 * TIMING.election
+    solo.expire()
+    assert [peer for peer, _ in solo.said(PreVote)] == ["n2", "n3"]

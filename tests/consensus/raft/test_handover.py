@@ -125,3 +125,21 @@ def test_a_leader_that_is_shut_down_asks_a_member_to_take_over() -> None:
     solo.take()
     assert [message for _, message in solo.said(Succeed)] == [Succeed(1, 1)]
     assert solo.core.role == Role.FOLLOWER
+
+
+def test_a_leader_that_is_shut_down_asks_nobody_if_no_member_would_take_over() -> None:
+    solo = leader()
+    beat(solo, {"n2": 0, "n3": 0})
+    solo.core.resign(solo.clock, solo.out)
+    solo.take()
+    assert (solo.said(Succeed), solo.core.role) == ([], Role.FOLLOWER)
+
+
+def test_a_server_that_has_resigned_reports_a_new_priority_only_after_it_rejoins() -> None:
+    solo = Solo()
+    solo.follow(1)
+    solo.core.resign(solo.clock, solo.out)
+    solo.core.set_priority(5)
+    assert solo.append("n2", 1, 0, 0) == AppendEntriesReply(1, True, 0, 0, 0, 0, priority=0)
+    solo.core.rejoin(solo.clock, solo.out)
+    assert solo.append("n2", 1, 0, 0) == AppendEntriesReply(1, True, 0, 0, 0, 0, priority=5)

@@ -99,3 +99,18 @@ def test_writes_resume_within_four_election_timeouts_while_one_server_reaches_a_
     for seed in range(3):
         case = Case(name, 3 if name == "chain" else 5, 5, "", Tolerance(0, 1), lending=True)
         assert Experiment(case, seed).downtime_s() < 4 * 0.24
+
+
+def test_a_server_enters_the_later_term_of_a_lender() -> None:
+    solo = lonely(1, 2, commit=1)
+    solo.give("n3", LentEntries(4, 2, 2, entries(4, first=3)))
+    assert (solo.terms(), solo.core.term, solo.core.role) == ([1, 2, 4], 4, Role.FOLLOWER)
+
+
+@pytest.mark.parametrize(("previous", "lender"), [(1, None), (2, None), (3, "n3")])
+def test_a_server_asks_for_the_lenders_snapshot_only_if_the_unconnected_entries_begin_after_its_commit_index(
+    previous: int, lender: str | None
+) -> None:
+    solo = lonely(1, 1, commit=2)
+    solo.core.receive("n3", LentEntries(2, previous, 2, entries(2, first=previous + 1)), solo.clock, solo.out)
+    assert solo.out.lender == lender

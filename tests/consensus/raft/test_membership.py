@@ -14,7 +14,7 @@ from consensus.quorum import is_quorum
 from consensus.raft import records
 from consensus.raft.log import Log
 from consensus.raft.membership import LONGEST_MEMBER, MOST_MEMBERS, Member, Membership, decode, of_names, read_member, read_texts
-from consensus.raft.messages import PreVote, Succeed
+from consensus.raft.messages import AppendEntriesReply, PreVote, Succeed
 
 NAMES = [f"n{number}" for number in range(1, 7)]
 sets = st.lists(st.sampled_from(NAMES), min_size=1, unique=True)
@@ -185,3 +185,40 @@ def test_a_removed_server_asks_for_votes_until_its_removal_is_committed() -> Non
         solo = Solo(journal=[records.hard_state(1, None), removal, records.commit(committed)])
         solo.later(1_000_000)
         assert bool(solo.said(PreVote)) is asks
+
+
+def test_a_follower_refuses_a_change_and_names_its_leader() -> None:
+    solo = Solo()
+    solo.follow(1)
+    refusal = solo.core.change_members(of_names(["n1", "n2"]), solo.clock, solo.out)
+    assert refusal is not None
+    assert (refusal.code, refusal.leader) == (RefusalCode.NOT_LEADER, "n2")
+
+
+def test_a_member_counts_as_removed_once_its_removal_is_committed() -> None:
+    solo = Solo()
+    solo.core.observe()
+    assert not solo.core.is_removed
+    solo.follow(1, [encode_entry(1, 1, EntryKind.MEMBERS, of_names(["n2", "n3"]).encode())])
+    assert not solo.core.is_removed
+    solo.append("n2", 1, 1, 1, commit=1)
+    assert solo.core.is_removed
+
+
+def test_a_new_server_that_its_log_does_not_name_yet_does_not_count_as_removed() -> None:
+    solo = Solo(["n2", "n3"])
+    solo.core.observe()
+    assert not solo.core.is_removed
+
+
+def test_a_removed_leader_steps_down_without_a_successor_if_no_member_would_take_over() -> None:
+    solo = Solo(["n1", "n2"])
+    solo.lead()
+    assert solo.core.change_members(of_names(["n2"]), solo.clock, solo.out) is None
+    solo.take()
+    for index in (2, 3, 4):
+        solo.sync()
+        solo.give("n2", AppendEntriesReply(1, True, index, 0, 0, 0, priority=0))
+    solo.later(1)
+    assert solo.core.observe().membership == ("n2",)
+    assert (solo.core.role, solo.said(Succeed)) == (Role.FOLLOWER, [])

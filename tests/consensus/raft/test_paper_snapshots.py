@@ -214,3 +214,39 @@ def test_the_state_records_rebuild_the_same_server() -> None:
         assert getattr(again.core.state, name) == getattr(solo.core.state, name)
     assert (again.core.state.log.base_index, again.core.state.log.last_index) == (2, 6)
     assert again.core.state.log.last_term == 3
+
+
+def test_a_peer_is_offered_a_newer_snapshot_if_too_many_entries_follow_the_one_that_it_fetches() -> None:
+    solo = leader_with_a_compacted_log()
+    solo.give("n3", AppendEntriesReply(1, False, 6, 1, 1, 0))
+    solo.propose(b"more")
+    solo.sync()
+    solo.ack("n2", 7)
+    taken(solo, 7)
+    assert solo.core.state.log.base_index == 7
+    solo.quiet()
+    solo.expire()
+    assert [(dest, m.index) for dest, m in solo.said(InstallSnapshot)] == [("n3", 7)]
+
+
+def test_a_leader_that_has_dropped_entries_without_a_snapshot_raises_a_safety_violation() -> None:
+    solo = leader_with_a_compacted_log()
+    solo.core.state.snapshot = None
+    with pytest.raises(SafetyViolation, match="entries up to 6 were dropped, but there is no snapshot"):
+        solo.give("n3", AppendEntriesReply(1, False, 6, 1, 1, 0))
+
+
+def test_a_follower_skips_the_entries_of_a_message_that_its_snapshot_covers_and_takes_the_rest() -> None:
+    solo = Solo(timing=SMALL)
+    solo.follow(2, entries(1, 1, 1), commit=3)
+    taken(solo, 3)
+    assert solo.append("n2", 2, 1, 1, entries(1, 1, 2, 2, first=2)) == AppendEntriesReply(2, True, 5, 0, 0, 0)
+    log = solo.core.state.log
+    assert (log.slice(4, log.last_index), log.term_at(4)) == (entries(2, 2, first=4), 2)
+
+
+def test_an_offer_with_malformed_members_is_neither_fetched_nor_answered() -> None:
+    solo = Solo()
+    solo.follow(1)
+    solo.give("n2", InstallSnapshot(1, 0, 9, 1, bytes(32), ["n1 boss"], bytes(32), 0))
+    assert (solo.install, solo.now, solo.wait) == (None, [], [])

@@ -93,3 +93,8 @@ def test_a_recorded_commit_index_beyond_the_log_is_lowered_to_its_end() -> None:
 def test_a_journal_with_an_entry_of_a_later_term_than_the_recorded_one_is_refused() -> None:
     with pytest.raises(ValueError, match="ends in term 4"):
         Solo(journal=[records.hard_state(3, None), (records.ENTRY, entries(4)[0])])
+
+
+def test_a_replayed_log_cannot_continue_a_snapshot_that_ends_before_its_start() -> None:
+    with pytest.raises(ValueError, match="the log starts at 6, but the snapshot ends at 4"):
+        replay([records.base(5, 1)]).rebase(4, 1)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import sys
 import threading
 from collections.abc import Iterator
 from dataclasses import replace
@@ -17,6 +18,7 @@ from node.io.certificates import CertificateError
 from node.io.client import ClientError, NodeUnavailable, NotDone, OutcomeUnknown, open_client
 from node.io.client_sync import SyncClient
 from node.io.config import Address, Member, TlsFiles
+from node.io.reactor import HOST, run_hosted
 from node.protocol import Consistency, Submit
 
 
@@ -79,6 +81,42 @@ async def test_commands_and_queries_go_over_tls(served: Served) -> None:
         assert [result.index for result in results] == list(range(1, 501))
         assert (await client.query(b"q", Consistency.LINEARIZABLE)).index == 7
         assert await client.status("n2") == {"node": "n2"}
+
+
+def test_a_hosted_client_reads_in_the_reactor_and_connects_again_after_a_loss(served: Served) -> None:
+    async def main() -> None:
+        in_a_task: list[bool] = []
+        async with open_client(served.members, served.tls, cluster=CLUSTER) as client:
+            for _ in range(2):
+                await client.wait_connected(leader=True)
+                await client.begin(b"x", callback=lambda _: in_a_task.append(trio.lowlevel.in_trio_task())).wait()
+                before = [link.channel for link in client.links]
+                for channel in before:
+                    await channel.outbox._frames.stream.hang_up()
+                with trio.fail_after(10):
+                    while any(link.channel in before for link in client.links):
+                        await client._changed.wait()
+        assert in_a_task == [False, False]
+        assert not HOST.get()._handlers, "no socket is watched any more"
+
+    run_hosted(main)
+
+
+def test_an_exit_in_a_callback_of_a_hosted_client_ends_its_tasks_in_order(served: Served) -> None:
+    ended = []
+
+    async def main() -> None:
+        try:
+            async with open_client(served.members, served.tls, cluster=CLUSTER) as client:
+                client.begin(b"x", callback=lambda _: sys.exit(3))
+                await trio.sleep(10)
+        finally:
+            ended.append(True)
+
+    with pytest.raises(BaseExceptionGroup) as caught:
+        run_hosted(main)
+    assert caught.group_contains(SystemExit)
+    assert ended
 
 
 async def test_a_wrong_certificate_and_a_wrong_address_are_reported(served: Served, tmp_path: Path) -> None:

@@ -107,22 +107,20 @@ def test_a_call_from_another_thread_starts_a_turn_and_a_turn_that_returns_none_e
     assert got == [0, 1, 2]
 
 
-def test_a_call_while_the_wake_up_signal_is_read_does_not_suppress_later_signals(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_call_after_the_loop_was_woken_wakes_it_again_and_only_once() -> None:
     reactor = Reactor()
+
+    def is_woken() -> bool:
+        return bool(select.select([reactor._epoll], [], [], 0)[0])
+
     got: list[int] = []
-    read = os.eventfd_read
-
-    def called_meanwhile(fd: int) -> int:
-        reactor.call_soon(lambda: got.append(1))
-        return read(fd)
-
-    monkeypatch.setattr(os, "eventfd_read", called_meanwhile)
-    reactor.call_soon(lambda: None)
+    reactor.call_soon(lambda: reactor.call_soon(lambda: got.append(1)))
+    reactor._serve(0)
+    assert is_woken(), "by the call that was made while the first function ran"
     reactor._serve(0)
     assert got == [1]
-    monkeypatch.undo()
-    reactor.call_soon(lambda: got.append(2))
-    assert select.select([reactor._wake_fd], [], [], 0)[0], "the loop is woken"
+    assert not is_woken(), "although the signal is never read"
+    reactor.close()
 
 
 @pytest.mark.parametrize("hosted", [False, True])

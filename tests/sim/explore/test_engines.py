@@ -77,6 +77,6 @@ def test_the_error_without_the_optional_extra_names_it(monkeypatch: pytest.Monke
 @pytest.mark.filterwarnings("default")
 def test_an_address_where_no_scheduler_answers_is_refused(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("distributed", reason="the optional extra `cluster` is not installed")
-    monkeypatch.setattr(engines, "PATIENCE", "300ms")
+    monkeypatch.setattr("sim.engine.PATIENCE", "300ms")
     with pytest.raises(EngineError, match="no scheduler answers"), engines.cluster(address, Request()):
         pass

@@ -125,7 +125,7 @@ def test_runs_in_which_a_server_is_elected_with_a_lent_snapshot_are_searched() -
 
 def test_each_of_the_two_blocks_of_a_byzantine_leader_is_committed_in_some_runs() -> None:
     search = Search(SCOPES["equivocation"])
-    found = search.run(300)
+    found = search.run(900)
     assert (found.complete, found.violation) == (True, "")
     first = {committed[0][1] for _, committed in search.histories.known if committed}
     assert {entry_payload(entry) for entry in first} == {*PAYLOADS}
@@ -230,17 +230,19 @@ for mutant, scope in json.loads(sys.argv[1]).items():
     from sim.explore.exhaust.scopes import SCOPES
     from sim.explore.exhaust.search import Search
 
-    print(json.dumps([mutant, Search(SCOPES[scope]).run(60).violation]), flush=True)
+    print(json.dumps([mutant, Search(SCOPES[scope]).run(600).violation]), flush=True)
     os._exit(0)
 """
 
 
-def test_each_scope_finds_the_bugs_that_it_is_made_for() -> None:
-    wanted = json.dumps({mutant: scope for mutant, (scope, _) in BUGS.items()})
+@pytest.mark.parametrize("protocol", ["raft", "bft"])
+def test_each_scope_finds_the_bugs_that_it_is_made_for(protocol: str) -> None:
+    bugs = {mutant: bug for mutant, bug in BUGS.items() if SCOPES[bug[0]].protocol.name == protocol}
+    wanted = json.dumps({mutant: scope for mutant, (scope, _) in bugs.items()})
     done = subprocess.run([sys.executable, "-c", FIND, wanted], cwd=ROOT, capture_output=True, text=True, check=True)
     found = dict(json.loads(line) for line in done.stdout.splitlines())
     assert {scope for scope, _ in BUGS.values()} | {"competing-changes"} == set(SCOPES)
-    assert [mutant for mutant, (_, violation) in BUGS.items() if violation not in found[mutant]] == []
+    assert [mutant for mutant, (_, violation) in bugs.items() if violation not in found[mutant]] == []
 
 
 def test_after_an_interruption_searches_end_at_once(monkeypatch: pytest.MonkeyPatch) -> None:

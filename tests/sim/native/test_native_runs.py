@@ -124,7 +124,10 @@ if __name__ == "__main__":
 """
 """Runs the same seeds in a spawned and in a forked worker, and prints their trace hashes."""
 
-IO_TESTS = ("client_connections", "client_tls", "floods", "frames", "incoming", "incoming_limits", "intake", "peers", "reactor")
+IO_TESTS = (
+    "client_bft_writes", "client_connections", "client_leaders", "client_tls", "client_writes", "floods", "frames", "incoming",
+    "incoming_limits", "intake", "lanes", "peers", "reactor",
+)  # fmt: skip
 REPLACING = (
     "a_client_that_does_not_read_is_disconnected_before_it_fills_the_memory or a_long_outcome_is_never_encoded_as_a_whole"
     " or stays_open_while_a_long"

@@ -67,19 +67,20 @@ def test_a_lone_update_costs_a_bounded_number_of_messages_bytes_and_syncs(
         assert (busy[name] - idle[name]) / updates <= most, name
 
 
-def test_a_simulated_run_makes_a_bounded_number_of_function_calls() -> None:
-    """The number of calls stands for the speed of simulated runs, and does not depend on the machine."""
+def test_simulated_runs_make_a_bounded_number_of_function_calls() -> None:
+    """The number of calls stands for the speed of simulated runs, and does not depend on the machine. It is counted for each turn
+    of a node's main loop, and over several seeds, because every change of `draw` changes what a seed does."""
     calls = 0
 
     def count(frame: Any, event: str, argument: Any) -> None:
         nonlocal calls
         calls += event == "call"
 
-    world = observed(replace(draw(1), duration=3_000_000))
+    observed(replace(draw(0), duration=1_000_000)).run()  # the first run imports modules
     sys.setprofile(count)
     try:
-        result = world.run()
+        results = [observed(draw(seed)).run() for seed in (1, 2, 3)]
     finally:
         sys.setprofile(None)
-    assert result.outcome == OK, result.text
-    assert calls / result.messages < 60
+    assert [result.outcome for result in results] == [OK] * 3
+    assert calls / sum(result.turns for result in results) < 95

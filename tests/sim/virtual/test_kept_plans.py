@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from functools import cache
+from itertools import permutations
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,8 @@ from consensus.bft.pacemaker import Pacemaker
 from consensus.bft.payload import Payloads
 from consensus.bft.tree import Placed, Tree
 from consensus.raft.leader import LeaderState
+from sim.faults.fault import Fault
+from sim.faults.running import Running
 from sim.virtual import plan
 from sim.virtual.observed import observed
 from sim.virtual.result import LIVENESS, OK, Result
@@ -20,6 +23,7 @@ from sim.virtual.result import LIVENESS, OK, Result
 # bft-snapshots-that-nobody-else-has-signed: nodes kept only their two newest snapshots, and no node had the one that a quorum had
 # signed. tests/node/test_replica_snapshots.py tests that it is kept. Since clients ask for one entry at a time, this plan passes
 # even if that snapshot is not kept.
+# half-cut-leader-with-a-dead-voter: a leader that could commit nothing kept its place. A test below sets up the same situation.
 # a-short-session-*: sessions live for 1.2 s, clients act once a second, and two of five nodes are dark. A client opened a new
 # session only in its next turn and wrote in the turn after that. If it had asked a dark node first, the session had expired by
 # then. Any change of the messages can hide this; tests/sim/virtual/test_virtual_world.py tests the cause.
@@ -50,14 +54,34 @@ def test_a_plan_that_once_failed_passes(path: Path) -> None:
     assert result.outcome == OK, f"{result.oracle}: {result.text}"
 
 
-def test_if_it_did_not_step_down_a_leader_that_commits_nothing_would_prevent_an_election(monkeypatch: pytest.MonkeyPatch) -> None:
-    """n5 leads and is connected with n4 and n2. n2 answers heartbeats, but its disk is dead. n1 and n3 are connected only with
-    n4. n4 hears heartbeats of n5 and therefore votes for nobody."""
-    monkeypatch.setattr(LeaderState, "_commits_nothing", lambda self, now: False)
-    path = Path(__file__).parent / "plans" / "half-cut-leader-with-a-dead-voter.json"
-    result = observed(plan.loads(path.read_text(encoding="utf-8"))).run()
-    assert result.outcome == LIVENESS
-    assert "no progress" in result.text
+@pytest.mark.parametrize("steps_down", [True, False])
+def test_if_it_did_not_step_down_a_leader_that_commits_nothing_would_prevent_an_election(
+    monkeypatch: pytest.MonkeyPatch, steps_down: bool
+) -> None:
+    """The leader is connected with two nodes. One answers heartbeats, but its disk is dead. The other one, the hub, is connected
+    with the two remaining nodes. It hears the leader's heartbeats and therefore votes for nobody."""
+    if not steps_down:
+        monkeypatch.setattr(LeaderState, "_commits_nothing", lambda self, now: False)
+    world = observed(plan.Plan(1, timing={"retain_bytes": 200}, settings={"snapshot_bytes": 500}))
+    world.begin()
+    world.timeline.run(1_000_000)
+    leader = world.leader()
+    dead, hub, *rest = [name for name in world.names if name != leader]
+    fault = Running(world, Fault(-1, "lasting", 0, 0))
+
+    def connect(*groups: set[str | None]) -> None:
+        world.network.clear()
+        for pair in permutations(world.names, 2):
+            if not any({*pair} <= group for group in groups):
+                world.network.links[pair].cut(fault)
+
+    # That node must need a snapshot. If it got entries, its answers would wait for its disk.
+    connect({leader, hub, *rest})
+    world.timeline.run(4_000_000)
+    connect({leader, dead}, {leader, hub}, {hub, *rest})
+    world.hosts[dead].stall = fault
+    world.timeline.run(12_000_000)
+    assert (world.leader() in (hub, *rest)) == steps_down
 
 
 def test_after_a_kill_a_snapshot_may_replace_a_conflicting_tail_before_it_is_synced() -> None:

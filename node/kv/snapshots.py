@@ -1,0 +1,68 @@
+"""Encodes and decodes snapshots of the key-value store.
+
+This module is never compiled (`sim.native`). Snapshots are encoded in a thread beside the node's main loop, and a loop in
+compiled code would keep Python's global lock until it ends."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+from zlib import crc32
+
+import msgpack
+
+CHUNK: Final = 1 << 20
+"""Maximum bytes of a snapshot chunk."""
+_ROOM: Final = CHUNK - 4096
+"""Maximum bytes of the rows in a chunk."""
+_ROW: Final = 16
+"""Bytes that a row needs at most in addition to its key and value."""
+_PART: Final = CHUNK // 2
+"""Maximum bytes of a value in one row."""
+
+
+def to_chunks(values: dict[bytes, bytes]) -> list[bytes]:
+    """Return a snapshot of these keys and values."""
+    # Sort many short lists: sorting one long list would block all other threads.
+    count = len(values) // 256 + 1
+    buckets: list[list[bytes]] = [[] for _ in range(count)]
+    for key in values:
+        buckets[crc32(key) % count].append(key)
+    pack = msgpack.Packer(use_bin_type=True).pack  # a new one: two threads must not share it
+    chunks: list[bytes] = []
+    rows: list[tuple[bytes, bytes]] = []
+    size = 0
+    for keys in buckets:
+        keys.sort()
+        found = [*map(values.__getitem__, keys)]
+        total = sum(map(len, keys)) + sum(map(len, found)) + _ROW * len(keys)
+        if total <= _PART and size + total <= _ROOM:  # usually all rows of a bucket fit, and can be added at once
+            rows += zip(keys, found, strict=True)
+            size += total
+            continue
+        for key in keys:
+            value = values[key]
+            # Long values are split, so that no chunk exceeds its limit. A further row [key, part] continues the value of the key.
+            for start in range(0, max(len(value), 1), _PART):
+                part = value[start : start + _PART]
+                if size + len(key) + len(part) > _ROOM:
+                    chunks.append(pack(rows))
+                    rows, size = [], 0
+                rows.append((key, part))
+                size += len(key) + len(part) + _ROW
+    chunks.append(pack(rows))
+    return chunks
+
+
+def from_chunks(chunks: Sequence[bytes]) -> dict[bytes, bytes]:
+    """Return the keys and values of a snapshot. Raises ValueError if it is malformed."""
+    values: dict[bytes, bytes] = {}
+    try:
+        for chunk in chunks:
+            for key, part in msgpack.unpackb(chunk, raw=False):
+                if type(key) is not bytes or type(part) is not bytes:
+                    raise ValueError("a row is [key, part of the value]")
+                values[key] = values.get(key, b"") + part
+    except Exception as error:
+        raise ValueError(f"not a snapshot of a key-value machine: {error}") from None
+    return values

@@ -1,0 +1,156 @@
+"""Simulates one client and a cluster of real protocol cores in regions, and measures the latency of the client's updates.
+
+Raft: the first member is made the leader. The client sends each update to the leader, which replies when it is committed.
+BFT: the client sends each update to the nearest member. Every member replies when it has committed the update, and the client
+waits for r + 1 replies, of which one is from an honest member.
+
+Only messages and writes to disk take time. Processors and bandwidth are unlimited.
+"""
+
+from __future__ import annotations
+
+import random
+from dataclasses import dataclass
+from typing import Any, Final
+
+from consensus.bft.committee import Committee
+from consensus.bft.core import BftCore
+from consensus.bft.timing import Timing as BftTiming
+from consensus.core import Core, EntryKind, NodeId, entry_kind, entry_payload
+from consensus.raft.core import RaftCore
+from consensus.raft.messages import PreVote
+from consensus.raft.timing import Timing as RaftTiming
+from node.io.config import RAFT
+from sim.bench.reproduce.cluster import Cluster
+from sim.bench.systems import BenchError
+from sim.bench.wan.network import Conditions, Network
+from sim.byzantine.keys import Notary
+from sim.virtual.timeline import Timeline
+
+CLIENT: Final = "client"
+WARM_UP_US: Final = 2_000_000
+"""Updates that start in this first part of the load are not measured."""
+PATIENCE: Final = 30
+"""How many time-outs to wait for the first leader, and for the last acknowledgements."""
+RESEND_AFTER: Final = 3
+"""After how many time-outs without an acknowledgement the client sends an update again."""
+
+
+@dataclass(frozen=True, slots=True)
+class Setup:
+    """A cluster, its network and its load. Times in microseconds."""
+
+    regions: tuple[str, ...]
+    """The region of each member."""
+    conditions: Conditions
+    rate: float
+    """Updates a second."""
+    duration_us: int
+    sync_us: int
+    """How long a write to disk takes."""
+    timeout_us: int
+    """Raft's shortest election time-out, and the time-out of a BFT round."""
+
+
+class Simulation:
+    """One run of `protocol` (`raft` or `bft`) with a client in `client_region`. Equal arguments give equal results."""
+
+    def __init__(self, setup: Setup, protocol: str, client_region: str, seed: int) -> None:
+        self._setup = setup
+        self._rng = random.Random(f"{seed}/cluster")
+        self._names = names = tuple(f"n{number}" for number in range(1, len(setup.regions) + 1))
+        regions = {**dict(zip(names, setup.regions, strict=True)), CLIENT: client_region}
+        self._network = Network(setup.conditions, regions, seed)
+        self._raft = self._raft_cores() if protocol == RAFT else {}
+        """The cores if the protocol is Raft, otherwise empty."""
+        self._electing = bool(self._raft)
+        self._replies_needed = 1
+        cores: dict[NodeId, Core] = dict(self._raft)
+        if self._raft:
+            self._contact = names[0]
+        else:
+            committee = Committee.usual("wan", 1, names)
+            cores = self._bft_cores(committee)
+            self._replies_needed = committee.honest
+            usual = self._network.usual_us
+            self._contact = min(names, key=lambda name: usual[CLIENT, name] + usual[name, CLIENT])
+        self._replies: dict[int, set[NodeId]] = {}
+        """Number of an update that is not acknowledged yet -> the members whose reply has arrived."""
+        self._acknowledged: dict[int, int] = {}
+        """Number of an update -> when it was acknowledged."""
+        self._timeline = Timeline()
+        self._cluster = Cluster(cores, self._route, setup.sync_us, self._on_commit, self._timeline)
+
+    def _raft_cores(self) -> dict[NodeId, RaftCore]:
+        timeout = self._setup.timeout_us
+        timing = RaftTiming(heartbeat=timeout // 10, election=timeout, stall=4 * timeout)
+        cores = {name: RaftCore(name, self._names, random.Random(self._rng.getrandbits(60)), timing) for name in self._names}
+        for core in cores.values():
+            core.recover([], None)
+        return cores
+
+    def _bft_cores(self, committee: Committee) -> dict[NodeId, Core]:
+        timeout = self._setup.timeout_us
+        timing = BftTiming(
+            round=timeout, idle=timeout // 10, resend=timeout * 2 // 3, stall=3 * timeout, backoff_most=8 * timeout
+        )
+        notary = Notary(self._names)
+        return {
+            name: BftCore(name, committee, notary.keyring(name), random.Random(self._rng.getrandbits(60)), timing)
+            for name in self._names
+        }
+
+    def run(self) -> tuple[list[int], int]:
+        """Send updates at fixed times. Returns the latencies of the measured updates in microseconds, and how many of them were
+        never acknowledged. Raises BenchError if no leader is elected."""
+        setup, timeline = self._setup, self._timeline
+        if self._electing and not timeline.run_until(PATIENCE * setup.timeout_us, lambda: self._leader() is not None):
+            raise BenchError("no leader was elected")
+        self._electing = False
+        interval = 1_000_000 / setup.rate
+        first = timeline.now + self._rng.uniform(0, interval)
+        unmeasured = round(WARM_UP_US / interval)
+        count = unmeasured + max(1, round(setup.duration_us / interval))
+        starts = [round(first + number * interval) for number in range(count)]
+        for number, start in enumerate(starts):
+            self._replies[number] = set()
+            timeline.at(start, self._send, number)
+        timeline.run_until(starts[-1] + PATIENCE * setup.timeout_us, lambda: not self._replies)
+        latencies = [at - starts[number] for number, at in self._acknowledged.items() if number >= unmeasured]
+        return latencies, count - unmeasured - len(latencies)
+
+    def _leader(self) -> NodeId | None:
+        """Returns the Raft leader with the highest term, if there is a leader."""
+        leaders = [(core.term, name) for name, core in self._raft.items() if core.leading]
+        return max(leaders)[1] if leaders else None
+
+    def _route(self, sender: NodeId, receiver: NodeId, message: Any) -> int | None:
+        if self._electing and type(message) is PreVote and sender != self._names[0]:
+            return None  # so that the first member becomes the leader
+        return self._network.delay_us(sender, receiver, self._timeline.now)
+
+    def _send(self, number: int) -> None:
+        """The client sends an update, unless it is acknowledged. It learns of a new Raft leader without delay."""
+        if number in self._replies:
+            self._contact = self._leader() or self._contact
+            timeline = self._timeline
+            timeline.after(self._network.delay_us(CLIENT, self._contact, timeline.now), self._propose, (self._contact, number))
+            timeline.after(RESEND_AFTER * self._setup.timeout_us, self._send, number)
+
+    def _propose(self, request: tuple[NodeId, int]) -> None:
+        member, number = request
+        self._cluster.propose(member, (EntryKind.BLOCK, b"%d" % number))
+
+    def _on_commit(self, member: NodeId, entry: bytes) -> None:
+        if entry_kind(entry) == EntryKind.BLOCK and (not self._raft or self._raft[member].leading):
+            timeline = self._timeline
+            delay = self._network.delay_us(member, CLIENT, timeline.now)
+            timeline.after(delay, self._on_reply, (member, int(entry_payload(entry))))
+
+    def _on_reply(self, reply: tuple[NodeId, int]) -> None:
+        member, number = reply
+        if number in self._replies:
+            self._replies[number].add(member)
+            if len(self._replies[number]) >= self._replies_needed:
+                del self._replies[number]
+                self._acknowledged[number] = self._timeline.now
