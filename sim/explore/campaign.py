@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from sim.explore.engine import Engine
+from sim.explore.guided import starters
 from sim.explore.guided.search import Guide
 from sim.explore.request import Request
 from sim.explore.summary import Summary
@@ -94,7 +95,9 @@ class _RunningCampaign:
     ) -> None:
         self.campaign, self.engine, self.watch, self.record = campaign, engine, watch, record
         self.summary = Summary(campaign.request, complete=campaign.complete, guided=campaign.guided)
-        self.guide = Guide(campaign.request, campaign.first, campaign.corpus, LAG) if campaign.guided else None
+        self.guide: Guide | None = None
+        if campaign.guided:
+            self.guide = Guide(campaign.request, campaign.first, campaign.corpus, LAG, starters.load(campaign.request))
         self.began = time.perf_counter()
         self.end = campaign.first + campaign.seeds
         # Small campaigns use smaller batches, so that every process has work and progress is reported.

@@ -1,5 +1,4 @@
-"""Makes a plan (the description of one simulated run) from other plans: lets some of their faults happen again and again in a
-short run, or changes a plan a little."""
+"""Makes a plan (the description of one simulated run) from other plans: changes a plan a little, or mixes two."""
 
 from __future__ import annotations
 
@@ -14,19 +13,8 @@ from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.faults.members import MEMBERS
 from sim.virtual.plan import Plan
 
-LENGTHS: Final = (1_500_000, 3_000_000)
-"""Lengths of busy plans, in microseconds (`Plan.duration`). Ordinary plans last 10 s."""
-FIRST: Final = 300_000
-"""Microseconds without faults at the beginning of a busy plan."""
-EVERY: Final = (300_000, 600_000, 1_200_000)
-"""About how many microseconds pass from one fault to the next of the same kind. An election takes 0.1 to 0.3 s."""
-PAUSES: Final = ((10_000, 80_000), (100_000, 300_000))
-"""Pauses of the clients in a busy plan (`Load.pause`)."""
 CLIENTS: Final = 3
 """Maximum number of clients in a busy plan."""
-MINORITY: Final = 0.25
-"""Share of the busy plans in which, at last, only a random majority is healthy and must make progress (`Plan.quorum`). This
-finds bugs that stop a cluster, but it takes a third of the time of such a run."""
 FEW: Final = 3
 """Number of nodes in most busy plans, if the user has not asked for another number than the usual one. Most bugs need no more,
 and such a run takes half of the time."""
@@ -67,28 +55,6 @@ def sizes(options: Options) -> tuple[int, ...]:
     # A theme or the protocol of a plugin may need more nodes.
     usual = options.nodes == Options().nodes and options.protocol == Options().protocol and not options.themes
     return (options.nodes, FEW) if usual else (options.nodes,)
-
-
-def busy(rng: Random, plans: Sequence[Plan]) -> Plan:
-    """Returns a short plan with many requests, in which up to three kinds of faults happen again and again. The faults are taken
-    from these plans. Those that must not be added to other plans (`stays`) happen once, and come from one plan only."""
-    base = _most_restricted(plans)
-    choices: dict[str, list[Fault]] = {}
-    for fault in (fault for plan in plans for fault in plan.schedule if not stays(fault)):
-        choices.setdefault(fault.kind, []).append(fault)
-    length = rng.choice(LENGTHS)
-    faults = [fault for fault in base.schedule if stays(fault)]
-    for kind in rng.sample(sorted(choices), min(len(choices), rng.randint(1, 3))):
-        every = rng.choice(EVERY)
-        at = FIRST + rng.randrange(every)
-        while at < length:
-            fault = rng.choice(choices[kind])
-            lasts = min(fault.until - fault.at, rng.randint(every // 3, 2 * every))
-            faults.append(replace(fault, at=at, until=at + lasts))
-            at += every // 2 + rng.randrange(every)
-    load = replace(base.load, beat=0, pause=rng.choice(PAUSES), wander=0.3, sleep=0.0)
-    short = replace(base, duration=length, operations=0, clients=min(base.clients, CLIENTS), load=load)
-    return with_faults(short if rng.random() < MINORITY else replace(short, quorum=0), faults)
 
 
 def with_faults(plan: Plan, faults: Sequence[Fault]) -> Plan:

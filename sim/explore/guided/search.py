@@ -13,19 +13,20 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Final
 
-from sim.explore.guided.changes import CHANGES, busy, sizes
+from sim.explore.guided.busy import BusyPlans
+from sim.explore.guided.changes import CHANGES, sizes
 from sim.explore.request import Request
 from sim.virtual.plan import Plan
 from sim.virtual.result import Result
 from sim.virtual.streams import Streams
 
-ORDINARY: Final = 0.15
+ORDINARY: Final = 0.1
 """Share of the plans that are ordinary random ones. Some bugs show only in long runs with few faults at a time."""
-BUSY: Final = 0.65
+BUSY: Final = 0.7
 """Share of the plans that are busy: short ones with many requests, in which the same faults happen again and again. Plans that
 are neither ordinary nor busy are copies of kept plans."""
-SOURCES: Final = 4
-"""The faults of a busy plan are taken from this many random plans."""
+SOURCES: Final = 16
+"""The parts of a busy plan are taken from this many random plans."""
 SMALL: Final = 0.75
 """Share of the busy plans that have the smallest number of nodes of `sizes`."""
 CHANGED: Final = (0, 1, 1, 2, 3)
@@ -51,12 +52,15 @@ class Guide:
     """Chooses the plans of a campaign whose runs have the numbers `first`, `first` + 1 and so on. Campaigns with other numbers
     get other plans."""
 
-    def __init__(self, request: Request, first: int = 0, corpus: Sequence[Plan] = (), lag: int = 0) -> None:
+    def __init__(
+        self, request: Request, first: int = 0, corpus: Sequence[Plan] = (), lag: int = 0, starters: Sequence[Plan] = ()
+    ) -> None:
         """`request`: the options from which new plans are drawn. `corpus`: plans of earlier campaigns; they are run first, in
         random order. `lag`: a plan depends on the results of all earlier runs except the latest `lag` ones, so that many runs can
-        go on in parallel."""
+        go on in parallel. `starters`: plans that are run before all others, in this order (`sim.explore.guided.starters`)."""
         self._request, self._first, self._lag = request, first, lag
-        self._corpus = Streams(first).fresh("corpus").sample(corpus, len(corpus))
+        others = [plan for plan in corpus if plan not in starters]
+        self._corpus = [*starters, *Streams(first).fresh("corpus").sample(others, len(others))]
         # With a larger corpus, a campaign makes new plans, even if its runs have the same numbers as before.
         self._stream = f"guide {len(corpus)}"
         self._results: deque[Result] = deque()
@@ -66,6 +70,7 @@ class Guide:
         self._reached: Counter[str] = Counter()
         """Mark -> number of runs that reached it."""
         self._kept: list[Kept] = []
+        self._busy_plans = BusyPlans()
 
     def add(self, result: Result) -> None:
         """Add the result of the next run, in the order of the runs."""
@@ -111,7 +116,7 @@ class Guide:
         # Faults refer to nodes by name, so all plans must have the same number of nodes.
         asked = nodes or self._request.plan(rng.getrandbits(SEED_BITS)).nodes
         request = replace(self._request, options=replace(options, nodes=asked))
-        return busy(rng, [request.plan(rng.getrandbits(SEED_BITS)) for _ in range(SOURCES)])
+        return self._busy_plans.make(rng, [request.plan(rng.getrandbits(SEED_BITS)) for _ in range(SOURCES)])
 
     def _copy(self, rng: Random) -> Plan:
         """Returns a changed copy of a kept plan."""

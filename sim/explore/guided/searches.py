@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+from sim.explore.guided import starters
 from sim.explore.guided.corpus import load
 from sim.explore.guided.search import Guide
 from sim.explore.request import Request
@@ -35,7 +36,7 @@ def searches(
 ) -> Iterator[Row]:
     """Run one search after another; each ends when it catches the mutant. The last one ends when the mutant was caught `stop`
     times (0: no such limit), or after `budget` seconds of processor time in total. Each search uses new run numbers, and nothing
-    that earlier searches learned.
+    that earlier searches learned. Like a campaign, each guided one begins with the same plans (`sim.explore.guided.starters`).
 
     `is_caught`: whether the result of a run shows that the safeguard is missing. `first`: number of the first run. `patience`:
     limit on the processor time of each run, in seconds; a run that reaches it ends all searches. `corpus`: a folder of plans that
@@ -50,7 +51,7 @@ def searches(
     began = time.process_time()
     while True:
         start, begun = number, time.process_time()
-        guide = Guide(request, start, known)
+        guide = Guide(request, start, known, starters=starters.load(request) if guided else ())
         while True:
             plan = guide.plans(range(number, number + 1))[0] if guided else request.plan(number)
             number += 1

@@ -20,11 +20,12 @@ import pytest
 from sim.explore import campaign as campaigns
 from sim.explore.campaign import Campaign
 from sim.explore.engine import Engine
-from sim.explore.guided import changes, corpus
+from sim.explore.guided import changes, corpus, starters
+from sim.explore.guided.busy import LENGTHS, BusyPlans, traits
 from sim.explore.guided.search import Guide
 from sim.explore.mutants_comparison import compare, save_plans, summary
 from sim.explore.mutants_findings import Terms
-from sim.explore.request import Request
+from sim.explore.request import Request, play
 from sim.explore.swarm import Options, budget
 from sim.explore.worker import Batch
 from sim.faults.fault import Fault, ScheduleError
@@ -227,7 +228,7 @@ def test_both_kinds_of_exploration_are_compared_until_they_catch_a_mutant(tmp_pa
 
 def test_every_change_keeps_the_plan_in_order() -> None:
     rng = Random(1)
-    plan, other = (changes.busy(rng, [Request().plan(seed) for seed in seeds]) for seeds in ((1, 2), (3, 4)))
+    plan, other = (BusyPlans().make(rng, [Request().plan(seed) for seed in seeds]) for seeds in ((1, 2), (3, 4)))
     for change in changes.CHANGES:
         changed = change(rng, plan, other)
         assert [fault.at for fault in changed.schedule] == sorted(fault.at for fault in changed.schedule)
@@ -235,18 +236,50 @@ def test_every_change_keeps_the_plan_in_order() -> None:
 
 
 def test_a_busy_plan_repeats_a_few_kinds_of_faults_and_damages_nothing_twice() -> None:
-    rng = Random(2)
+    rng, busy = Random(2), BusyPlans()
     repeats = 0
     for first in range(0, 200, 4):
         sources = [Request().plan(seed) for seed in range(first, first + 4)]
-        plan = changes.busy(rng, sources)
+        plan = busy.make(rng, sources)
         once = [fault for fault in plan.schedule if changes.stays(fault)]
         repeated = [fault.kind for fault in plan.schedule if not changes.stays(fault)]
-        assert len(set(repeated)) <= 3
         repeats += len(repeated) > len(set(repeated))
         assert any({str(fault.params) for fault in once} <= {str(fault.params) for fault in one.schedule} for one in sources)
-        assert plan.duration <= max(changes.LENGTHS) < sources[0].duration
+        assert plan.duration <= max(LENGTHS) < sources[0].duration
     assert repeats > 40
+
+
+def test_thirty_busy_plans_have_every_kind_of_fault_and_of_cluster() -> None:
+    rng, busy = Random(3), BusyPlans()
+    found = [busy.make(rng, [Request().plan(seed) for seed in range(first, first + 16)]) for first in range(0, 480, 16)]
+    assert {fault.kind for plan in found for fault in plan.schedule} >= {name for name, kind in KINDS.items() if not kind.lies}
+    assert {trait for plan in found for trait in traits(plan)} >= {"plain", "witnesses", "votes", "domains", "members"}
+
+
+def test_a_campaign_with_the_usual_options_begins_with_the_stored_plans_and_runs_each_once(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    stored, other = starters.load(Request()), Request().plan(1)
+    assert len(stored) == starters.COUNT
+    campaign = Campaign(Request(), starters.COUNT + 1, guided=True, corpus=(*stored[:5], other))
+    assert plans_of(campaign, 1, 1, monkeypatch) == [*stored, other]
+    for options in (Options("bft"), Options(nodes=7), Options(without=("kill",)), Options(machine="ranking")):
+        assert starters.load(Request(options)) == []
+
+
+def test_the_stored_plans_still_reach_more_marks_than_random_ones_in_fewer_turns() -> None:
+    """If this fails, choose them again: `python -m sim.explore.guided.starters`."""
+    request = Request()
+    stored = [play(request, plan)[0] for plan in starters.load(request)[:12]]
+    drawn = [play(request, request.plan(seed))[0] for seed in range(5)]
+    assert sum(result.turns for result in stored) < sum(result.turns for result in drawn)
+    assert len({mark for result in stored for mark in result.marks}) > len({mark for result in drawn for mark in result.marks})
+
+
+def test_runs_are_chosen_by_what_they_add_to_the_marks_for_their_time() -> None:
+    runs = [({"a": 1, "b": 1}, 1.0), ({"a": 1, "b": 1}, 1.1), ({"c": 1}, 1.0), ({"a": 1, "b": 1, "c": 1, "d": 1}, 9.0)]
+    results = [Result(Plan(seed), OK, marks=marks, real_s=seconds) for seed, (marks, seconds) in enumerate(runs)]
+    assert [plan.seed for plan in starters.best_first(results, 3)] == [0, 2, 1]
 
 
 def test_most_busy_plans_have_few_nodes_unless_the_user_asks_for_a_certain_number(tmp_path: Path) -> None:
