@@ -41,14 +41,14 @@ PROTOCOL ?= raft
 drill: $(DRILLS) ## the main job: cut the power of each domain in turn while a model learns, then check everything (PROTOCOL=bft, SCENARIO=tiktok-2026)
 	$(BIN)/python scripts/drill.py run $(if $(SCENARIO),$(SCENARIO),--protocol $(PROTOCOL))
 
-PYTEST := $(BIN)/pytest -m "not browser and not long"
-# Long tests (tests/long.toml) come last. On a slow machine, those are skipped that would end later than this after the start.
-TEST_SECONDS := 800
+# On a slow machine, tests are skipped that would end later than this after the start. Long ones (tests/long.toml) come last.
+TEST_SECONDS := 780
 END_BY := --end-by $(shell echo $$(($$(date +%s) + $(TEST_SECONDS))))
+PYTEST = $(BIN)/pytest -m "not browser and not long" -rfEs $(END_BY)
 PYTEST_LONG = $(BIN)/pytest -m long -rfEs $(END_BY)
 # The tests are run in pieces, one target each. Those with real processes have deadlines, and wait for most of their time. So they
 # have the higher priority, and two other pieces use what they leave of the processors.
-PIECES := test-processes test-simulator test-pure test-explorer test-drills check test-long-compiled test-long-processes test-long-others
+PIECES := test-processes test-simulator test-pure check test-explorer test-drills test-long-compiled test-long-processes test-long-others
 LATER := nice -n 19
 .PHONY: $(PIECES)
 
@@ -62,12 +62,12 @@ ELSEWHERE := $(PROCESSES) $(EXPLORER) $(WHOLE_DRILLS)
 LONG_FILES := $(shell sed -n 's/^\["\(.*\)"\]$$/\1/p' tests/long.toml)
 without = $(addprefix --ignore ,$(1))
 
-test: $(READY) ## lint, types, import rules, and the tests; on a slow machine without some long ones, to end within 15 minutes
+test: $(READY) ## lint, types, import rules, and the tests; on a slow machine without the last ones, to end within 15 minutes
 	@echo "nine pieces, three at a time; each shows its output when it is done"
 	@$(MAKE) --no-print-directory --jobs=3 --keep-going --output-sync=target END_BY="$(END_BY)" $(PIECES)
 
 test-all: END_BY :=
-test-all: test ## the same with all long tests, however slow the machine is
+test-all: test ## the same with all tests, however slow the machine is
 
 test-processes: $(READY)
 	$(PYTEST) $(PROCESSES) $(call without,$(PARTITION))

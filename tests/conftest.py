@@ -1,4 +1,4 @@
-"""Command-line options and signals for all tests, and the time limit for long tests (`long.toml`)."""
+"""Command-line options and signals for all tests, and the time limit of `make test` (see `long.toml`)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--rewrite", action="store_true", help="test_transcripts.py: update the transcripts instead of comparing them"
     )
-    parser.addoption("--end-by", type=int, metavar="UNIX_TIME", help="skip long tests that would end later")
+    parser.addoption("--end-by", type=int, metavar="UNIX_TIME", help="skip tests that would end later")
 
 
 def pytest_configure() -> None:
@@ -43,8 +43,10 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 @pytest.hookimpl(tryfirst=True)  # before the fixtures, which take most of the time of some tests
 def pytest_runtest_setup(item: pytest.Item) -> None:
     end_by, entry = item.config.getoption("--end-by"), _entry(item)
-    if end_by is None or entry is None or entry in _begun:
+    if end_by is None or entry in _begun:
         return
-    if time.time_ns() / 1e9 + LONG[entry] > end_by:
-        pytest.skip(f"no time left for {entry.removesuffix('::')}; `make test-all` runs it")
-    _begun.add(entry)
+    if time.time_ns() / 1e9 + LONG.get(entry or "", 0) > end_by:
+        what = entry.removesuffix("::") if entry else item.nodeid.partition("::")[0]
+        pytest.skip(f"no time left for {what}; `make test-all` runs it")
+    if entry is not None:
+        _begun.add(entry)

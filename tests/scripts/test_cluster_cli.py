@@ -337,7 +337,8 @@ def test_real_nodes_learn_rank_and_lose_nothing_acknowledged_to_a_power_cut(tmp_
         assert "client>n1" in cli.inside("status", "--links").stdout
         assert "agreed: " in cli.inside("verify", "--live").stdout
         cli.inside("restore", leader)
-        request = urllib.request.Request(up["nodes"][0]["http"] + "/v2/models/feed/infer", json.dumps(EXAMPLE_REQUEST).encode())
+        other = up["nodes"]["ABC".index(leader) - 1]  # the node that has only just started may still refuse requests
+        request = urllib.request.Request(other["http"] + "/v2/models/feed/infer", json.dumps(EXAMPLE_REQUEST).encode())
         with urllib.request.urlopen(request, timeout=10) as response:
             assert json.load(response)["model_name"] == "feed"
     finally:
