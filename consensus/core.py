@@ -205,10 +205,13 @@ class Out:
     refused_reads    (token, refusal): the read cannot be answered.
     install          (peer, meta): fetch this snapshot from the peer, install it, then call `Core.snapshot_installed`.
     lender           a peer or None: ask it for its newest snapshot, install that, then call `Core.snapshot_installed`.
+    certified        0, or the index of a snapshot that a quorum has signed; `Core.state_records` now begins later than before.
     changed          the role, term, leader or members changed; the replica then calls `Core.observe`.
     """
 
-    __slots__ = ("changed", "committed", "install", "lender", "now", "reads", "records", "refused_reads", "ticket", "wait")
+    __slots__ = (
+        "certified", "changed", "committed", "install", "lender", "now", "reads", "records", "refused_reads", "ticket", "wait",
+    )  # fmt: skip
 
     def __init__(self) -> None:
         self.records: list[Record] = []
@@ -220,6 +223,7 @@ class Out:
         self.refused_reads: list[tuple[Token, Refusal]] = []
         self.install: tuple[NodeId, SnapshotMeta] | None = None
         self.lender: NodeId | None = None
+        self.certified = 0
         self.changed = False
 
     def clear(self) -> None:
@@ -232,6 +236,7 @@ class Out:
         self.refused_reads.clear()
         self.install = None
         self.lender = None
+        self.certified = 0
         self.changed = False
 
 

@@ -207,7 +207,7 @@ def decode(body: bytes, accepted: Collection[int] | None = None) -> Any:
     except WireError:
         raise
     except Exception as error:
-        raise WireError(f"not msgpack: {error or type(error).__name__}") from None
+        raise WireError(f"not msgpack: {str(error) or type(error).__name__}") from None
     if type(value) is not list or not value:
         raise WireError("not a message: expected an array [kind, *fields]")
     cls, decoder, checks, names = _entry(value[0], len(value), accepted)

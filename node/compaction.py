@@ -30,6 +30,7 @@ MOST_UNSIGNED: Final = 64
 """How many snapshots of a BFT node are kept although no quorum has signed them yet: `MOST_UNSIGNED`, or only `UNSIGNED` if less
 than `PLENTY` times the space of the next snapshot is free."""
 PLENTY: Final = 16
+"""With this many times the space of the next snapshot, a BFT node can afford to wait for signatures."""
 
 
 @dataclass(slots=True)
@@ -103,6 +104,7 @@ class Compaction:
         that starts applies all commands since its last snapshot again."""
         self._commands = commands
         self._early = False  # if True, the journal is not rotated after the snapshot that is being written
+        self._rotate_when_signed = 0  # the journal is rotated when a quorum has signed this snapshot; 0: none is awaited
         self._schedule_next(0)
 
     # ------------------------------------------------------------------------------------------------ space
@@ -126,8 +128,11 @@ class Compaction:
         that is behind. If that node is needed for a quorum, nothing could be committed any more."""
         if not self._distrust:
             return []
-        most = MOST_UNSIGNED if self._disk.free() >= PLENTY * self._needed(self._growth) else UNSIGNED
+        most = MOST_UNSIGNED if self._has_plenty() else UNSIGNED
         return [index for index in snapshot.snapshot_indexes(names) if index > certified][-most:]
+
+    def _has_plenty(self) -> bool:
+        return self._disk.free() >= PLENTY * self._needed(self._growth)
 
     def _fetched_by_peers(self, now: int) -> Iterable[int]:
         """Return the snapshots that peers are fetching, or nothing if the disk may soon need their space. In a BFT cluster under
@@ -338,6 +343,12 @@ class Compaction:
             return Written(written.meta, None)
         return written
 
+    def signed(self, index: int) -> None:
+        """Note that a quorum has signed the snapshot of entry `index`. Sets `rotate` if that was waiting for it."""
+        if 0 < self._rotate_when_signed <= index:
+            sometimes("a new file of the journal begins when a quorum has signed the snapshot")
+            self._rotate_when_signed, self.rotate = 0, True
+
     def remove(self, index: int, effects: Effects) -> None:
         """Delete the snapshot of entry `index`."""
         self.reserve(effects, [Remove(snapshot.snapshot_name(index)), SyncDirectory()])
@@ -349,17 +360,22 @@ class Compaction:
 
     def settle(self, meta: SnapshotMeta, certified: int, now: int, effects: Effects, *, distrusted: bool = False) -> None:
         """Call this when a snapshot is durable and the core has been told of it. Sets `rotate`, except after an early snapshot
-        (see `take`), and removes older snapshots, except the previous one, the one at `certified`, those that a quorum may still
-        sign and those that peers are fetching. `certified`: index of the newest snapshot that a quorum has signed, 0 if there is
-        none (`CoreView.certified_snapshot`). `distrusted`: the previous snapshot is of a diverged state, so it is removed,
-        too."""
+        (see `take`) and while signatures are awaited (see `signed`). Removes older snapshots, except the previous one, the one at
+        `certified`, those that a quorum may still sign and those that peers are fetching. `certified`: index of the newest
+        snapshot that a quorum has signed, 0 if there is none (`CoreView.certified_snapshot`). `distrusted`: the previous snapshot
+        is of a diverged state, so it is removed, too."""
         # Keep the previous snapshot, because a peer may be fetching it. Also keep the newest one that a quorum has signed,
         # however old it is. A node that has fallen behind can only recover from a signed snapshot. If the quorum needs the
         # signature of that node, no newer snapshot can be signed before it has recovered.
         older = 0 if distrusted else self.index
         self.newest = meta
         self._transfer.close()
-        self.rotate = not self._early
+        # A BFT journal begins at the newest signed snapshot. A new file that began now, before the votes for this one have
+        # arrived, would have to repeat all of the old file. But the old file grows meanwhile. So do not wait for two snapshots
+        # in a row, nor if disk space is scarce.
+        waits = self._distrust and certified < meta.index and not self._rotate_when_signed and self._has_plenty()
+        self._rotate_when_signed = meta.index if waits else 0
+        self.rotate = self.rotate or not (self._early or waits)
         effects.events.append(("snapshot", {"index": meta.index, "bytes": meta.size}))
         names = self._disk.names()
         useful = [] if distrusted else [*self._unsigned(names, certified), *self._fetched_by_peers(now)]

@@ -95,6 +95,9 @@ class CoreDriver:
         if out.lender is not None:
             self._search.ask(out.lender, now, effects)
             out.lender = None
+        if out.certified:
+            self._compaction.signed(out.certified)
+            out.certified = 0
         if out.changed:
             out.changed = False
             self._changed(effects)

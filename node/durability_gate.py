@@ -45,7 +45,7 @@ class Gate:
         """Whether a job that reserves space has finished since the last call of `node.space.Space.look`, so that `room` may have
         changed."""
         self._entries_end = UNLIMITED_SPACE  # entries are accepted up to this value of `journal_bytes`
-        self._reserve_at = NEVER  # more space is reserved from this value of `journal_bytes` on
+        self._reserve_at = NEVER  # more space is reserved when `journal_bytes` exceeds this
         self._reserving = 0  # number of the job that reserves space, 0 if there is none
         self._durable = 0  # ticket up to which all records are durable
         self._ticket = 0  # ticket of the last job
@@ -77,11 +77,10 @@ class Gate:
     def rotate(self, state_records: Sequence[Record], ticket: int, effects: Effects) -> None:
         """Start a new journal segment that begins with the core's whole state. Does nothing if the state does not fit on the
         disk, because a write that waits for space would delay votes."""
-        if self.room != UNLIMITED_SPACE:
-            size = sum([len(data) for _, data in state_records])
-            if size + self.reserve_size // 4 > self._disk.size(SPARE) + self._disk.free():
-                sometimes("a new segment waits for a later snapshot: the disk has no space for it")
-                return
+        size = sum([len(data) for _, data in state_records])
+        if size + self.reserve_size // 4 > self._disk.size(SPARE) + self._disk.free():
+            sometimes("a new segment waits for a later snapshot: the disk has no space for it")
+            return
         ops, mark = self._journal.rotate(state_records)
         self._job_that_reserves(ops, mark, ticket, effects)
 

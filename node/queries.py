@@ -278,6 +278,7 @@ class QueryDesk:
         is none. Skips queries that this state cannot answer. If a query needs a later entry, it waits for that entry. If the
         state has become too old for it, it waits for another barrier. Queries whose time limit has passed, or for which there is
         no place to wait, are refused (added to `refused`)."""
+        self.due = None
         while self.answerable:
             self.answerable -= 1
             self.blocking = max(0, self.blocking - 1)
@@ -296,11 +297,9 @@ class QueryDesk:
                 self._lacks_entry = True
                 self._shares.take(item.owner)
                 self.early_index = min(self.early_index, item.query.min_index)
-                self.due = None
                 continue
             if item.query.entry and self._shares.total < self.capacity and self.pinned.pin(item, applied_index, now):
                 self._shares.take(item.owner)
-                self.due = None
                 continue
             if item.query.consistency != Consistency.BOUNDED or self._young_enough(item, now):
                 if self.settings.model:
@@ -311,7 +310,6 @@ class QueryDesk:
                 refused.append((item.connection, queue_full(item.query, self.capacity)))
                 continue
             self._wait(item)
-            self.due = None
         return None
 
     def _occupy(self, item: Waiting, now: int) -> None:
@@ -319,7 +317,6 @@ class QueryDesk:
         whichever was later. It does not begin at this turn, so a late turn does not reduce the simulated capacity."""
         times = COLD if now < self.warm_at else 1
         self.model_free_at = max(self.model_free_at, item.since) + times * self.settings.model
-        self.due = None
 
     def _add_ready(self, item: Waiting) -> None:
         """Put a query into the queue of those that can be answered now."""

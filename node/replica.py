@@ -120,10 +120,9 @@ class Replica:
             identity, disk, meta, settings.snapshot_growth, signed, settings.snapshot_commands
         )
         self.space = Space(disk, gate, compaction, settings.snapshot_bytes)
-        # True for the BFT core: snapshots are taken only at checkpoint entries, and digest marks (entries at which the replicas
-        # compare their states) are never skipped.
+        # True for the BFT core: snapshots are taken only at checkpoint entries.
         self._snapshots_at_checkpoints: bool = getattr(core, "snapshots_at_marks", False)
-        self._backlog = backlog = Backlog(state, beginning, digests, 0 if self._snapshots_at_checkpoints else view.last_index)
+        self._backlog = backlog = Backlog(state, beginning, digests, view.last_index, self._snapshots_at_checkpoints)
         self._to_apply = backlog.entries
         self._search = search = SnapshotSearch(digests, backlog, compaction)
         self._repair = repair = Repair(disk, digests, backlog, compaction, search)
@@ -400,6 +399,9 @@ class Replica:
 
     def _apply(self, now: int) -> None:
         backlog, queue, state = self._backlog, self._to_apply, self.state
+        if (self._effects.peers or self._out.records) and backlog.gives_way():
+            sometimes("a long entry is applied after messages and records are on their way")
+            return
         # If a query must be answered from the state after one particular entry, apply no later entry before that is done.
         last = self.desk.pinned.entry
         budget = APPLY_BYTES_A_TURN
@@ -407,10 +409,7 @@ class Replica:
         while queue and budget > 0 and state.applied_index < last and not self._repair.halted:
             entry = queue.popleft()
             budget -= len(entry)
-            if self._snapshots_at_checkpoints:
-                backlog.since_checkpoint.append(entry)
-            compare = state.applied_index >= backlog.replay_to or not backlog.can_skip_mark(entry)
-            self._handle(state.apply(entry, compare), now)
+            self._handle(state.apply(entry, backlog.note_next(entry)), now)
         if budget <= 0 and queue:
             sometimes("more is committed than one turn applies")
 

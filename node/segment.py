@@ -100,13 +100,13 @@ def decode_header(data: bytes) -> tuple[Header, int] | None:
         return None
     if not 0 < version <= VERSION:
         raise SegmentVersionError(f"format version {version}; this program reads up to version {VERSION}")
-    _, _, _, number, incarnation, previous_end, previous_chain, cluster, node = _HEADER.unpack_from(data)
     start = _HEADER.size
-    if start + cluster + node + _CRC.size != size:
-        return None
     try:
+        _, _, _, number, incarnation, previous_end, previous_chain, cluster, node = _HEADER.unpack_from(data)
+        if start + cluster + node + _CRC.size != size:
+            return None
         identity = Identity(data[start : start + cluster].decode(), data[start + cluster : start + cluster + node].decode())
-    except ValueError:
+    except (struct.error, ValueError):
         return None
     return Header(identity, number, incarnation, previous_end, previous_chain, version), size
 

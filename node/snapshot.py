@@ -116,7 +116,7 @@ def decode_manifest(data: bytes) -> Manifest:
     try:
         fields = msgpack.unpackb(data, raw=False, use_list=True)
     except Exception as error:
-        raise SnapshotCorrupt(f"the manifest is not valid msgpack: {error or type(error).__name__}") from None
+        raise SnapshotCorrupt(f"the manifest is not valid msgpack: {str(error) or type(error).__name__}") from None
     if type(fields) is not list or not fields or type(fields[0]) is not int:
         raise SnapshotCorrupt("the manifest is not an array that begins with a version")
     if fields[0] != VERSION:

@@ -80,6 +80,7 @@ class Checkpointing:
         if anchor is None:
             return
         self._recorder.record(out, now, (records.CHECKPOINT, transfer.checkpoints.encoded()))
+        out.certified = transfer.checkpoints.index
         root = transfer.move_anchor(tree, anchor)
         tree.prune(root)
         self._payloads.forget(root.block.index)

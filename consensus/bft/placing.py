@@ -177,5 +177,6 @@ class Placing:
         while todo and ahead < MOST_AHEAD:
             ahead += 1
             later = self._sync.pending[todo.pop()]
-            self._sync.request_batches(self._payloads.missing(later.block.payload), later, 0, now)
+            if later.certified:  # otherwise anybody could have made this block, with any batches (see `place`)
+                self._sync.request_batches(self._payloads.missing(later.block.payload), later, 0, now)
             todo += self._sync.children(later.block.digest)

@@ -45,6 +45,7 @@ from consensus.raft.messages import (
     Succeed,
 )
 from consensus.raft.persistent import PersistentState
+from consensus.raft.progress import keep_for_fetchers
 from consensus.raft.reads import RequestedBarriers
 from consensus.raft.timing import SafetyViolation, Timing
 
@@ -221,7 +222,8 @@ class RaftCore:
             return
         keep = self.state.log.first_with_tail(meta.index, self.timing.retain_bytes)
         if self.leading is not None:
-            keep = self.leading.keep_for_fetchers(keep, meta, previous)
+            peers = self.leading.progress.values()
+            keep = keep_for_fetchers(peers, self.state.log, keep, meta, previous, 4 * self.timing.retain_bytes)
         self.state.snapshot_taken(meta, keep)
 
     def snapshot_installed(self, meta: SnapshotMeta, now: int, out: Out) -> None:

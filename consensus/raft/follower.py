@@ -10,8 +10,8 @@ from consensus.raft.persistent import PersistentState
 
 
 def append_entries(state: PersistentState, message: AppendEntries, now: int, out: Out) -> AppendEntriesReply | None:
-    """Add the entries of the current term's leader to the log. Returns the reply, or None if the message is malformed;
-    no reply is sent then."""
+    """Add the entries of the current term's leader to the log. Returns the reply, or None if the message is malformed or
+    contradicts the snapshot; no reply is sent then."""
     previous, entries = message.prev_index, message.entries
     last = previous + len(entries)
     terms = entry_terms(message) if entries else []
@@ -24,9 +24,11 @@ def append_entries(state: PersistentState, message: AppendEntries, now: int, out
         return AppendEntriesReply(state.term, True, last, 0, 0, message.round, state.full, state.priority)
     log = state.log
     if previous < log.base_index:
-        # All entries up to `base_index` are committed and were dropped from memory, so the logs agree there.
+        # All entries up to `base_index` are committed and were dropped from memory. If the logs agree there, they agree before.
         sometimes("an append begins below what is in memory")
         skip = log.base_index - previous
+        if terms[skip - 1] != log.base_term:
+            return None  # that entry came with a snapshot, and was committed in a term that neither server has heard of
         previous, entries, terms = log.base_index, entries[skip:], terms[skip:]
     elif not log.agrees(previous, message.prev_term):
         hint = min(log.highest_with_term_at_most(previous, message.prev_term), previous - 1)

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from consensus import quorum
-from consensus.core import UNLIMITED_SPACE, EntryKind, NodeId, Out, Refusal, RefusalCode, SnapshotMeta, Token
+from consensus.core import UNLIMITED_SPACE, EntryKind, NodeId, Out, Refusal, RefusalCode, Token
 from consensus.marks import sometimes
 from consensus.raft.handover import Handover
 from consensus.raft.member_change import MemberChange
@@ -175,6 +175,7 @@ class LeaderState:
             self._change.ask_successor(self.progress, now, out)
             return False
         self._check_at = now + self._timing.heartbeat
+        self.reads.ask_everybody()
         if now >= self._heartbeat_at:
             self._broadcast(now, out, heartbeat=True)
             self._advance_reads(now, out)  # in a cluster of one, no reply will do this
@@ -266,6 +267,7 @@ class LeaderState:
         self._change.update_peers(self.progress, now)
         self._full = sum([progress.full for progress in self.progress.values()])
         self._find_domains()
+        self.reads.ask_everybody()
 
     def persisted(self, now: int, out: Out) -> None:
         """Commit what is possible now that more of this leader's own log is durable."""
@@ -290,29 +292,6 @@ class LeaderState:
                 out.refused_reads.append((token, refusal))
             else:
                 out.now.append((asker, ReadReply(self._state.term, token, False, 0)))
-
-    def keep_for_fetchers(self, keep: int, meta: SnapshotMeta, previous: SnapshotMeta | None) -> int:
-        """Return the index up to which entries may be dropped after snapshot `meta` was taken. This is `keep`, or a lower index
-        if a peer is fetching a snapshot: the peer will need the entries after its snapshot. If these have too many bytes, they
-        may be dropped nevertheless. `previous`: the snapshot before `meta`. A peer that is fetching a snapshot older than
-        `previous` is offered `meta` instead."""
-        log = self._state.log
-        for progress in self.progress.values():
-            fetching = progress.snapshot
-            if fetching is None:
-                continue
-            # Only the newest two snapshots can be fetched. A peer that is fetching an older one must start again with `meta`.
-            if previous is not None and fetching.index < previous.index:
-                sometimes("a peer is told of a newer snapshot than the one it fetches")
-                fetching = progress.snapshot = meta
-            # The peer needs the entries after its snapshot. Without them it would have to fetch another one, again and again.
-            needed_after = max(fetching.index, log.base_index)
-            if log.bytes_between(needed_after, log.last_index) > 4 * self._timing.retain_bytes:
-                sometimes("a peer fetches a snapshot for so long that the entries after it are dropped")
-            elif needed_after < keep:
-                sometimes("the log keeps the entries that a peer needs after its snapshot")
-                keep = needed_after
-        return keep
 
     def check(self) -> None:
         """Raise SafetyViolation unless each peer's match_index is below its next_index (invariant I3, for tests)."""
@@ -413,10 +392,20 @@ class LeaderState:
         if self._members.changing:
             self._continue_change(now, out)
         if self._is_leaving and self._change.is_over_for(self._node):
-            self.deadline = now  # `tick` ends this leadership
+            self.deadline = self._check_at = now  # `tick` ends this leadership
         self._advance_reads(now, out)
 
     # ------------------------------------------------------------------------------------------------ reads
+
+    def _begin_round(self, now: int, out: Out) -> None:
+        """Start a read round. If a peer of `ReadRounds.quickest` has failed, the next heartbeat completes the round."""
+        if not self.reads.quickest:
+            self._broadcast(now, out, heartbeat=True)
+            return
+        sometimes("a read round goes to the quickest majority only")
+        self.reads.begin(self._state.commit_index)
+        for peer in self.reads.quickest:
+            self._send(peer, self.progress[peer], out, heartbeat=True)
 
     def _advance_reads(self, now: int, out: Out) -> None:
         """Start a read round if a barrier needs one, and answer the barriers of finished rounds."""
@@ -428,7 +417,7 @@ class LeaderState:
             return
         while True:
             if reads.urgent and not reads.running:
-                self._broadcast(now, out, heartbeat=True)  # this starts the round
+                self._begin_round(now, out)
             if not reads.running:
                 return
             acked = {self._node: reads.round}
@@ -437,6 +426,7 @@ class LeaderState:
             done = reads.finish(quorum.reached_by_quorum(self._members.quorums, acked))
             if not done:
                 return
+            reads.confirmed_by([peer for peer, progress in self.progress.items() if progress.round_acked == reads.round])
             for asker, token, index in done:
                 if asker is None:
                     out.reads.append((token, index))

@@ -202,7 +202,7 @@ def decode(payload: bytes) -> Membership:
     try:
         texts = msgpack.unpackb(payload, use_list=True)
     except Exception as error:
-        raise ValueError(f"not a membership: {error or type(error).__name__}") from None
+        raise ValueError(f"not a membership: {str(error) or type(error).__name__}") from None
     if type(texts) is not list or not all(type(text) is str for text in texts):
         raise ValueError("not a membership: expected a list of texts")
     return read_texts(texts)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final
@@ -151,3 +152,28 @@ class Progress:
         self.mode = PROBE
         self.probing = False
         return True
+
+
+def keep_for_fetchers(
+    peers: Iterable[Progress], log: Log, keep: int, meta: SnapshotMeta, previous: SnapshotMeta | None, most_bytes: int
+) -> int:
+    """Return the index up to which a leader may drop entries after it has taken snapshot `meta`. This is `keep`, or a lower index
+    if a peer is fetching a snapshot: the peer will need the entries after its snapshot. If these have more than `most_bytes`,
+    they may be dropped nevertheless. `previous`: the snapshot before `meta`. A peer that is fetching a snapshot older than
+    `previous` is offered `meta` instead."""
+    for progress in peers:
+        fetching = progress.snapshot
+        if fetching is None:
+            continue
+        # Only the newest two snapshots can be fetched. A peer that is fetching an older one must start again with `meta`.
+        if previous is not None and fetching.index < previous.index:
+            sometimes("a peer is told of a newer snapshot than the one it fetches")
+            fetching = progress.snapshot = meta
+        # The peer needs the entries after its snapshot. Without them it would have to fetch another one, again and again.
+        needed_after = max(fetching.index, log.base_index)
+        if log.bytes_between(needed_after, log.last_index) > most_bytes:
+            sometimes("a peer fetches a snapshot for so long that the entries after it are dropped")
+        elif needed_after < keep:
+            sometimes("the log keeps the entries that a peer needs after its snapshot")
+            keep = needed_after
+    return keep

@@ -5,11 +5,16 @@ A read barrier asks the leader for a log index. A server that has applied the lo
 
 from __future__ import annotations
 
+from typing import Final
+
 from consensus.core import NEVER, NodeId, Token
 from consensus.marks import sometimes
 
 Asker = NodeId | None
 """The follower that has asked for a barrier, or None for the leader itself."""
+
+FREQUENT: Final = 3
+"""Rounds count as frequent when this many have been completed within one heartbeat interval."""
 
 
 class ReadRounds:
@@ -22,10 +27,13 @@ class ReadRounds:
     Barriers requested during a round wait for the next one, so any number of reads costs one exchange of messages.
     Barriers for which no client waits (`lazy`) are not urgent: their round starts with the next message to all peers.
 
+    While rounds are frequent, they go only to the peers that answered first, which form a bare quorum with the leader. Nobody
+    would need the answers of the others. The peers are chosen again in each heartbeat interval.
+
     A leader creates a new object in each term, because rounds of an earlier term prove nothing (issue #340 of ra).
     """
 
-    __slots__ = ("_index", "round", "running", "urgent", "waiting")
+    __slots__ = ("_completed", "_index", "quickest", "round", "running", "urgent", "waiting")
 
     def __init__(self) -> None:
         self.round = 0
@@ -34,6 +42,9 @@ class ReadRounds:
         """Whether a waiting barrier needs a round at once, instead of with the next message to all peers."""
         self.running: list[tuple[Asker, Token]] = []
         """The barriers of the current round. Empty if there is no round."""
+        self.quickest: list[NodeId] = []
+        """The peers to which the next round is sent. Empty: to all."""
+        self._completed = 0  # rounds since the last call of `ask_everybody`
         self._index = 0  # commit index at the start of the current round
 
     def ask(self, peer: Asker, token: Token, lazy: bool = False) -> None:
@@ -46,7 +57,7 @@ class ReadRounds:
 
     def begin(self, commit_index: int) -> bool:
         """Start a round if barriers are waiting and there is no current round. Returns True if one was started; the caller must
-        then send the round's number to every peer."""
+        then send the round's number to the peers."""
         if self.running or not self.waiting:
             return False
         self.running, self.waiting = self.waiting, []
@@ -64,6 +75,16 @@ class ReadRounds:
         done = [(peer, token, self._index) for peer, token in self.running]
         self.running = []
         return done
+
+    def confirmed_by(self, peers: list[NodeId]) -> None:
+        """Note whose answers have completed a round."""
+        self._completed += 1
+        if self._completed == FREQUENT:
+            self.quickest = peers
+
+    def ask_everybody(self) -> None:
+        """Send rounds to all peers again, until they turn out to be frequent."""
+        self.quickest, self._completed = [], 0
 
     def drain(self) -> list[tuple[Asker, Token]]:
         """Remove and return all barriers."""

@@ -400,11 +400,12 @@ class BftWrites(Commands):
             return
         if now < self._next_check_at:
             return
+        attentive = now < self._next_check_at + _CHECK_INTERVAL_S  # else this process was busy, and answers may be unread
         self._next_check_at = now + _CHECK_INTERVAL_S
         preferred = self._preferred(now)
         if preferred is None:
             return
-        if self.busy and preferred.link.suspect(now):
+        if attentive and self.busy and preferred.link.suspect(now):
             preferred = self._switch(now, f"{preferred.node} is silent") or preferred
         self._retry_bundles(preferred, now)
 

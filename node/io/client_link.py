@@ -206,7 +206,9 @@ class Link:
             wake = min(now + ping, max(alive + silence, now + 0.001))
             await trio.sleep_until(wake)
             if trio.current_time() - wake > silence / 4:
-                # This process did not run for a while, so messages from the node may be waiting unread.
+                # This process did not run for a while, so messages from the node may be waiting unread. And the node may
+                # have had nothing to answer.
+                channel.put(Ping(int(trio.current_time() * 1e6)))
                 await trio.sleep(silence / 4)
             self.heard = max(self.heard, frames.read_at)
             self.slow = frames.is_slow()

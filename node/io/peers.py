@@ -174,7 +174,8 @@ class PeerLink:
         while True:
             now = trio.current_time()
             outbox.put(wire.encode(Ping(int(now * 1e6))))
-            await trio.sleep(PING_S)
+            # All links ping at the same moments, because waking trio costs more than a ping.
+            await trio.sleep_until((round(now / PING_S) + 1) * PING_S)
             if trio.current_time() - now > PING_S + SILENCE_S / 4:
                 # This process was delayed itself and may not have read the peer's answers yet. Allow the time of two more pings.
                 self._heard = max(self._heard, trio.current_time() + 2 * PING_S - SILENCE_S)

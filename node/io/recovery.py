@@ -41,7 +41,7 @@ def explain(error: Exception) -> str:
             f"{error}. Other nodes have applied this entry, so this node must not continue without it. It tries again after a"
             " restart"
         )
-    return f"the disk failed: {error or type(error).__name__}. Nothing more is acknowledged; the node stops"
+    return f"the disk failed: {str(error) or type(error).__name__}. Nothing more is acknowledged; the node stops"
 
 
 def make_machine(name: str) -> Machine:
@@ -56,6 +56,13 @@ def make_machine(name: str) -> Machine:
     from node.kv import KvMachine
 
     return KvMachine()
+
+
+def staggered(snapshot_bytes: int, config: NodeConfig) -> int:
+    """Returns after how many bytes this node takes a snapshot: up to a quarter earlier than configured, and each member at
+    another point. All journals grow alike. If all members took their snapshots together, no majority would be quick meanwhile."""
+    earlier = sum(member.id < config.node for member in config.members)
+    return snapshot_bytes - snapshot_bytes * earlier // (4 * len(config.members))
 
 
 def recover(config: NodeConfig, disk: FileDisk) -> Replica:
@@ -87,7 +94,7 @@ def recover(config: NodeConfig, disk: FileDisk) -> Replica:
         priority=config.priority,
         witness=config.witness,
         queries_in_queue=config.limits.queries_in_queue,
-        snapshot_bytes=growth,
+        snapshot_bytes=staggered(growth, config),
         snapshot_growth=growth if reserve else 0,
         model=config.serving.model_us,
         cold=config.serving.cold_ms * 1000,

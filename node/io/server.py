@@ -14,6 +14,7 @@ import random
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import structlog
@@ -260,7 +261,7 @@ class Node:
             await front.run()
         except Exception as error:
             log.error("http_failed", reason=str(error), exc_info=error)
-            self._fail(f"the HTTP server failed: {error or type(error).__name__}")
+            self._fail(f"the HTTP server failed: {str(error) or type(error).__name__}")
         finally:
             self._http_ended = front.ended
             self.reactor.wake()
@@ -404,17 +405,16 @@ class Node:
             self.metrics.peer_connected(peer, connected)
 
     def _from_peer(self, peer: str, batch: list[Any]) -> None:
-        def take() -> None:
-            if self.replica.stopping:
-                return  # new messages would cause new disk writes, and the node could not stop
-            now = now_us()
-            for message in batch:
-                try:
-                    self.replica.receive_peer(peer, message, now)
-                except SnapshotError as error:
-                    log.error("bad_snapshot_piece", peer=peer, reason=str(error))
+        for message in batch:  # one by one, so that a turn can end in between: a message may have many signatures
+            self.post(partial(self._receive, peer, message))
 
-        self.post(take)
+    def _receive(self, peer: str, message: Any) -> None:
+        if self.replica.stopping:
+            return  # new messages would cause new disk writes, and the node could not stop
+        try:
+            self.replica.receive_peer(peer, message, now_us())
+        except SnapshotError as error:
+            log.error("bad_snapshot_piece", peer=peer, reason=str(error))
 
     def from_client(self, connection: Any, batch: list[Any], size: int = 0) -> None:
         """Queue requests from a client's connection, or from a caller of the HTTP server. `size`: their length in bytes, 0 for

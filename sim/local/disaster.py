@@ -130,7 +130,7 @@ def _read_backup(folder: Path) -> Survey:
         state = ReplicatedState(make_machine(machine))
         state.restore(newest[1])
     except (KeyError, ValueError, OSError, SnapshotError) as error:
-        raise ClusterError(f"{folder}: the backup is damaged: {error or type(error).__name__}", FAILED) from None
+        raise ClusterError(f"{folder}: the backup is damaged: {str(error) or type(error).__name__}", FAILED) from None
     return Survey(
         machine, True, {"backup": state.applied_index}, {}, f"the backup of {about.get('taken', 'unknown time')}", state
     )

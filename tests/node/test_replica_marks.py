@@ -7,7 +7,7 @@ import pytest
 from replica_bench import MEMBERS, Bench
 from signers import Ring
 
-from consensus.core import NEVER, EntryKind, SnapshotMeta
+from consensus.core import NEVER, EntryKind, SnapshotMeta, encode_entry
 from node import snapshot
 from node.blocks import PLACES
 from node.digests import KEPT, ByzantineDigestWatch
@@ -19,7 +19,7 @@ from node.replica import Settings
 from node.requests import RequestCheck
 from node.snapshot import SnapshotError
 from node.state import ReplicatedState
-from node.unapplied import Backlog
+from node.unapplied import BUSY_COMMANDS, MOST_SKIPPED, QUIET_ROUNDS, Backlog
 
 RING = Ring()
 ANN = RING.signer("ann")
@@ -39,6 +39,17 @@ def write(bench: Bench, seq: int) -> None:
 
 def mark(bench: Bench, kind: int = EntryKind.CHECKPOINT) -> None:
     bench.commit(kind=kind)
+
+
+def signed(bench: Bench, index: int) -> None:
+    """Let the core report that a quorum has signed the snapshot of entry `index`."""
+    bench.core.view.certified_snapshot = index
+    bench.core_says(lambda out: setattr(out, "certified", index))
+
+
+def rotations(bench: Bench) -> int:
+    """Returns how many unfinished disk jobs begin a new file of the journal."""
+    return sum(type(op) is Create for job in bench.jobs if job.lane == JOURNAL for op in job.ops)
 
 
 def writing(bench: Bench) -> list:
@@ -111,6 +122,7 @@ def test_a_long_journal_causes_no_snapshot_because_only_marks_do() -> None:
     mark(bench)
     bench.finish_all()
     assert taken(bench) == [3]
+    signed(bench, 3)
     assert bench.replica.journal_bytes < QUIET.snapshot_bytes, "after the snapshot, the journal is short again"
 
 
@@ -236,11 +248,81 @@ def test_a_node_finds_that_it_has_diverged_even_if_all_others_have_reported_befo
     assert finding.node == "n1"
 
 
-def test_the_journal_is_rotated_after_a_snapshot_at_a_mark() -> None:
+def test_the_journal_is_rotated_at_once_if_a_quorum_has_signed_before_the_snapshot_is_written() -> None:
     bench = opened()
     mark(bench)
-    (job,) = writing(bench)
-    bench.finish(job)
-    rotation = [job for job in bench.jobs if job.lane == JOURNAL][-1]
-    assert any(type(op).__name__ == "Create" for op in rotation.ops)
+    signed(bench, 2)
+    bench.finish(*writing(bench))
+    assert rotations(bench) == 1
+
+
+def test_the_journal_does_not_wait_for_the_signatures_of_two_snapshots_in_a_row() -> None:
+    bench = opened()
+    mark(bench)
+    bench.finish_all()
+    mark(bench)
+    bench.finish(*writing(bench))
+    assert rotations(bench) == 1
+
+
+def test_the_next_snapshot_does_not_cancel_a_rotation_that_has_become_due_in_the_same_turn() -> None:
+    bench = opened()
+    mark(bench)
+    bench.finish_all()
+    mark(bench)
+    bench.core.then(lambda out: setattr(out, "certified", 2))
+    bench.replica.receive_peer("n2", object(), bench.now)
+    bench.finish(*writing(bench))
+    assert rotations(bench) == 1
+
+
+def test_the_journal_is_rotated_when_a_quorum_has_signed_the_snapshot_because_the_new_file_begins_there() -> None:
+    bench = opened()
+    mark(bench)
+    bench.finish(*writing(bench))
+    signed(bench, 1)
+    assert rotations(bench) == 0
+    for _ in range(2):
+        signed(bench, 2)
+        assert rotations(bench) == 1
     assert [heard for heard in bench.core.heard if heard[0] == "taken"] == [("taken", 2)]
+
+
+def hashed_marks(backlog: Backlog, marks: list[tuple[int, EntryKind]]) -> list[bool]:
+    """Returns at which marks a digest is computed. `marks`: (commands since the previous mark, kind)."""
+    found = []
+    for commands, kind in marks:
+        assert backlog.note_next(encode_entry(1, 1, EntryKind.BLOCK, b""))
+        backlog.state.commands_applied += commands
+        found.append(backlog.note_next(encode_entry(2, 1, kind, b"")))
+    return found
+
+
+def test_under_load_only_every_fourth_mark_is_hashed_counted_from_the_last_checkpoint_or_restored_snapshot() -> None:
+    state = ReplicatedState(KvMachine())
+    empty = state.snapshot()
+    backlog = Backlog(state, empty, ByzantineDigestWatch("n1", MEMBERS), 0, bft=True)
+    busy, calm = (BUSY_COMMANDS, EntryKind.DIGEST), (BUSY_COMMANDS - 1, EntryKind.DIGEST)
+    cycle = [False] * MOST_SKIPPED + [True]
+    assert hashed_marks(backlog, [calm, calm, busy, calm]) == [True, True, False, True]
+    assert hashed_marks(backlog, [busy] * 2 * len(cycle)) == cycle * 2
+    assert hashed_marks(backlog, [busy, (BUSY_COMMANDS, EntryKind.CHECKPOINT), *[busy] * len(cycle)]) == [False, True, *cycle]
+    for replace_state in (backlog.reset, lambda: backlog.restore(0, empty)):
+        hashed_marks(backlog, [busy])
+        replace_state()
+        assert hashed_marks(backlog, [busy] * len(cycle)) == cycle
+
+
+@pytest.mark.parametrize(("round", "hashed"), [(QUIET_ROUNDS, False), (QUIET_ROUNDS + 1, True)])
+def test_the_mark_after_the_end_of_a_load_is_hashed(round: int, hashed: bool) -> None:
+    backlog = Backlog(ReplicatedState(KvMachine()), [], ByzantineDigestWatch("n1", MEMBERS), 0, bft=True)
+    backlog.state.commands_applied += BUSY_COMMANDS
+    assert backlog.note_next(encode_entry(1, round, EntryKind.DIGEST, b"")) is hashed
+
+
+def test_a_replica_reports_no_digest_at_a_mark_that_it_skips() -> None:
+    bench = opened()
+    bench.state.commands_applied += BUSY_COMMANDS
+    for _ in range(2):
+        mark(bench, EntryKind.DIGEST)
+    assert [heard for heard in bench.core.heard if heard[0] == "applied"] == [("applied", 3)]

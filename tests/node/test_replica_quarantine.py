@@ -339,7 +339,7 @@ def test_a_diverged_replica_fetches_the_majoritys_state_and_serves_again(restart
         host.boot()
         assert host.replica.quarantined, "a restart does not make the state right"
     assert world.run(10_000_000, lambda: not host.replica.quarantined)
-    assert ("repaired", diverged) in [(name, who) for _, who, name, _ in world.events]
+    assert world.run(10_000, lambda: ("repaired", diverged) in [(name, who) for _, who, name, _ in world.events])
     assert "quarantine" not in host.disk.names() or world.run(50_000, lambda: "quarantine" not in host.disk.names())
     world.settle()
     digests = {other.replica.state.digest() for other in world.hosts.values() if other.replica}

@@ -5,12 +5,13 @@ from __future__ import annotations
 import pytest
 from replica_bench import Bench
 
-from consensus.core import NEVER, EntryKind
+from consensus.core import ENTRY_HEADER_SIZE, NEVER, EntryKind, Out, encode_entry
 from node.blocks import PLACES, commands_group, open_group
 from node.digest_marks import LONGEST, PART, PORTION_PAUSE
 from node.kv import get, put
 from node.protocol import Consistency, OpenSession, Query, StateWanted, StatusRequest
 from node.replica import Settings
+from node.unapplied import LONG_ENTRY
 
 
 def test_the_deadline_is_the_earliest_of_all_parts_of_the_replica() -> None:
@@ -97,3 +98,27 @@ def test_the_portions_of_a_long_digest_grow_and_no_further_mark_is_proposed_mean
         bench.turn()
         turns += 1
     assert 100 < turns < 300
+
+
+@pytest.mark.parametrize(
+    ("size", "output", "waits"),
+    [(LONG_ENTRY, "now", True), (LONG_ENTRY, "records", True), (LONG_ENTRY, "", False), (LONG_ENTRY - 1, "now", False)],
+)
+def test_each_long_entry_waits_for_one_turn_if_there_is_something_to_send_or_write(size: int, output: str, waits: bool) -> None:
+    bench = Bench()
+
+    def turn(*committed: bytes) -> bool:
+        def fill(out: Out) -> None:
+            out.committed += committed
+            out.now += [("n2", "a message")] * (output == "now")
+            out.records += [(2, b"a record")] * (output == "records")
+
+        bench.core.then(fill)
+        bench.replica.receive_peer("n2", object(), bench.now)
+        return bench.turn().again
+
+    for index in (1, 2):
+        assert turn(encode_entry(index, 1, EntryKind.NOOP, bytes(size - ENTRY_HEADER_SIZE))) is waits
+        assert bench.state.applied_index == index - waits
+        turn()
+        assert bench.state.applied_index == index

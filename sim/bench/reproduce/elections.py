@@ -153,8 +153,8 @@ def compare(
     setup: Setup, figure: Published, times: Sequence[float], own: Sequence[float], repeat: Callable[[Setup], Sequence[float]]
 ) -> tuple[Comparison, Comparison]:
     """Compare a published number (`figure`) with the results of plain Raft (`times`) and of this project's Raft (`own`). `repeat`
-    measures again with another setup. It is used if plain Raft is outside the tolerance, because a faster broadcast may explain
-    that."""
+    measures again with another setup. It is used for results outside the tolerance, to confirm that the duration of a
+    broadcast explains them."""
     statistic = STATISTICS[figure.statistic]
     setting = f"{setup.timeouts}, {figure.statistic} of {setup.trials:,}"
     row = Comparison(NAME, setting, "as in the paper", figure.text, statistic(times), figure.tolerance)
@@ -163,12 +163,17 @@ def compare(
         if faster in figure.tolerance:
             reason = f'the paper says "roughly 15 ms" for a broadcast; with 12 ms the result is {faster:,.0f}'
             row = replace(row, reason=reason)
-    if not row.accounted_for:
-        reason = ""
-    elif statistic(own) < row.ours:
-        reason = "pre-votes and quick retries end split votes sooner"
-    elif statistic(own) - row.ours <= setup.broadcast_us / 1000:
-        reason = "a pre-vote and the candidate's own write to disk come first: up to one more broadcast"
-    else:
-        reason = ""
-    return row, replace(row, variant="with pre-votes", ours=statistic(own), reason=reason)
+    with_pre_votes = replace(row, variant="with pre-votes", ours=statistic(own), reason="")
+    if with_pre_votes.within or not row.accounted_for:
+        return row, with_pre_votes
+    if with_pre_votes.ours < row.ours:
+        return row, replace(with_pre_votes, reason="pre-votes and quick retries end split votes sooner")
+    # A candidacy with pre-votes has two round trips and two writes to disk, the paper's has one of each.
+    halved = statistic(repeat(replace(setup, plain=False, broadcast_us=setup.broadcast_us // 2)))
+    if halved <= figure.tolerance.high:
+        reason = (
+            "each candidacy takes twice as long, because a pre-vote and the candidate's own write to disk come first; with"
+            f" disks so fast that it takes as long as in the paper, the result is {halved:,.0f}"
+        )
+        return row, replace(with_pre_votes, reason=reason)
+    return row, with_pre_votes

@@ -8,7 +8,7 @@ from raft_solo import FIVE, Solo, entries
 from consensus.core import RefusalCode
 from consensus.raft import Timing
 from consensus.raft.messages import AppendEntries, AppendEntriesReply, ReadReply, ReadRequest
-from consensus.raft.reads import ReadRounds, RequestedBarriers
+from consensus.raft.reads import FREQUENT, ReadRounds, RequestedBarriers
 
 ELECTION = Timing().election
 
@@ -24,6 +24,46 @@ def test_a_leader_answers_a_read_once_a_majority_has_replied_to_messages_sent_af
     assert solo.reads == []
     solo.ack("n3", 1, read_round=1)
     assert solo.reads == [(7, 1)]
+
+
+def asked_in_round(solo: Solo, number: int) -> list[str]:
+    """Returns the peers that were sent the number of a read round."""
+    return sorted({peer for peer, message in solo.said(AppendEntries, "now") if message.round == number})
+
+
+def frequently_read() -> Solo:
+    """Returns a leader of five servers whose frequent read rounds were all answered first by n3 and n5."""
+    solo = Solo(FIVE)
+    solo.lead()
+    for number in range(1, FREQUENT + 1):
+        solo.read(number)
+        assert asked_in_round(solo, number) == ["n2", "n3", "n4", "n5"]
+        for peer in ("n3", "n5", "n2", "n4"):
+            solo.ack(peer, 1, read_round=number)
+    return solo
+
+
+def test_frequent_read_rounds_go_only_to_the_majority_that_answered_first() -> None:
+    solo = frequently_read()
+    for number in (FREQUENT + 1, FREQUENT + 2):
+        solo.read(number)
+        assert asked_in_round(solo, number) == ["n3", "n5"]
+        solo.ack("n3", 1, read_round=number)
+        assert (number, 1) not in solo.reads
+        solo.ack("n5", 1, read_round=number)
+        assert (number, 1) in solo.reads
+
+
+def test_if_a_peer_of_the_quickest_majority_fails_the_next_heartbeat_completes_the_round() -> None:
+    solo, number = frequently_read(), FREQUENT + 1
+    solo.read(number)
+    solo.ack("n3", 1, read_round=number)
+    solo.later(Timing().heartbeat)
+    assert asked_in_round(solo, number) == ["n2", "n3", "n4", "n5"]
+    solo.ack("n2", 1, read_round=number)
+    assert (number, 1) in solo.reads
+    solo.read(number + 1)
+    assert asked_in_round(solo, number + 1) == ["n2", "n3", "n4", "n5"]
 
 
 def test_repeated_replies_of_one_peer_count_once() -> None:

@@ -336,3 +336,20 @@ async def test_a_late_refusal_of_a_larger_bundle_does_not_fail_a_valid_command(
             peer.push(Refused(0, 101, [2, 3], int(Code.BAD_COMMAND), "one of them is malformed", None))
         await trio.sleep(0.1)
         assert not pending.done
+
+
+async def test_a_client_that_was_busy_itself_does_not_take_its_node_for_silent(
+    autojump_clock: MockClock, signed_world: SignedWorld
+) -> None:
+    async with client_of(signed_world) as client:
+        await client.submit(b"a")
+        for peer in signed_world.peers.values():
+            assert isinstance(peer, SignedPeer)
+            peer.keeps = True
+        preferred = client.leader
+        client.begin(b"b")
+        await trio.sleep(0.05)
+        autojump_clock.jump(0.2)
+        client.writes.tick()
+        await trio.sleep(0.2)
+        assert (client.leader, len(bundles(signed_world))) == (preferred, 2)

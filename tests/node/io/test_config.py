@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 
 from node.io import certificates, config, config_file, toml_table
 from node.io.config import Address, ConfigError, Member
+from node.io.recovery import staggered
 
 CLUSTER = "3f2a9c01"
 
@@ -259,3 +260,8 @@ def test_the_reference_lists_every_key_with_its_default_and_bounds() -> None:
                 assert f"| {field.default} | {bounds} |" in row, row
     for field in dataclasses.fields(config.NodeConfig):
         assert field.name == "source" or f"`{field.name}`" in text or f"[{field.name}]" in text or f"[[{field.name}]]" in text
+
+
+def test_no_two_members_take_their_snapshots_at_the_same_point_and_none_later_than_configured(tmp_path: Path) -> None:
+    configs = [load(tmp_path, good(node=name))[0] for name in ("n1", "n2", "n3")]
+    assert [staggered(1200, one) for one in configs] == [1200, 1100, 1000]

@@ -106,3 +106,12 @@ def test_plot_is_refused_unless_the_elections_are_reproduced(tmp_path: Path) -> 
     result = CliRunner().invoke(reproduce, ["regions", "--plot", str(tmp_path / "plot.svg")])
     assert result.exit_code == 2
     assert "--plot" in result.stderr
+
+
+@pytest.mark.parametrize(("with_quick_disks", "verdict"), [(120, "explained"), (121, "NO")])
+def test_slower_elections_with_pre_votes_count_as_explained_only_if_quicker_disks_make_up_for_them(
+    with_quick_disks: int, verdict: str
+) -> None:
+    figure = Published("worst", "100", near(100, 0.2))
+    rows = elections.compare(Setup(12, 24, 1), figure, [100], [200], lambda setup: [with_quick_disks])
+    assert [row.verdict for row in rows] == ["yes", verdict]

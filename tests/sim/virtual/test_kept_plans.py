@@ -13,6 +13,7 @@ import pytest
 from consensus.bft.pacemaker import Pacemaker
 from consensus.bft.payload import Payloads
 from consensus.bft.tree import Placed, Tree
+from consensus.raft import reads
 from consensus.raft.leader import LeaderState
 from sim.faults.fault import Fault
 from sim.faults.running import Running
@@ -46,6 +47,14 @@ def run(name: str) -> Result:
     """Run a plan by its name. Several tests look at the same run."""
     path = Path(__file__).parent / "plans" / f"{name}.json"
     return observed(plan.loads(path.read_text(encoding="utf-8"), path.name)).run()
+
+
+def run_as_it_failed(name: str) -> Result:
+    """Run a plan with every read round sent to all peers, as it was when the plan failed. With fewer messages, the same seed
+    leads to other events."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(reads, "FREQUENT", 0)
+        return run.__wrapped__(name)
 
 
 @pytest.mark.parametrize("path", PLANS, ids=lambda path: path.stem)
@@ -87,7 +96,7 @@ def test_if_it_did_not_step_down_a_leader_that_commits_nothing_would_prevent_an_
 def test_after_a_kill_a_snapshot_may_replace_a_conflicting_tail_before_it_is_synced() -> None:
     """n1 has a log tail of term 1 on its disk and installs a snapshot of term 2 that ends within this tail. It is killed when the
     kernel has the new segment but before that is synced. n1 recovers correctly, but the oracle wrongly expected the old tail."""
-    result = run("conflicting-tail-under-a-snapshot-and-a-kill")
+    result = run_as_it_failed("conflicting-tail-under-a-snapshot-and-a-kill")
     assert result.outcome == OK, result.text
     assert result.marks["a snapshot is installed, and a conflicting tail is dropped"] >= 1
 
@@ -96,7 +105,7 @@ def test_a_candidate_may_ask_for_votes_although_the_same_sync_has_truncated_its_
     """n5's disk is slow. One sync makes three things durable: the entries up to 278, n5's vote for itself, and the truncation to
     228 by the leader that has won the same term. The vote request had waited only for the first two, but the oracle also took the
     truncation into account."""
-    result = run("candidacy-and-the-end-of-its-log-in-one-sync")
+    result = run_as_it_failed("candidacy-and-the-end-of-its-log-in-one-sync")
     assert result.outcome == OK, result.text
     assert result.marks["a candidate becomes a follower: another one has won the term"] >= 1
     assert result.marks["durable entries are dropped from the log"] >= 1

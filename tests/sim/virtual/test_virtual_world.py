@@ -311,7 +311,7 @@ def test_random_plans_exist_for_any_number_of_nodes() -> None:
 def test_the_claimed_age_of_an_answer_is_judged_by_the_slowest_rate_of_its_nodes_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     slow = Fault(0, "drift", 200_000, 1_900_000, {"ppm": [0, -300_000, -300_000]})
     plan = replace(SHORT, schedule=(slow,), duration=2_000_000, clients=3, load=Load(pause=(5_000, 20_000)))
-    plans = [replace(plan, seed=seed) for seed in range(4)]
+    plans = [replace(plan, seed=seed) for seed in range(4, 8)]  # about three seeds in four need the rule
     for each in plans:
         assert run(each).outcome == OK
     monkeypatch.setattr(final_checks, "_in_world_time", lambda world: world.history)

@@ -78,7 +78,9 @@ def test_both_copies_of_a_leader_propose_and_their_blocks_differ() -> None:
     assert played.lied
     assert len(first) == len(second) == 1
     assert first != second
-    assert played.evidence > 0
+    # Without the split, the honest nodes get both blocks.
+    whole = RoundPlan((0,) * 5, (True,) * 5, 0)
+    assert player.run(0, (whole, whole)).evidence > 0
 
 
 def test_more_twins_than_may_be_byzantine_make_honest_nodes_commit_different_entries() -> None:
