@@ -41,6 +41,7 @@ from sim.explore.seed_table import seed_table
 from sim.explore.single_run import replay_, shrink
 from sim.explore.sources import OtherSources, fingerprint
 from sim.explore.summary import EXIT_BAD_INPUT, EXIT_CLOSED, EXIT_INTERRUPTED, Summary
+from sim.explore.sweep import sweep
 from sim.faults.fault import ScheduleError
 from sim.faults.kind import FaultError
 from sim.finite import Finite
@@ -288,7 +289,7 @@ def write_results(
     return found
 
 
-for command in (replay_, shrink, debug, mutants, exhaust, disk, twins, byzzfuzz):
+for command in (replay_, shrink, debug, mutants, sweep, exhaust, disk, twins, byzzfuzz):
     main.add_command(command)
 for command in (twins, byzzfuzz):
     add_mutant_option(command)

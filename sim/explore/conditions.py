@@ -50,6 +50,8 @@ class Change:
     span: Span
     only_if: bool | None
     """The change has no effect unless the original condition has this value. None: it may have an effect with any value."""
+    nth: int = 1
+    """If the function has several conditions with the text `before`: which of them this is, from 1."""
 
 
 def changes(root: Path, protocol: str) -> list[Change]:
@@ -114,6 +116,8 @@ class _Finder(ast.NodeVisitor):
         """The first byte of each line."""
         for line in self._data.splitlines(keepends=True):
             self._lines.append(self._lines[-1] + len(line))
+        self._spans: dict[tuple[str, str], list[Span]] = {}
+        """(function, text of a condition) -> where it is."""
         self._scope: tuple[str, ...] = ()
         self._returns_bool = False
 
@@ -133,7 +137,11 @@ class _Finder(ast.NodeVisitor):
             name = ".".join(self._scope).replace("()", "")
             # A constant has no effect where the condition has the same value, unless its evaluation does more.
             only_if = {"True": False, "False": True}.get(after) if not _may_act(node) else None
-            self.found.append(Change(self._file, node.lineno, name, before, after, (start, end), only_if))
+            spans = self._spans.setdefault((name, before), [])
+            if (start, end) not in spans:
+                spans.append((start, end))
+            nth = spans.index((start, end)) + 1
+            self.found.append(Change(self._file, node.lineno, name, before, after, (start, end), only_if, nth))
 
     def _negate(self, node: ast.expr) -> None:
         self._add(node, f"not ({self._text(*self._span(node))})")
@@ -182,7 +190,7 @@ class _Finder(ast.NodeVisitor):
     def visit_BoolOp(self, node: ast.BoolOp) -> None:
         neutral = isinstance(node.op, ast.And)
         for operand in node.values:
-            if isinstance(operand, ast.Constant):
+            if isinstance(operand, ast.Constant) or ast.unparse(operand) in ("()", "[]", "{}"):
                 continue  # a default value, as in `x or 0`
             self._negate(operand)
             self._add(operand, str(neutral))

@@ -25,7 +25,7 @@ from sim.explore.conditions import Change, Span
 from sim.explore.mutants import ANY, EXPLORE, RANDOM, Mutant, focuses, instrument_of, pick, random_change, show
 from sim.explore.mutants_findings import CAUGHT, TESTED, Row
 from sim.explore.mutants_seeds import SCOPE_S, run_order
-from sim.explore.mutants_tests import failing_test
+from sim.explore.mutants_tests import failing_test, tests_of
 from sim.explore.mutants_worker import HANGS
 
 Run = tuple[str, int]
@@ -189,7 +189,7 @@ def run_mutant(mutant: Mutant, draw: Draw, control: Control) -> Fate:
     if argument:
         fate.result, fate.text = EQUIVALENT, argument
         return fate
-    test = failing_test(mutant.name, 3 * draw.budget)
+    test = failing_test(mutant.name, 3 * draw.budget, tests_of(draw.protocol))
     if test:
         fate.result, fate.by = TESTED, test
     fate.truncated = fate.truncated or test is None

@@ -20,9 +20,15 @@ from sim.explore.mutants_import import activate
 from sim.explore.mutants_worker import MEMORY
 
 TESTS: Final = (
-    "tests/consensus", "tests/node", "--ignore=tests/node/io", "tests/sim/virtual/test_cost_of_an_update.py",
+    "tests/node", "--ignore=tests/node/io", "--ignore=tests/node/ranking", "tests/consensus",
+    "tests/sim/virtual/test_cost_of_an_update.py",
 )  # fmt: skip
-"""The tests to run: those without sockets, threads and real disks."""
+"""The tests of protocols and nodes that need no sockets, threads and real disks."""
+
+
+def tests_of(protocol: str) -> tuple[str, ...]:
+    """Returns the arguments of pytest for the tests that may notice a change of a protocol or of a node."""
+    return (*TESTS, f"--ignore=tests/consensus/{'bft' if protocol == 'raft' else 'raft'}")
 
 
 def failing_test(mutant: str, seconds: float, tests: Sequence[str] = TESTS) -> str | None:

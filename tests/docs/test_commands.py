@@ -29,6 +29,7 @@ NOT_RUN = {
     r"partition\.py mutants --(protocol|only|random)": "takes minutes",
     r"partition\.py mutants --guided": "takes 15 s; tests/sim/explore/test_guided.py compares both kinds of exploration",
     r"partition\.py exhaust( |$)": "takes a minute; tests/sim/explore/test_exhaust.py searches the small scopes",
+    r"partition\.py sweep": "takes minutes; tests/sim/explore/test_sweep.py sweeps one file with a few tests",
     r"partition\.py disk": "needs root and FUSE; tests/sim/explore/test_real_disk.py runs short ones",
     r"partition\.py replay 5 --mutant": "docs/how-to/explore-partitions.md replays other runs",
     r"sim\.probes silent_strangers": "needs a cluster of its own",

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import ast
 import json
+from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -189,7 +190,7 @@ def test_survivors_are_told_apart(
 
     monkeypatch.setattr(mutants_random, "run_order", run)
     monkeypatch.setattr(mutants_random, "random_change", lambda _name: CHANGE)
-    monkeypatch.setattr(mutants_random, "failing_test", lambda _name, _seconds: test)
+    monkeypatch.setattr(mutants_random, "failing_test", lambda *_: test)
     draw = Draw("raft", 1, 1, seeds=1, scope_s=0)
     fate = mutants_random.run_mutant(pick(["random:raft:1:1"])[0], draw, rows({0: values}))
     assert fate.result == result
@@ -221,7 +222,7 @@ def test_every_scope_is_searched_even_if_the_seeds_have_used_up_their_time(monke
     (mutant,) = pick([named("Election._has_quorum", enough, f"not ({enough})")])
     monkeypatch.setattr(mutants_random, "run_order", run)
     monkeypatch.setattr(mutants_random, "random_change", lambda _name: CHANGE)
-    monkeypatch.setattr(mutants_random, "failing_test", lambda _name, _seconds: "")
+    monkeypatch.setattr(mutants_random, "failing_test", lambda *_: "")
     fate = mutants_random.run_mutant(mutant, Draw("raft", 0, 1, budget=3), rows({0: [True], 1: [True], 2: [True]}))
     assert fate.replay == f"scripts/partition.py exhaust figure-8 --mutant {mutant.name}"
 
@@ -237,7 +238,7 @@ def test_a_unit_test_that_fails_because_of_a_mutant_is_found() -> None:
 
 
 def test_the_command_lists_each_mutant_with_its_change(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(mutants_random, "failing_test", lambda _name, _seconds: "")
+    monkeypatch.setattr(mutants_random, "failing_test", lambda *_: "")
     done = CliRunner().invoke(
         mutants, ["--random", "2", "--draw", "3", "--seeds", "1", "--exhaust", "0", "--jobs", "1", "--json"]
     )
@@ -258,19 +259,22 @@ def test_random_mutants_cannot_be_combined_with_named_ones() -> None:
 
 
 def test_every_equivalent_change_is_still_possible() -> None:
-    possible = [change for protocol in PROTOCOLS for change in conditions.changes(ROOT, protocol)]
+    possible = defaultdict(list)
+    for protocol in PROTOCOLS:
+        for change in conditions.changes(ROOT, protocol):
+            possible[change.file].append(change)
     for item in mutants_equivalent.load():
-        covered = {change.after for change in possible if item.covers(change)}
+        covered = {" ".join(change.after.split()) for change in possible[item.file] if item.covers(change)}
         assert covered == set(item.after), f"{item.file}: {item.before}"
 
 
 def test_the_documentation_has_the_list_of_equivalent_changes() -> None:
-    page = (ROOT / "docs" / "reference" / "random-mutants.md").read_text()
-    assert "\n".join(mutants_equivalent.markdown()) in page, "print it with: python -m sim.explore.mutants_equivalent"
+    page = mutants_equivalent.PAGE.read_text()
+    assert page == mutants_equivalent.page(), "write it with: python -m sim.explore.mutants_equivalent"
 
 
 def test_an_equivalent_change_is_reported_with_its_argument(monkeypatch: pytest.MonkeyPatch) -> None:
     (item, *_) = mutants_equivalent.load()
-    change = next(change for change in conditions.changes(ROOT, "raft") if item.covers(change))
+    change = next(change for change in conditions.in_source((ROOT / item.file).read_text(), item.file) if item.covers(change))
     assert mutants_equivalent.reason(change) == item.reason
     assert Fate(pick(["random:raft:1:1"])[0]).as_json()["result"] == "never evaluated"
