@@ -4,45 +4,24 @@ state."""
 from __future__ import annotations
 
 import pytest
-from bft_chain import Growing, batch, checkpoint_at, checkpoint_vote, committee_of
+from bft_checkpoints import CHAIN, FOUR, ONE, STATE, THREE, TWO, certificate_of, meta_of, vote_of
 
 from consensus.bft import records
 from consensus.bft.block import Block
-from consensus.bft.certificates import CheckpointCertificate
 from consensus.bft.checkpointing import Checkpointing
-from consensus.bft.messages import CheckpointVote
 from consensus.bft.payload import Payloads
 from consensus.bft.persistent import PersistentState
 from consensus.bft.recorder import Recorder
 from consensus.bft.serving import Serving
 from consensus.bft.state_transfer import StateTransfer
 from consensus.bft.sync import PendingBlock, Sync
-from consensus.bft.timing import Timing
 from consensus.bft.tree import Tree
-from consensus.core import EntryKind, Out, SnapshotMeta
+from consensus.core import EntryKind, Out
 from sim.byzantine.keys import Notary
 
 PEERS = ("b", "c", "d")
 RESEND = 1000
 QUEUE_BYTES = 500
-FOUR = committee_of(4)
-STATE = b"s" * 32
-CHAIN = Growing(FOUR, Timing(snapshot_bytes=100))
-ONE, TWO, THREE = (CHAIN.grow([batch(name, 100)]) for name in "123")
-"""Consecutive blocks. Each ends with a CHECKPOINT entry."""
-
-
-def meta_of(block: Block) -> SnapshotMeta:
-    return checkpoint_at(block).meta(FOUR.members)
-
-
-def vote_of(name: str, block: Block, state: bytes = STATE) -> CheckpointVote:
-    return checkpoint_vote(FOUR, name, checkpoint_at(block, state))
-
-
-def certificate_of(block: Block, signers: str = "bcd") -> bytes:
-    signatures = tuple((name, vote_of(name, block).signature) for name in signers)
-    return CheckpointCertificate(checkpoint_at(block), block.encoded, signatures).encode()
 
 
 class Member:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import math
 import tomllib
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -15,7 +16,9 @@ from hypothesis import strategies as st
 
 from node.io import certificates, config, config_file, toml_table
 from node.io.config import Address, ConfigError, Member
-from node.io.recovery import staggered
+from node.io.disk import FileDisk
+from node.io.recovery import recover
+from node.journal import Identity, Journal
 
 CLUSTER = "3f2a9c01"
 
@@ -263,5 +266,11 @@ def test_the_reference_lists_every_key_with_its_default_and_bounds() -> None:
 
 
 def test_no_two_members_take_their_snapshots_at_the_same_point_and_none_later_than_configured(tmp_path: Path) -> None:
-    configs = [load(tmp_path, good(node=name))[0] for name in ("n1", "n2", "n3")]
-    assert [staggered(1200, one) for one in configs] == [1200, 1100, 1000]
+    points = []
+    for name in ("n1", "n2", "n3"):
+        (tmp_path / name).mkdir()
+        node, _ = load(tmp_path, good(node=name, machine="kv", storage={"snapshot_bytes": 120_000}))
+        with closing(FileDisk(tmp_path / name)) as disk:
+            disk.perform(Journal.create_ops(Identity(CLUSTER, name), 0))
+            points.append(recover(node, disk).settings.snapshot_bytes)
+    assert points == [120_000, 110_000, 100_000]
