@@ -53,7 +53,7 @@ LATER := nice -n 19
 .PHONY: $(PIECES)
 
 # Which tests are in which piece. What is not named here is in test-simulator or test-pure.
-PROCESSES := tests/node/io tests/scripts tests/sim/probes tests/docs/test_commands.py tests/docs/test_bring_your_own.py
+PROCESSES := tests/node/io tests/scripts tests/sim/local tests/sim/probes tests/docs/test_commands.py tests/docs/test_bring_your_own.py
 PARTITION := $(wildcard tests/scripts/test_partition_*.py)
 EXPLORER := tests/sim/explore $(PARTITION)
 WHOLE_DRILLS := tests/sim/drill tests/sim/incidents tests/sim/overload
