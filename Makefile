@@ -1,5 +1,5 @@
 # Everything a fresh machine needs is python3 (3.11 or newer, with venv), make and git; each target sets itself up.
-PYTHON ?= python3
+PYTHON ?= $(shell python3 scripts/fastest_python.py 2>/dev/null || echo python3)
 BIN := .venv/bin
 READY := .venv/.ready
 # A drill needs no linters and test tools; where they are installed, it takes that set-up.
@@ -23,7 +23,7 @@ $(READY): PACKAGES := -e '.[data,dev]'
 	@$(PYTHON) -c 'import ensurepip' 2>/dev/null \
 	  || { echo "$(PYTHON) has no venv; on Debian: apt-get install python3-venv"; exit 2; }
 	@echo "setting up .venv (once; a minute or two)"
-	@test -x $(BIN)/pip || $(PYTHON) -m venv .venv
+	@test -x $(BIN)/pip || { echo "with $(PYTHON)"; $(PYTHON) -m venv .venv; }
 	@# Without bytecode: most modules are never imported, and the others have theirs made then.
 	@$(BIN)/pip install --quiet --disable-pip-version-check --no-compile -c constraints.txt $(PACKAGES)
 	@$(BIN)/python -c 'import node.ranking; node.ranking.warm()'

@@ -52,6 +52,7 @@ from node.io.client_writes import Writes
 from node.io.config import Member, TlsFiles
 from node.io.credentials import Credentials
 from node.io.frames import FrameStream, connect
+from node.io.reactor import run_timer
 from node.protocol import (
     SPEAKS_FOR,
     Answer,
@@ -91,8 +92,6 @@ __all__ = [
     "open_client",
 ]
 
-_TICK_S: Final = 0.01
-"""While commands are unsettled (have no outcome yet), their deadlines and retries are checked this often."""
 REPORT_S: Final = 1.0
 """A member that was unreachable in two consecutive checks, this many seconds apart, is reported to the other nodes."""
 
@@ -379,8 +378,7 @@ class Client:
             if not self.writes.busy:
                 self._idle = event = trio.Event()
                 await event.wait()
-            await trio.sleep(_TICK_S)
-            self.writes.tick()
+            await run_timer(self.writes.ticks())
 
 
 @asynccontextmanager

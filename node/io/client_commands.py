@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from consensus import wire
@@ -13,6 +13,8 @@ from node.io.client_types import BadCommand, Budget, NotDone, Overloaded, Settin
 LONGEST_COMMAND: Final = wire.MAX_FRAME // 2
 """Maximum length of a command in bytes. With a longer one, a node closes the connection, so all other commands would wait."""
 NEVER: Final = float("inf")
+TICK_S: Final = 0.01
+"""While commands are unsettled (have no outcome yet), their deadlines and retries are checked this often."""
 
 
 class Commands:
@@ -69,6 +71,18 @@ class Commands:
     def busy(self) -> bool:
         """Whether any command is unsettled."""
         return bool(self._open or self._fresh)
+
+    def ticks(self) -> Iterator[float]:
+        """Call `tick` regularly, until no command is unsettled. Yields when to continue (`node.io.reactor.run_timer`)."""
+        while True:
+            yield self._clock() + TICK_S
+            self.tick()
+            if not self.busy:
+                return
+
+    def tick(self) -> None:
+        """Handle deadlines and retries."""
+        raise NotImplementedError
 
     def close(self, reason: str) -> None:
         """Fail all unsettled commands, and accept no more."""

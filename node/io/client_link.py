@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import Any
 
 import trio
@@ -16,7 +16,7 @@ from node.io.config import Member
 from node.io.frames import FrameError, Frames, FrameStream, HandshakeError
 from node.io.listen import listen
 from node.io.outbox import Outbox
-from node.io.reactor import HOST
+from node.io.reactor import HOST, run_timer
 from node.protocol import Goodbye, Hello, Leader, Ping, Pong
 
 Dial = Callable[[Member], Awaitable[Frames]]
@@ -130,7 +130,7 @@ class Link:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(outbox.run)
-                nursery.start_soon(self._heartbeat, channel, frames, nursery.cancel_scope)
+                nursery.start_soon(run_timer, self._heartbeat(channel, frames, nursery.cancel_scope))
                 try:
                     await self._read(channel, frames)
                     channel.end_reason = channel.end_reason or frames.ended or ""
@@ -195,21 +195,21 @@ class Link:
             # A `Leader` message that arrives before the node's `Hello` is ignored. The node sends another one after its `Hello`.
             raise ProtocolViolation(f"unexpected {kind.__name__}")
 
-    async def _heartbeat(self, channel: Channel, frames: Frames, scope: trio.CancelScope) -> None:
-        """Send heartbeats. If nothing arrives for `Settings.silence_ms`, although the link is not `slow`, cancel `scope`, which
-        ends the connection."""
+    def _heartbeat(self, channel: Channel, frames: Frames, scope: trio.CancelScope) -> Iterator[float]:
+        """Send heartbeats. Yields when to continue (`run_timer`). If nothing arrives for `Settings.silence_ms`, although the link
+        is not `slow`, cancel `scope`, which ends the connection."""
         ping, silence = self._settings.ping_ms / 1000, self._settings.silence_ms / 1000
         alive = self.heard
         while True:
             now = trio.current_time()
             channel.put(Ping(int(now * 1e6)))
             wake = min(now + ping, max(alive + silence, now + 0.001))
-            await trio.sleep_until(wake)
+            yield wake
             if trio.current_time() - wake > silence / 4:
                 # This process did not run for a while, so messages from the node may be waiting unread. And the node may
                 # have had nothing to answer.
                 channel.put(Ping(int(trio.current_time() * 1e6)))
-                await trio.sleep(silence / 4)
+                yield trio.current_time() + silence / 4
             self.heard = max(self.heard, frames.read_at)
             self.slow = frames.is_slow()
             alive = trio.current_time() if self.slow else max(alive, self.heard)

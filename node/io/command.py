@@ -28,8 +28,8 @@ from node.io.certificates import CertificateError
 from node.io.config import ConfigError, NodeConfig
 from node.io.config_file import load
 from node.io.recovery import NodeFailed
-from node.io.scheduling import ask_for_short_slices
 from node.io.server import Node
+from node.io.tuning import ask_for_short_slices, keep_free_memory
 from node.journal import JournalError
 from node.snapshot import SnapshotError
 
@@ -97,6 +97,7 @@ def run(path: Path, check: bool = False, make: MakeNode = Node) -> None:
     # thread sends heartbeats.
     sys.setswitchinterval(0.0005)
     ask_for_short_slices()
+    keep_free_memory()
     # Many systems allow a process 1,024 open files by default. HTTP connections alone may need that many.
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import ssl
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 RECORD: Final = 1 << 14
 """Longest TLS record."""
@@ -37,8 +37,12 @@ class Direct:
         """Whether `receive_now` has met the end of the stream or an error."""
         self.broken: OSError | None = None
         """That error. `TlsStream.receive_some` raises it."""
-        self._decrypt = self.tls.read
-        self._encrypt = self.tls.write
+        # The methods of `SSLObject` are interpreted, and only pass their arguments on to those of this object.
+        inner: Any = getattr(self.tls, "_sslobj", self.tls)
+        self._decrypt: Callable[[int], bytes] = inner.read
+        self._encrypt: Callable[[bytes], int] = inner.write
+        self._feed = self.incoming.write
+        self._drain = self.outgoing.read
 
     def receive_now(self) -> bytes | None:
         """Returns the data that has arrived, without waiting. Returns None if no complete TLS record has arrived. Returns b"" at
@@ -53,7 +57,7 @@ class Direct:
             self.ended = True
             return b""
         incoming = self.incoming
-        incoming.write(data)
+        self._feed(data)
         records: list[bytes] = []
         try:
             while record := self._decrypt(RECORD):
@@ -79,7 +83,7 @@ class Direct:
         caller must call `TlsStream.send_all`, which sends the rest first; `send_all(b"")` sends only the rest. Call `send_now`
         only if `can_send_now`. Raises ssl.SSLError if the connection has failed."""
         self._encrypt(data)
-        data = self.outgoing.read()
+        data = self._drain()
         try:
             sent = _write(self.fileno(), data)
         except OSError:

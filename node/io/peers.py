@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any, Final
 
 import trio
@@ -22,7 +22,7 @@ from node.io.listen import listen
 from node.io.logs import RateLimitedLog
 from node.io.memory import Account
 from node.io.outbox import Outbox
-from node.io.reactor import Reactor
+from node.io.reactor import Reactor, run_timer
 from node.protocol import Agreed, Goodbye, Hello, Ping, Pong
 
 PING_S: Final = 0.1
@@ -84,6 +84,7 @@ class PeerLink:
         self._account = account
         self._agreed = agreed
         self._reactor = reactor
+        self._clock: Callable[[], float] = trio.lowlevel.current_clock().current_time
         self._outbox: Outbox | None = None
         self._kept = b""
         """The message that is sent as soon as there is a connection. Empty if there is none."""
@@ -92,7 +93,7 @@ class PeerLink:
 
     def put(self, body: bytes) -> bool:
         """Queue an encoded message. Returns False if it was dropped."""
-        self.used_at = trio.current_time()
+        self.used_at = self._clock()
         if self._outbox is not None:
             return self._outbox.put(body)
         if self.role == "bulk":
@@ -153,7 +154,7 @@ class PeerLink:
                     nursery.cancel_scope.cancel()
 
                 nursery.start_soon(run_and_cancel_others, outbox.run)
-                nursery.start_soon(run_and_cancel_others, self._ping, frames, outbox, why)
+                nursery.start_soon(run_and_cancel_others, run_timer, self._ping(frames, outbox, why))
                 nursery.start_soon(run_and_cancel_others, self._listen, frames, outbox, why)
         except Exception as error:
             # An error on one connection must not affect the others.
@@ -169,13 +170,14 @@ class PeerLink:
         self.connected = connected
         self.report()
 
-    async def _ping(self, frames: FrameStream, outbox: Outbox, why: list[str]) -> None:
-        """Send pings. Returns when the peer has been silent for `SILENCE_S`, and writes this reason to `why[0]`."""
+    def _ping(self, frames: FrameStream, outbox: Outbox, why: list[str]) -> Iterator[float]:
+        """Send pings. Yields when to continue (`run_timer`). Ends when the peer has been silent for `SILENCE_S`, and writes this
+        reason to `why[0]`."""
         while True:
             now = trio.current_time()
             outbox.put(wire.encode(Ping(int(now * 1e6))))
-            # All links ping at the same moments, because waking trio costs more than a ping.
-            await trio.sleep_until((round(now / PING_S) + 1) * PING_S)
+            # All links ping at the same moments, so that the node wakes up only once for them.
+            yield (round(now / PING_S) + 1) * PING_S
             if trio.current_time() - now > PING_S + SILENCE_S / 4:
                 # This process was delayed itself and may not have read the peer's answers yet. Allow the time of two more pings.
                 self._heard = max(self._heard, trio.current_time() + 2 * PING_S - SILENCE_S)

@@ -15,12 +15,13 @@ import contextlib
 import os
 import select
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from typing import Any, Final
 
 import trio
 
 from node.io.outbox import Outbox
+from node.io.timers import Timers
 
 IDLE_S: Final = 60.0
 """Longest wait while there is no deadline."""
@@ -53,6 +54,8 @@ class Reactor:
         self._failure: BaseException | None = None
         self._over = trio.Event()
         self._clock: Callable[[], float] = lambda: 0.0
+        self.timers = Timers()
+        """Advanced only while `host` runs the loop. See `run_timer`."""
         self.now = 0.0
         """When the last wait for sockets has ended, by trio's clock."""
 
@@ -134,9 +137,14 @@ class Reactor:
             done_callback=outcomes.append,
         )  # fmt: skip
         HOST.set(self)
+        self._use_trio_clock()
+        timers = self.timers
         while not outcomes:
-            seconds = self._take_turn()
-            self._serve(0 if self._soon else seconds)
+            seconds = min(self._take_turn(), timers.due - self._clock())
+            self._serve(0.0 if self._soon or seconds < 0 else seconds)
+            # Timers come after the sockets, so that one that looks for silence has seen what has arrived.
+            if timers.due <= self.now and not outcomes:
+                timers.advance(self.now)
         self._hosting = False
         return outcomes[0].unwrap()
 
@@ -179,6 +187,17 @@ class Reactor:
         soon = self._soon
         for _ in range(len(soon)):
             soon.popleft()()
+
+
+async def run_timer(steps: Iterator[float]) -> None:
+    """Run a generator to its end. It yields the times, by trio's clock, at which it wants to continue. If a reactor hosts this
+    trio loop, no task is woken in between (`node.io.timers`)."""
+    reactor: Reactor | None = HOST.get()
+    if reactor is not None:
+        await reactor.timers.run(steps)
+    else:
+        for at in steps:
+            await trio.sleep_until(at)
 
 
 def run_hosted(main: Callable[..., Awaitable[Any]], *args: object) -> Any:

@@ -34,6 +34,7 @@ _OVER: Final = "the load is over"
 async def drive_reads(leader: Member, tls: TlsFiles, cluster: str, recorder: Recorder, queries: Sequence[bytes]) -> None:
     """Put a closed loop of reads on the leader: each answer starts the next read. `queries` are used in turn. Must run within
     `node.io.reactor.run_hosted`. Raises BenchError if the connection is lost."""
+    failure = None
     try:
         frames = await connect(leader.address.host, leader.address.port, Credentials(tls), cluster=cluster, expect_node=leader.id)
         try:
@@ -43,7 +44,9 @@ async def drive_reads(leader: Member, tls: TlsFiles, cluster: str, recorder: Rec
         finally:
             await frames.aclose()
     except* (HandshakeError, FrameError, trio.BrokenResourceError) as errors:
-        raise BenchError(f"the connection to the leader failed: {first(errors)}") from errors
+        failure = first(errors)  # not raised here: Python before 3.11.4 would wrap it in a group
+    if failure is not None:
+        raise BenchError(f"the connection to the leader failed: {failure}") from failure
     recorder.give_up()
 
 

@@ -31,7 +31,7 @@ from typing import Any, Final, TextIO
 import trio
 
 from node.io import plugins
-from node.io.scheduling import ask_for_short_slices
+from node.io.tuning import ask_for_short_slices
 from sim.exception_groups import first
 from sim.local import layout, namespaces, power_loss
 from sim.local.drill_marker import MARKER

@@ -17,6 +17,14 @@ from sim.native.modules import level, source
 
 SETTINGS = "[mypy]\nstrict = True\nfollow_untyped_imports = False\nignore_missing_imports = True\n"
 CORES = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else 1
+OPTIONS = ["-fvisibility=hidden", "-fno-plt"]
+"""Options of the C compiler. Without them, each call in a shared library first jumps to a table of addresses."""
+RARE = (
+    "CPy_AddTraceback", "CPy_AttributeError", "CPy_TypeError", "CPy_TypeErrorTraceback", "CPyError_OutOfMemory",
+    "CPyTagged_DecRef", "CPyTagged_IncRef",
+)  # fmt: skip
+"""Functions of mypyc that handle errors, or integers of more than 63 bits. The C compiler is told that code which calls
+them rarely runs, and puts it in a separate section. So the other code takes less room in the processor's caches."""
 
 
 class FileByFile(build_ext):  # type: ignore[misc]
@@ -43,6 +51,7 @@ class FileByFile(build_ext):  # type: ignore[misc]
         """Parse the headers that all modules include, which takes longer than compiling most of the modules. Returns the compiler
         options with which the result is used."""
         text = "".join(f'#include "{path.name}"\n' for path in sorted(Path("c").glob("__native_*.h"), key=lambda p: len(p.name)))
+        text += "".join(f"__typeof__({name}) {name} __attribute__((cold));\n" for name in RARE)
         for name in ("c/headers.h", "c/headers.c"):
             Path(name).write_text(text, encoding="utf-8")
         (made,) = self._compile(["c/headers.c"], **options, extra_preargs=["-x", "c-header"])
@@ -62,6 +71,8 @@ def main() -> None:
         multi_file=True,
         target_dir="c",
     )
+    for extension in extensions:
+        extension.extra_compile_args = [*extension.extra_compile_args, *OPTIONS]
     distribution = Distribution({"name": "native", "ext_modules": extensions})
     distribution.cmdclass["build_ext"] = FileByFile
     command = distribution.get_command_obj("build_ext")

@@ -1,4 +1,5 @@
-"""Asks the kernel to let this process run soon after it wakes up, even if other programs keep the processors busy."""
+"""Adapts the kernel's scheduler and the C library's memory allocator to the work of a node. This only affects speed, so a
+node also runs on systems that refuse it."""
 
 from __future__ import annotations
 
@@ -15,6 +16,18 @@ _SET_ATTRIBUTES: Final = {"x86_64": 314, "aarch64": 274, "riscv64": 274}
 """Machine -> number of the system call `sched_setattr`, which Python's `os` and many versions of libc lack."""
 _ATTRIBUTES: Final = struct.Struct("=IIQiIQQQ")
 """struct sched_attr: its size, policy, flags, nice value, priority, time slice (ns), and two values for other policies."""
+KEPT_BYTES: Final = 8 << 20
+"""How much free memory the allocator may keep at the end of its heap. Blocks of half this size or more are never kept."""
+_TRIM_THRESHOLD: Final = -1  # numbers of the settings of `mallopt`
+_MMAP_THRESHOLD: Final = -3
+
+
+def keep_free_memory() -> bool:
+    """Ask the allocator to keep freed memory for the next allocation. Returns whether it accepted. Under load, a node allocates
+    and frees buffers of some hundred KiB for every log entry. By default they are returned to the kernel, which must then provide
+    and clear each page again."""
+    mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
+    return mallopt is not None and bool(mallopt(_MMAP_THRESHOLD, KEPT_BYTES // 2) and mallopt(_TRIM_THRESHOLD, KEPT_BYTES))
 
 
 def ask_for_short_slices() -> bool:
