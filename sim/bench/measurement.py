@@ -117,7 +117,7 @@ class Measurement:
             elif path.suffix in TABLES:
                 write_table(Run, runs, path)
             elif valid:
-                plot(runs, path)
+                plot(runs, path, page.caption(result, runs))
         if self.as_json:
             click.echo(text)
         else:

@@ -19,7 +19,7 @@ from sim.bench.loads import Load
 from sim.bench.measurement import PLOTS, Measurement, json_option, measurement_options
 from sim.bench.outages import measure_recovery, measure_staleness
 from sim.bench.output import check_output, console, fail, show_environment, show_table
-from sim.bench.page import shown
+from sim.bench.page import settings_text, shown
 from sim.bench.statistics import mean_interval, percentile
 from sim.bench.systems import BenchError
 from sim.bench.throughput import Contender, describe_machine
@@ -34,6 +34,7 @@ PEERS = ("etcd",)
 commands kill."""
 
 peer_option = click.option("--peer", "peers", default="", type=Names(PEERS), help="competitors: etcd")
+plot_option = click.option("--plot", "image", type=click.Path(path_type=Path), help="draw the result into this .svg or .pdf file")
 nodes_option = click.option("--nodes", type=click.IntRange(3, 10), help="default: 3, with bft 4")
 folder_option = click.option(
     "--folder",
@@ -57,11 +58,19 @@ def failover(
     measurement.finish(*measurement.run(contenders))
 
 
+def _check_image(image: Path | None, as_json: bool) -> None:
+    """Exit with 2 if a plot cannot be written to this file."""
+    if image is not None:
+        if image.suffix not in PLOTS:
+            fail(2, f"{image} must end in {' or '.join(PLOTS)}", as_json)
+        check_output(image, as_json)
+
+
 @click.command("timeouts")
 @click.option("--election", "elections", multiple=True, type=click.IntRange(3, 10_000), help="time-out in ms; repeatable")
 @click.option("--seconds", default=8.0, type=Finite(0.5, 3600), show_default=True, help="full load before each leader is killed")
 @click.option("--repeat", default=5, type=click.IntRange(1, 1000), show_default=True, help="leaders to kill for each time-out")
-@click.option("--plot", "image", type=click.Path(path_type=Path), help="draw the result into this .svg or .pdf file")
+@plot_option
 @folder_option
 @json_option
 def timeouts_(
@@ -72,16 +81,14 @@ def timeouts_(
 
     Three nodes under full load. A time-out is good if a shorter one would cause many more elections, and a longer one only longer
     outages."""
-    if image is not None:
-        if image.suffix not in PLOTS:
-            fail(2, f"{image} must end in {' or '.join(PLOTS)}", as_json)
-        check_output(image, as_json)
+    _check_image(image, as_json)
     say = partial(Console(stderr=True).print, highlight=False)
     try:
         environment = describe_machine(folder)
         found = timeouts.measure(elections or ELECTIONS, seconds, repeat, folder, say)
         if image is not None:
-            timeouts.plot(found, image)
+            done = f"Three Raft nodes; for each time-out {repeat} killed leaders and {seconds * repeat:g} s of full load."
+            timeouts.plot(found, image, f"{done} Machine: {settings_text(environment)}.")
     except (BenchError, ClientError, OSError) as error:
         fail(1, str(error), as_json)
     if as_json:
@@ -96,26 +103,37 @@ def timeouts_(
 @click.option(
     "--cut-every", "every_s", default=20.0, type=Finite(3, 3600), show_default=True, help="seconds with power between two cuts"
 )
+@plot_option
 @folder_option
 @json_option
-def soak_(minutes: float, every_s: float, folder: Path | None, as_json: bool) -> None:
+def soak_(minutes: float, every_s: float, image: Path | None, folder: Path | None, as_json: bool) -> None:
     """Put a cluster under full load for a long time, with regular power cuts.
 
-    Exits with 1 if memory, open files or disk use kept growing."""
+    Exits with 1 if memory, open files or disk use kept growing, if updates failed or stood still, or if the nodes differ at the
+    end."""
+    _check_image(image, as_json)
+    if every_s + 2 * soak.DARK_S >= 60 * minutes:
+        fail(2, f"a test of {60 * minutes:g} s would end before its first power cut; lower --cut-every", as_json)
     say = partial(Console(stderr=True).print, highlight=False)
     try:
         environment = describe_machine(folder)
         result = soak.run(60 * minutes, every_s, folder, say)
         growth, problems = result.growth(), result.problems()
+        done = (
+            f"{result.acknowledged:,} updates acknowledged, {sum(result.errors.values()):,} failed, {result.power_cuts} power "
+            f"cuts, {result.network_cuts} network cuts; longest time without an acknowledgement: {result.longest_gap_s:.2f} s"
+        )
+        if image is not None:
+            soak.plot(result, image, f"Highest values. {done}. Machine: {settings_text(environment)}.")
     except (BenchError, ClusterError, ClientError, OSError) as error:
         fail(1, str(error), as_json)
     if as_json:
-        click.echo(json.dumps({"environment": environment, **asdict(result), "problems": problems}, indent=2))
+        found = {"environment": environment, **asdict(result), "growth": [asdict(one) for one in growth], "problems": problems}
+        click.echo(json.dumps(found, indent=2))
     else:
         show_environment(environment)
-        console.print(f"{result.acknowledged:,} updates acknowledged, {result.failed:,} failed, {result.cuts} power cuts")
-        rows = [(name.replace("_", " "), f"{second:,}", f"{last:,}") for name, (second, last) in growth.items()]
-        show_table(("highest use of a node", "second quarter", "last quarter"), rows)
+        console.print(done, soft_wrap=True, highlight=False)
+        show_table(("use", "second quarter", "last quarter"), [(one.what, f"{one.second:,}", f"{one.last:,}") for one in growth])
         for problem in problems:
             console.print(problem, style="bold red")
     sys.exit(1 if problems else 0)

@@ -90,9 +90,10 @@ def change_rows(changes: Sequence[Change]) -> list[tuple[str, ...]]:
     ]  # fmt: skip
 
 
-def limits(runs: Sequence[Run], cores: int) -> list[str]:
-    """Returns one line for each missed target: what limits the figure. `cores`: number of the machine's processor cores."""
-    return [f"{target.text}: {limit}" for target in TARGETS if (limit := target.limit(runs, cores))]
+def limits(runs: Sequence[Run], machine: dict[str, Any]) -> list[str]:
+    """Returns one line for each missed target: what limits the figure. `machine`: see `throughput.describe_machine`."""
+    cores, verify_us = machine["cores"], machine.get("verify_us", 0.0)
+    return [f"{target.text}: {limit}" for target in TARGETS if (limit := target.limit(runs, cores, verify_us))]
 
 
 def target_rows(runs: Sequence[Run]) -> list[tuple[str, ...]]:
@@ -105,6 +106,18 @@ def settings_text(settings: dict[str, Any]) -> str:
     return ", ".join(f"{name.replace('_', ' ')} {value}" for name, value in settings.items())
 
 
+def caption(result: dict[str, Any], runs: Sequence[Run]) -> str:
+    """Returns the text below a plot of `runs`: what is needed to cite it without the page."""
+    return (
+        f"Means; error bars are 95 % confidence intervals. Systems: {_versions(runs)}. "
+        f"Settings: {settings_text(result['settings'])}. Machine: {settings_text(result['environment'])}."
+    )
+
+
+def _versions(runs: Sequence[Run]) -> str:
+    return ", ".join(dict.fromkeys(f"{run.system} {run.version}" for run in runs))
+
+
 def _table(columns: Sequence[str], body: Sequence[Sequence[str]]) -> str:
     """Returns a table in Markdown."""
     lines = [columns, ["---"] * len(columns), *body]
@@ -113,14 +126,13 @@ def _table(columns: Sequence[str], body: Sequence[Sequence[str]]) -> str:
 
 def render(result: dict[str, Any], runs: Sequence[Run], images: Sequence[str]) -> str:
     """Returns the page. `images`: paths of the plots, relative to the page."""
-    versions = dict.fromkeys(f"{run.system} {run.version}" for run in runs)
-    missed = limits(runs, result["environment"]["cores"])
+    missed = limits(runs, result["environment"])
     notes = [*result["missing"].values(), *result["problems"], *warnings(runs)]
     parts = [
         "# Benchmarks",
         "`make bench` measures these figures and writes this page. [Run a benchmark](../how-to/run-a-benchmark.md) says how they "
         "are measured.",
-        f"- Machine: {settings_text(result['environment'])}\n- Systems: {', '.join(versions)}\n"
+        f"- Machine: {settings_text(result['environment'])}\n- Systems: {_versions(runs)}\n"
         f"- Settings: {settings_text(result['settings'])}",
         f"{LATENCY} A figure is the mean of all repetitions, ± half of its 95 % confidence interval. "
         "`gap ms` is the longest time without an acknowledgement.",

@@ -20,11 +20,13 @@ STYLE: Final[Any] = {
     "axes.spines.top": False,
     "axes.spines.right": False,
 }
+_LETTERS_AN_INCH: Final = 23
+"""How many letters of a caption fit into an inch."""
 _TAILS: Final = {name: share for name, share in SHARES.items() if share < 1}
 """The percentiles that are drawn: all except the maximum."""
 
 
-def plot(runs: Sequence[Run], path: Path) -> None:
+def plot(runs: Sequence[Run], path: Path, caption: str) -> None:
     """Draw one column for each load. The upper chart shows the throughput of each system, the lower one its latency percentiles.
     Raises OSError, and ValueError if there are no valid runs or the file's type is unknown."""
     found = figures(runs)
@@ -36,7 +38,7 @@ def plot(runs: Sequence[Run], path: Path) -> None:
     loads = list(dict.fromkeys(figure.runs[0].load for figure in found))
     names = list(dict.fromkeys(figure.name for figure in found))
     with matplotlib.rc_context(rc=STYLE):
-        canvas = Canvas(figsize=(1.6 * len(loads) + 1.2, 2.6 + 0.2 * len(names)), layout="constrained")
+        canvas = Canvas(figsize=(1.6 * len(loads) + 1.2, 3.0 + 0.2 * len(names)), layout="constrained")
         ratios = (0.2 * len(names) + 0.2, 2.0)
         axes = canvas.subplots(2, len(loads), sharey="row", squeeze=False, height_ratios=ratios)
         for column, load in enumerate(loads):
@@ -45,11 +47,13 @@ def plot(runs: Sequence[Run], path: Path) -> None:
             _draw_latency(axes[1][column], shown, names)
             axes[0][column].set_title(fill(load, 24), fontsize=8)
         axes[1][0].set_ylabel("latency, ms")
-        save(canvas, path)
+        save(canvas, path, caption)
 
 
-def save(canvas: Any, path: Path) -> None:
-    """Write a plot to a file. An SVG file gets no date, so that the same figures give the same file."""
+def save(canvas: Any, path: Path, caption: str) -> None:
+    """Write a plot to a file, with a caption in small print below it. An SVG file gets no date, so that the same figures give the
+    same file."""
+    canvas.supxlabel(fill(caption, int(_LETTERS_AN_INCH * canvas.get_figwidth())), fontsize=5)
     canvas.savefig(path, metadata={"Date": None} if path.suffix == ".svg" else None)
 
 

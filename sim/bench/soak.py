@@ -1,5 +1,8 @@
 """A soak test: a cluster under full load for a long time, with regular power cuts of one domain (nodes with a common power
-supply). Memory, open files and disk use must not keep growing."""
+supply). Memory, open files and disk use must not keep growing, and the cluster must keep working.
+
+A power cut ends a process, and with it every leak. So the first domain never loses power. When it is its turn, it loses its
+network instead."""
 
 from __future__ import annotations
 
@@ -7,21 +10,24 @@ import os
 import tempfile
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
+from statistics import median_low
 from typing import Any, Final
 
 import trio
 
-from node.io.client import open_client
-from node.io.client_types import Settings
+from node.io.client import Client, open_client
+from node.io.client_types import ClientError, Settings
 from node.kv import put
 from sim.bench.cluster import drive
 from sim.bench.loads import Load, Recorder
+from sim.bench.plots import COLOURS, STYLE, save
 from sim.bench.systems import START_S, BenchError, key, keys_for
 from sim.exception_groups import first
 from sim.local import control, layout
 from sim.local.control import Control
+from sim.local.process import ended
 
 FULL_LOAD: Final = 1000
 """Updates in flight."""
@@ -29,15 +35,23 @@ VALUE_BYTES: Final = 256
 DARK_S: Final = 2.0
 """How long a domain has no power."""
 SAMPLE_S: Final = 1.0
+MOST_SAMPLES: Final = 3600
+"""For each process. A longer test takes them less often, because they would make its own memory grow."""
 MOST_GROWTH: Final = 1.2
-"""Limit for the highest value in the last quarter of the test, as a multiple of the highest value in the second quarter. The
-first quarter is ignored, because caches and journals fill up then."""
+"""Limit for a value in the last quarter of the test, as a multiple of that in the second quarter. The first quarter is ignored,
+because caches and journals fill up then."""
+LONGEST_GAP_S: Final = 5.0
+"""Limit for the time without any acknowledged update. It is far more than an election takes."""
+SETTLE_S: Final = 30.0
+"""After the load, all nodes must have applied the same log within this time."""
 FIGURES: Final = ("memory_bytes", "open_files", "disk_bytes")
+CLIENT: Final = "client"
+"""The name of this process in the samples."""
 
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """What one node used at one moment."""
+    """What one node, or the client, used at one moment."""
 
     at_s: float
     """Seconds since the beginning of the load."""
@@ -47,37 +61,67 @@ class Sample:
     disk_bytes: int
 
 
+@dataclass(frozen=True, slots=True)
+class Growth:
+    """A figure in the second and in the last quarter of the test. `what`: which figure, and whose."""
+
+    what: str
+    second: int
+    last: int
+
+
 @dataclass(slots=True)
 class Soak:
     """The result of a soak test."""
 
     seconds: float
-    samples: list[Sample]
-    cuts: int
-    acknowledged: int
-    failed: int
+    samples: list[Sample] = field(default_factory=list)
+    power_cuts: int = 0
+    network_cuts: int = 0
+    acknowledged: int = 0
+    errors: dict[str, int] = field(default_factory=dict)
+    """Error -> number of updates that failed with it."""
+    longest_gap_s: float = 0.0
+    disagreement: str = ""
+    """How the nodes differed after the load. Empty if they did not."""
 
-    def growth(self) -> dict[str, tuple[int, int]]:
-        """Returns for each figure the highest value of any node in the second and in the last quarter. Raises BenchError if the
-        test was too short for samples in both."""
-        found = {}
+    def growth(self) -> list[Growth]:
+        """Returns for each figure the median of each process, and the highest value of any node. Raises BenchError if the test
+        was too short for samples in both quarters."""
+        names = sorted({sample.node for sample in self.samples} | {CLIENT})
+        found = []
         for figure in FIGURES:
-            second, last = (
-                [getattr(sample, figure) for sample in self.samples if quarter <= 4 * sample.at_s / self.seconds < quarter + 1]
-                for quarter in (1, 3)
-            )
-            if not second or not last:
-                raise BenchError("the test was too short to compare its second quarter with the last one")
-            found[figure] = max(second), max(last)
+            title = figure.replace("_", " ")
+            nodes = [name for name in names if name != CLIENT]
+            for name in nodes if figure == "disk_bytes" else names:
+                found.append(Growth(f"{title} of {name}, median", *map(median_low, self._quarters(figure, [name]))))
+            found.append(Growth(f"{title} of any node, highest", *map(max, self._quarters(figure, nodes))))
         return found
 
-    def problems(self) -> list[str]:
-        """Returns what kept growing."""
-        return [
-            f"{figure.replace('_', ' ')} grew from {second:,} to {last:,}"
-            for figure, (second, last) in self.growth().items()
-            if last > MOST_GROWTH * second
+    def _quarters(self, figure: str, names: Sequence[str]) -> list[list[int]]:
+        """Returns the values of these processes in the second and in the last quarter."""
+        chosen = [sample for sample in self.samples if sample.node in names]
+        quarters = [
+            [getattr(sample, figure) for sample in chosen if quarter <= 4 * sample.at_s / self.seconds < quarter + 1]
+            for quarter in (1, 3)
         ]
+        if not all(quarters):
+            raise BenchError(
+                f"{', '.join(names)} did not run in the second or the last quarter; if the test was short, prolong it"
+            )
+        return quarters
+
+    def problems(self) -> list[str]:
+        """Returns what kept growing. A cluster that stands still would not grow either, so its failures are problems, too."""
+        found = [
+            f"{one.what}: grew from {one.second:,} to {one.last:,}"
+            for one in self.growth()
+            if one.last > MOST_GROWTH * one.second
+        ]
+        found += [f"{count:,} updates failed: {error}" for error, count in self.errors.items()]
+        if self.longest_gap_s > LONGEST_GAP_S:
+            found.append(f"no update was acknowledged for {self.longest_gap_s:.1f} s")
+        return [*found, self.disagreement] if self.disagreement else found
 
 
 def run(seconds: float, every_s: float, folder: Path | None, say: Callable[[str], None]) -> Soak:
@@ -100,7 +144,7 @@ def run(seconds: float, every_s: float, folder: Path | None, say: Callable[[str]
 async def _soak(made: layout.Cluster, supervisor: Control, seconds: float, every_s: float, say: Callable[[str], None]) -> Soak:
     value = os.urandom(VALUE_BYTES)
     commands = [put(key(number), value) for number in range(keys_for(VALUE_BYTES))]
-    soak = Soak(seconds, [], 0, 0, 0)
+    soak = Soak(seconds)
     async with (
         open_client(
             made.members(), made.client_tls(), cluster=made.cluster, name="soak", settings=Settings(window=8192)
@@ -112,8 +156,9 @@ async def _soak(made: layout.Cluster, supervisor: Control, seconds: float, every
         nursery.start_soon(_cut, supervisor, [place.domain for place in made.nodes], every_s, seconds, soak)
         nursery.start_soon(_sample, made, supervisor, recorder, soak, say)
         await drive(client, recorder, commands, client.leader or made.nodes[0].id)
+        soak.disagreement = await _compare_nodes(client, [place.id for place in made.nodes])
         nursery.cancel_scope.cancel()
-    soak.acknowledged, soak.failed = recorder.acknowledged, recorder.errors.total()
+    soak.acknowledged, soak.errors, soak.longest_gap_s = recorder.acknowledged, dict(recorder.errors), recorder.longest_gap
     return soak
 
 
@@ -122,40 +167,97 @@ async def _cut(supervisor: Control, domains: Sequence[str], every_s: float, seco
     end = trio.current_time() + seconds - 2 * DARK_S
     while trio.current_time() + every_s < end:
         await trio.sleep(every_s)
-        domain = domains[soak.cuts % len(domains)]
+        domain = domains[(1 + soak.power_cuts + soak.network_cuts) % len(domains)]
         with trio.CancelScope(shield=True):
-            await supervisor.acall("cut", domain=domain, trap=False, seed=soak.cuts)
-            await trio.sleep(DARK_S)
-            await supervisor.acall("restore", domain=domain)
-        soak.cuts += 1
+            if domain == domains[0]:
+                await supervisor.acall("silence", domain=domain)
+                await trio.sleep(DARK_S)
+                await supervisor.acall("unsilence", domain=domain)
+                soak.network_cuts += 1
+            else:
+                await supervisor.acall("cut", domain=domain, trap=False, seed=soak.power_cuts)
+                await trio.sleep(DARK_S)
+                await supervisor.acall("restore", domain=domain)
+                soak.power_cuts += 1
+
+
+async def _compare_nodes(client: Client, nodes: Sequence[str]) -> str:
+    """Wait until all nodes have applied the same log, and none has found its state to be wrong. Returns an empty string, or what
+    was still different after `SETTLE_S`."""
+    difference = "they did not answer"
+    with trio.move_on_after(SETTLE_S):
+        while True:
+            try:
+                states = [await client.status(node) for node in nodes]
+            except ClientError as error:
+                difference = str(error)
+            else:
+                if len({state["chain"] for state in states}) == 1 and not any(state["quarantined"] for state in states):
+                    return ""
+                difference = "; ".join(
+                    f"{state['node']} is at entry {state['applied_index']} ({state['chain']:.8})"
+                    + (f" and quarantined: {state['quarantined']}" if state["quarantined"] else "")
+                    for state in states
+                )
+            await trio.sleep(SAMPLE_S / 4)
+    return f"the nodes did not agree {SETTLE_S:g} s after the load: {difference}"
 
 
 async def _sample(made: layout.Cluster, supervisor: Control, recorder: Recorder, soak: Soak, say: Callable[[str], None]) -> None:
-    """Record what the nodes use, and report progress every minute."""
+    """Record what the processes use, and report progress every minute. Raises BenchError if a node has ended by itself."""
     began = trio.current_time()
     folders = made.data_folders()
-    minutes = 0
+    minutes, due_s = 0, 0.0
     while True:
         await trio.sleep(SAMPLE_S)
         del recorder.latencies[:]  # nobody reads them, and in a long test they would fill the memory
         at_s = trio.current_time() - began
         nodes: dict[str, dict[str, Any]] = (await supervisor.acall("status"))["nodes"]
         for node, state in nodes.items():
-            if state["pid"] is not None and (used := _used(state["pid"], folders[node])) is not None:
+            if state["phase"] == "exited":  # the next power cut would hide it, because the node then starts again
+                raise BenchError(f"after {at_s:.0f} s, node {node} {ended(state['last_exit'])}")
+        if at_s < due_s:
+            continue
+        due_s = at_s + soak.seconds / MOST_SAMPLES - SAMPLE_S / 2
+        for node, pid in [(CLIENT, os.getpid()), *((node, state["pid"]) for node, state in nodes.items())]:
+            if pid is not None and (used := _used(pid, folders.get(node))) is not None:
                 soak.samples.append(Sample(round(at_s, 1), node, *used))
         if at_s >= 60 * (minutes + 1):
             minutes += 1
-            most = max((sample.memory_bytes for sample in soak.samples[-len(nodes) :]), default=0)
-            say(f"{minutes} min: {recorder.acknowledged:,} updates, {soak.cuts} power cuts, at most {most >> 20} MiB a node")
+            most = max((sample.memory_bytes for sample in soak.samples[-len(nodes) :] if sample.node != CLIENT), default=0)
+            say(
+                f"{minutes} min: {recorder.acknowledged:,} updates, {soak.power_cuts} power cuts, at most {most >> 20} MiB a node"
+            )
 
 
-def _used(pid: int, data: Path) -> tuple[int, int, int] | None:
-    """Returns (bytes of memory, open files, bytes on disk) of a node, or None if its process has just ended."""
+def _used(pid: int, data: Path | None) -> tuple[int, int, int] | None:
+    """Returns (bytes of memory, open files, bytes on disk) of a process, or None if it has just ended. `data`: its folder."""
     try:
         status = Path(f"/proc/{pid}/status").read_text(encoding="utf-8")
         memory = int(status.partition("VmRSS:")[2].split()[0]) << 10
         open_files = len(os.listdir(f"/proc/{pid}/fd"))
-        disk = sum(512 * entry.stat().st_blocks for entry in os.scandir(data) if entry.is_file())
+        disk = sum(512 * entry.stat().st_blocks for entry in os.scandir(data) if entry.is_file()) if data else 0
     except (OSError, IndexError):
         return None
     return memory, open_files, disk
+
+
+def plot(soak: Soak, path: Path, caption: str) -> None:
+    """Draw the highest value of each figure and process in each hundredth of the test. Raises OSError."""
+    import matplotlib
+    from matplotlib.figure import Figure as Canvas
+
+    step = max(SAMPLE_S, soak.seconds / 100)
+    with matplotlib.rc_context(rc=STYLE):
+        canvas = Canvas(figsize=(6.5, 2.6), layout="constrained")
+        for axes, figure in zip(canvas.subplots(1, len(FIGURES)), FIGURES, strict=True):
+            unit = 1 << 20 if figure.endswith("_bytes") else 1
+            highest: dict[str, dict[float, float]] = {}
+            for sample in soak.samples:
+                line, minute = highest.setdefault(sample.node, {}), sample.at_s // step * step / 60
+                line[minute] = max(line.get(minute, 0.0), getattr(sample, figure) / unit)
+            for colour, (name, line) in zip(COLOURS, sorted(highest.items()), strict=False):
+                axes.plot(list(line), list(line.values()), color=colour, linewidth=0.8, label=name)
+            axes.set(xlabel="minutes", ylabel=figure.replace("_bytes", ", MiB").replace("_", " "), ylim=(0, None))
+        canvas.legend(*axes.get_legend_handles_labels(), loc="outside upper center", ncols=len(highest), frameon=False)
+        save(canvas, path, caption)

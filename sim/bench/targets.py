@@ -41,6 +41,8 @@ class Target:
     at_least: bool = False
     """Whether the value must reach the bound; otherwise it must stay below."""
     nodes: int = 3
+    verifications: float = 0.0
+    """About how many signatures all nodes together verify for one operation."""
 
     def measure(self, runs: Sequence[Run]) -> Interval | None:
         """Returns the measured value; None if the runs do not contain it."""
@@ -71,9 +73,9 @@ class Target:
         met = found.middle >= self.bound if self.at_least else found.middle < self.bound
         return (value + self.unit, wanted, "met" if met else f"missed by {abs(found.middle / self.bound - 1):.0%}")
 
-    def limit(self, runs: Sequence[Run], cores: int) -> str:
+    def limit(self, runs: Sequence[Run], cores: int, verify_us: float = 0.0) -> str:
         """Returns what limits the measured value if the target was missed: the processor time that an operation needs. Otherwise
-        returns an empty string."""
+        returns an empty string. `verify_us`: how long this machine takes to verify a signature; 0 if not known."""
         if not self.verdict(runs)[2].startswith("missed"):
             return ""
         own = self._processor_us(runs, self.system, self.load)
@@ -85,6 +87,12 @@ class Target:
             text += f"need at least {count * own / cores / 1000:,.2f} ms for {count:,} in flight"
         if self.beside is not None and self.beside[0] != self.system:
             text += f". {self.beside[0]} takes {self._processor_us(runs, *self.beside):,.0f} us"
+        if self.beside is None:
+            allowed = cores * (1e6 / self.bound if self.field == "per_s" else 1000 * self.bound / self.load.in_flight)
+            text += f". The target allows at most {allowed:,.0f} us"
+        if self.verifications and verify_us:
+            product = f"{self.verifications:g} x {verify_us:,.0f} us = {self.verifications * verify_us:,.0f} us"
+            text += f". Verifying signatures alone takes {product}"
         return text
 
     def _processor_us(self, runs: Sequence[Run], system: str, load: Load) -> float:
@@ -111,9 +119,10 @@ TARGETS: Final = (
         "throughput with 64 linearizable reads in flight", "per_s", "raft", READS, 5.0, " times etcd's", ("etcd", READS),
         at_least=True,
     ),
-    Target("BFT: median with one update in flight", "p50_ms", "bft", ALONE, 8.0, " ms", nodes=4),
+    Target("BFT: median with one update in flight", "p50_ms", "bft", ALONE, 8.0, " ms", nodes=4, verifications=31),
     Target(
-        "BFT: throughput with 32 updates per signature", "per_s", "bft", BUNDLED, 20_000, " updates/s", at_least=True, nodes=4
+        "BFT: throughput with 32 updates per signature", "per_s", "bft", BUNDLED, 20_000, " updates/s", at_least=True, nodes=4,
+        verifications=4 / 32,
     ),
     Target(
         "BFT: the same with one node stopped", "per_s", "bft", BUNDLED_DARK, 0.7, " times that with all nodes",

@@ -10,8 +10,11 @@ import gc
 import os
 import shutil
 import statistics
+import sys
+import sysconfig
 import tempfile
 import time
+import timeit
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
@@ -20,6 +23,7 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any, Final
 
+from node.io import keys
 from node.io.config import BFT, RAFT
 from sim.bench import cluster, etcd, pysyncobj
 from sim.bench.apply import environment
@@ -144,13 +148,29 @@ def describe_machine(folder: Path | None) -> dict[str, Any]:
     `folder` (None: the temp folder)."""
     return {
         **environment(),
+        "python_build": _python_build(),
         "trio": metadata.version("trio"),
         "nodes": "compiled" if "sim.native.node" in node_program() else "interpreted",
         "cores": os.cpu_count(),
         "load_average": round(os.getloadavg()[0], 2),
         "fdatasync_us": sync_cost_us(folder),
+        "verify_us": _verify_cost_us(),
         "date": time.strftime("%Y-%m-%d"),
     }
+
+
+def _python_build() -> str:
+    """Returns how this Python was built. Without optimisation, nodes are slower (`scripts/fastest_python.py`)."""
+    if "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or ""):
+        return "optimised"
+    return "by the distribution" if sys.base_prefix == "/usr" else "not optimised"
+
+
+def _verify_cost_us(count: int = 100) -> float:
+    """Returns the median time in microseconds to verify a signature."""
+    key = keys.SigningKey()
+    signature = key.sign(b"")
+    return round(1e6 * statistics.median(timeit.repeat(lambda: keys.verify(key.public, b"", signature), number=1, repeat=count)))
 
 
 def sync_cost_us(folder: Path | None, count: int = 50) -> float:

@@ -161,7 +161,7 @@ def targets(measurement: Measurement, long: bool, to: Path | None) -> None:
         write_page(to, result, runs)
     if not measurement.as_json:
         show_table(page.TARGET_COLUMNS, rows)
-        for line in page.limits(runs, result["environment"]["cores"]):
+        for line in page.limits(runs, result["environment"]):
             console.print(line, soft_wrap=True, highlight=False)
     measurement.finish(result, runs)
 
@@ -190,7 +190,7 @@ def write_page(path: Path, result: dict[str, Any], runs: Sequence[Run]) -> None:
     signed = [run for run in runs if (run.system, run.nodes) == (BFT, 4)]
     for image, chosen in zip(images_of(path), (shared, signed), strict=True):
         if any(not run.void for run in chosen):
-            plot(chosen, image)
+            plot(chosen, image, page.caption(result, chosen))
             images.append(f"../images/{image.name}")
     path.write_text(page.render(result, runs, images), encoding="utf-8")
 

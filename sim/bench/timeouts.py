@@ -11,7 +11,7 @@ from typing import Any, Final
 from node.io.config import RAFT, Timing
 from sim.bench import cluster
 from sim.bench.loads import Load
-from sim.bench.plots import STYLE
+from sim.bench.plots import STYLE, save
 from sim.bench.statistics import percentile
 
 HEARTBEATS: Final = Timing().election_ms / Timing().heartbeat_ms
@@ -81,14 +81,14 @@ def measure(
     return [Result(election, seconds * repeat, elections[election], tuple(sorted(outages[election]))) for election in timeouts]
 
 
-def plot(results: Sequence[Result], path: Path) -> None:
+def plot(results: Sequence[Result], path: Path, caption: str) -> None:
     """Draw the 99th percentile of the outages against the false elections. Raises OSError, and ValueError if the type of
     the file is unknown."""
     import matplotlib
     from matplotlib.figure import Figure as Canvas
 
     with matplotlib.rc_context(rc=STYLE):
-        canvas = Canvas(figsize=(4, 3), layout="constrained")
+        canvas = Canvas(figsize=(4.5, 3.6), layout="constrained")
         axes = canvas.subplots()
         for seen, marker, label in ((True, "o", "measured"), (False, "v", "none seen: at most")):
             shown = [result for result in results if bool(result.false_elections) == seen]
@@ -103,4 +103,4 @@ def plot(results: Sequence[Result], path: Path) -> None:
         axes.set_xlabel("false elections per hour of full load")
         axes.set_ylabel("write outage after the leader's death, p99 in ms")
         axes.legend(fontsize=7, frameon=False)
-        canvas.savefig(path, metadata={"Date": None} if path.suffix == ".svg" else None)
+        save(canvas, path, caption)

@@ -8,7 +8,6 @@ from dataclasses import dataclass, field
 from importlib import metadata
 from math import isfinite
 from pathlib import Path
-from textwrap import fill
 from time import strftime
 from typing import Any, Final
 
@@ -123,8 +122,7 @@ class Figures:
             charts[0].set_ylabel("client's region")
             charts[0].invert_yaxis()
             canvas.legend(*charts[0].get_legend_handles_labels(), loc="outside upper center", ncols=2, frameon=False)
-            canvas.supxlabel(fill(caption, 150), fontsize=5)
-            save(canvas, path)
+            save(canvas, path, caption)
 
     def _draw_bars(self, axes: Any, name: str) -> None:
         height = 0.8 / len(self._protocols)

@@ -91,6 +91,9 @@ def test_for_a_missed_target_the_limit_from_processor_time_is_reported() -> None
     assert "4 cores allow at most 20,000/s" in missed.limit(runs, 4)
     assert Target("", "per_s", "raft", ALONE, 9_000, "/s", at_least=True).limit(runs, 4) == ""
     assert "2 cores need at least 0.10 ms for 1 in flight" in Target("", "p50_ms", "raft", ALONE, 8.0, " ms").limit(runs, 2)
+    assert missed.limit(runs, 2).endswith("The target allows at most 100 us")
+    signed = Target("", "p50_ms", "raft", ALONE, 8.0, " ms", verifications=31).limit(runs, 2, 150)
+    assert signed.endswith("at most 16,000 us. Verifying signatures alone takes 31 x 150 us = 4,650 us")
 
 
 def test_a_change_counts_as_slower_only_if_it_exceeds_threshold_and_noise() -> None:
@@ -136,9 +139,10 @@ def test_the_page_and_its_plots_show_all_systems(tmp_path: Path) -> None:
     assert "| raft, 3 nodes | 1,000 updates in flight | 50,500 ± " in text
     assert "- no power" in text
     for name in ("plot.svg", "plot.pdf"):
-        plot(runs, tmp_path / name)
+        plot(runs, tmp_path / name, page.caption(result, runs))
     drawn = (tmp_path / "plot.svg").read_text()
     assert "etcd, 3 nodes" in drawn
-    plot(runs, tmp_path / "again.svg")
+    assert "Settings: seconds 1." in drawn
+    plot(runs, tmp_path / "again.svg", page.caption(result, runs))
     assert (tmp_path / "again.svg").read_text() == drawn
     assert [len(figure.runs) for figure in figures(runs)] == [2, 2]
