@@ -39,7 +39,6 @@ _PACKAGES: Final = {
         "client_bft_writes client_bundles client_commands client_connection client_link client_pending client_sender "
         "client_writes direct disk frames intake lanes listen memory mistakes outbox peers reactor server timers turn_times"
     ),
-    "sim.bench": "loads",
     "sim.byzantine": "keys",
     "sim.check": "acknowledged_writes claims history linear replicated",
     "sim.faults": "running",
@@ -65,8 +64,6 @@ WATCHED: Final = (
 )
 """Folders whose modules determine the key. Modules that are not compiled count, too: the compiler copies constants from them and
 reads their types."""
-WATCHED_FILES: Final = ("sim/bench/loads.py",)
-"""Further files that determine the key: compiled modules that import nothing from their own folder."""
 
 TOOLS: Final = ("mypy", "setuptools")
 
@@ -100,7 +97,7 @@ def key(root: Path = ROOT) -> str:
     """Returns a hash of the current sources below `root`, the Python version with its binary interface, and the versions of
     `TOOLS`."""
     digest = hashlib.sha256(_toolchain())
-    for pattern in (*(f"{folder}/*.py" for folder in WATCHED), *WATCHED_FILES):
-        for path in sorted(root.glob(pattern)):
-            digest.update(f"{path.relative_to(root).as_posix()}\0".encode() + path.read_bytes() + b"\0")
+    for folder in WATCHED:
+        for path in sorted((root / folder).glob("*.py")):
+            digest.update(f"{folder}/{path.name}\0".encode() + path.read_bytes() + b"\0")
     return digest.hexdigest()[:24]

@@ -21,7 +21,7 @@ from sim.native import console
 from sim.native import finder as finders
 from sim.native.build import CannotCompile
 from sim.native.finder import NativeFinder, use
-from sim.native.modules import MODULES, ROOT, WATCHED, WATCHED_FILES, home, key, source
+from sim.native.modules import MODULES, ROOT, WATCHED, home, key, source
 from sim.oracles.committed import CommittedLog
 from sim.oracles.standard import STANDARD
 from sim.virtual import subjects
@@ -33,9 +33,6 @@ def checkout(tmp_path: Path) -> Path:
     """A copy of the folders whose modules determine the key."""
     for folder in WATCHED:
         shutil.copytree(ROOT / folder, tmp_path / folder, dirs_exist_ok=True)
-    for name in WATCHED_FILES:
-        (tmp_path / name).parent.mkdir(exist_ok=True)
-        shutil.copy(ROOT / name, tmp_path / name)
     return tmp_path
 
 
