@@ -12,7 +12,6 @@ import signal
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, nullcontext
-from functools import partial
 from importlib import metadata
 from itertools import cycle
 from pathlib import Path
@@ -41,6 +40,8 @@ from sim.native import node_program
 
 PATIENCE_MS: Final = 10_000
 """How long a read may take. Reads that time out are not part of the latencies, so a short limit would hide slow reads."""
+_DEADLINE_S: Final = 30.0
+"""How long an update may take."""
 
 
 def write_cluster(folder: Path, nodes: int, protocol: str, settings: dict[str, dict[str, Any]]) -> tuple[config.Member, ...]:
@@ -210,16 +211,23 @@ async def drive(client: Client, recorder: Recorder, commands: list[bytes], leade
     clock = time.perf_counter
     following = cycle(commands).__next__
 
-    def write(intended: float, previous: Pending | None = None) -> None:
-        """Start an update. If `previous` is given, it has an outcome now: record that, and go on only in a closed loop."""
-        if previous is not None:
-            began, intended = intended, clock()
-            if not recorder.finish(began, intended, "" if previous.error is None else str(previous.error)):
-                return
-        try:
-            client.begin(following(), callback=partial(write, intended))
-        except ClientError as error:
-            recorder.refuse(str(error))
+    start, finish = client.writes.begin, recorder.finish
+
+    def write(intended: float) -> None:
+        """Start an update. In a closed loop, its outcome starts the next one."""
+
+        def go_on(previous: Pending | None) -> None:
+            nonlocal intended
+            if previous is not None:
+                began, intended = intended, clock()
+                if not finish(began, intended, "" if previous.error is None else str(previous.error)):
+                    return
+            try:
+                start(following(), _DEADLINE_S, go_on)
+            except ClientError as error:
+                recorder.refuse(str(error))
+
+        go_on(None)
 
     async def read(intended: float) -> None:
         more = True
