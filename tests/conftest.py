@@ -8,6 +8,7 @@ import tomllib
 from pathlib import Path
 
 import pytest
+from hypothesis import HealthCheck, settings
 
 LONG = {
     f"{file}::{name}": seconds
@@ -16,6 +17,10 @@ LONG = {
 }
 """Beginning of the names of long tests -> seconds that they take together."""
 _begun: set[str] = set()
+
+# Tests may run with the lowest priority, so the time that an example takes says nothing about the code.
+settings.register_profile("untimed", settings(), deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.load_profile("untimed")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
