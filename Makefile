@@ -113,7 +113,7 @@ bench: $(DRILLS) ## all benchmarks, beside etcd and PySyncObj where they are ins
 	-$(BIN)/python -m sim.native build
 	$(BIN)/python scripts/bench.py apply
 	$(BIN)/python scripts/bench.py check
-	$(BIN)/python scripts/bench.py targets --seconds 6 --repeat 5 --page $(BENCH_PAGE)
+	$(BIN)/python scripts/bench.py targets --seconds 5 --repeat 5 --page $(BENCH_PAGE)
 
 bench-full: $(DRILLS) ## the same with 60 seconds for each load, and also with 5 and 7 nodes and other sizes (about three hours)
 	-$(BIN)/python -m sim.native build

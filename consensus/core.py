@@ -64,6 +64,8 @@ class EntryKind(IntEnum):
     """Like DIGEST. In addition, every replica takes a snapshot of its state after exactly this entry."""
     MEMBERS = 4
     """The members of the cluster from this entry on (Raft only, `consensus.raft.membership`)."""
+    BLAKE3_BLOCK = 5
+    """Like BLOCK, but hashed with BLAKE3 instead of SHA-256 (`consensus.hashing`)."""
 
 
 _ENTRY: Final = struct.Struct("<QQB")

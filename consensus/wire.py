@@ -33,6 +33,8 @@ MAX_FRAME: Final = 8 << 20
 """Maximum length of an encoded message, in bytes. On a connection, each message is a frame: its length, then its body."""
 
 MAX_INT: Final = (1 << 63) - 1
+_QUICK_INT: Final = 0x3FFF_FFFF_FFFF_FFFF
+"""Compiled code compares numbers up to this one in a single instruction."""
 
 SHORT: Final = 256
 """An untrusted message of up to this many bytes is unpacked without further limits: even the worst one takes little time."""
@@ -76,7 +78,7 @@ def is_int_list(value: Any) -> bool:
         if type(item) is not int:
             return False
         number: int = item
-        if not 0 <= number <= MAX_INT:
+        if not 0 <= number <= _QUICK_INT and not 0 <= number <= MAX_INT:
             return False
     return True
 
@@ -179,18 +181,22 @@ _pack: Final = msgpack.Packer(use_bin_type=True, autoreset=True).pack
 _unpack: Final = msgpack.unpackb
 
 
+def pack(value: Any) -> bytes:
+    """Like `msgpack.packb`, which takes longer to make a packer than to pack a short value."""
+    packed: bytes = _pack(value)
+    return packed
+
+
 def encode(message: Any) -> bytes:
     """Encode a registered message. Raises KeyError if its class is not in the table."""
-    packed: bytes = _pack(_fields_of[type(message)](message))
-    return packed
+    return pack(_fields_of[type(message)](message))
 
 
 def encode_for(message: Any, version: int) -> bytes:
     """Like `encode`, for a receiver that speaks `version`. Fields that were added in later versions are left out."""
     fields = _fields_of[type(message)](message)
     unknown = sum(since > version for since in _added.get(type(message), {}).values())
-    packed: bytes = _pack(fields[: len(fields) - unknown])
-    return packed
+    return pack(fields[: len(fields) - unknown])
 
 
 def kind_of(message: Any) -> int:

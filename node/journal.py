@@ -31,7 +31,7 @@ from node.journal_reader import (
     segment_name,
     segment_numbers,
 )
-from node.segment import Batch, Header, Identity, encode_batch
+from node.segment import VERSION, Batch, Header, Identity, encode_batch
 
 __all__ = [
     "RESERVE",
@@ -72,6 +72,8 @@ class Recovered:
     after_damage: list[Record] = field(default_factory=list)
     """The intact records after a damaged part that had been durable. `records` are then those before it. Empty if there is no
     such damage."""
+    outdated: bool = False
+    """Whether the segment has an older format version. Older programs can read it until it is replaced by a new one."""
 
 
 def merge(lists: Iterable[Sequence[Op]]) -> list[Op]:
@@ -256,6 +258,7 @@ class Journal:
             done = "archived" if archive else "removed"
             recovered.notes.extend(f"{segment_name(other)}: replaced by {name}; {done}" for other in older)
         recovered.incarnation = incarnation
+        recovered.outdated = segment.header is not None and segment.header.version < VERSION
         base = segment.batches[0].end if segment.batches else segment.header_size
         end = last.end + len(data)
         return Journal(identity, number, incarnation, base, end, chain, segment.seed, archive, reserve), recovered

@@ -20,6 +20,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from consensus.core import Core, CoreView, EntryKind, NodeId, Record, SnapshotMeta
+from consensus.hashing import BLOCK_KINDS
 from consensus.marks import sometimes
 from node.answers import answer_queries
 from node.clients import Clients
@@ -107,8 +108,7 @@ class Replica:
         view = restore(core, state, recovered, newest)
         first = recovered.incarnation << _COUNTER_BITS
         signed = requests is not None
-        # Clients of a BFT cluster need equal answers from several nodes. A cheaper answer of a single overloaded node would be
-        # useless.
+        # Clients of a BFT cluster need equal answers from several nodes, so one node's cheaper answer would be useless.
         answering = replace(settings, cheaper=False) if signed else settings
         self.desk = QueryDesk(settings.queries_in_queue, settings.barrier, settings.fresh, first, answering)
         self.writes = WriteDesk(node, state, settings.max_command_bytes, first)
@@ -119,6 +119,7 @@ class Replica:
         self._compaction = compaction = Compaction(
             identity, disk, meta, settings.snapshot_growth, signed, settings.snapshot_commands
         )
+        compaction.rotate = recovered.outdated
         self.space = Space(disk, gate, compaction, settings.snapshot_bytes)
         # True for the BFT core: snapshots are taken only at checkpoint entries.
         self._snapshots_at_checkpoints: bool = getattr(core, "snapshots_at_marks", False)
@@ -250,7 +251,7 @@ class Replica:
         core, desk = self.core, self.desk
         self._run_timers(now)
         if self.writes.unproposed:
-            blocks = [(EntryKind.BLOCK, block) for block in self.writes.blocks()]
+            blocks = [(BLOCK_KINDS[self.settings.hash], block) for block in self.writes.blocks()]
             self._effects.clients += self.writes.proposed(core.propose(blocks, now, self._out))
             self._driver.carry_out(now, self._effects)
         desk_due = desk.deadline()

@@ -10,20 +10,19 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from hashlib import sha256
 from typing import Any, Final
 
-import msgpack
-
-from consensus.core import EntryKind
+from consensus.hashing import BLAKE3, BLOCK_KINDS, SHA256, hash_of
 from consensus.marks import sometimes
-from consensus.wire import MAX_INT, is_bytes_list, is_int_list
+from consensus.wire import MAX_INT, is_bytes_list, is_int_list, pack
 from node.blocks import MOST_GROUPS, PLACES, SIGNED_COMMANDS, SIGNED_OPEN, WINDOW, decode_block
 from node.machine import check_command
 
 DOMAIN: Final = b"ridethrough/request/1"
 KEY_BYTES: Final = 32
 SIGNATURE_BYTES: Final = 64
+SUFFIXES: Final = {SHA256: b"", BLAKE3: b"\x03"}
+"""Name of a hash function -> what follows the signature of a bundle that was hashed with it."""
 BUNDLE_BYTES: Final = 1 << 20
 """Maximum total bytes of the commands in a bundle, which is a group of commands with one signature. Only a bundle of a single
 command may have more. A bundle is never split, and must fit into a batch."""
@@ -36,7 +35,7 @@ REMEMBERED: Final = 4096
 
 # Types of signed statements.
 _OPEN: Final = 1
-_SUBMIT: Final = 2
+_SUBMIT: Final = {SHA256: 2, BLAKE3: 3}
 
 _HEAD: Final = struct.Struct(">BB")
 
@@ -57,23 +56,13 @@ def open_statement(cluster: str, key: bytes, nonce: int) -> bytes:
     return _statement(cluster, _OPEN, key + nonce.to_bytes(8, "big"))
 
 
-def submit_statement(cluster: str, session: int, low: int, seqs: Sequence[int], commands: Sequence[bytes]) -> bytes:
-    """Return the bytes that the key of `session` signs for a bundle. They contain a hash of the whole bundle. The arguments are
-    the fields of `node.protocol.Submit`."""
-    packed: bytes = msgpack.packb([session, low, seqs, commands], use_bin_type=True)
-    return _statement(cluster, _SUBMIT, sha256(packed).digest())
-
-
-def signatures(cluster: str, payload: bytes) -> list[Signed]:
-    """Return all signatures in a batch, so that the caller can verify them in advance, for example in another thread. Malformed
-    groups are left out."""
-    try:
-        groups = decode_block(payload)
-    except ValueError:
-        return []
-    return [
-        _signed(cluster, group) for group in groups if group[0] in (SIGNED_COMMANDS, SIGNED_OPEN) and not _shape_problem(group)
-    ]
+def submit_statement(
+    cluster: str, session: int, low: int, seqs: Sequence[int], commands: Sequence[bytes], hash: str = SHA256
+) -> bytes:
+    """Return the bytes that the key of `session` signs for a bundle. They contain a hash of the whole bundle. `hash` names the
+    hash function. The other arguments are the fields of `node.protocol.Submit`."""
+    packed = pack((session, low, seqs, commands))
+    return _statement(cluster, _SUBMIT[hash], hash_of(BLOCK_KINDS[hash], b"", packed))
 
 
 def _signed(cluster: str, group: Sequence[Any]) -> Signed:
@@ -81,11 +70,12 @@ def _signed(cluster: str, group: Sequence[Any]) -> Signed:
     if group[0] == SIGNED_OPEN:
         return group[1], open_statement(cluster, group[1], group[2]), group[3]
     _, session, low, seqs, commands, key, signature = group
-    return key, submit_statement(cluster, session, low, seqs, commands), signature
+    hash = SHA256 if len(signature) == SIGNATURE_BYTES else BLAKE3
+    return key, submit_statement(cluster, session, low, seqs, commands, hash), signature[:SIGNATURE_BYTES]
 
 
-def _shape_problem(group: Sequence[Any]) -> str | None:
-    """Return what is wrong with the types and sizes of a group's fields, or None."""
+def _shape_problem(group: Sequence[Any], hash: str) -> str | None:
+    """Return what is wrong with the types and sizes of a group's fields, or None. `hash`: as in `RequestCheck`."""
     kind = group[0]
     if type(kind) is not int or kind not in (SIGNED_COMMANDS, SIGNED_OPEN):
         # Never show a value of a stranger: to format a deeply nested list raises an exception.
@@ -109,6 +99,8 @@ def _shape_problem(group: Sequence[Any]) -> str | None:
         return f"a number is not an integer from 0 to {MAX_INT}"
     if type(key) is not bytes or len(key) != KEY_BYTES:
         return f"a key that is not {KEY_BYTES} bytes long"
+    if kind == SIGNED_COMMANDS and type(signature) is bytes and signature[SIGNATURE_BYTES:] == SUFFIXES[BLAKE3]:
+        return None if hash == BLAKE3 else f'this cluster does not use {BLAKE3}; set hash = "{hash}" for the client'
     if type(signature) is not bytes or len(signature) != SIGNATURE_BYTES:
         return f"a signature that is not {SIGNATURE_BYTES} bytes long"
     return None
@@ -122,15 +114,17 @@ class RequestCheck:
     cluster: str
     _verify: Verify
     _machine_check: Callable[[bytes], str | None]
-    """`Machine.check`. This function, `_max_command_bytes` and `cluster` must be the same on all members."""
+    """`Machine.check`. This function, `_max_command_bytes`, `_hash` and `cluster` must be the same on all members."""
     _max_command_bytes: int = 65_536
+    _hash: str = SHA256
+    """The hash function that is allowed besides SHA-256. Older versions of this program know no other one."""
     _verified: dict[Signed, None] = field(default_factory=dict)
     """Requests with a valid signature, oldest first."""
 
     def check(self, kind: int, payload: bytes) -> str | None:
         """Return None if a batch may enter the log, else what is wrong with it. Never raises an exception."""
-        if kind != EntryKind.BLOCK:
-            return f"a batch of kind {kind}; client requests have kind {EntryKind.BLOCK:d}"
+        if kind not in (BLOCK_KINDS[SHA256], BLOCK_KINDS[self._hash]):
+            return f"a batch of kind {kind}; client requests have kind {BLOCK_KINDS[self._hash]}"
         try:
             groups = decode_block(payload, _MOST_ARRAYS)
         except ValueError as error:
@@ -151,7 +145,7 @@ class RequestCheck:
 
     def check_group(self, group: Sequence[Any]) -> str | None:
         """Return None if a group may enter the log, else what is wrong with it."""
-        problem = _shape_problem(group)
+        problem = _shape_problem(group, self._hash)
         if problem is not None:
             return problem
         signed = _signed(self.cluster, group)

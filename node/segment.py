@@ -7,7 +7,7 @@ docs/reference/journal-format.md describes the layout byte by byte. All function
 Damaged bytes are a *torn tail* if a crash may have interrupted their write. They are *corruption* if a later batch shows that
 they had been durable before. The batches after them can then still be read.
 
-CRC-32 (`zlib.crc32`) detects torn and damaged sectors, not forgery. It is fast (0.4 us per KiB), and only the node itself writes
+CRC-32 (as in zlib) detects torn and damaged sectors, not forgery. It is fast (0.2 us per KiB), and only the node itself writes
 these files. Data that could be forged (snapshots from a peer, the log itself) is protected by SHA-256 elsewhere."""
 
 from __future__ import annotations
@@ -16,15 +16,17 @@ import struct
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
-from zlib import crc32
+
+from zlib_ng.zlib_ng import crc32
 
 from consensus.core import Record
 from consensus.marks import sometimes
 from node.disk import written_bytes
 
-VERSION: Final = 2
+VERSION: Final = 3
 """Version of the segment format. In every version, the header begins with the same three fields and ends with a CRC. So a newer
-format can be distinguished from a damaged header. Segments of version 1 can still be read and continued."""
+format can be distinguished from a damaged header. Segments of older versions can still be read and continued. Version 3 has
+the layout of version 2. It keeps away older programs, which would skip log entries of the kind BLAKE3_BLOCK."""
 
 MAGIC: Final = b"RTjournl"
 BATCH_MAGIC: Final = b"\xb5RTb"

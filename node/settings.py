@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Final
 
+from consensus.hashing import SHA256
 from node.limits import DEFAULT, Limits
 
 COLD: Final = 4
@@ -38,6 +39,8 @@ class Settings:
     limits_revision: int = 1
     """Revision of `max_sessions`, `max_result_bytes` and `max_state_bytes`. The node proposes these limits to the log, where they
     replace limits of a lower revision (`node.limits`)."""
+    hash: str = SHA256
+    """The hash function for the entries that this node proposes (`consensus.hashing`)."""
     priority: int = 1
     """This node's priority as a leader, at least 1. With Raft, a leader hands over to a member with a higher priority."""
     witness: bool = False

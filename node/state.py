@@ -1,7 +1,8 @@
 """The replicated state: the state machine, the table of client sessions, and the chain value. It depends on the log only.
 
-The *chain value* is a hash over the whole log: that of entry i is sha256(chain value of entry i-1 + encoded entry i), and that of
-index 0 is 32 zero bytes. Two nodes with the same chain value at the same index have the same log up to there."""
+The *chain value* is a hash over the whole log: that of entry i is the hash of (chain value of entry i-1 + encoded entry i), and
+that of index 0 is 32 zero bytes. The entry's kind determines the hash function (`consensus.hashing`). Two nodes with the same
+chain value at the same index have the same log up to there."""
 
 from __future__ import annotations
 
@@ -12,7 +13,8 @@ from typing import Final
 
 import msgpack
 
-from consensus.core import EntryKind, entry_payload, entry_position
+from consensus.core import EntryKind, entry_kind, entry_payload, entry_position
+from consensus.hashing import has_commands, hash_of
 from consensus.marks import sometimes
 from node import blocks
 from node.limits import DEFAULT, Limits
@@ -31,11 +33,8 @@ CHUNK: Final = 1 << 20
 _GROWTH: Final = 32
 """After this many portions of a digest, the next ones are larger by `digest_parts`. So the digest of millions of keys is complete
 before the next one is due, too."""
-_LONG: Final = 4096
-"""From this many bytes on, it pays to hash an entry without copying it."""
 
 # Constants, because it takes long to look up an enum member for every entry.
-_BLOCK: Final = EntryKind.BLOCK
 _DIGEST: Final = EntryKind.DIGEST
 _CHECKPOINT: Final = EntryKind.CHECKPOINT
 
@@ -108,11 +107,7 @@ Applied = Outcome | Refused | Opened | SignedOutcome | DigestDue | LimitsSet
 
 def extend_chain(chain: bytes, entry: bytes) -> bytes:
     """Return the chain value after an encoded entry."""
-    if len(entry) < _LONG:
-        return sha256(chain + entry).digest()
-    hashed = sha256(chain)
-    hashed.update(entry)
-    return hashed.digest()
+    return hash_of(entry_kind(entry), chain, entry)
 
 
 class ReplicatedState:
@@ -148,7 +143,7 @@ class ReplicatedState:
         self.applied_index, self.applied_term = index, term
         if self.witness:
             return []
-        if kind == _BLOCK:
+        if has_commands(kind):
             return self._apply_block(index, chain, entry_payload(entry))
         if kind == _CHECKPOINT:
             return [DigestDue(index, self.digest(), chain, True)]

@@ -20,13 +20,13 @@ from consensus.bft.placing import Placing
 from consensus.bft.recorder import Recorder
 from consensus.bft.sync import Sync
 from consensus.bft.timing import Timing
-from consensus.core import NEVER, EntryKind, NodeId, Out, Record, Refusal, RefusalCode
+from consensus.core import NEVER, NodeId, Out, Record, Refusal, RefusalCode
+from consensus.hashing import has_commands
 from consensus.marks import sometimes
 
 Check = Callable[[int, bytes], str | None]
 """Validates a batch (kind, payload). Returns the reason why it is invalid, or None if it is valid."""
 
-_BLOCK: Final = int(EntryKind.BLOCK)
 _IGNORED: Final = 10_000_000
 """Microseconds for which unrequested batches of a member are ignored after it has sent an invalid one. Checking a batch may take
 tens of milliseconds, and honest members never send an invalid one."""
@@ -60,7 +60,7 @@ class Batching:
         waiting = self._payloads.charged(self._node)
         room = self._timing.author_bytes - waiting
         for kind, payload in payloads:
-            if kind != _BLOCK:
+            if not has_commands(kind):
                 return Refusal(RefusalCode.BUSY, f"clients cannot propose entries of kind {kind}")
             if len(payload) > self._timing.batch_bytes:
                 return Refusal(
@@ -82,7 +82,7 @@ class Batching:
             fresh.append(records.batch(self._node, kind, payload))
             self._send(Batch(self._node, kind, payload), out)
         if fresh:
-            self._recorder.record(out, now, *fresh)
+            self._recorder.record_soon(out, now, *fresh)
         if payloads:
             self._pacemaker.hurry(now)
             self.deadline = min(self.deadline, now + self._timing.resend)
@@ -107,7 +107,7 @@ class Batching:
         of blocks. Store any other batch only if its author sent it and this node has space for more batches of that author.
         Raises Rejected if the batch is invalid."""
         kind, payload, payloads = message.kind, message.payload, self._payloads
-        if kind != _BLOCK or len(payload) > self._timing.batch_bytes:
+        if not has_commands(kind) or len(payload) > self._timing.batch_bytes:
             raise Rejected("a batch whose kind or size is not allowed")
         digest = batch_digest(kind, payload)
         wanted = self._sync.wants_batch(digest)
@@ -136,7 +136,7 @@ class Batching:
             # restart, the batch counts against the limit of the member that is recorded here.
             added = payloads.add(sender, kind, payload, now, fetched=True, digest=digest)
         if added is not None:
-            self._recorder.record(out, now, records.batch(sender, kind, payload))
+            self._recorder.record_soon(out, now, records.batch(sender, kind, payload))
             self._pacemaker.hurry(now)
         if wanted:
             for block in self._sync.got_batch(digest):

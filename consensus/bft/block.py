@@ -16,13 +16,12 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import Final
 
-import msgpack
-
 from consensus.bft.certificates import CertificateError, QuorumCertificate, decode_qc
 from consensus.bft.committee import Committee
 from consensus.bft.signing import DOMAIN
 from consensus.core import NodeId
-from consensus.wire import unpack_arrays
+from consensus.hashing import hash_of
+from consensus.wire import pack, unpack_arrays
 
 VERSION: Final = 1
 MOST_BATCHES: Final = 256
@@ -93,9 +92,7 @@ def make_block(
     schedule: tuple[int, ...],
 ) -> Block:
     """Return a block with its encoding and its digest, which covers every field."""
-    fields = [VERSION, epoch, round, height, author, justify, list(payload), index, weight, mark, list(marked)]
-    fields += [[list(row) for row in standing], list(schedule)]
-    encoded: bytes = msgpack.packb(fields)
+    encoded = pack((VERSION, epoch, round, height, author, justify, payload, index, weight, mark, marked, standing, schedule))
     return Block(
         epoch, round, height, author, justify, payload, index, weight, mark, marked, standing, schedule,
         encoded, block_digest(encoded),
@@ -109,7 +106,7 @@ def block_digest(encoded: bytes) -> bytes:
 
 def batch_digest(kind: int, payload: bytes) -> bytes:
     """Return the 32-byte digest of a batch: the payload of one log entry of that kind."""
-    return sha256(DOMAIN + b"/batch" + bytes((kind,)) + payload).digest()
+    return hash_of(kind, DOMAIN + b"/batch" + bytes((kind,)), payload)
 
 
 MOST_ENCODED: Final = 64 << 10
@@ -156,7 +153,7 @@ def decode_block(data: bytes) -> Block:
 def genesis(committee: Committee) -> Block:
     """Return the block of height 0, which counts as certified without votes. Its digest covers cluster, epoch and
     committee."""
-    identity = msgpack.packb([committee.cluster, list(committee.members), committee.stop, committee.lie])
+    identity = pack([committee.cluster, list(committee.members), committee.stop, committee.lie])
     justify = QuorumCertificate(0, sha256(DOMAIN + b"/genesis" + identity).digest(), ()).encode()
     standing = tuple((0, 0) for _ in committee.members)
     schedule = tuple(range(len(committee.members)))

@@ -9,14 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any, Final
-
-import msgpack
 
 from consensus.bft.committee import MOST_MEMBERS, Committee
 from consensus.bft.signing import Keyring, checkpoint_statement, timeout_statement, vote_statement
 from consensus.core import NodeId, SnapshotMeta
-from consensus.wire import unpack_arrays
+from consensus.wire import pack, unpack_arrays
 
 MOST_ENCODED: Final = 128 << 10
 """Longest certificate that is decoded, in bytes. Checkpoint certificates are the longest, because they contain a block."""
@@ -44,8 +43,7 @@ class QuorumCertificate:
 
     def encode(self) -> bytes:
         """Return the certificate as bytes."""
-        packed: bytes = msgpack.packb([self.round, self.block, [list(vote) for vote in self.votes]])
-        return packed
+        return pack((self.round, self.block, self.votes))
 
     def verify(self, committee: Committee, keyring: Keyring, genesis: bytes) -> None:
         """Raise CertificateError unless a quorum of distinct members have signed, each with a valid signature. In round 0 the
@@ -81,8 +79,7 @@ class TimeoutCertificate:
 
     def encode(self) -> bytes:
         """Return the certificate as bytes."""
-        packed: bytes = msgpack.packb([self.round, [list(item) for item in self.timeouts], self.high_qc])
-        return packed
+        return pack((self.round, self.timeouts, self.high_qc))
 
     def verify(self, committee: Committee, keyring: Keyring, genesis: bytes) -> None:
         """Raise CertificateError unless this certificate and its `high_qc` are valid."""
@@ -122,10 +119,7 @@ class Checkpoint:
 
     def body(self) -> bytes:
         """Return the bytes that members sign."""
-        packed: bytes = msgpack.packb(
-            [self.height, self.round, self.block, self.index, self.chain, self.digest, self.root, self.size]
-        )
-        return packed
+        return pack((self.height, self.round, self.block, self.index, self.chain, self.digest, self.root, self.size))
 
     def meta(self, members: tuple[NodeId, ...]) -> SnapshotMeta:
         """Return the description that a node needs to fetch the snapshot."""
@@ -143,8 +137,7 @@ class CheckpointCertificate:
 
     def encode(self) -> bytes:
         """Return the certificate as bytes."""
-        packed: bytes = msgpack.packb([self.checkpoint.body(), self.header, [list(item) for item in self.signatures]])
-        return packed
+        return pack((self.checkpoint.body(), self.header, self.signatures))
 
     def verify(self, committee: Committee, keyring: Keyring) -> None:
         """Raise CertificateError unless a quorum has signed. Does not check that `header` is the block of the checkpoint;
@@ -204,8 +197,10 @@ def _signatures(value: Any) -> Signatures:
     return tuple((_name(signer), _bytes(signature, _SIGNATURE)) for signer, signature in value)
 
 
+@lru_cache(maxsize=256)
 def decode_qc(data: bytes) -> QuorumCertificate:
-    """Decode a quorum certificate without verifying it. Raises CertificateError if it is malformed."""
+    """Decode a quorum certificate without verifying it. Raises CertificateError if it is malformed. The latest results are
+    cached, because the certificate in a block is needed to decode the block, to verify it, and to compute its fields."""
 
     def read(value: Any) -> QuorumCertificate:
         round, block, votes = value

@@ -46,6 +46,7 @@ class Certifying:
             self._placing.request(qc, (sender,), now)
         if placed is not None:
             self._committing.certify(placed, now, out)
+        self._voting.forget_lingering()
         if qc.round >= self._rounds.round:
             if qc.round == self._state.safety.timeout_round:
                 self._rounds.pacemaker.was_hasty()

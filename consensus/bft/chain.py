@@ -16,7 +16,6 @@ replica has observed.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import lru_cache
 from typing import Final
 
 from consensus.bft.block import MOST_BATCHES, Block, make_block
@@ -91,7 +90,7 @@ def extend(
     if mark:
         index += 1
         marked = (height, index)
-    standing = _standing(parent, decode(justify), round, author, committee)
+    standing = _standing(parent, decode_qc(justify), round, author, committee)
     # A skipped turn makes all members wait until the round times out. So change the schedule at once, before the same member gets
     # another turn.
     schedule_due = height % timing.turns == 0 or round > parent.round + 1
@@ -115,7 +114,7 @@ def why_invalid(block: Block, parent: Block, sizes: Sequence[int], committee: Co
     if len(set(block.payload)) != len(sizes):
         return "it contains the same batch twice"
     try:
-        justify = decode(block.justify)
+        justify = decode_qc(block.justify)
         if (justify.round, justify.block) != (parent.round, parent.digest):
             return f"its certificate, of round {justify.round}, is not its parent's, of round {parent.round}"
         batches = list(zip(block.payload, sizes, strict=True))
@@ -126,13 +125,6 @@ def why_invalid(block: Block, parent: Block, sizes: Sequence[int], committee: Co
         return ""
     name = next((name for name in _FIELDS if getattr(block, name) != getattr(expected, name)), "encoded")
     return f"its {name} is {getattr(block, name)!r:.200}, not {getattr(expected, name)!r:.200}"
-
-
-@lru_cache(maxsize=256)
-def decode(justify: bytes) -> QuorumCertificate:
-    """Like `decode_qc`, with a cache. The same certificate is decoded when it arrives, when the block that contains it is
-    verified, and when that block is computed again. Raises CertificateError."""
-    return decode_qc(justify)
 
 
 def _standing(

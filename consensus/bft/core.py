@@ -155,7 +155,7 @@ class BftCore:
         self.payloads = payloads = Payloads(committee, node, timing.author_bytes)
         self.sync = sync = Sync(node, committee.members, timing.resend, timing.served_bytes)
         self.state_transfer = transfer = StateTransfer(node, committee, keys, timing.resend)
-        self._recorder = recorder = Recorder(tree)
+        self._recorder = recorder = Recorder(tree, timing.deferred_bytes)
         reads = Reads(committee, node, timing.resend, 4 * timing.resend + timing.round, rng.getrandbits(60))
 
         # The parts, each after those that it uses
@@ -163,7 +163,9 @@ class BftCore:
         self._checkpointing = Checkpointing(peers, tree, payloads, sync, transfer, recorder, serving)
         self._committing = committing = Committing(node, timing.resend, tree, payloads, sync, transfer, recorder, rounds)
         self._recovery = Recovery(committee, state, tree, payloads, transfer, committing)
-        self._voting = voting = Voting(committee, peers, keys, state, rounds.pacemaker, tree, recorder)
+        self._voting = voting = Voting(
+            committee, peers, keys, state, rounds.pacemaker, tree, recorder, self.leader, timing.linger
+        )
         self._placing = placing = Placing(
             committee, timing, self.leader, verifier, state, tree, payloads, sync, recorder, committing, voting,
             self.rejected,
@@ -268,6 +270,8 @@ class BftCore:
         if now >= pacemaker.resend_at:
             pacemaker.resent(now)
             self._voting.resend(out)
+        if now >= self._voting.deadline:
+            self._voting.spread(out)
         if now >= self._batching.deadline:
             self._batching.resend(now, out)
         if now >= self.state_transfer.deadline:
@@ -378,6 +382,9 @@ class BftCore:
         if other < due:
             due = other
         other = self._proposing.deadline
+        if other < due:
+            due = other
+        other = self._voting.deadline
         if other < due:
             due = other
         other = self._batching.deadline

@@ -8,12 +8,14 @@ from collections import deque
 from consensus.bft import records
 from consensus.bft.tree import Tree
 from consensus.core import UNLIMITED_SPACE, Out, Record
+from consensus.marks import sometimes
 
 
 class Recorder:
     """See the module docstring. Times in microseconds."""
 
-    def __init__(self, tree: Tree) -> None:
+    def __init__(self, tree: Tree, deferred_bytes: int = 0) -> None:
+        """`deferred_bytes`: see `Timing`."""
         self.ticket = 0
         """Number of the latest write to the journal (`Out.ticket`). Each call of `record` gets the next number."""
         self.durable = 0
@@ -23,6 +25,9 @@ class Recorder:
         """Digest of the block in the latest COMMIT record."""
         self._pending: deque[tuple[int, int]] = deque()
         """(ticket, start time) of the records that are not durable yet."""
+        self._deferred: list[Record] = []
+        """Records that `record_soon` has left for the next write."""
+        self._deferred_bytes = deferred_bytes
         self._room = UNLIMITED_SPACE
         """Bytes of batches (payloads of log entries) that the disk has space for. Blocks, votes and timeouts have reserved space
         of their own."""
@@ -30,11 +35,22 @@ class Recorder:
     def record(self, out: Out, now: int, *new: Record) -> None:
         """Write records. If a block was committed since the last call, add a COMMIT record. That record then needs no disk write
         of its own."""
+        out.records += self._deferred
+        self._deferred.clear()
         out.records += new
         out.records += self._commit_hint()
         out.ticket += 1
         self.ticket = out.ticket
         self._pending.append((out.ticket, now))
+
+    def record_soon(self, out: Out, now: int, *new: Record) -> None:
+        """Write records for which nothing waits yet. If they are short, leave them for the next call of `record`. They come first
+        in that write, so the journal has the same order as without the delay."""
+        self._deferred += new
+        if sum([len(data) for _, data in self._deferred]) > self._deferred_bytes:
+            self.record(out, now)
+        else:
+            sometimes("a short batch is written together with the next record")
 
     def record_commit(self, out: Out, now: int) -> None:
         """Write a COMMIT record if a block was committed since the last one."""

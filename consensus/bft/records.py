@@ -58,7 +58,7 @@ class LastSigned:
         state = self.safety
         timeout = self.timeout if self.timeout and self.timeout.round >= state.voted_round else None
         proposal = self.proposal if self.proposal and self.proposal[0] >= state.voted_round else None
-        packed: bytes = msgpack.packb(
+        packed = wire.pack(
             [
                 self.epoch,
                 [state.voted_round, state.preferred_round, state.timeout_round, state.proposed_round],

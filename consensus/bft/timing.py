@@ -25,6 +25,11 @@ class Timing:
     """Longest duration of a round. Each round given up since the last commit doubles the duration."""
     resend: int = 200_000
     """After this time, unanswered requests are repeated, and the messages of a round that has not ended are resent."""
+    linger: int = 0
+    """A vote that only the next leader needs goes to the other members after this time, if they still need it then (`voting`).
+    0: all members get every vote at once."""
+    deferred_bytes: int = 0
+    """Batches of up to this many bytes together get no disk write of their own, but share that of the next block or vote."""
     stall: int = 1_000_000
     """The disk counts as stalled if a write takes longer."""
     mark_heights: int = 32

@@ -1,9 +1,14 @@
 """Signs this node's proposals (at most one block in a round), votes and timeouts (messages that give a round up). Each is durable
-in the journal before it is sent."""
+in the journal before it is sent.
+
+Most votes go to all members, so that each of them can commit as early as possible. But if a block has entries and all earlier
+entries are committed, its votes commit nothing. Only the next leader needs them, and it shows them to all in its proposal. So the
+other members get such a vote only if the next round has not ended after `Timing.linger`: the next leader may have failed."""
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from consensus.bft import rules
@@ -16,7 +21,7 @@ from consensus.bft.persistent import PersistentState
 from consensus.bft.recorder import Recorder
 from consensus.bft.signing import Keyring, proposal_statement, timeout_statement, vote_statement
 from consensus.bft.tree import Placed, Tree
-from consensus.core import NodeId, Out
+from consensus.core import NEVER, NodeId, Out
 from consensus.marks import sometimes
 
 
@@ -32,6 +37,12 @@ class Voting:
     _pacemaker: Pacemaker
     _tree: Tree
     _recorder: Recorder
+    _leader: Callable[[Block, int], NodeId]
+    _linger: int
+    deadline: int = NEVER
+    """When to call `spread`."""
+    _lingering: tuple[Vote, NodeId] | None = None
+    """A vote that only the next leader has got so far, and that leader."""
     _uncounted: deque[tuple[int, Vote | Timeout]] = field(default_factory=deque)
     """(number of the journal write, message) for each vote and timeout of this node that `next_durable` has not returned yet."""
 
@@ -44,9 +55,29 @@ class Voting:
             return
         if rules.why_no_vote(self._state.safety, block.round, parent.block.round, tc):
             return
-        self._sign_vote(block, parent.block.round, tc)
+        vote = self._sign_vote(block, parent.block.round, tc)
         self._recorder.record(out, now, self._state.last_signed.record())
-        self._send(self._state.last_signed.vote, out)
+        if self._linger and block.index > parent.block.index == self._tree.committed.block.index:
+            sometimes("a vote goes only to the next leader")
+            self.spread(out)
+            leader = self._leader(block, block.round + 1)
+            self._lingering, self.deadline = (vote, leader), now + self._linger
+            self._send(vote, out, only=leader)
+        else:
+            self._send(vote, out)
+
+    def spread(self, out: Out) -> None:
+        """Send the vote that only the next leader has got to the other members, if there is such a vote."""
+        if self._lingering is not None:
+            sometimes("a vote goes to all members after all: the next round has not ended")
+            vote, leader = self._lingering
+            out.wait += [(peer, vote) for peer in self._peers if peer != leader]
+            self._lingering, self.deadline = None, NEVER
+
+    def forget_lingering(self) -> None:
+        """Cancel `spread` if a later block is certified. A quorum has then seen a certificate that ends the vote's round."""
+        if self._lingering is not None and self._lingering[0].round < self._state.high_qc.round:
+            self._lingering, self.deadline = None, NEVER
 
     def propose(self, block: Block, parent_round: int, tc: TimeoutCertificate | None, now: int, out: Out) -> None:
         """Sign and send a proposal, and vote for it. `block` is in the tree. `tc`: the timeout certificate of the previous round;
@@ -64,17 +95,19 @@ class Voting:
         out.wait += [(peer, proposal) for peer in self._peers]
         self._send(signed.vote, out)
 
-    def _sign_vote(self, block: Block, parent_round: int, tc: TimeoutCertificate | None) -> None:
+    def _sign_vote(self, block: Block, parent_round: int, tc: TimeoutCertificate | None) -> Vote:
         rules.vote(self._state.safety, block.round, parent_round, tc)
         self._pacemaker.voted()
         signature = self._keyring.sign(vote_statement(self._committee, block.round, block.digest))
-        self._state.last_signed.vote = Vote(self._committee.epoch, block.round, block.digest, signature)
+        vote = self._state.last_signed.vote = Vote(self._committee.epoch, block.round, block.digest, signature)
+        return vote
 
     def give_up(self, now: int, out: Out) -> None:
         """Give up the current round: sign and send a timeout. Signs nothing if this node has already given up the round."""
         round, state = self._pacemaker.round, self._state
         high, signed = state.high_qc, state.last_signed
         self._pacemaker.gave_up()
+        self.spread(out)  # with this vote, the others may still certify the block
         if round <= state.safety.timeout_round:
             return
         rules.give_up(state.safety, round, high.round)
@@ -84,11 +117,11 @@ class Voting:
         self._recorder.record(out, now, signed.record())
         self._send(signed.timeout, out)
 
-    def _send(self, message: Vote | Timeout | None, out: Out) -> None:
-        """Send a vote or timeout that has just been recorded. The message leaves this node, and is counted here, when the record
-        is durable."""
+    def _send(self, message: Vote | Timeout | None, out: Out, only: NodeId | None = None) -> None:
+        """Send a vote or timeout that has just been recorded, to all peers or `only` to one member. The message leaves this node,
+        and is counted here, when the record is durable."""
         if message is not None:
-            out.wait += [(peer, message) for peer in self._peers]
+            out.wait += [(peer, message) for peer in self._peers if only is None or peer == only]
             self._uncounted.append((self._recorder.ticket, message))
 
     def next_durable(self) -> Vote | Timeout | None:

@@ -71,7 +71,7 @@ class BftWrites(Commands):
         self._channels = channels
         self._events = events
         self.opening = SessionOpening(signing, cluster, settings, rng)
-        self.bundles = Bundles(signing.key, cluster)
+        self.bundles = Bundles(signing, cluster)
         self._no_space: dict[str, None] = {}
         """Nodes whose latest refusal was for lack of disk space."""
         self._session_unknown: dict[str, None] = {}

@@ -8,9 +8,9 @@ from typing import Any, Final
 
 from node.io.client_link import Channel
 from node.io.client_pending import Pending
-from node.io.keys import SigningKey
+from node.io.client_types import Signing
 from node.protocol import SignedSubmit
-from node.requests import BUNDLE_BYTES, submit_statement
+from node.requests import BUNDLE_BYTES, SUFFIXES, submit_statement
 
 _BUNDLE_COMMANDS: Final = 4096
 
@@ -39,10 +39,11 @@ class Bundle:
 class Bundles:
     """The bundles with unsettled commands of the current session, in the order in which they were signed."""
 
-    def __init__(self, key: SigningKey, cluster: str) -> None:
+    def __init__(self, signing: Signing, cluster: str) -> None:
         self.signatures = 0
         """Bundles signed so far."""
-        self._key = key
+        self._key = signing.key
+        self._hash = signing.hash
         self._cluster = cluster
         self._bundles: dict[Bundle, None] = {}
         self._bundle_of: dict[int, Bundle] = {}
@@ -64,7 +65,7 @@ class Bundles:
         sequence number `low` are settled."""
         seqs, commands = [pending.seq for pending in part], [pending.command for pending in part]
         key = self._key
-        signature = key.sign(submit_statement(self._cluster, session, low, seqs, commands))
+        signature = key.sign(submit_statement(self._cluster, session, low, seqs, commands, self._hash)) + SUFFIXES[self._hash]
         bundle = Bundle(SignedSubmit(session, low, seqs, commands, key.public, signature))
         self._bundles[bundle] = None
         self.signatures += 1

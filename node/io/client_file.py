@@ -2,6 +2,7 @@
 
     cluster = "00925cac6c8091eb"
     lie = 1                     # only for protocol = "bft": how many nodes may be Byzantine
+    hash = "blake3"             # only for protocol = "bft", optional: `storage.hash` of the nodes
 
     [tls]
     ca = "ca/ca.pem"
@@ -22,6 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from consensus.hashing import BLOCK_KINDS, SHA256
 from node.io import certificates, config_file
 from node.io.client_types import Signing
 from node.io.config import RAFT, ConfigError, Member, TlsFiles
@@ -40,12 +42,14 @@ class ClusterAddress:
     tls: TlsFiles
     lie: int | None = None
     """With the protocol `bft`: how many nodes may be Byzantine. None with Raft."""
+    hash: str = SHA256
+    """With the protocol `bft`: the hash function for bundles of commands."""
 
     @property
     def signing(self) -> Signing | None:
         """The settings with which a client of a BFT cluster signs its requests. Each access to this property creates a new key.
         None in a Raft cluster."""
-        return None if self.lie is None else Signing(self.lie)
+        return None if self.lie is None else Signing(self.lie, hash=self.hash)
 
 
 def load(path: Path) -> ClusterAddress:
@@ -57,8 +61,9 @@ def load(path: Path) -> ClusterAddress:
     cluster = config_file.read_checked(top, "cluster", certificates.is_cluster_id, certificates.CLUSTER_FORM)
     members = config_file.read_members(top, "", RAFT)
     lie = top.integer("lie", 0, 0, len(members)) if top.has("lie") else None
+    hash = top.choice("hash", tuple(BLOCK_KINDS), SHA256)
     tls = config_file.read_tls(top.table("tls", required=True), path.parent)
     top.finish()
     if problems or tls is None:
         raise ConfigError(path, problems)
-    return ClusterAddress(cluster, members, tls, lie)
+    return ClusterAddress(cluster, members, tls, lie, hash)

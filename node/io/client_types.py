@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from consensus.hashing import SHA256
 from node.io.keys import SigningKey
 from node.protocol import Code, Consistency
 
@@ -161,6 +162,8 @@ class Signing:
     clock: Callable[[], int] = time.time_ns
     """Returns the time in nanoseconds. The time must be later than in every earlier process that used the key, because it
     distinguishes a request for a new session from a retry."""
+    hash: str = SHA256
+    """The hash function for bundles of commands. "blake3" is faster, and needs nodes with that `storage.hash`."""
 
 
 @dataclass(slots=True)

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from consensus.bft.committee import Committee
+from consensus.hashing import SHA256
 from node.ranking.commands import FORMAT
 
 RAFT, BFT = "raft", "bft"
@@ -183,6 +184,9 @@ class Storage:
     """Disk space that the journal reserves in advance, so that a node with a full disk can still vote."""
     commit_domains: int = _bounded(1, 1, 25)
     """With Raft: a write is acknowledged only when it is on disks in at least this many power domains."""
+    hash: str = SHA256
+    """The hash function for new log entries (`consensus.hashing`). The default is that of clusters that were made before there
+    was a choice."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -279,6 +283,8 @@ class NodeConfig:
             same["storage.snapshot_bytes"] = self.storage.snapshot_bytes
         if self.storage.commit_domains > 1:
             same["storage.commit_domains"] = self.storage.commit_domains
+        if self.storage.hash != SHA256:
+            same["storage.hash"] = self.storage.hash
         if any(" " in founder for founder in self.founders):  # a space: this founder has several votes
             same["founders"] = ", ".join(self.founders)
         return [f"{key}={value}" for key, value in same.items()]

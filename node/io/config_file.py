@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Final, TypeVar, cast
 
 from consensus.bft.committee import Committee, CommitteeError
+from consensus.hashing import BLOCK_KINDS, SHA256
 from consensus.quorum import majority
 from consensus.raft.membership import read_texts
 from node.io import certificates, keys, plugins, tls_files
@@ -111,7 +112,7 @@ def _read_config(top: Table, base: Path) -> NodeConfig | None:
     limits = _numbers(top.table("limits"), Limits)
     table = top.table("storage")
     archive, platter = table.boolean("archive", False), _path(table, "platter", base)
-    storage = _numbers(table, Storage, archive=archive, platter=platter)
+    storage = _numbers(table, Storage, archive=archive, platter=platter, hash=table.choice("hash", tuple(BLOCK_KINDS), SHA256))
     table = top.table("serving")
     switches = {name: table.boolean(name, True) for name in ("refuse_late", "cheaper")}
     serving = _numbers(table, Serving, **switches)

@@ -10,6 +10,7 @@ from consensus.raft import Timing as RaftTiming
 from node.finality import NoProof, Proof, first_index, prove
 from node.io import keys, plugins
 from node.io.config import BFT, NodeConfig
+from node.io.frequent_keys import Verifier
 from node.machine import Machine
 from node.requests import RequestCheck
 
@@ -36,22 +37,34 @@ def make_core(config: NodeConfig, machine: Machine, rng: random.Random) -> tuple
     return RaftCore(config.node, founders, rng, timing, domains), None
 
 
+def bft_times(round_ms: int, idle_ms: int) -> dict[str, int]:
+    """Returns the fields of `consensus.bft.timing.Timing` that follow from the section [timing] of a configuration."""
+    return {
+        "round": round_ms * 1000,
+        "idle": idle_ms * 1000,
+        "resend": max(round_ms * 2000 // 3, 20_000),
+        "linger": round_ms * 1000 // 15,
+        "deferred_bytes": 4096,
+        "stall": max(3 * round_ms * 1000, 500_000),
+    }
+
+
 def _bft(config: NodeConfig, machine: Machine, rng: random.Random) -> tuple[Core, RequestCheck]:
     from consensus.bft.core import BftCore
     from consensus.bft.timing import Timing
 
     assert config.committee is not None
     key = keys.load_key(config.committee.key)
-    keyring = keys.MemberKeyring(key, {member.id: member.key for member in config.members})
+    # Members and clients have separate verifiers, so that clients cannot take away the tables of the members.
+    keyring = keys.MemberKeyring(key, {member.id: member.key for member in config.members}, Verifier().verify)
     timing = Timing(
-        round=config.timing.round_ms * 1000,
-        idle=config.timing.idle_ms * 1000,
-        resend=max(config.timing.round_ms * 2000 // 3, 20_000),
-        stall=max(3 * config.timing.round_ms * 1000, 500_000),
+        **bft_times(config.timing.round_ms, config.timing.idle_ms),
         snapshot_bytes=config.storage.snapshot_bytes,
         author_bytes=config.limits.max_inflight_bytes,
     )
-    requests = RequestCheck(config.cluster, keys.verify, machine.check, config.limits.max_command_bytes)
+    requests = RequestCheck(
+        config.cluster, Verifier().verify, machine.check, config.limits.max_command_bytes, config.storage.hash
+    )
     core = BftCore(config.node, config.bft_committee(), keyring, rng, timing, requests.check)
     return core, requests
 

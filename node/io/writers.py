@@ -98,7 +98,7 @@ class Writers:
         from node.io.client import Signing, open_client
 
         config = self._config
-        signing = None if config.committee is None else Signing(config.committee.lie)
+        signing = None if config.committee is None else Signing(config.committee.lie, hash=config.storage.hash)
         with writer.scope:
             async with open_client(
                 config.members,

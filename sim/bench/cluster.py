@@ -19,6 +19,7 @@ from typing import Any, Final
 
 import trio
 
+from consensus.hashing import BLAKE3
 from node.io import certificates, config, keys, toml_table
 from node.io.client import Client, open_client
 from node.io.client_bft_writes import BftWrites
@@ -52,6 +53,7 @@ def write_cluster(folder: Path, nodes: int, protocol: str, settings: dict[str, d
     base = find_row(nodes)
     names = [f"n{number}" for number in range(1, nodes + 1)]
     members = [{"id": name, "domain": name.upper(), "address": f"{HOST}:{base + place}"} for place, name in enumerate(names)]
+    settings = {**settings, "storage": {"hash": BLAKE3, **settings.get("storage", {})}}
     if protocol == BFT:
         settings = {**settings, "committee": {"key": "signing.pem"}}
         for name, member in zip(names, members, strict=True):
@@ -186,7 +188,7 @@ class OwnCluster:
     @asynccontextmanager
     async def client(self, settings: Settings, connected: bool = True) -> AsyncIterator[Client]:
         """Provide a client. If `connected`, it is connected to all nodes and knows the leader."""
-        signing = Signing((len(self._members) - 1) // 3) if self._protocol == BFT else None
+        signing = Signing((len(self._members) - 1) // 3, hash=BLAKE3) if self._protocol == BFT else None
         async with open_client(
             self._members, self._tls, cluster=self._cluster, name="bench", settings=settings, signing=signing
         ) as client:

@@ -25,6 +25,7 @@ from typing import Any, Final
 
 from node.io import keys
 from node.io.config import BFT, RAFT
+from node.io.frequent_keys import FREQUENT, Verifier
 from sim.bench import cluster, etcd, pysyncobj
 from sim.bench.apply import environment
 from sim.bench.loads import Load
@@ -166,11 +167,12 @@ def _python_build() -> str:
     return "by the distribution" if sys.base_prefix == "/usr" else "not optimised"
 
 
-def _verify_cost_us(count: int = 100) -> float:
-    """Returns the median time in microseconds to verify a signature."""
-    key = keys.SigningKey()
+def _verify_cost_us() -> float:
+    """Returns the median time in microseconds that a node needs to verify a signature of a frequent key."""
+    key, verifier = keys.SigningKey(), Verifier(lambda prepare: prepare())
     signature = key.sign(b"")
-    return round(1e6 * statistics.median(timeit.repeat(lambda: keys.verify(key.public, b"", signature), number=1, repeat=count)))
+    times = timeit.repeat(lambda: verifier.verify(key.public, b"", signature), number=1, repeat=2 * FREQUENT)
+    return round(1e6 * statistics.median(times[FREQUENT:]))
 
 
 def sync_cost_us(folder: Path | None, count: int = 50) -> float:

@@ -53,7 +53,7 @@ class BadPayload(Strategy):
         if how == 1:  # requests without signatures, as in a Raft log
             return Batch(self.own.node, int(EntryKind.BLOCK), msgpack.packb([[0, 1 << 20, 0, [1], [b"x"]], [1, "n1", 5]]))
         if how == 2:
-            return Batch(self.own.node, self.rng.choice((0, 2, 3, 9)), batch.payload)
+            return Batch(self.own.node, self.rng.choice((0, 2, 3, 9, 1, 5)), batch.payload)
         if how == 3:
             return Batch("nobody", batch.kind, batch.payload)
         return Batch(self.own.node, batch.kind, _altered(batch.payload, self.rng.randrange(1 << 30)))

@@ -5,9 +5,9 @@ replaces the segment before it. In drills (runs with planned power cuts), nodes 
 be rebuilt from its first entry.
 
 The log is read one record at a time. Only the term and the hash chain value of each entry stay in memory (40 bytes). The chain
-value of entry i is sha256(chain value of entry i - 1 + encoded entry i); before the first entry it is 32 zero bytes. Two logs
-with equal chain values at one index are equal up to that index. So one comparison of arrays finds the first fork, an index at
-which two nodes committed different entries.
+value of entry i is the hash of (chain value of entry i - 1 + encoded entry i); before the first entry it is 32 zero bytes. Two
+logs with equal chain values at one index are equal up to that index. So one comparison of arrays finds the first fork, an index
+at which two nodes committed different entries.
 
 The *agreed log* is what the cluster committed: the entries that some node recorded as committed, followed by those that a
 majority of the cluster's nodes have in their folders.
@@ -25,9 +25,10 @@ from pathlib import Path
 from typing import Any, Final
 
 import numpy as np
+from blake3 import blake3
 from numpy.typing import NDArray
 
-from consensus.core import entry_position
+from consensus.core import EntryKind, entry_position
 from consensus.raft import records as raft
 from sim.check.folders import Damage, Item, Source, read_folder
 
@@ -122,7 +123,7 @@ class _Chain:
         """Store entry `index`. Removes the old entry at that index and all entries after it."""
         previous = self.at(index - 1)
         self.cut(index)
-        self.values += ZERO if previous is None else hashlib.sha256(previous + entry).digest()
+        self.values += ZERO if previous is None else _next_value(previous, entry)
         self.terms.append(term)
 
     def cut(self, index: int) -> None:
@@ -347,6 +348,12 @@ def _missing(logs: Mapping[str, NodeLog], agreed: int, began: int) -> list[tuple
     return ranges
 
 
+def _next_value(previous: bytes, entry: bytes) -> bytes:
+    """Returns the chain value of an entry. `previous`: that of the entry before it."""
+    function = blake3 if _position(entry)[2] == EntryKind.BLAKE3_BLOCK else hashlib.sha256
+    return function(previous + entry).digest()
+
+
 def _position(entry: bytes) -> tuple[int, int, int]:
     """Returns (index, term, kind) of an entry; (0, 0, 0) if its bytes are too short."""
     try:
@@ -398,7 +405,7 @@ class ArchivedLog:
                     wanted = self.reached + 1
                     if _position(entry)[0] != wanted or wanted > self.report.agreed_index:
                         continue
-                    value = hashlib.sha256(chain + entry).digest()
+                    value = _next_value(chain, entry)
                     if self._agreed.at(wanted) != value:
                         # A later leader replaced this entry. The agreed entry comes later in the journal.
                         continue

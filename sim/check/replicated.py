@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from consensus.core import EntryKind, entry_payload, entry_position
+from consensus.core import entry_payload, entry_position
+from consensus.hashing import has_commands
 from node import blocks
 from node.limits import DEFAULT, Limits
 from node.machine import Machine
@@ -27,7 +28,7 @@ class NodeState:
         """Apply the next entry and return the commands that took effect. Raises ValueError if it is not the next one."""
         index, _, kind = entry_position(entry)
         applied = self._state.apply(entry, compare=False)
-        if kind != EntryKind.BLOCK:
+        if not has_commands(kind):
             return []
         commands: list[bytes] = []
         for group in blocks.decode_block(entry_payload(entry)):

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final
 
+from consensus.hashing import BLAKE3, SHA256
 from consensus.quorum import most_witnesses
 from sim.faults.fault import Fault
 from sim.faults.kind import FaultError, Terrain
@@ -125,6 +126,7 @@ def draw(seed: int, options: Options = Options()) -> Plan:
         coded=rng.random() < 0.06,
         over_budget=options.over_budget,
     )
+    plan = _with_shortcuts(plan)
     if options.themes:
         return _themed(plan, rng, terrain, Themes(1.0, tuple(map(subjects.theme, options.themes))))
     all_faults = _all_faults(options, nodes)
@@ -167,6 +169,16 @@ def _terrain(rng: Random, plan: Plan, options: Options) -> Terrain:
     damageable = rng.sample(expendable, min(most_damaged, len(expendable)))
     # Byzantine nodes are chosen among the damageable nodes, so both count towards the same budget.
     return Terrain(names, places, damageable, damageable[: subject.liars(plan.nodes)])
+
+
+def _with_shortcuts(plan: Plan) -> Plan:
+    """Switch on each of the settings that save processor time, in half of the runs. Real clusters use all of them."""
+    rng = Streams(plan.seed).fresh("shortcuts")
+    settings = {**plan.settings, "hash": rng.choice((SHA256, BLAKE3))}
+    timing = dict(plan.timing)
+    if plan.protocol == "bft":
+        timing |= {"linger": rng.choice((0, 0, 2_000, 20_000)), "deferred_bytes": rng.choice((0, 4096))}
+    return dataclasses.replace(plan, settings=settings, timing=timing)
 
 
 def _with_witnesses(plan: Plan) -> Plan:

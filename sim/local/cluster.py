@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import trio
 
+from consensus.hashing import SHA256
 from node.io import config
 from node.io.client import Client, open_client
 from node.io.client_types import EventHook
@@ -110,9 +111,10 @@ def started(scenario: Scenario, folder: Path, links: str, before: Path | None = 
     All processes and namespaces are removed at the end, even after an error. Raises ClusterError or LinksError.
     """
     shape = scenario.cluster
+    storage = shape.storage if before is None else {**shape.storage, "hash": SHA256}  # that version may know no other
     made = layout.create(
         folder / "cluster", shape.nodes, shape.domains, scenario.workload.machine,
-        settings={"timing": shape.timing, "storage": shape.storage, "serving": serving_of(scenario)}, network=links,
+        settings={"timing": shape.timing, "storage": storage, "serving": serving_of(scenario)}, network=links,
         protocol=shape.protocol, stop=shape.stop, lie=shape.lie, founders=shape.founders,
         witnesses=shape.witnesses, liars={liar.node: strategy_name(liar.strategy) for liar in scenario.liars},
     )  # fmt: skip

@@ -23,6 +23,7 @@ from importlib import import_module, metadata
 from pathlib import Path
 from typing import Any, Final, Protocol
 
+from consensus.hashing import BLAKE3, SHA256
 from node.disk import DiskError
 from node.io import certificates, client_file, config_file, toml_table
 from node.io.certificates import AUTHORITY, CERTIFICATE, KEY, CertificateError
@@ -40,7 +41,8 @@ OPERATOR: Final = "operator"
 README: Final = "README.txt"
 CONFIG: Final = "config.toml"
 PACKAGES: Final = (
-    "click", "cryptography", "llvmlite", "msgpack", "numba", "numpy", "prometheus_client", "pynacl", "structlog", "trio",
+    "blake3", "click", "cryptography", "llvmlite", "msgpack", "numba", "numpy", "prometheus_client", "pynacl", "structlog",
+    "trio", "zlib_ng",
 )  # fmt: skip
 """The packages that a node imports."""
 CREDENTIALS: Final = (AUTHORITY, REVOKED, CERTIFICATE, KEY)
@@ -60,6 +62,8 @@ class Deployment:
     http_port: int
     founders: tuple[str, ...]
     """Names of the members with which the cluster began."""
+    hash: str = BLAKE3
+    """The setting `storage.hash` of all nodes."""
 
     def node_folder(self, name: str) -> Path:
         """Return the folder with the files of one node."""
@@ -128,7 +132,9 @@ def load(folder: Path) -> Deployment | None:
     except ConfigError as error:
         raise ClusterError(str(error)) from None
     assert config.http is not None
-    return Deployment(folder, where.cluster, where.members, config.machine, config.http.port, config.founders)
+    return Deployment(
+        folder, where.cluster, where.members, config.machine, config.http.port, config.founders, config.storage.hash
+    )
 
 
 def add_node(made: Deployment, host: str, platform: Platform, replaced: str | None = None) -> Member:
@@ -211,6 +217,7 @@ def _node_config(made: Deployment, member: Member) -> dict[str, Any]:
         "tls": _TLS,
         "http_tls": _TLS,
         "members": _members(made),
+        **({} if made.hash == SHA256 else {"storage": {"hash": made.hash}}),  # older versions do not know the key
     }
 
 

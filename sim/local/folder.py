@@ -3,6 +3,7 @@ creates it."""
 
 from __future__ import annotations
 
+import os
 import re
 from collections import Counter
 from collections.abc import Callable, Mapping
@@ -11,12 +12,14 @@ from pathlib import Path
 from typing import Any, Final
 
 from consensus.bft.committee import Committee, CommitteeError
+from consensus.hashing import BLAKE3, SHA256
 from consensus.raft.membership import MOST_VOTES
 from node.io import certificates, config, plugins
 from node.io.client_file import CLIENT_FILE
 from node.io.client_types import Signing
 from node.io.config import BFT, RAFT
 from node.io.config_file import built_in_or_plugin
+from node.io.durability_marks import overwrite
 from node.io.toml_table import Table
 from sim.byzantine import naming
 from sim.local import namespaces
@@ -114,7 +117,8 @@ class Cluster:
     def signing(self) -> Signing | None:
         """The settings with which a client signs its requests to a BFT cluster. Each access makes a new key. None with other
         protocols."""
-        return Signing(self.lie) if self.protocol == BFT else None
+        hash = self.settings.get("storage", {}).get("hash", SHA256)
+        return Signing(self.lie, hash=hash) if self.protocol == BFT else None
 
     @property
     def liars(self) -> dict[str, str]:
@@ -339,3 +343,22 @@ def _contradictions(cluster: Cluster) -> list[str]:
     except (naming.LiarsError, CommitteeError) as error:
         found.append(str(error))
     return found
+
+
+def with_hash(settings: Mapping[str, Mapping[str, Any]]) -> dict[str, Mapping[str, Any]]:
+    """Return the settings of a new cluster. It uses BLAKE3, unless `settings` name SHA-256. That is the nodes' default, and is
+    left out, because older versions do not know the key."""
+    storage = {"hash": BLAKE3, **settings.get("storage", {})}
+    if storage["hash"] == SHA256:
+        del storage["hash"]
+    return {**settings, "storage": storage}
+
+
+def write_text(path: Path, text: str) -> None:
+    """Replace a file atomically: a reader sees either the old or the new text.
+
+    Reuses the disk space that `withdraw` has kept, so that it also works on a full disk.
+    """
+    fresh = path.with_name(path.name + ".new")
+    overwrite(fresh, text.encode())
+    os.replace(fresh, path)

@@ -32,7 +32,6 @@ from node.io import certificates, config, config_file, keys, plugins, toml_table
 from node.io.client_file import CLIENT_FILE
 from node.io.config import BFT, RAFT
 from node.io.disk import FileDisk
-from node.io.durability_marks import overwrite
 from node.journal import Journal
 from node.segment import Identity
 from sim.byzantine import naming
@@ -53,6 +52,8 @@ from sim.local.folder import (
     ClusterError,
     Place,
     load,
+    with_hash,
+    write_text,
 )
 from sim.local.ports import HOST, LAST_PORT, NoPorts
 from sim.scenario_bounds import MAX_NODES
@@ -121,9 +122,8 @@ def create(
         if protocol == BFT:
             places = tuple(_with_signing_key(place, unfinished / "nodes" / place.id) for place in places)
         names = tuple(place.id for place in places[:founders])
-        cluster = Cluster(
-            unfinished, id_, machine, base, places, links, settings or {}, network, protocol, stop, lie, founders=names
-        )
+        tables = with_hash(settings or {})
+        cluster = Cluster(unfinished, id_, machine, base, places, links, tables, network, protocol, stop, lie, founders=names)
         _fill(cluster)
         unfinished.rename(folder)
     except BaseException:
@@ -264,6 +264,7 @@ def write_client_file(cluster: Cluster) -> None:
     values: dict[str, Any] = {
         "cluster": cluster.cluster,
         "lie": cluster.lie if cluster.protocol == BFT else None,
+        "hash": cluster.settings.get("storage", {}).get("hash") if cluster.protocol == BFT else None,
         "tls": {
             "ca": str(tls.ca.relative_to(cluster.folder)),
             "certificate": str(tls.certificate.relative_to(cluster.folder)),
@@ -431,16 +432,6 @@ def check_ports(cluster: Cluster) -> None:
         return
     own = [port for place in cluster.nodes for port in (place.listen, place.http, place.client_port, place.http_port)]
     _require_free(sorted([*own, *(port for _, _, port in cluster.links)]), "`init --move` gives the cluster free ports")
-
-
-def write_text(path: Path, text: str) -> None:
-    """Replace a file atomically: a reader sees either the old or the new text.
-
-    Reuses the disk space that `withdraw` has kept, so that it also works on a full disk.
-    """
-    fresh = path.with_name(path.name + ".new")
-    overwrite(fresh, text.encode())
-    os.replace(fresh, path)
 
 
 def withdraw(path: Path) -> None:

@@ -18,7 +18,7 @@ level 0 compiles in a third of the time."""
 USUAL_LEVEL: Final = "2"
 
 _PACKAGES: Final = {
-    "consensus": "core marks quorum wire",
+    "consensus": "core hashing marks quorum wire",
     "consensus.raft": (
         "core election follower handover leader lending log member_change membership messages persistent progress reads "
         "records timing"

@@ -61,7 +61,7 @@ class BftLog(Oracle):
             self.violated(f"{host.name} applies entry {index}, but no node has applied entry {known + 1}", host.name)
         self._entries.append(entry)
         self._first.append(host.name)
-        if kind == EntryKind.BLOCK:
+        if kind in (EntryKind.BLOCK, EntryKind.BLAKE3_BLOCK):
             self._check_signatures(host, index, entry_payload(entry))
         elif kind not in (EntryKind.DIGEST, EntryKind.CHECKPOINT) or entry_payload(entry):
             self.violated(

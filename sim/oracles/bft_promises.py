@@ -13,9 +13,10 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 import msgpack
+from blake3 import blake3
 
 from consensus.bft.messages import Proposal, Timeout, Vote
-from consensus.core import Record, entry_position
+from consensus.core import EntryKind, Record, entry_position
 from sim.oracles.bft_reader import BASE_RECORD, BATCH_RECORD, BLOCK_RECORD, SAFETY_RECORD, Bad, Reader
 from sim.oracles.oracle import JournalOracle, Oracle
 
@@ -150,7 +151,8 @@ class DurableMessages(JournalOracle):
                 journal.block_rounds[block.round] = None
             elif kind == BATCH_RECORD:
                 batch, end = data[0], 2 + data[1]
-                journal.batches[sha256(b"ridethrough/bft/1/batch" + bytes((batch,)) + data[end:]).digest()] = None
+                function: Any = blake3 if batch == EntryKind.BLAKE3_BLOCK else sha256
+                journal.batches[function(b"ridethrough/bft/1/batch" + bytes((batch,)) + data[end:]).digest()] = None
             elif kind == BASE_RECORD:
                 journal.base_round = max(journal.base_round, self._reader.block(data).round)
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
+from consensus.hashing import BLAKE3, SHA256
 from node.pinned_queries import Lead, TargetEntry
 from node.protocol import (
     Answer,
@@ -22,7 +23,7 @@ from node.protocol import (
     SignedSubmit,
     Submit,
 )
-from node.requests import open_statement, submit_statement
+from node.requests import SUFFIXES, open_statement, submit_statement
 from node.signed import KEYS_A_CONNECTION
 from sim.byzantine.keys import Notary, Signer
 from sim.check.history import Operation
@@ -122,7 +123,8 @@ class BftClient(Client):
             self.world.timeline.after(wait, self._open_again, request)
 
     def _signed_submit(self, session: int, low: int, seqs: list[int], commands: list[bytes]) -> SignedSubmit:
-        signature = self.signer.sign(submit_statement(CLUSTER, session, low, seqs, commands))
+        hash = self.world.settings.hash if sum(seqs) % 3 else SHA256  # like a client that does not know the cluster's setting
+        signature = self.signer.sign(submit_statement(CLUSTER, session, low, seqs, commands, hash)) + SUFFIXES[hash]
         self.world.signed[signature] = (self.signer.public, session, low, tuple(seqs), tuple(commands))
         made = SignedSubmit(session, low, seqs, commands, self.signer.public, signature)
         self._old_requests.append(made)
@@ -208,6 +210,7 @@ class BftClient(Client):
             SignedSubmit(session, low, [low + 300], [good], public, forged),
             SignedSubmit(session, low, [low + 300], [good], public, other_cluster),
             SignedSubmit(session, low, [low + 300], [good], public, other_content),
+            SignedSubmit(session, low, [low + 300], [good], public, other_content + SUFFIXES[BLAKE3]),
             SignedSubmit(session, low, [low + 300], [good], rng.randbytes(32), other_cluster),
             SignedSubmit(session, low, [low + 300], [good], b"", b""),
             SignedOpen(public, 1 << 40, forged),

@@ -12,6 +12,7 @@ from consensus.bft.committee import Committee, CommitteeError
 from consensus.bft.core import BftCore
 from consensus.bft.timing import Timing
 from consensus.core import Core, NodeId
+from consensus.hashing import SHA256
 from node.requests import RequestCheck
 from sim.byzantine.client_lies import STRATEGIES
 from sim.byzantine.committee import CLUSTER, EPOCH, budget, committee, liars, notary, quorum
@@ -41,7 +42,7 @@ def requests(plan: Plan) -> RequestCheck:
     names = tuple(f"n{number}" for number in range(1, plan.nodes + 1))
     limit = plan.settings.get("max_command_bytes", 65_536)
     machine = subjects.machine(plan.machine).make()
-    return RequestCheck(CLUSTER, notary(names, plan.clients).verify_key, machine.check, limit)
+    return RequestCheck(CLUSTER, notary(names, plan.clients).verify_key, machine.check, limit, plan.settings.get("hash", SHA256))
 
 
 def make(node: NodeId, members: Sequence[NodeId], rng: Random) -> Core:

@@ -8,12 +8,13 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from consensus.bft.timing import Timing as BftTiming
+from consensus.hashing import BLOCK_KINDS
 from consensus.quorum import most_witnesses
 from consensus.raft import Timing as RaftTiming
 from consensus.raft.membership import MOST_VOTES
 from node.replica import Settings
 from sim.faults.rules import LEAST_PACE, MOST_US
-from sim.json_checks import SHARE, Check, flag, pair, shown, texts, whole, word
+from sim.json_checks import SHARE, Check, flag, one_of, pair, shown, texts, whole, word
 from sim.typed_table import suggest
 
 MOST_NODES: Final = 31
@@ -98,6 +99,7 @@ SETTINGS: Final[Mapping[str, Check]] = {
     "max_result_bytes": _ROOM,
     "max_state_bytes": _ROOM,
     "limits_revision": _COUNT,
+    "hash": one_of(*BLOCK_KINDS),
     "priority": whole(1, 100),
     "witness": flag,
     "operator": word,
@@ -126,6 +128,8 @@ BFT: Final[Mapping[str, Check]] = {
     "idle": _SPAN,
     "backoff_most": _SPAN,
     "resend": _SPAN,
+    "linger": _TIME,
+    "deferred_bytes": _SIZE,
     "stall": _SPAN,
     "mark_heights": _COUNT,
     "snapshot_bytes": _ROOM,

@@ -6,8 +6,10 @@ from __future__ import annotations
 import dataclasses
 from typing import Any
 
+from consensus.hashing import BLAKE3
 from consensus.raft import Timing
 from node.io import config, plugins
+from node.io.protocols import bft_times
 from sim.scenario import Scenario, ScenarioError, serving_of
 from sim.virtual.plan import Plan
 
@@ -50,6 +52,7 @@ def plan_of(scenario: Scenario, seed: int, domains: dict[str, str]) -> Plan:
             "max_sessions": limits.max_sessions,
             "max_result_bytes": limits.max_result_bytes,
             "max_state_bytes": limits.max_state_bytes,
+            "hash": BLAKE3,
             "operator": f"c{clients}",
             "queries_in_queue": limits.queries_in_queue,
             "snapshot_bytes": storage["snapshot_bytes"],
@@ -83,10 +86,7 @@ def _raft_times(timing: dict[str, int], storage: dict[str, int]) -> dict[str, in
 def _bft_times(timing: dict[str, int], storage: dict[str, int]) -> dict[str, int]:
     """Returns the fields of the BFT protocol's `Timing`, computed as `node.io.protocols` does for a real node."""
     return {
-        "round": timing["round_ms"] * 1000,
-        "idle": timing["idle_ms"] * 1000,
-        "resend": max(timing["round_ms"] * 2000 // 3, 20_000),
-        "stall": max(3 * timing["round_ms"] * 1000, 500_000),
+        **bft_times(timing["round_ms"], timing["idle_ms"]),
         "snapshot_bytes": storage["snapshot_bytes"],
         "author_bytes": config.Limits().max_inflight_bytes,
     }

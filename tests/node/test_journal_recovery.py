@@ -104,11 +104,11 @@ def test_a_folder_of_another_node_or_cluster_is_refused_with_both_names(other: I
 def test_a_newer_format_is_distinguished_from_a_damaged_header() -> None:
     data = bytearray(files_of(fresh(0))[FIRST])
     size = struct.unpack_from("<H", data, 10)[0]
-    struct.pack_into("<H", data, 8, 3)
+    struct.pack_into("<H", data, 8, 4)
     with pytest.raises(JournalCorrupt, match="header"):
         Journal.open(with_files({FIRST: bytes(data)}), ME)
     struct.pack_into("<I", data, size - 4, crc32(data[: size - 4]))
-    with pytest.raises(JournalVersion, match=r"version 3; this program reads up to version 2"):
+    with pytest.raises(JournalVersion, match=r"version 4; this program reads up to version 3"):
         Journal.open(with_files({FIRST: bytes(data)}), ME)
 
 

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 from replica_bench import Bench
 
 from consensus.core import EntryKind
+from node import journal
 from node.journal_reader import segment_numbers
 from node.protocol import DigestReport, StateWanted
+from node.segment import VERSION, Header
 from node.snapshot_search import PACE
 
 
@@ -42,6 +46,14 @@ def test_a_damaged_segment_is_replaced_once_when_the_lost_entries_are_back() -> 
     assert segments(bench) == [2]
     assert bench.record(3).events == []
     assert segments(bench) == [2]
+
+
+@pytest.mark.parametrize(("version", "left"), [(VERSION - 1, [2]), (VERSION, [1])])
+def test_a_segment_that_older_programs_can_read_is_replaced_at_the_start(
+    version: int, left: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(journal, "Header", partial(Header, version=version))
+    assert segments(Bench()) == left
 
 
 def test_a_damaged_segment_stays_after_a_snapshot_while_entries_are_missing() -> None:

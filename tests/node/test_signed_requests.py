@@ -26,7 +26,7 @@ from node.blocks import (
 from node.kv import KvMachine, append
 from node.ranking import commands
 from node.ranking.machine import RankingMachine
-from node.requests import RequestCheck, open_statement, signatures, submit_statement
+from node.requests import RequestCheck, open_statement, submit_statement
 
 SESSION = 3 * PLACES
 
@@ -276,16 +276,3 @@ _value = st.recursive(
 def test_random_bytes_are_refused_without_an_exception(payload: bytes) -> None:
     ring = Ring()
     assert new_check(ring).check(EntryKind.BLOCK, payload) is not None
-    assert all(len(signed) == 3 for signed in signatures("bench", payload))
-
-
-def test_signatures_returns_what_the_check_will_verify() -> None:
-    ring = Ring()
-    ann = ring.signer("ann")
-    opening, bundle = ann.open_group(1), ann.group(SESSION, 0, [1], [append(b"k", b"1")])
-    ahead = signatures("bench", block(opening, open_group("n1", 1), [3, 1], bundle))
-    assert [ring.verify(*signed) for signed in ahead] == [True, True]
-    asked: list[requests.Signed] = []
-    check = RequestCheck("bench", lambda *signed: not asked.append(signed), KvMachine().check)
-    assert check.check(EntryKind.BLOCK, block(opening, bundle)) is None
-    assert asked == ahead

@@ -92,8 +92,9 @@ class Simulation:
     def _bft_cores(self, committee: Committee) -> dict[NodeId, Core]:
         timeout = self._setup.timeout_us
         timing = BftTiming(
-            round=timeout, idle=timeout // 10, resend=timeout * 2 // 3, stall=3 * timeout, backoff_most=8 * timeout
-        )
+            round=timeout, idle=timeout // 10, resend=timeout * 2 // 3, stall=3 * timeout, backoff_most=8 * timeout,
+            linger=timeout // 15, deferred_bytes=4096,
+        )  # fmt: skip
         notary = Notary(self._names)
         return {
             name: BftCore(name, committee, notary.keyring(name), random.Random(self._rng.getrandbits(60)), timing)

@@ -15,6 +15,7 @@ from sim.virtual.trace import Moment
 CONTENTS: Final = {
     EntryKind.NOOP: "nothing",
     EntryKind.BLOCK: "commands",
+    EntryKind.BLAKE3_BLOCK: "commands",
     EntryKind.DIGEST: "a digest mark",
     EntryKind.CHECKPOINT: "a checkpoint",
 }

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 import trio
 
-from consensus.core import EntryKind
+from consensus.hashing import has_commands
 from node.blocks import SIGNED_COMMANDS, decode_block
 from sim.local import operate
 from sim.local.commands.options import common, say, wants_json
@@ -102,7 +102,7 @@ def _verify_proof(folder: Path, proof: Path) -> dict[str, Any]:
     shown = operate.verify_proof(folder, proof)
     asked = [
         {"session": group[1], "low": group[2], "seqs": group[3], "commands": [c.hex() for c in group[4]], "key": group[5].hex()}
-        for group in (decode_block(shown.payload) if shown.kind == EntryKind.BLOCK else [])
+        for group in (decode_block(shown.payload) if has_commands(shown.kind) else [])
         if group[0] == SIGNED_COMMANDS
     ]  # fmt: skip
     say(

@@ -81,7 +81,7 @@ class Bench:
             FOUR, TIMING, lambda parent, round: leader_of(parent, round, FOUR), CertificateVerifier(FOUR, keys, GENESIS.digest),
             state, tree, payloads, sync, recorder,
             Committing("a", TIMING.resend, tree, payloads, sync, transfer, recorder, rounds),
-            Voting(FOUR, ("b", "c", "d"), keys, state, rounds.pacemaker, tree, recorder), self.rejected,
+            Voting(FOUR, ("b", "c", "d"), keys, state, rounds.pacemaker, tree, recorder, lambda *_: "a", 0), self.rejected,
         )  # fmt: skip
 
     def offer(self, block: Block, proposed: bool = False, certified: bool = False) -> None:

@@ -33,7 +33,9 @@ class Voter:
     def restart(self, round: int) -> None:
         """Enter a round with a new `Voting`, which knows only the persistent state."""
         solo = self.solo
-        self.voting = Voting(solo.committee, ("n1",), solo.keys, self.state, self.pacemaker, self.tree, Recorder(self.tree))
+        self.voting = Voting(
+            solo.committee, ("n1",), solo.keys, self.state, self.pacemaker, self.tree, Recorder(self.tree), solo.core.leader, 0
+        )
         self.pacemaker.enter(round, False, 0)
 
     def resent(self) -> list[type]:

@@ -146,10 +146,11 @@ def test_the_work_of_the_bft_protocol_for_an_update(tmp_path: Path, monkeypatch:
         (session,) = [reply.session for reply in nodes.replies if type(reply) is SessionOpened]
         work = [update(seq) for seq in range(1, 9)]
         assert [type(reply) for reply in nodes.replies] == [Outcome]
-        # The batch goes to three members. Then two rounds, each with a proposal and with votes of all to all.
-        assert {(one["messages"], one["signed"]) for one in work} == {(3 + 2 * (3 + 12), 2 * (1 + 4))}
+        # The batch goes to three members. Then two rounds. In both, the leader sends its proposal and its vote to all. The
+        # other votes go to the next leader in the first round, and to all in the second.
+        assert {(one["messages"], one["signed"]) for one in work} == {(3 + (6 + 2) + (6 + 9), 2 * (1 + 4))}
         most = {name: max(one[name] for one in work) for name in ("fsyncs", "verified", "wake-ups")}
-        assert most == {"fsyncs": 11, "verified": 31, "wake-ups": 45}
+        assert most == {"fsyncs": 8, "verified": 31, "wake-ups": 35}
 
 
 def reads_and_writes(pids: list[int]) -> int:
