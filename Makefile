@@ -115,9 +115,11 @@ bench: $(DRILLS) ## all benchmarks, beside etcd and PySyncObj where they are ins
 	$(BIN)/python scripts/bench.py check
 	$(BIN)/python scripts/bench.py targets --seconds 5 --repeat 5 --page $(BENCH_PAGE)
 
-bench-full: $(DRILLS) ## the same with 60 seconds for each load, and also with 5 and 7 nodes and other sizes (about three hours)
+REPEAT ?= 5
+
+bench-full: $(DRILLS) ## the same with 60 seconds for each load, and also with 5 and 7 nodes and other sizes (three hours; REPEAT=1: 40 minutes)
 	-$(BIN)/python -m sim.native build
-	$(BIN)/python scripts/bench.py targets --long --seconds 60 --repeat 5 --page $(BENCH_PAGE)
+	$(BIN)/python scripts/bench.py targets --long --seconds 60 --repeat $(REPEAT) --page $(BENCH_PAGE)
 
 docs: $(DOCS) ## build the documentation as a site with search in build/docs; fails on a broken link
 	@rm -rf build/docs

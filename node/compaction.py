@@ -22,7 +22,7 @@ from node.effects import Effects
 from node.protocol import Chunk, ChunkRequest, StateOffer
 from node.segment import Identity
 from node.settings import SNAPSHOT_BYTES_A_COMMAND
-from node.state import ReplicatedState
+from node.state import ReplicatedState, StateCopy
 from node.transfer import Transfer
 
 UNSIGNED: Final = 4
@@ -42,25 +42,22 @@ class Written:
     chunks: list[bytes] | None
 
 
-class FrozenState:
-    """A frozen copy of this replica's state, to be written as a snapshot."""
+class OwnSnapshot:
+    """A snapshot of this replica's state that is not written yet."""
 
-    def __init__(self, identity: Identity, state: ReplicatedState, members: Sequence[NodeId]) -> None:
-        self.index = state.applied_index
-        self.commands = state.commands_applied
-        self.chain = state.chain
+    def __init__(self, identity: Identity, state: StateCopy, members: Sequence[NodeId]) -> None:
+        self.state = state
         self.meta: SnapshotMeta | None = None
         """The snapshot's description. Set by `ops`."""
         self._identity = identity
-        self._term = state.applied_term
         self._members = sorted(members)
-        self._chunks = state.freeze()
 
     def ops(self) -> list[Op]:
         """Return the operations that write the snapshot. This takes seconds for a large state, so it must not run on the thread
         that sends heartbeats."""
-        chunks = self._chunks()
-        manifest = snapshot.make_manifest(self._identity, self.index, self._term, self.chain, self._members, chunks)
+        state = self.state
+        chunks = state.chunks()
+        manifest = snapshot.make_manifest(self._identity, state.index, state.term, state.chain, self._members, chunks)
         self.meta = manifest.meta
         return snapshot.write_ops(manifest, chunks)
 
@@ -97,8 +94,8 @@ class Compaction:
         self._transfer = Transfer(disk, identity, distrust)
         self._distrust = distrust
         self._number = 0
-        self._writing: tuple[int, Written | FrozenState] | None = None
-        self._next_checkpoint: FrozenState | None = None  # waits until the running snapshot is written
+        self._writing: tuple[int, Written | OwnSnapshot] | None = None
+        self._next_checkpoint: OwnSnapshot | None = None  # waits until the running snapshot is written
         self.due_at_commands = 0
         """A snapshot is due when `ReplicatedState.commands_applied` exceeds this number. The limit keeps restarts short: a node
         that starts applies all commands since its last snapshot again."""
@@ -210,33 +207,34 @@ class Compaction:
         last snapshot, or if there is no disk space."""
         if self.busy or self.rotate or self.full or state.applied_index <= self.index:
             return
-        self._write(FrozenState(self._identity, state, members), effects)
+        self._write(OwnSnapshot(self._identity, StateCopy(state), members), effects)
         self._early = early
 
-    def take_at_checkpoint(self, state: ReplicatedState, members: Sequence[NodeId], effects: Effects) -> None:
-        """Write a snapshot of exactly this state, because the entry applied last is a checkpoint: all replicas take a snapshot
-        there. If another snapshot is being written, this one waits. Only one can wait: the one with the highest chain value (a
-        hash of the log up to there)."""
+    def take_at_checkpoint(self, state: StateCopy, members: Sequence[NodeId], effects: Effects) -> None:
+        """Write a snapshot of the state at a checkpoint: all replicas take one there. If another snapshot is being written, this
+        one waits. Only one can wait: the one with the highest chain value (a hash of the log up to there)."""
+        if state.index <= self.index:
+            return  # a fetched snapshot became durable while this node applied the same entries itself
         waiting = self._next_checkpoint
         if not self.busy:
-            self._write(FrozenState(self._identity, state, members), effects)
-        elif waiting is None or state.chain > waiting.chain:
+            self._write(OwnSnapshot(self._identity, state, members), effects)
+        elif waiting is None or state.chain > waiting.state.chain:
             # Several checkpoints may pass while a snapshot is written. A quorum must then choose the same one of them, or none is
             # certified. The newest one would rarely be the same, because no two disks are equally fast. The chain value is as
             # good as a random number, and the same on all replicas.
             if waiting is not None:
                 sometimes("a checkpoint's snapshot is replaced by the next one before it is written")
-            self._next_checkpoint = FrozenState(self._identity, state, members)
+            self._next_checkpoint = OwnSnapshot(self._identity, state, members)
 
     def _schedule_next(self, covered: int) -> None:
         """Set `due_at_commands`. `covered`: number of commands that the current snapshot covers."""
         size = self.newest.size if self.newest is not None else 0
         self.due_at_commands = covered + self._commands + size // SNAPSHOT_BYTES_A_COMMAND
 
-    def _write(self, frozen: FrozenState, effects: Effects) -> None:
-        self._schedule_next(frozen.commands)
+    def _write(self, own: OwnSnapshot, effects: Effects) -> None:
+        self._schedule_next(own.state.commands)
         self._early = False
-        self._writing = (self._job(frozen.ops, effects), frozen)
+        self._writing = (self._job(own.ops, effects), own)
 
     def _job(self, ops: list[Op] | Callable[[], list[Op]], effects: Effects) -> int:
         self._number += 1
@@ -338,7 +336,7 @@ class Compaction:
             return None
         written = self._writing[1]
         self._writing = None
-        if isinstance(written, FrozenState):
+        if isinstance(written, OwnSnapshot):
             assert written.meta is not None
             return Written(written.meta, None)
         return written
@@ -382,6 +380,6 @@ class Compaction:
         self.reserve(effects, snapshot.clean_ops(names, {meta.index, older, certified, *useful}))
         if self._next_checkpoint is not None:
             checkpoint, self._next_checkpoint = self._next_checkpoint, None
-            if checkpoint.index > meta.index:
+            if checkpoint.state.index > meta.index:
                 sometimes("a checkpoint's snapshot is written after another snapshot")
                 self._write(checkpoint, effects)

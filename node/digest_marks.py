@@ -72,8 +72,8 @@ class DigestMarks:
         take a snapshot."""
         if self._repair.halted:
             return  # it was computed in portions, and meanwhile another one has shown that the state is wrong
-        if item.snapshot and not self._repair.reason:
-            self._snapshots.take_at_checkpoint(effects)
+        if item.snapshot is not None and not self._repair.reason:
+            self._snapshots.take_at_checkpoint(item.snapshot, effects)
         self.compared_index = item.index
         self.postpone(now, item.parts)
         report = DigestReport(item.index, item.digest, item.chain)

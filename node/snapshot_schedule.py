@@ -17,6 +17,7 @@ from node.repair import Repair
 from node.settings import Settings
 from node.snapshot_search import PACE, SnapshotSearch
 from node.space import Space
+from node.state import StateCopy
 from node.unapplied import Backlog
 
 WITNESS_PATIENCE: Final = 20_000_000
@@ -87,10 +88,10 @@ class SnapshotSchedule:
         early = self._gate.journal_bytes < self._space.snapshot_at
         self._compaction.take(self._backlog.state, self._members(), effects, early=early)
 
-    def take_at_checkpoint(self, effects: Effects) -> None:
-        """Take a snapshot of exactly this state, because the last entry is a checkpoint."""
-        self._backlog.since_checkpoint.clear()
-        self._compaction.take_at_checkpoint(self._backlog.state, self._members(), effects)
+    def take_at_checkpoint(self, state: StateCopy, effects: Effects) -> None:
+        """Take a snapshot of the state at a checkpoint. Later entries may have been applied while its digest was computed."""
+        self._backlog.forget_up_to(state.index)
+        self._compaction.take_at_checkpoint(state, self._members(), effects)
 
     def offer(self, peer: NodeId, index: int, effects: Effects) -> None:
         """Offer a snapshot of entry `index` or later to a peer. If there is none, take one, unless this node is a witness or

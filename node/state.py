@@ -70,14 +70,28 @@ class LimitsSet:
         self.limits = limits
 
 
+class StateCopy:
+    """A replicated state as it was after entry `index`, for a snapshot. `commands`: how many had been applied. `chunks`: see
+    `ReplicatedState.freeze`."""
+
+    __slots__ = ("chain", "chunks", "commands", "index", "term")
+
+    def __init__(self, state: ReplicatedState) -> None:
+        self.index = state.applied_index
+        self.term = state.applied_term
+        self.chain = state.chain
+        self.commands = state.commands_applied
+        self.chunks = state.freeze()
+
+
 class DigestDue:
-    """At entry `index`, all replicas compare their states. `digest`: the hash of this replica's state. `snapshot`: whether they
-    also take a snapshot of exactly this state. `parts`: how many parts of the state had changed and were hashed, if the machine
-    counts them."""
+    """At entry `index`, all replicas compare their states. `digest`: the hash of this replica's state. `snapshot`: a copy of that
+    state if the entry is a checkpoint, at which all replicas take a snapshot. `parts`: how many parts of the state had changed
+    and were hashed, if the machine counts them."""
 
     __slots__ = ("chain", "digest", "index", "parts", "snapshot")
 
-    def __init__(self, index: int, digest: bytes, chain: bytes, snapshot: bool, parts: int = 0) -> None:
+    def __init__(self, index: int, digest: bytes, chain: bytes, snapshot: StateCopy | None, parts: int = 0) -> None:
         self.index = index
         self.digest = digest
         self.chain = chain
@@ -89,11 +103,15 @@ class _Unfinished:
     """A digest that is not complete, because the state machine still has parts to hash. `advance`: the function that hashes them
     (`node.machine.HasGradualDigest`). `rest`: the hashes of the sessions and limits. The other fields are as in `DigestDue`."""
 
-    __slots__ = ("advance", "chain", "index", "parts", "portions", "rest")
+    __slots__ = ("advance", "chain", "index", "parts", "portions", "rest", "snapshot")
 
-    def __init__(self, index: int, chain: bytes, rest: bytes, parts: int, advance: Callable[[int], bytes | None]) -> None:
+    def __init__(
+        self, index: int, chain: bytes, snapshot: StateCopy | None, rest: bytes, parts: int,
+        advance: Callable[[int], bytes | None],
+    ) -> None:  # fmt: skip
         self.index = index
         self.chain = chain
+        self.snapshot = snapshot
         self.rest = rest
         self.parts = parts
         self.advance = advance
@@ -133,8 +151,8 @@ class ReplicatedState:
         self._unfinished: _Unfinished | None = None
 
     def apply(self, entry: bytes, compare: bool = True) -> list[Applied]:
-        """Apply the next encoded log entry. Returns the outcomes of its commands in order. With `compare` False, no hash of the
-        state is computed at a DIGEST entry. If much is to be hashed there, `continue_digest` returns the hash later. Raises
+        """Apply the next encoded log entry. Returns the outcomes of its commands in order. At a DIGEST or CHECKPOINT entry, the
+        state is hashed, unless `compare` is False. If much is to be hashed, `continue_digest` returns the hash later. Raises
         ValueError if `entry` is not the next one, or ApplyFailed if the state machine raises an exception."""
         index, term, kind = entry_position(entry)
         if index != self.applied_index + 1:
@@ -145,20 +163,20 @@ class ReplicatedState:
             return []
         if has_commands(kind):
             return self._apply_block(index, chain, entry_payload(entry))
-        if kind == _CHECKPOINT:
-            return [DigestDue(index, self.digest(), chain, True)]
-        return self._begin_digest(index, chain) if kind == _DIGEST and compare else []
+        if not compare or (kind != _DIGEST and kind != _CHECKPOINT):
+            return []
+        return self._begin_digest(index, chain, StateCopy(self) if kind == _CHECKPOINT else None)
 
-    def _begin_digest(self, index: int, chain: bytes) -> list[Applied]:
+    def _begin_digest(self, index: int, chain: bytes, snapshot: StateCopy | None) -> list[Applied]:
         """Begin to compute the digest of the state at entry `index`. Returns it if little is to be hashed. If the digest of an
         earlier entry is unfinished, completes it and returns it, too."""
         if not hasattr(self.machine, "begin_digest"):
-            return [DigestDue(index, self.digest(), chain, False)]
+            return [DigestDue(index, self.digest(), chain, snapshot)]
         done: list[Applied] = []
         while self._unfinished is not None:
             sometimes("a digest mark is applied while the digest of an earlier one is unfinished")
             done += self.continue_digest()
-        self._unfinished = _Unfinished(index, chain, self._digest_of_rest(), *self.machine.begin_digest())
+        self._unfinished = _Unfinished(index, chain, snapshot, self._digest_of_rest(), *self.machine.begin_digest())
         return done + self.continue_digest()
 
     @property
@@ -167,7 +185,7 @@ class ReplicatedState:
         return self._unfinished is not None
 
     def continue_digest(self) -> list[Applied]:
-        """Hash more of the state as it was at the last DIGEST entry. Returns the digest if it is complete now."""
+        """Hash more of the state as it was at the last DIGEST or CHECKPOINT entry. Returns the digest if it is complete now."""
         due = self._unfinished
         assert due is not None
         found = due.advance(self.digest_parts * (1 + due.portions // _GROWTH))
@@ -175,7 +193,7 @@ class ReplicatedState:
         if found is None:
             return []
         self._unfinished = None
-        return [DigestDue(due.index, sha256(found + due.rest).digest(), due.chain, False, due.parts)]
+        return [DigestDue(due.index, sha256(found + due.rest).digest(), due.chain, due.snapshot, due.parts)]
 
     def _apply_block(self, index: int, chain: bytes, payload: bytes) -> list[Applied]:
         applied: list[Applied] = []

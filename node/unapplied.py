@@ -96,6 +96,11 @@ class Backlog:
         """Whether the queue holds every entry of the log from entry 1 on. The state can then be rebuilt without a snapshot."""
         return self.last_index == len(self.entries)
 
+    def forget_up_to(self, checkpoint: int) -> None:
+        """Drop the applied entries up to the index `checkpoint`, because a snapshot is taken there."""
+        later = self.state.applied_index - checkpoint
+        del self.since_checkpoint[: len(self.since_checkpoint) - later]
+
     def take_back(self) -> None:
         """Put the entries applied since the last checkpoint back into the queue. The state will be replaced by a peer's snapshot,
         which may be as old as that checkpoint. These entries must then be applied again."""

@@ -31,7 +31,7 @@ class Checkpointing:
 
     def snapshot_taken(self, meta: SnapshotMeta, now: int, out: Out) -> None:
         """Called when a snapshot is durable. If it was taken at a checkpoint that is not certified yet, vote for that
-        checkpoint."""
+        checkpoint. The vote is sent even if it completes the certificate here, because the others need it for theirs."""
         vote = self._state_transfer.taken(meta, now)
         if vote is not None:
             self._recorder.record(out, now, records.own_checkpoint(vote))

@@ -100,23 +100,19 @@ class Checkpoints:
         for body in sorted({votes[index].body for votes in self._votes.values() if index in votes}):
             self._certify(index, body)
 
-    def taken(self, meta: SnapshotMeta) -> Checkpoint | None:
-        """Called when this node's snapshot at `meta.index` is durable. Sign the checkpoint there, and count the vote. Return the
-        checkpoint; the vote is in `own_votes` until this checkpoint or a later one is certified. If that has happened already, or
-        if this node has applied no checkpoint at that index, sign nothing and return None."""
+    def taken(self, meta: SnapshotMeta) -> CheckpointVote | None:
+        """Called when this node's snapshot at `meta.index` is durable. Sign the checkpoint there, count the vote and return it.
+        It is in `own_votes` until this checkpoint or a later one is certified. Sign nothing and return None if that has happened
+        already, if this node has applied no checkpoint at that index, or if it has signed it before."""
         found = self._applied.get(meta.index)
-        if found is None:
+        if found is None or meta.index in self._votes[self._node]:
             return None
         digest, block = found
-        checkpoint = Checkpoint(block.height, block.round, block.digest, meta.index, meta.chain, digest, meta.root, meta.size)
-        body = checkpoint.body()
-        own = self._votes[self._node]
-        # Sign each checkpoint only once. Another snapshot of the same state is the same checkpoint.
-        if meta.index not in own:
-            signature = self._keyring.sign(checkpoint_statement(self._committee, body))
-            self._keep(self._node, meta.index, _Vote(body, signature, verified=True))
-            self._certify(meta.index, body)
-        return checkpoint
+        body = Checkpoint(block.height, block.round, block.digest, meta.index, meta.chain, digest, meta.root, meta.size).body()
+        signature = self._keyring.sign(checkpoint_statement(self._committee, body))
+        self._keep(self._node, meta.index, _Vote(body, signature, verified=True))
+        self._certify(meta.index, body)
+        return CheckpointVote(self._committee.epoch, body, signature)
 
     def vote(self, sender: NodeId, vote: CheckpointVote) -> CheckpointCertificate | None:
         """Count a member's vote. Return the certificate if this vote completes it, else None. Raises CertificateError if the

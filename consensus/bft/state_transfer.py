@@ -86,17 +86,13 @@ class StateTransfer:
 
     def taken(self, meta: SnapshotMeta, now: int) -> CheckpointVote | None:
         """Called when a snapshot is durable. If it was taken at a checkpoint, vote for that checkpoint and return the vote.
-        Return None if there is no vote, or if the checkpoint is certified now: this vote may have completed the certificate."""
+        Return None if no new vote is needed (`Checkpoints.taken`)."""
         self.snapshot_index = max(self.snapshot_index, meta.index)
         self._snapshot_block = self._digests.get(meta.index, self._snapshot_block)
         self._digests = {index: digest for index, digest in self._digests.items() if index > meta.index}
-        checkpoint = self.checkpoints.taken(meta)
-        votes = self.checkpoints.own_votes()
+        vote = self.checkpoints.taken(meta)
         self.update_deadline(now)
-        if checkpoint is None:
-            return None
-        body = checkpoint.body()
-        return next((vote for vote in votes if vote.checkpoint == body), None)
+        return vote
 
     def update_deadline(self, now: int) -> None:
         """Update `deadline` after the votes or the targets have changed."""
@@ -118,8 +114,8 @@ class StateTransfer:
         self.update_deadline(now)
 
     def certified(self, vote: CheckpointVote) -> bool:
-        """Whether the checkpoint of this vote, or a later one, is certified already. The sender of the vote then lacks the newest
-        certificate."""
+        """Whether the checkpoint of this vote, or a later one, is certified already. The sender of the vote may then lack the
+        newest certificate."""
         return read_checkpoint(vote.checkpoint).index <= self.checkpoints.index
 
     def evidence(self) -> list[dict[str, Any]]:

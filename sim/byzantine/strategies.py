@@ -244,6 +244,9 @@ class Garbage(Strategy):
     def outgoing(self, dest: NodeId, message: Any, now: int) -> list[Send]:
         if type(message) in CORE and self.rng.random() < 0.4:
             return [(dest, forging.spoilt(self.own, message))]
+        if type(message) is Blocks and self.rng.random() < 0.5:
+            # A reply that begins well: its receiver must not keep the first block and forget to ask for the others.
+            return [(dest, Blocks([*message.blocks[:1], b"garbage"]))]
         return [(dest, message)]
 
     def tick(self, now: int) -> list[Send]:

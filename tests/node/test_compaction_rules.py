@@ -15,7 +15,7 @@ from node.protocol import ChunkRequest, StateOffer
 from node.segment import Identity
 from node.settings import SNAPSHOT_BYTES_A_COMMAND
 from node.snapshot import SPARE, make_manifest, snapshot_indexes, snapshot_name, write_ops
-from node.state import ReplicatedState
+from node.state import ReplicatedState, StateCopy
 from sim.virtual.disk import MemoryDisk
 
 ME = Identity("c", "me")
@@ -160,7 +160,7 @@ def test_a_missing_reserve_does_not_mean_a_full_disk_while_a_snapshot_may_be_usi
 def test_of_the_checkpoints_that_pass_during_a_write_the_one_with_the_highest_chain_value_is_written_next() -> None:
     node = Node(bft=True)
     for index, chain in [(6, 9), (7, 1), (8, 3), (9, 2)]:
-        node.compaction.take_at_checkpoint(state_at(index, chain), ["me"], node.effects)
+        node.compaction.take_at_checkpoint(StateCopy(state_at(index, chain)), ["me"], node.effects)
     for job in node.effects.jobs:  # the list grows meanwhile
         node.disk.perform(job.ops)
         if (written := node.compaction.done(job.number)) is not None:

@@ -3,6 +3,8 @@ take a snapshot of exactly the same state (CHECKPOINT)."""
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 from replica_bench import MEMBERS, Bench
 from signers import Ring
@@ -12,7 +14,7 @@ from node import snapshot
 from node.blocks import PLACES
 from node.digests import KEPT, ByzantineDigestWatch
 from node.disk import JOURNAL, SNAPSHOT, Create
-from node.kv import KvMachine, append, get
+from node.kv import KvMachine, append, get, put
 from node.protocol import Chunk, ChunkRequest, DigestReport
 from node.repair import FILE
 from node.replica import Settings
@@ -94,6 +96,59 @@ def test_a_snapshot_contains_the_state_at_its_mark_even_if_later_entries_are_app
     restored.restore(found[1])
     assert (restored.applied_index, restored.chain) == (9, metas[1].chain)
     assert restored.machine.query(get(b"k")).endswith(b"5;6;")
+
+
+def before_a_checkpoint(digest_parts: int) -> Bench:
+    """Returns a replica that has written five keys in entry 2, and hashes `digest_parts` of them in a turn."""
+    bench = Bench(replace(QUIET, digest_parts=digest_parts), requests=RequestCheck("bench", RING.verify, KvMachine().check))
+    bench.commit(ANN.open_group(1))
+    bench.commit(ANN.group(PLACES, 0, [1, 2, 3, 4, 5], [put(b"%d" % key, b"old") for key in range(5)]))
+    return bench
+
+
+def finish_digest(bench: Bench) -> list[DigestReport]:
+    """Returns the digests that the replica reports to n2 until it has hashed everything."""
+    sent = []
+    while bench.state.digest_unfinished:
+        bench.now = bench.replica.deadline
+        sent += bench.turn().peers
+    return [message for to, message in sent if to == "n2" and type(message) is DigestReport]
+
+
+def test_writes_go_on_while_a_checkpoint_is_hashed_and_change_neither_its_digest_nor_its_snapshot() -> None:
+    at_once, gradual = before_a_checkpoint(1000), before_a_checkpoint(1)
+    mark(at_once)
+    expected = DigestReport(3, at_once.state.digest(), at_once.state.chain)
+    at_once.finish_all()
+    mark(gradual)
+    gradual.commit(ANN.group(PLACES, 5, [6, 7], [put(b"0", b"new"), put(b"9", b"new")]))
+    assert (gradual.state.applied_index, gradual.state.digest_unfinished) == (4, True)
+    assert not writing(gradual), "the core could not sign the snapshot without the digest"
+    assert finish_digest(gradual) == [expected]
+    gradual.finish_all()
+    assert taken(gradual) == [3]
+    assert gradual.core.snapshots == at_once.core.snapshots
+
+
+def test_a_checkpoint_that_is_still_being_hashed_at_the_next_one_gets_its_snapshot() -> None:
+    bench = before_a_checkpoint(1)
+    mark(bench)
+    mark(bench)
+    finish_digest(bench)
+    for _ in range(3):
+        bench.finish_all()
+    assert taken(bench) == [3, 4]
+
+
+@pytest.mark.parametrize("later", [0, 2])
+def test_entries_that_were_applied_while_a_checkpoint_was_hashed_are_kept_for_a_repair(later: int) -> None:
+    backlog = Backlog(ReplicatedState(KvMachine()), [], ByzantineDigestWatch("n1", MEMBERS), 0, bft=True)
+    entries = [encode_entry(index, 1, EntryKind.NOOP, b"") for index in range(1, 4 + later)]
+    for entry in entries:
+        backlog.state.apply(entry, backlog.note_next(entry))
+    backlog.forget_up_to(3)
+    backlog.take_back()
+    assert list(backlog.entries) == entries[3:]
 
 
 def test_at_marks_of_both_kinds_the_core_and_all_peers_are_told_the_digest() -> None:

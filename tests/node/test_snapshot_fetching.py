@@ -18,7 +18,7 @@ from node.replica import Settings
 from node.segment import Identity
 from node.snapshot_schedule import WITNESS_PATIENCE
 from node.snapshot_search import PACE
-from node.state import ReplicatedState
+from node.state import ReplicatedState, StateCopy
 from sim.virtual.disk import MemoryDisk
 
 ME = Identity("bench", "n1")
@@ -95,11 +95,18 @@ def test_a_fetched_snapshot_is_written_only_if_the_log_has_not_reached_it(reache
 def test_a_waiting_checkpoint_is_written_only_if_it_is_newer_than_the_fetched_snapshot(checkpoint: int, written: bool) -> None:
     compaction, effects = fetched(5, MemoryDisk()), Effects()
     compaction.install(0, effects)
-    compaction.take_at_checkpoint(state_at(checkpoint), MEMBERS, effects)
+    compaction.take_at_checkpoint(StateCopy(state_at(checkpoint)), MEMBERS, effects)
     (job,) = effects.jobs
     done = compaction.done(job.number)
     assert done is not None
     compaction.settle(done.meta, 0, 0, effects)
+    assert compaction.busy is written
+
+
+@pytest.mark.parametrize(("checkpoint", "written"), [(4, False), (5, False), (6, True)])
+def test_a_checkpoint_that_was_hashed_during_a_fetch_is_written_only_if_it_is_newer(checkpoint: int, written: bool) -> None:
+    compaction, effects = Compaction(ME, MemoryDisk(), snapshot_at(5)[0], 0), Effects()
+    compaction.take_at_checkpoint(StateCopy(state_at(checkpoint)), MEMBERS, effects)
     assert compaction.busy is written
 
 

@@ -76,6 +76,11 @@ def test_a_digest_entry_returns_the_digest_and_changes_only_the_chain_value() ->
     assert (due.index, due.digest, due.chain) == (2, before, state.chain)
 
 
+@pytest.mark.parametrize("kind", [EntryKind.DIGEST, EntryKind.CHECKPOINT])
+def test_a_state_that_is_not_compared_is_neither_hashed_nor_copied(kind: int) -> None:
+    assert fresh().apply(entry(1, kind=kind), compare=False) == []
+
+
 def test_the_digest_of_a_large_state_is_computed_in_steps_and_ignores_entries_applied_in_between() -> None:
     state, twin = fresh(), fresh()
     twin.digest_parts = state.digest_parts = 2
@@ -261,7 +266,7 @@ def test_a_machine_without_a_gradual_digest_is_hashed_at_once() -> None:
     state = ReplicatedState(PlainMachine())
     (due,) = state.apply(entry(1, kind=EntryKind.DIGEST))
     assert isinstance(due, DigestDue)
-    assert (due.index, due.digest, due.chain, due.snapshot) == (1, state.digest(), state.chain, False)
+    assert (due.index, due.digest, due.chain, due.snapshot) == (1, state.digest(), state.chain, None)
 
 
 def test_a_machine_that_cannot_freeze_is_copied_when_the_state_is_frozen() -> None:

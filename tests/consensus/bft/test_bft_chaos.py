@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 from bft_world import QUICK, BftWorld
 
@@ -113,13 +115,15 @@ def test_a_node_that_was_down_for_long_fetches_a_snapshot_and_takes_part_again()
     world.settle(without=("n3",))
 
 
-def test_a_node_that_was_down_for_a_short_time_fetches_blocks_but_no_snapshot() -> None:
-    world = BftWorld(5)
+@pytest.mark.parametrize("seed", [0, 2, 4])
+def test_a_node_that_has_missed_one_checkpoint_fetches_blocks_but_no_snapshot(seed: int) -> None:
+    world = BftWorld(seed, timing=replace(QUICK, snapshot_bytes=7_000))
     world.settle()
     world.crash("n2")
     for number in range(12):
         world.propose("n1", b"%d" % number)
         world.run(10_000)
+    assert world.hosts["n1"].up.observe().certified_snapshot
     world.settle()
     assert not world.stats["installed"]
 

@@ -69,6 +69,17 @@ def test_a_vote_for_a_checkpoint_is_recorded_and_then_sent_to_all_peers() -> Non
     assert (out.now, out.wait) == ([], [(peer, vote) for peer in PEERS])
 
 
+def test_a_member_also_sends_its_vote_if_that_completes_its_own_certificate() -> None:
+    """The members that voted first have only two votes each. They must not have to ask for the third."""
+    member = Member()
+    member.vote("b", ONE)
+    member.vote("c", ONE)
+    out, vote = member.snapshot(ONE), vote_of("a", ONE)
+    assert out.certified == ONE.index
+    assert records.own_checkpoint(vote) in out.records
+    assert (out.now, out.wait) == ([], [(peer, vote) for peer in PEERS])
+
+
 def test_the_vote_that_completes_a_certificate_moves_the_anchor_and_reports_it() -> None:
     member = Member()
     assert not member.snapshot(ONE).certified

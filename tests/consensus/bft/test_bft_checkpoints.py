@@ -79,7 +79,7 @@ def test_a_quorum_of_equal_votes_is_a_certificate_that_verifies_from_outside() -
     held, _ = checkpoints()
     held.applied(ONE.index, STATE, ONE)
     assert held.own_votes() == []
-    assert held.taken(meta_of(ONE)) == checkpoint_at(ONE)
+    assert held.taken(meta_of(ONE)) == true_vote("a")
     assert held.own_votes() == [true_vote("a")]
     assert held.vote("b", true_vote("b")) is None
     assert held.certificate() is None
@@ -266,7 +266,7 @@ def test_a_checkpoint_can_be_certified_however_many_follow_before_its_snapshots_
     for block in BLOCKS:
         held.applied(block.index, STATE, block)
         held.vote("b", true_vote("b", block))  # b's disk is fast
-    assert held.taken(meta_of(ONE)) == checkpoint_at(ONE)
+    assert held.taken(meta_of(ONE)) == true_vote("a")
     assert held.vote("c", true_vote("c")) is not None
 
 

@@ -31,7 +31,7 @@ def test_of_the_applied_checkpoints_only_those_after_the_certified_one_are_signe
     for block in (ONE, TWO, THREE):
         held.applied(block.index, STATE, block)
     held.offer(certificate_of(TWO))
-    assert [held.taken(meta_of(block)) for block in (ONE, TWO, THREE)] == [None, None, checkpoint_at(THREE)]
+    assert [held.taken(meta_of(block)) for block in (ONE, TWO, THREE)] == [None, None, vote_of("a", THREE)]
     assert held.own_votes() == [vote_of("a", THREE)]
 
 
