@@ -9,7 +9,7 @@ import pytest
 from replica_bench import MEMBERS, Bench
 from signers import Ring
 
-from consensus.core import NEVER, EntryKind, SnapshotMeta, encode_entry
+from consensus.core import NEVER, EntryKind, SnapshotMeta, encode_entry, entry_position
 from node import snapshot
 from node.blocks import PLACES
 from node.digests import KEPT, ByzantineDigestWatch
@@ -128,6 +128,14 @@ def test_writes_go_on_while_a_checkpoint_is_hashed_and_change_neither_its_digest
     gradual.finish_all()
     assert taken(gradual) == [3]
     assert gradual.core.snapshots == at_once.core.snapshots
+
+
+def test_a_replica_keeps_no_entries_in_memory_that_the_snapshot_at_a_checkpoint_covers() -> None:
+    bench = before_a_checkpoint(1)
+    mark(bench)
+    write(bench, 6)
+    finish_digest(bench)
+    assert [entry_position(entry)[0] for entry in bench.replica._backlog.since_checkpoint] == [4]
 
 
 def test_a_checkpoint_that_is_still_being_hashed_at_the_next_one_gets_its_snapshot() -> None:
