@@ -8,7 +8,7 @@ Damaged bytes are a *torn tail* if a crash may have interrupted their write. The
 they had been durable before. The batches after them can then still be read.
 
 CRC-32 (as in zlib) detects torn and damaged sectors, not forgery. It is fast (0.2 us per KiB), and only the node itself writes
-these files. Data that could be forged (snapshots from a peer, the log itself) is protected by SHA-256 elsewhere."""
+these files. Data that could be forged (snapshots from a peer, the log itself) is protected by a cryptographic hash elsewhere."""
 
 from __future__ import annotations
 

@@ -77,7 +77,9 @@ def test_a_digest_entry_returns_the_digest_and_changes_only_the_chain_value() ->
 
 
 @pytest.mark.parametrize("kind", [EntryKind.DIGEST, EntryKind.CHECKPOINT])
-def test_a_state_that_is_not_compared_is_neither_hashed_nor_copied(kind: int) -> None:
+def test_a_state_that_is_not_compared_is_neither_hashed_nor_copied(kind: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    for method in ("digest", "begin_digest", "freeze"):
+        monkeypatch.setattr(KvMachine, method, lambda _, method=method: pytest.fail(f"{method} was called"))
     assert fresh().apply(entry(1, kind=kind), compare=False) == []
 
 
