@@ -9,7 +9,8 @@ import os
 import select
 import signal
 import subprocess
-from collections.abc import Callable, Sequence
+import time
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -20,6 +21,8 @@ from sim.local.links import now_us
 
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_CHILD_SUBREAPER: Final = 36
+_SYS_PIDFD_OPEN: Final = 434
+"""The number of this system call on every architecture but Alpha and MIPS."""
 _libc: Final = ctypes.CDLL(None, use_errno=True)
 _POLL_SECONDS: Final = 0.01
 TAIL_LINES: Final = 5
@@ -44,6 +47,23 @@ def tie_to_this_process() -> Callable[[], None]:
     """Return a `preexec_fn` that makes the child end with the current process."""
     parent = os.getpid()
     return lambda: die_with(parent)
+
+
+@contextlib.contextmanager
+def _end_descriptor(pid: int) -> Iterator[int | None]:
+    """Provide a file descriptor that becomes readable when a process ends. None: there is no such process, or the kernel (before
+    Linux 5.3) or a container's filter refuses; the caller must then poll.
+
+    `os.pidfd_open` is missing from a Python that was built with old kernel headers, as conda-forge's are.
+    """
+    descriptor = _libc.syscall(ctypes.c_long(_SYS_PIDFD_OPEN), ctypes.c_long(pid), ctypes.c_long(0))
+    if descriptor < 0:
+        yield None
+        return
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
 
 
 class NodeProcess:
@@ -71,13 +91,15 @@ class NodeProcess:
 
     async def wait(self) -> int:
         """Wait until the process ends. Returns its exit code, or minus the signal's number if it was killed."""
-        descriptor = os.pidfd_open(self.pid)
-        try:
+        with _end_descriptor(self.pid) as descriptor:
             while self._child.poll() is None:
-                await trio.lowlevel.wait_readable(descriptor)
-        finally:
-            trio.lowlevel.notify_closing(descriptor)
-            os.close(descriptor)
+                if descriptor is None:
+                    await trio.sleep(_POLL_SECONDS)
+                    continue
+                try:
+                    await trio.lowlevel.wait_readable(descriptor)
+                finally:
+                    trio.lowlevel.notify_closing(descriptor)
         return self._child.returncode
 
     @property
@@ -165,13 +187,12 @@ def is_stopped(pid: int) -> bool:
 
 def wait_gone(pid: int, seconds: float) -> bool:
     """Wait, blocking, until a process is gone. It need not be a child. Returns False after `seconds`."""
-    try:
-        descriptor = os.pidfd_open(pid)
-    except ProcessLookupError:
-        return True
-    try:
-        poll = select.poll()
-        poll.register(descriptor, select.POLLIN)
-        return bool(poll.poll(int(seconds * 1000))) or not is_alive(pid)
-    finally:
-        os.close(descriptor)
+    with _end_descriptor(pid) as descriptor:
+        if descriptor is not None:
+            poll = select.poll()
+            poll.register(descriptor, select.POLLIN)
+            return bool(poll.poll(int(seconds * 1000))) or not is_alive(pid)
+    deadline = time.monotonic() + seconds
+    while is_alive(pid) and time.monotonic() < deadline:
+        time.sleep(_POLL_SECONDS)
+    return not is_alive(pid)
