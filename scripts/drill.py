@@ -304,7 +304,7 @@ def show_result(verdict: dict[str, Any], folder: Path, report: Path, as_json: bo
 @click.option("--out", type=click.Path(path_type=Path), help="folder for the results (default: runs/<time>-incidents-<seed>)")
 @click.option("--json", "as_json", is_flag=True, help="print the comparison as JSON on standard output")
 def incidents(names: tuple[str, ...], seed: int, world: str, jobs: int | None, out: Path | None, as_json: bool) -> None:
-    """Replay real outages: NAMES from `list`, or all.
+    """Run models of real outages: NAMES from `list`, or all.
 
     Each is run four times with the same load: with all nodes on one power feed or on separate feeds, and with or without
     protection against overload. Exit code 1 if a check fails with separate feeds and protection."""
@@ -312,7 +312,7 @@ def incidents(names: tuple[str, ...], seed: int, world: str, jobs: int | None, o
 
 
 def replay(names: tuple[str, ...], seed: int, world: str, jobs: int | None, out: Path | None, as_json: bool) -> NoReturn:
-    """Replay real outages and exit. See the command `incidents`."""
+    """Run incidents and exit. See the command `incidents`."""
     from sim.incidents import command
 
     folder = out or Path("runs") / f"{time.strftime('%Y%m%d-%H%M%S')}-incidents-{seed}"

@@ -127,7 +127,7 @@ class Feed:
         """Return the `k` items that fit a user best, out of `candidates` or of all items. If the user is None or unknown, these
         are the most popular ones.
 
-        `exclude_seen`: leave out what the user took before. `version` of the model: the one that serves (`SERVING`), the one that
+        `exclude_seen`: leave out the user's last 64 items. `version` of the model: the one that serves (`SERVING`), the one that
         learns (`live`), or a published one.
         `min_index`: the ranking must include this log entry, for example a write of another client. `prefer`: the node or power
         domain to ask first. `consistency`: see docs/how-to/use-the-client.md. Raises QueryFailed if no node answers within

@@ -49,7 +49,7 @@ ERRORS: Final[dict[int, tuple[str, tuple[str, ...]]]] = {
         ),
     ),
     504: ("it is unknown whether the write was applied", ("outcome_unknown", "session_lost")),
-    505: ("another version than HTTP/1.1", ("bad_version",)),
+    505: ("another version than HTTP/1.0 or 1.1", ("bad_version",)),
     507: ("nothing was written, because a limit is reached or the disks are full", ("full", "no_space", "not_stored")),
 }
 """Status -> its meaning, and the values of `code` in the response."""

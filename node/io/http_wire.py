@@ -103,7 +103,7 @@ def _length(headers: Mapping[str, str]) -> int:
 def _error_in(data: bytes) -> WireError:
     first = data.partition(b"\r\n")[0]
     if re.search(rb" HTTP/(?!1\.)[0-9.]+$", first):
-        return WireError(505, "this node supports HTTP/1.1 only", "bad_version")
+        return WireError(505, "this node supports only HTTP/1.0 and HTTP/1.1", "bad_version")
     if not re.fullmatch(rb"%b /[!-~]* HTTP/1\.[01]" % _TOKEN, first):
         text = f"the first line must have the form 'GET /livez HTTP/1.1', not {first.decode('latin-1')!r:.80}"
         return WireError(400, text, "bad_request")

@@ -24,7 +24,8 @@ PAGE: Final = ROOT / "docs" / "reference" / "equivalent-changes.md"
 _INTRODUCTION: Final = """\
 # Changes of conditions that are no bugs
 
-No check fails if one of these conditions is changed as shown, and none should. Each row says why.
+No check fails if one of these conditions is changed as shown, and none should. Each row says why. A language model wrote
+and checked these arguments; they are not proofs.
 [Random mutants](random-mutants.md) explains where the changes come from.
 
 `python -m sim.explore.mutants_equivalent` writes this page from the files in `tests/mutants/equivalent/`.

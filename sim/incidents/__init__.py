@@ -1,4 +1,4 @@
-"""Replays incidents, which are real outages of data centres, as drills (runs with planned power cuts). Each incident is run four
+"""Runs incidents, which are models of real outages of data centres, as drills. Each incident is run four
 times with the same load: with all nodes on one power feed or on separate feeds, and with or without protections against overload.
 
 `library/` contains the incidents. Start with `incident.py`, which turns them into scenarios. `compare.py` runs the four

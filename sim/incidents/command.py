@@ -1,4 +1,4 @@
-"""The command `drill.py incidents`: replays incidents (real outages), each in four configurations: one power feed or separate
+"""The command `drill.py incidents`: runs models of real outages, each in four configurations: one power feed or separate
 feeds, with or without protections against overload. Shows the progress and prints a comparison."""
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def replay(
         if incidents.setdefault(one.name, one) != one:
             raise ScenarioError(f"two of the incidents have the name {one.name}; the results of each need a name of their own")
     if world == drills.LOCAL and len(incidents) != 1:
-        raise ScenarioError("with --world local, only one incident can be replayed at a time; name one, or use --world virtual")
+        raise ScenarioError("with --world local, only one incident can be run at a time; name one, or use --world virtual")
     command = " ".join(["python scripts/drill.py incidents", *chosen, f"--seed {seed} --world {world}"])
     if world == drills.LOCAL:
         (incident,) = incidents.values()
@@ -72,7 +72,7 @@ def _run_locally(incident: Incident, seed: int, folder: Path, console: Console) 
             printed[configuration.name] += 1
             console.print(f"  {live.seconds:6.1f} s  {note}", soft_wrap=True)
 
-    console.print(f"{incident.title}\n{incident.happened}", soft_wrap=True)
+    console.print("\n".join([incident.title, *incident.account()]), soft_wrap=True, markup=False)
     return compare.compare(incident, seed, folder, drills.LOCAL, watch, AFTER_S)
 
 
@@ -89,7 +89,7 @@ def _run_virtually(chosen: list[Incident], seed: int, folder: Path, jobs: int, c
 
 
 def _table(incident: Incident, outcomes: list[Outcome]) -> Table:
-    table = Table(title=f"{incident.title}\n{incident.lesson}", title_justify="left", box=None, padding=(0, 1, 0, 0))
+    table = Table(title=f"A model of: {incident.title}\n{incident.lesson}", title_justify="left", box=None, padding=(0, 1, 0, 0))
     for place, heading in enumerate(HEADINGS):
         table.add_column(heading, justify="left" if place == 0 else "right", no_wrap=place == 0)
     for outcome in outcomes:

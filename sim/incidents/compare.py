@@ -1,4 +1,4 @@
-"""Replays one incident (a real outage) in four configurations under the same load: one power feed or separate feeds, with or
+"""Runs one incident (a model of an outage) in four configurations under the same load: one power feed or separate feeds, with or
 without protections against overload. Measures what users got in each. `compare` runs all four, `run_one` only one."""
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
-"""Reads an incident, which is the description of a real outage, from a file (`load`). Turns it into a scenario, which a drill can
-run, for each of four configurations (`scenario_of`).
+"""Reads an incident, which is a simplified model of a real outage, from a file (`load`). Turns it into a scenario, which a drill
+can run, for each of four configurations (`scenario_of`).
 
 A configuration combines a layout with a choice about protections against overload. Layouts: all nodes on one power feed, or each
 node on a feed of its own. Protections: all of them, or none.
@@ -59,6 +59,11 @@ got their power back: their cut lasts until the end of the drill."""
 LONGEST_DRILL_S: Final = 1800.0
 """Longest load in seconds. There is not enough training data for a longer one."""
 
+ALWAYS_ASSUMED: Final = (
+    "The drill is a model of the incident, not a replay of its causes: nodes, power grid, load and retries are this project's, "
+    "and the results say nothing about the operator's systems."
+)
+
 _INCIDENT: Final[Mapping[str, Bounds]] = {"minute_s": (1e-6, 60.0), "cold_s": (0.0, 60.0)}
 _FAILURE: Final[Mapping[str, Bounds]] = {"at_min": (0.0, 1e6), "lasts_min": (0.001, 1e6)}
 
@@ -69,11 +74,11 @@ class Event:
 
     part: str
     at_min: float
-    """When it failed, in minutes of the real incident."""
+    """When it fails, in minutes since the incident began."""
     lasts_min: float = FOREVER
     """For how many minutes it failed."""
     note: str = ""
-    """What happened, as text for people."""
+    """What the failure stands for, as text for people."""
     only: str = ""
     """The only layout in which this failure happens. Empty: it happens in all layouts."""
 
@@ -85,7 +90,7 @@ class Incident:
     name: str
     title: str
     happened: str
-    """What happened in reality, as text for people."""
+    """A summary of what was published about the real outage. What the model adds belongs in `assumed`."""
     lesson: str
     """What can be learned from the incident, in one sentence for people."""
     minute_s: float
@@ -96,6 +101,18 @@ class Incident:
     failures: tuple[Event, ...] = field(default=())
     asked: str = field(default="", compare=False)
     """The name or path with which it was loaded."""
+    assumed: str = ""
+    """What the model assumes or leaves out, beyond the load and the site that all incidents share."""
+    sources: tuple[str, ...] = ()
+    """Where `happened` comes from."""
+
+    def account(self) -> list[str]:
+        """Returns the paragraphs that tell a reader what is known about the outage and what is only the model's."""
+        return [
+            f"What was reported (a summary): {self.happened}",
+            *([f"Sources: {', '.join(self.sources)}"] if self.sources else []),
+            f"What the model assumes: {self.assumed} {ALWAYS_ASSUMED}" if self.assumed else ALWAYS_ASSUMED,
+        ]
 
     def grid(self, layout: str) -> Grid:
         """Returns the power grid of the site, including the nodes. Raises GridError."""
@@ -162,7 +179,7 @@ def load(name_or_path: str) -> Incident:
             raise ScenarioError(f"{where}: only: {event.only!r} is not a layout; known: {', '.join(LAYOUTS)}")
     try:
         if not any(spans for layout in LAYOUTS for spans in incident.dark(layout).values()):
-            raise ScenarioError(f"{where}: no node ever loses its power, so there is nothing to replay")
+            raise ScenarioError(f"{where}: no node ever loses its power, so there is nothing to run")
         seconds = longest_scenario(incident).seconds
     except GridError as error:
         raise ScenarioError(f"{where}: {error}") from None
@@ -211,7 +228,7 @@ def scenario_of(
     last = max(ends, default=first)
     seconds = BEFORE_S + last - first + after_s
     cuts = [
-        # Nodes that never got their power back in reality get it back at the very end of the drill, so that their logs can be
+        # Nodes whose failure has no end get their power back at the very end of the drill, so that their logs can be
         # checked.
         PowerCut(
             round(BEFORE_S + at - first, 3),

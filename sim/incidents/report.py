@@ -1,4 +1,4 @@
-"""Writes two reports about an incident (a real outage) that was replayed in four configurations: a comparison of the
+"""Writes two reports about an incident (a model of a real outage) that ran in four configurations: a comparison of the
 configurations as an HTML page, and a post-mortem in Markdown and HTML. A configuration has one power feed or separate feeds, with
 or without protections against overload."""
 
@@ -24,6 +24,12 @@ LEFT: Final = 60
 HEADINGS: Final = (
     "configuration", "in time", "worst second", "well again", "fresh again", "NDCG@10", "writes lost", "warned",
 )  # fmt: skip
+
+CAVEATS: Final = (
+    "Alert lead times (warned) come from the drill's own evaluation of the alarms, many times a second; Prometheus adds its "
+    "scrape and evaluation intervals. NDCG@10 counts an unanswered request as 0 and is measured on synthetic data, on which "
+    "the model ranks no better than chance: it does not show the quality of the model."
+)
 
 _STYLE: Final = """
 body { font: 15px/1.5 system-ui, sans-serif; max-width: 960px; margin: 2em auto; padding: 0 1em; color: #222; background: #fff }
@@ -70,9 +76,10 @@ def write_page(folder: Path, incident: Incident, outcomes: Sequence[Outcome], co
     head = "".join(f"<th>{escape(name)}</th>" for name in HEADINGS)
     rows = "".join("<tr>" + "".join(f"<td>{escape(cell)}</td>" for cell in row(outcome)) + "</tr>" for outcome in outcomes)
     charts = "".join(f"<h2>{escape(one.name)}</h2>{_chart(one)}" for one in outcomes)
+    account = "".join(f"<p>{escape(paragraph)}</p>" for paragraph in incident.account())
     body = f"""<!doctype html><html lang="en"><meta charset="utf-8"><title>{escape(incident.title)}</title><style>{_STYLE}</style>
-<h1>{escape(incident.title)}</h1><p>{escape(incident.happened)}</p><p><b>{escape(incident.lesson)}</b></p>
-<table><tr>{head}</tr>{rows}</table><p>{escape(_load_sentence())}</p>{charts}
+<h1>{escape(incident.title)}</h1>{account}<p><b>{escape(incident.lesson)}</b></p>
+<table><tr>{head}</tr>{rows}</table><p>{escape(_load_sentence())}</p><p>{escape(CAVEATS)}</p>{charts}
 <p>Light green: users who got their own ranking from a fresh model in time. Dark green: who got another answer in time.
 Grey: nodes without power.</p>
 <p><code>{escape(command)}</code></p></html>
@@ -128,6 +135,8 @@ def write_post_mortem(folder: Path, incident: Incident, outcomes: Sequence[Outco
             *("| " + " | ".join(row(one)) + " |" for one in outcomes),
             "",
             _load_sentence(),
+            "",
+            CAVEATS,
         ],
         "Detection and recovery": [
             "| configuration | first alarm | first user without an answer in time | served again | fresh again |",
@@ -137,15 +146,15 @@ def write_post_mortem(folder: Path, incident: Incident, outcomes: Sequence[Outco
             f"Alarms and users: seconds after the first loss of power, which was {began:.1f} s into the drill. Served and fresh "
             "again: seconds after the last restore.",
         ],
-        "Timeline (separate feeds)": _timeline(incident, protected, began, restored),
-        "Trigger, and why the outage continued": [
+        "Timeline of the model (separate feeds)": _timeline(incident, protected, began, restored),
+        "Trigger, and why the outage continued in the drill": [
             f"The trigger was the loss of power, for {restored - began:.1f} s of the drill.",
             _why_it_continued(by_name[ONE_FEED, False]),
         ],
         "Near misses": [_near_misses(protected)],
         "Draft actions": _actions(outcomes),
     }
-    lines = [f"# {incident.title}", "", incident.happened, ""]
+    lines = [f"# {incident.title}", "", "\n\n".join(incident.account()), ""]
     for heading, body in sections.items():
         lines += [f"## {heading}", "", *body, ""]
     text = "\n".join([*lines, f"Created by `{command}`.", ""])

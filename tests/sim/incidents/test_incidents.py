@@ -1,7 +1,8 @@
-"""Tests of drills that replay real outages (incidents)."""
+"""Tests of drills that model real outages (incidents)."""
 
 from __future__ import annotations
 
+import html
 from pathlib import Path
 
 import pytest
@@ -115,6 +116,21 @@ def test_page_and_post_mortem_contain_the_figures_of_the_run(outcomes: dict[str,
     assert "No acknowledged write was lost" in words
     assert "Retries kept the outage going" in words
     assert f"{outcomes[PROTECTED.name].share:.1%}" in words
+
+
+@pytest.mark.parametrize("name", incidents.names())
+def test_the_reports_keep_what_was_published_apart_from_what_is_assumed(
+    name: str, outcomes: dict[str, Outcome], tmp_path: Path
+) -> None:
+    incident = incidents.load(name)
+    assert incident.assumed
+    assert incident.sources
+    for write in (write_page, write_post_mortem):
+        words = html.unescape(write(tmp_path, incident, list(outcomes.values()), "a command").read_text())
+        assert f"What was reported (a summary): {incident.happened}" in words
+        assert f"What the model assumes: {incident.assumed}" in words
+        assert all(source in words for source in incident.sources)
+        assert "not a replay of its causes" in words
 
 
 class OneProcess:
