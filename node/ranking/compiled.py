@@ -4,14 +4,16 @@ numba compiles the loops once, at set-up or after their source has changed. A st
 numba. Importing numba takes 0.4 s of processor time. That matters when all nodes on a machine start at the same time after a
 power failure, while clients wait.
 
-An array is passed to the machine code as the address of its numpy object. The code reads the address and shape of the data from
-this object, whose layout numpy's C interface guarantees. The machine code runs without Python's global interpreter lock."""
+An array is passed to the machine code as the address of its numpy object, from which the code reads the address and shape of the
+data. The layout of this object is checked when loading. If it is not the expected one, each call passes stand-ins that have the
+expected layout. That is slower, but runs the same machine code. The code runs without Python's global interpreter lock."""
 
 from __future__ import annotations
 
 import contextlib
 import ctypes
 import hashlib
+import importlib.metadata
 import os
 import struct
 import sys
@@ -24,6 +26,7 @@ import llvmlite
 import llvmlite.binding as llvm
 import msgpack
 import numpy as np
+import numpy.typing as npt
 
 Loop = Callable[..., int]
 Code = list[tuple[str, str, list[bool], bytes, list[str]]]
@@ -35,8 +38,11 @@ _MOST_FILES: Final = 8
 versions."""
 _CHECKSUM_BYTES: Final = 32
 """Bytes of the checksum at the beginning of a file."""
-_DATA, _SIZES, _STEPS = 16, 32, 40
-"""A numpy array object contains the addresses of its data, shape and strides at these offsets (`PyArrayObject_fields`)."""
+_WORD: Final = 8
+"""Bytes of an address or a size."""
+_DATA, _SIZES, _STEPS = (object.__basicsize__ + _WORD * place for place in (0, 2, 3))
+"""The offsets at which the machine code expects the addresses of an array's data, shape and strides (`PyArrayObject_fields`).
+They follow the header of every Python object, which is longer in free-threaded Python."""
 
 
 def _cache_folders() -> Iterator[Path]:
@@ -47,13 +53,23 @@ def _cache_folders() -> Iterator[Path]:
 
 
 def _cache_name() -> str:
-    """Return the name of the cache file. It contains a hash of the sources, the library versions and the processor type."""
+    """Return the name of the cache file. It contains a hash of everything that the machine code depends on."""
     checksum = hashlib.sha256()
     for source in _SOURCES:
         checksum.update((Path(__file__).parent / source).read_bytes())
-    machine = (llvm.get_host_cpu_name(), llvm.get_host_cpu_features().flatten())
-    checksum.update(repr((sys.version, np.__version__, llvmlite.__version__, machine)).encode())
+    versions = (sys.version, np.__version__, llvmlite.__version__, _numba_version())
+    machine = (llvm.get_process_triple(), llvm.get_host_cpu_name(), llvm.get_host_cpu_features().flatten())
+    options = sorted((name, value) for name, value in os.environ.items() if name.startswith("NUMBA_"))
+    checksum.update(repr((versions, machine, options, _DATA, _SIZES, _STEPS)).encode())
     return f"machine-code.{checksum.hexdigest()[:24]}"
+
+
+def _numba_version() -> str:
+    """Return numba's version without importing numba, or an empty string if its installation does not record one."""
+    try:
+        return importlib.metadata.version("numba")
+    except importlib.metadata.PackageNotFoundError:
+        return ""
 
 
 def _read_cache() -> Code | None:
@@ -91,6 +107,42 @@ def _write_cache(code: Code) -> None:
             return
 
 
+def _words_at(address: int, count: int) -> tuple[int, ...]:
+    """Return `count` words of this process's memory. Raises OSError if the address is not valid.
+
+    The kernel copies them through a pipe, because reading a wrong address directly would end the process."""
+    reader, writer = os.pipe()
+    with open(reader, "rb") as source:
+        with open(writer, "wb", buffering=0) as sink:
+            sink.write((ctypes.c_int64 * count).from_address(address))
+        return tuple(memoryview(source.read()).cast("q"))
+
+
+def _layout_is_as_expected() -> bool:
+    """Whether the machine code finds the data, shape and strides of an array in its numpy object."""
+    table = np.zeros((7, 5), np.int32)
+    try:
+        for array in (table, table[2:], np.zeros(3, np.int64)):
+            (data,), (sizes,), (steps,) = (_words_at(id(array) + offset, 1) for offset in (_DATA, _SIZES, _STEPS))
+            found = data, _words_at(sizes, array.ndim), _words_at(steps, array.ndim)
+            if found != (array.ctypes.data, array.shape, array.strides):
+                return False
+    except (OSError, BufferError, ValueError):  # what should be an address is none
+        return False
+    return True
+
+
+def _stand_in(array: npt.NDArray[Any]) -> ctypes.Array[ctypes.c_int64]:
+    """Return memory with the layout that the machine code expects of a numpy object. Uses only numpy's Python interface."""
+    fields = max(_DATA, _SIZES, _STEPS) // _WORD + 1
+    words = (ctypes.c_int64 * (fields + 2 * array.ndim))()
+    words[fields:] = array.shape + array.strides
+    words[_DATA // _WORD] = array.ctypes.data
+    words[_SIZES // _WORD] = ctypes.addressof(words) + _WORD * fields
+    words[_STEPS // _WORD] = ctypes.addressof(words) + _WORD * (fields + array.ndim)
+    return words
+
+
 def _link(code: Code) -> dict[str, Loop]:
     """Turn machine code into functions that Python can call."""
     llvm.initialize_native_target()
@@ -110,8 +162,9 @@ def _link(code: Code) -> dict[str, Loop]:
     _engines.append(engine)
     made = {}
     kind = ctypes.CFUNCTYPE(ctypes.c_int64, ctypes.c_char_p)
+    wrap = _packing_arguments if _layout_is_as_expected() else _packing_stand_ins
     for loop, symbol, arrays, _, _ in code:
-        made[loop] = _packing_arguments(kind(engine.get_function_address(symbol)), arrays)
+        made[loop] = wrap(kind(engine.get_function_address(symbol)), arrays)
     return made
 
 
@@ -123,6 +176,18 @@ def _packing_arguments(loop: Callable[[bytes], int], arrays: list[bool]) -> Loop
     known = {"loop": loop, "pack": struct.Struct(f"{len(arrays)}q").pack}
     made: Loop = eval(f"lambda {', '.join(names)}: loop(pack({', '.join(values)}))", known)
     return made
+
+
+def _packing_stand_ins(loop: Callable[[bytes], int], arrays: list[bool]) -> Loop:
+    """Like `_packing_arguments`, but the function passes a stand-in for each array."""
+    pack = struct.Struct(f"{len(arrays)}q").pack
+
+    def call(*arguments: Any) -> int:
+        # This list keeps the stand-ins in memory during the call.
+        held: list[Any] = [_stand_in(value) if array else value for value, array in zip(arguments, arrays, strict=True)]
+        return loop(pack(*(ctypes.addressof(value) if array else value for value, array in zip(held, arrays, strict=True))))
+
+    return call
 
 
 _engines: Final[list[Any]] = []
@@ -190,8 +255,8 @@ def _reader(kind: Any) -> Any:
         populate_array(  # type: ignore[no-untyped-call]
             array,
             data=builder.inttoptr(data, ir.PointerType(context.get_value_type(kind.dtype))),
-            shape=[load(sizes, 8 * place) for place in range(kind.ndim)],
-            strides=[load(steps, 8 * place) for place in range(kind.ndim)],
+            shape=[load(sizes, _WORD * place) for place in range(kind.ndim)],
+            strides=[load(steps, _WORD * place) for place in range(kind.ndim)],
             itemsize=word(kind.dtype.bitwidth // 8),
             meminfo=None,
         )
