@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from sim.explore.real_disk.system_calls import Loop, loop_device, mount, private_mounts, unmount
+from sim.explore.real_disk.system_calls import Loop, loop_device, memory_file, mount, private_mounts, unmount
 
 SIZE: Final = 16 << 20
 """Size of the disk in bytes. ext4 needs about 8 MiB to have a journal."""
@@ -85,7 +85,7 @@ def device(folder: Path) -> Iterator[Device]:
     disk.touch()
     mounts.mkdir()
     with contextlib.ExitStack() as stack:
-        image, log = (os.memfd_create(name, 0) for name in ("image", "log"))
+        image, log = (memory_file(name) for name in ("image", "log"))
         stack.callback(os.close, image)
         with open(log, "rb"):
             log = os.open(f"/proc/self/fd/{log}", os.O_RDWR | os.O_APPEND)

@@ -1,4 +1,4 @@
-"""The few system calls that Python does not offer: mounting, mount namespaces, and loop devices."""
+"""The few system calls that Python does not offer: mounting, mount namespaces, files in memory, and loop devices."""
 
 from __future__ import annotations
 
@@ -38,6 +38,15 @@ def mount(source: str, target: str, kind: str, flags: int = 0, options: str = ""
 def unmount(target: str) -> None:
     """Unmount a file system. Raises OSError."""
     _check(_libc.umount2(target.encode(), 0), f"unmount {target}")
+
+
+def memory_file(name: str) -> int:
+    """Return the descriptor of a new file that exists only in memory. Raises OSError.
+
+    Pythons that were built for an old C library, such as those of conda-forge, lack `os.memfd_create`."""
+    descriptor: int = _libc.memfd_create(name.encode(), 0)
+    _check(descriptor, "memfd_create")
+    return descriptor
 
 
 def end_with_parent() -> None:

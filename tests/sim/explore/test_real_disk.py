@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 
 from node.disk import Append, Create, Op, Remove, Rename, Sync, SyncDirectory, Truncate
-from sim.explore.real_disk import device
+from sim.explore.real_disk import device, system_calls
 from sim.explore.real_disk.experiment import Experiment, Life
 from sim.explore.real_disk.losses import Expected, Loss, SyncedDataLost
 from sim.explore.real_disk.node_files import BrokenPromise, NodeFiles, Promise
@@ -34,6 +34,16 @@ ROOT = Path(__file__).parents[3]
 def recorded(*writes: tuple[int, bytes] | None) -> bytes:
     """Returns the log of these writes (offset, data) and flushes (None)."""
     return b"".join(FLUSH if write is None else write_head(write[0], len(write[1])) + write[1] for write in writes)
+
+
+def test_a_file_in_memory_needs_no_memfd_create_of_python(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(os, "memfd_create", raising=False)
+    with open(system_calls.memory_file("image"), "r+b", 0) as file:
+        file.write(b"data")
+        assert Path(f"/proc/self/fd/{file.fileno()}").read_bytes() == b"data"
+        assert os.get_inheritable(file.fileno())
+    with pytest.raises(OSError, match="memfd_create: Invalid argument"):
+        system_calls.memory_file("x" * 300)
 
 
 def test_a_power_cut_keeps_flushed_writes_and_may_lose_any_part_of_the_later_ones() -> None:
