@@ -81,8 +81,8 @@ def test_a_block_with_too_many_signatures_is_refused_before_one_is_verified() ->
 
 
 def test_a_command_that_triggers_a_bug_in_the_machines_check_is_refused() -> None:
-    """An id with a thousand levels of nesting once caused a RecursionError in the `repr` for an error message, at every node that
-    read the batch."""
+    """An id with a thousand levels of nesting can cause a RecursionError in the `repr` for an error message, at every node that
+    reads the batch."""
     ring = Ring()
     ann = ring.signer("ann")
 
