@@ -9,7 +9,8 @@ printed for replaying a run contain these options instead of `--own`.
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterator
+import sys
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from types import ModuleType
@@ -65,6 +66,17 @@ def read_folder(folder: Path) -> OwnCode:
     return OwnCode(*(tuple(found[kind]) for kind in (Oracle, Kind, Theme)))
 
 
+def _return_type(function: Callable[..., object]) -> object:
+    """Returns what a function's annotation says that it returns: a type, the text in the source, or None."""
+    if sys.version_info >= (3, 14):
+        import annotationlib
+
+        # Annotations are evaluated only now, and may use names that were imported only for a type checker.
+        returned = annotationlib.get_annotations(function, format=annotationlib.Format.FORWARDREF).get("return")
+        return getattr(returned, "__forward_arg__", returned)
+    return inspect.get_annotations(function).get("return")
+
+
 def _definitions(module: ModuleType) -> Iterator[tuple[str, type]]:
     """Yields (name, type) for each oracle, each kind of fault and each function that returns a theme. The type is `Oracle`,
     `Kind` or `Theme`. Left out are names that begin with an underscore, and classes and functions that the module imports."""
@@ -76,7 +88,7 @@ def _definitions(module: ModuleType) -> Iterator[tuple[str, type]]:
         elif inspect.isclass(value) and issubclass(value, Oracle):
             yield key, Oracle
         elif inspect.isfunction(value):
-            returned = inspect.get_annotations(value).get("return")
+            returned = _return_type(value)
             # With `from __future__ import annotations`, this is the text in the source, such as `themes.Theme`.
             if returned is Theme or str(returned).rpartition(".")[2] == Theme.__name__:
                 yield key, Theme
