@@ -1,18 +1,16 @@
-"""What the command lines of all scripts share: the option `-h`, options whose value is a list of names, exit codes, errors as
-JSON, and error texts that contain complete commands to copy."""
+"""What all command lines share: the option `-h`, options whose value is a list of names, exit codes, and errors as JSON."""
 
 from __future__ import annotations
 
 import importlib
 import json
-import re
-import shlex
 import sys
-from collections.abc import Container, Mapping, Sequence
-from pathlib import Path
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, NoReturn
 
 import click
+
+from sim import invocation
 
 INTERRUPTED: Final = 130
 """Exit code after Ctrl-C, as in a shell: 128 + SIGINT."""
@@ -79,6 +77,7 @@ def start(main: click.Command, program: str) -> NoReturn:
 
 def fail(program: str, code: int, text: str, as_json: bool) -> NoReturn:
     """Print an error on standard error, with `as_json` also as a JSON object on standard output, and exit with `code`."""
+    text = invocation.runnable(text)
     if as_json:
         click.echo(json.dumps({"error": text, "exit_code": code}))
     click.echo(f"{program}: {text}", err=True)
@@ -91,24 +90,3 @@ def interrupted(error: BaseException) -> bool:
     if isinstance(error, BaseExceptionGroup):
         return error.subgroup(KeyboardInterrupt) is not None
     return isinstance(error, (KeyboardInterrupt, click.Abort))
-
-
-_QUOTED_COMMAND: Final = re.compile(r"`(?:cluster\.py )?([a-z]+)((?: [^`]*)?)`")
-
-
-def runnable(text: str, commands: Container[str], options: Sequence[str] = ()) -> str:
-    """Complete the commands in an error text, so that they can be copied and run. Every text in backquotes that begins with one
-    of `commands`, such as `status`, gets the Python executable and the script's path before it, and `options` after it, unless it
-    already has the first of them."""
-    python = Path(sys.executable)
-    if python.is_relative_to(Path.cwd()):
-        python = python.relative_to(Path.cwd())
-    program = shlex.join([str(python), sys.argv[0]])
-
-    def expanded(found: re.Match[str]) -> str:
-        if found[1] not in commands:
-            return found[0]
-        more = " " + shlex.join(options) if options and options[0] not in found[2].split() else ""
-        return f"`{program} {found[1]}{found[2]}{more}`"
-
-    return _QUOTED_COMMAND.sub(expanded, text)

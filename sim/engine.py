@@ -8,10 +8,10 @@ import hashlib
 import platform
 from collections.abc import Iterator
 from concurrent.futures import Executor
-from pathlib import Path
 from typing import Final
 
-ROOT: Final = Path(__file__).parents[1]
+from sim.installation import ROOT
+
 PACKAGES: Final = ("consensus", "node", "sim")
 PATIENCE: Final = "10s"
 """How long to wait for an answer of the dask scheduler."""
@@ -41,9 +41,7 @@ def connected(address: str, one_per_machine: bool = False) -> Iterator[tuple[Exe
     try:
         from distributed import Client
     except ImportError:
-        raise EngineError(
-            "--engine needs dask.distributed, the optional extra `cluster`: pip install -c constraints.txt -e '.[cluster]'"
-        ) from None
+        raise EngineError("--engine needs dask.distributed, the optional extra `cluster`: pip install distributed") from None
     try:
         client = Client(address, timeout=PATIENCE)
     except (OSError, ValueError, TimeoutError) as error:
@@ -53,7 +51,7 @@ def connected(address: str, one_per_machine: bool = False) -> Iterator[tuple[Exe
         threads = sum(worker["nthreads"] for worker in workers.values())
         if not threads:
             raise EngineError(
-                f"--engine {address}: the scheduler has no workers; in a checkout of this commit, run: dask worker {address}"
+                f"--engine {address}: the scheduler has no workers; where this version is installed, run: dask worker {address}"
             )
         by_machine = {worker["host"]: name for name, worker in workers.items()}
         preferred = {"workers": list(by_machine.values()), "allow_other_workers": True} if one_per_machine else {}

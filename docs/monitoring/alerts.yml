@@ -97,4 +97,4 @@ groups:
           severity: ticket
         annotations:
           summary: "A certificate expires within two weeks."
-          description: "Run `cluster.py certificates renew`."
+          description: "Run `ridethrough cluster certificates renew`."

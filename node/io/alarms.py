@@ -1,7 +1,7 @@
 """Alarms: conditions that an operator should learn of before users notice.
 
 Each alarm compares one metric of a node with a bound. Three programs use this list: drills (rehearsals of failures), which report
-how early each alarm was raised; `cluster.py status`; and Prometheus, whose rules are generated from it
+how early each alarm was raised; `ridethrough cluster status`; and Prometheus, whose rules are generated from it
 (docs/monitoring/alerts.yml).
 """
 
@@ -107,7 +107,7 @@ ALARMS: Final = (
     Alarm(
         "CertificateEnds", "server_certificate_days_left", "<", 14, 0, False,
         "A certificate expires within two weeks.",
-        "Run `cluster.py certificates renew`.",
+        "Run `ridethrough cluster certificates renew`.",
     ),
 )  # fmt: skip
 

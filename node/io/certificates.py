@@ -109,7 +109,8 @@ class CertificateInfo:
             )
         if now > self.not_after:
             return (
-                f"{self.path}: expired at {self.not_after:%Y-%m-%d %H:%M:%S} UTC; renew it with `cluster.py certificates renew`"
+                f"{self.path}: expired at {self.not_after:%Y-%m-%d %H:%M:%S} UTC; renew it with "
+                "`ridethrough cluster certificates renew`"
             )
         return None
 

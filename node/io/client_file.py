@@ -14,7 +14,7 @@
     domain = "A"
     address = "127.0.0.1:7101"
 
-Relative paths start at the folder of the file. The folder of a local cluster (`scripts/cluster.py`) has such a file.
+Relative paths start at the folder of the file. The folder of a local cluster (`ridethrough cluster`) has such a file.
 """
 
 from __future__ import annotations

@@ -156,7 +156,7 @@ class Credentials:
         until = self._revoked.get(shown.who)
         if until is None or shown.begins > until:
             return ""
-        return f"the certificate of {shown.who} is revoked; `cluster.py certificates renew {shown.who}` issues a new one"
+        return f"the certificate of {shown.who} is revoked; `ridethrough cluster certificates renew {shown.who}` issues a new one"
 
     def _expiry(self, shown: _PeerCertificate) -> str:
         """Returns an error message if the certificate has expired, else ""."""
@@ -165,7 +165,7 @@ class Credentials:
             return ""
         return (
             f"the certificate of {shown.who or 'this client'} expired at {date(shown.ends)}, and it is {date(now)} here;"
-            f" renew it: `cluster.py certificates renew {shown.who or 'NAME'}`"
+            f" renew it: `ridethrough cluster certificates renew {shown.who or 'NAME'}`"
         )
 
     # ----------------------------------------------------------------------------------------------- changes

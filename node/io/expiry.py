@@ -61,5 +61,5 @@ def _advice(now: float, begins: float, ends: float) -> str:
     if now < begins:
         return f"not valid yet: this machine's clock says {date(now)}; set the clock, or renew the certificate"
     if now > ends:
-        return f"expired, if this machine's clock is right ({date(now)}); run `cluster.py certificates renew`"
-    return "run `cluster.py certificates renew`"
+        return f"expired, if this machine's clock is right ({date(now)}); run `ridethrough cluster certificates renew`"
+    return "run `ridethrough cluster certificates renew`"

@@ -315,7 +315,10 @@ class HttpServer:
         if identity.cluster != cluster:
             return f"the certificate belongs to cluster {identity.cluster:.40}; this node belongs to {cluster}"
         if identity.role != "client":
-            return f"this is the certificate of a {identity.role}; HTTP needs one of a client (cluster.py certificates client)"
+            return (
+                f"this is the certificate of a {identity.role}; HTTP needs one of a client "
+                "(ridethrough cluster certificates client)"
+            )
         return ""
 
     # ---------------------------------------------------------------------------------------------- requests

@@ -13,6 +13,7 @@ import os
 import sys
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from random import Random
 from typing import Any, Final
 
@@ -207,6 +208,17 @@ def import_module(module: str, what: str) -> Any:
         raise PluginError(f"{what}: cannot import {module}, it raised {type(error).__name__}: {error}") from error
 
 
+def search_current_folder() -> None:
+    """Let Python find modules in the current folder, after all other places."""
+    here, project = os.getcwd(), str(Path(__file__).parents[2])
+    if here in sys.path:
+        return
+    # An editable installation is not on the path, but searched after it. So a user's `sim.py` would come first.
+    if project not in sys.path and any(Path(here, name).exists() for name in ("sim.py", "sim/__init__.py")):
+        sys.path.append(project)
+    sys.path.append(here)
+
+
 def load(spec: str, what: str, builtin: str = "") -> Any:
     """Returns the object named by `module:name`. The module may also be in the current folder. `what`, `builtin`: the kind of
     object and a built-in name, for error texts. Raises PluginError."""
@@ -214,9 +226,7 @@ def load(spec: str, what: str, builtin: str = "") -> Any:
     also = f"{builtin!r} or " if builtin else ""
     if not colon or not name:
         raise PluginError(f"no {what} {spec!r}: give {also}module:Class (for example examples.counter:Counter)")
-    here = os.getcwd()
-    if here not in sys.path:
-        sys.path.append(here)
+    search_current_folder()
     found = import_module(module, f"{what} {spec!r}")
     if not hasattr(found, name):
         there = [key for key, value in vars(found).items() if inspect.isclass(value) and value.__module__ == module]

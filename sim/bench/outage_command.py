@@ -1,4 +1,4 @@
-"""The commands `failover`, `timeouts`, `soak`, `recovery` and `staleness` of `scripts/bench.py`."""
+"""The commands `failover`, `timeouts`, `soak`, `recovery` and `staleness` of `ridethrough bench`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Functions with which all commands of `scripts/bench.py` print tables and errors."""
+"""Functions with which all commands of `ridethrough bench` print tables and errors."""
 
 from __future__ import annotations
 

@@ -25,6 +25,7 @@ from typing import Any, Final
 from sim.bench.loads import READ, Load, Recorder
 from sim.bench.processor import Meter
 from sim.bench.systems import DRAIN_S, READ_KEYS, START_S, BenchError, Measured, Missing, Servers, fill, key, keys_for
+from sim.installation import module_command
 from sim.local.ports import HOST, find_row
 from sim.local.process import NodeProcess
 
@@ -102,7 +103,7 @@ def running(folder: Path, nodes: int, size: int) -> Iterator[PySyncObj]:
     addresses = [f"{HOST}:{port}" for port in range(base, base + nodes)]
     commands = {
         f"n{number}": [
-            sys.executable, "-m", "sim.bench.pysyncobj", str(folder / f"n{number}.sock"), str(folder / f"n{number}.journal"),
+            *module_command("sim.bench.pysyncobj"), str(folder / f"n{number}.sock"), str(folder / f"n{number}.journal"),
             address, *(other for other in addresses if other != address),
         ]
         for number, address in enumerate(addresses, 1)

@@ -1,4 +1,4 @@
-"""The commands `throughput`, `payload`, `scale`, `targets` and `compare` of `scripts/bench.py`."""
+"""The commands `throughput`, `payload`, `scale`, `targets` and `compare` of `ridethrough bench`."""
 
 from __future__ import annotations
 

@@ -19,6 +19,7 @@ from typing import Final, TypeVar
 
 from sim import engine
 from sim.bench.systems import BenchError
+from sim.installation import ROOT
 from sim.local.process import tie_to_this_process
 
 Result = TypeVar("Result")
@@ -26,7 +27,7 @@ Result = TypeVar("Result")
 LOCK: Final = Path("/tmp/ridethrough-bench.lock")
 """Locked while real clusters are measured. It is not in `TMPDIR`, because all workers and users of a machine must find it."""
 _PROGRAM: Final = f"from sim import native; native.use(); from {__name__} import serve; serve()"
-"""Measures one repetition. Like `scripts/bench.py`, it first chooses the compiled modules, which include the load client."""
+"""Measures one repetition. Like `ridethrough bench`, it first chooses the compiled modules, which include the load client."""
 
 
 def machine_name() -> str:
@@ -101,7 +102,7 @@ def _in_new_process(measure: Callable[[int], Result], number: int, sources: str)
         [sys.executable, "-c", _PROGRAM],
         input=pickle.dumps((measure, number, sources)),
         capture_output=True,
-        cwd=engine.ROOT,
+        cwd=ROOT,
         env=variables,
         preexec_fn=tie_to_this_process(),
     )

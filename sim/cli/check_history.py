@@ -21,6 +21,7 @@ import click
 from rich.console import Console
 from rich.text import Text
 
+from sim import invocation
 from sim.check.formats import FORMATS, MODELS, FormatError, Loaded, load
 from sim.check.general import CellVerdict, Op, Outcome, Verdict, check_history, describe
 from sim.check.general.operations import printable, show
@@ -211,11 +212,11 @@ def main(file: str, model: str, form: str | None, budget: float, as_json: bool, 
     sys.exit(CODES[verdict.outcome])
 
 
-def run() -> None:
+def start() -> None:
     """Run `main` with exit codes that cannot be mistaken for a verdict. Without this, an interrupt and an exception would
     give exit code 1, which means "not linearizable"."""
     try:
-        main(standalone_mode=False, **HELP)
+        main(prog_name=invocation.name("check-history"), standalone_mode=False, **HELP)
     except click.ClickException as error:
         if "--json" in sys.argv[1:]:
             click.echo(json.dumps({"error": error.format_message()}))
@@ -232,7 +233,3 @@ def run() -> None:
         traceback.print_exc()
         click.echo("check_history: this is an error in the checker, not a result", err=True)
         sys.exit(CHECKER_FAILED)
-
-
-if __name__ == "__main__":
-    run()

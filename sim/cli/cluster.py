@@ -1,12 +1,4 @@
-"""Commands for a cluster of real nodes on this machine: start it, cut its power, send it requests, check it. Nodes with a common
-power supply form a domain, such as A.
-
-    python scripts/cluster.py up
-    python scripts/cluster.py cut A
-    python scripts/cluster.py status
-
-Exit codes: 0 done, 1 a check or an operation failed, 2 bad input, 3 the cluster is not running or cannot be reached.
-"""
+"""`ridethrough cluster`: the list of its commands, and how it reports errors."""
 
 from __future__ import annotations
 
@@ -16,7 +8,7 @@ from typing import Final
 
 import click
 
-from sim import command_line
+from sim import command_line, invocation
 from sim.local.layout import FAILED, ClusterError
 
 COMMANDS: Final = {
@@ -35,17 +27,17 @@ COMMANDS: Final = {
 
 
 @click.group(cls=command_line.LazyGroup, modules=COMMANDS, context_settings={"max_content_width": 110})
-def cli() -> None:
+def main() -> None:
     """Run a cluster of real nodes on this machine, cut the power of its domains, and check its data.
 
     Exit codes: 0 done, 1 a check or an operation failed, 2 bad input, 3 the cluster is not running or does not answer.
     """
 
 
-def main() -> None:
+def start() -> None:
     """Run the command line. Every error is printed as one line on stderr, and with --json also as an object on stdout."""
     try:
-        code = cli.main(standalone_mode=False, **command_line.HELP)
+        code = main.main(prog_name=invocation.name("cluster"), standalone_mode=False, **command_line.HELP)
         sys.exit(code if isinstance(code, int) else 0)
     except ClusterError as error:
         _fail(str(error), error.code)
@@ -68,7 +60,3 @@ def _fail(text: str, code: int) -> None:
     if "--json" in sys.argv[1:]:
         click.echo(json.dumps({"error": line, "code": code}))
     sys.exit(code)
-
-
-if __name__ == "__main__":
-    main()

@@ -109,7 +109,7 @@ def check_before(before: Path, starts_nodes: bool) -> None:
     "--against",
     type=click.Path(path_type=Path),
     metavar="FOLDER",
-    help="use the running cluster in this folder (see `cluster.py up`); its model keeps what it learns from the load",
+    help="use the running cluster in this folder (see `ridethrough cluster up`); its model keeps what it learns from the load",
 )
 @click.option(
     "--before",
@@ -450,7 +450,3 @@ def clean(as_json: bool) -> None:
     except LinksError as error:
         fail(2, str(error), as_json)
     click.echo(json.dumps({"removed": names}) if as_json else "\n".join(names) or "no namespace was left behind")
-
-
-if __name__ == "__main__":
-    command_line.start(main, "drill.py")

@@ -1,4 +1,5 @@
-"""Shows a running cluster in a browser (`cluster.py dashboard`) or a terminal (`cluster.py top`), and plays back finished runs.
+"""Shows a running cluster in a browser (`ridethrough cluster dashboard`) or a terminal (`ridethrough cluster top`), and plays
+back finished runs.
 
 `board.Board` turns what is known about the nodes into frames, four a second. A frame is the state of the whole cluster at one
 moment, as plain data. There are two sources: `live` polls a running cluster, and `recording` reads the folder of a drill (a run

@@ -1,4 +1,4 @@
-"""The commands `dashboard` and `top` of `scripts/cluster.py`."""
+"""The commands `dashboard` and `top` of `ridethrough cluster`."""
 
 from __future__ import annotations
 

@@ -92,7 +92,7 @@ def play_back(run: Path, progress: Callable[[int], None] = lambda percent: None)
     been read, in percent. Raises ClusterError if the folder cannot be played back, or OSError."""
     samples, history = run / SAMPLES, run / HISTORY
     if not samples.is_file():
-        raise ClusterError(f"{run}: not the folder of a run (it has no {SAMPLES}); `drill.py run` makes one in runs/")
+        raise ClusterError(f"{run}: not the folder of a run (it has no {SAMPLES}); `ridethrough drill run` makes one in runs/")
     if samples.stat().st_size > MOST_BYTES:
         raise ClusterError(f"{samples}: larger than {MOST_BYTES >> 20} MiB; such a long run cannot be played back")
     try:

@@ -1,4 +1,4 @@
-"""The display of `cluster.py top`."""
+"""The display of `ridethrough cluster top`."""
 
 from __future__ import annotations
 

@@ -216,7 +216,7 @@ class Drill:
         self, client: Client, write_row: Callable[..., None], files: Sequence[TextIO | HistoryWriter]
     ) -> None:
         """Poll the status of all nodes until cancelled, and show the progress. Also flushes the run's `files` regularly, so that
-        `cluster.py dashboard` can follow the run."""
+        `ridethrough cluster dashboard` can follow the run."""
         async with trio.open_nursery() as nursery:
             for member in self.cluster.nodes:
                 nursery.start_soon(self._sample_node, member, client, write_row)

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from node.io.client_types import ClientError
+from sim import invocation
 from sim.drill.cluster import Cluster
 from sim.drill.judge import judge
 from sim.drill.live import Live, Watcher
@@ -56,7 +57,7 @@ def run(
     """
     if (scenario.workload.machine == "ranking") != (stream is not None):
         raise ScenarioError("a ranking machine needs training data, and no other machine can use it")
-    command = command or f"python scripts/drill.py run {scenario.name} --seed {seed} --world {world}"
+    command = command or f"{invocation.command('drill')} run {scenario.name} --seed {seed} --world {world}"
     if world == VIRTUAL:
         made = VirtualCluster(scenario, seed, folder, trace_messages=stream is None)
         _carry_out(made, scenario, stream, folder, seed, command, watcher)

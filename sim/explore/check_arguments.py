@@ -1,4 +1,4 @@
-"""Checks a command line of `scripts/partition.py` without running the command. Exits with 0 if the command line is valid."""
+"""Checks a command line of `ridethrough partition` without running the command. Exits with 0 if the command line is valid."""
 
 from __future__ import annotations
 

@@ -19,8 +19,9 @@ from typing import Any, Final, NoReturn
 import click
 from rich.console import Console
 
-from sim import native
-from sim.command_line import Names
+from node.io import plugins
+from sim import invocation, native
+from sim.command_line import HELP, Names
 from sim.explore import campaign as campaigns
 from sim.explore import engine as engines
 from sim.explore import native_choice, show
@@ -101,9 +102,7 @@ def _discard_output() -> None:
 
 @click.group(cls=Interruptible, help=__doc__)
 def main() -> None:
-    # Plugins may be in the current directory, as with `python -m`.
-    if "" not in sys.path and str(Path.cwd()) not in sys.path:
-        sys.path.append(str(Path.cwd()))
+    plugins.search_current_folder()
     signal.signal(signal.SIGTERM, interrupt)
 
 
@@ -287,6 +286,11 @@ def write_results(
         (folder / "summary.json").write_text(json.dumps(found, indent=1) + "\n", encoding="utf-8")
         say([f"all results are in {folder}"], as_json)
     return found
+
+
+def start() -> None:
+    """Run the command line. `Interruptible` handles what click does not."""
+    main(prog_name=invocation.name("partition"), **HELP)
 
 
 for command in (replay_, shrink, debug, mutants, sweep, exhaust, disk, twins, byzzfuzz):

@@ -1,5 +1,5 @@
-"""The lists printed by `partition.py list`: partition shapes, faults, oracles (checks that watch a simulated run), marks (rarely
-taken branches that are counted), protocols, state machines, and scenarios (scripted experiments)."""
+"""The lists printed by `ridethrough partition list`: partition shapes, faults, oracles (checks that watch a simulated run), marks
+(rarely taken branches that are counted), protocols, state machines, and scenarios (scripted experiments)."""
 
 from __future__ import annotations
 

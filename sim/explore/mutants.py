@@ -1,7 +1,7 @@
 """Mutants: copies of the project's source with one safeguard removed. Runs of a mutant show whether the checks notice that the
 safeguard is missing.
 
-The catalogue `tests/mutants/PROTOCOL/*.toml` consists of tables `[[mutant]]` with these keys:
+The catalogue `sim/mutants/PROTOCOL/*.toml` consists of tables `[[mutant]]` with these keys:
 
 - `name`; `removes`: the safeguard, in words; `bug`: the real bug that the mutant represents, or the paper or
   page that asks for the safeguard.
@@ -11,10 +11,10 @@ The catalogue `tests/mutants/PROTOCOL/*.toml` consists of tables `[[mutant]]` wi
 - `focus`: the name of a table in `focus.toml`, for mutants that show only under rare conditions. The table restricts which
   clusters, loads and faults are drawn from a seed. Or its key `instrument` selects the test method `twins` or `byzzfuzz` instead
   of the simulator (`explore`).
-- `check`, `label`, `witness`: only for mutants of the test harness itself (`tests/mutants/harness/PROTOCOL`). `check` says
+- `check`, `label`, `witness`: only for mutants of the test harness itself (`sim/mutants/harness/PROTOCOL`). `check` says
   what such a mutant breaks. `bite`: the simulated fault `label` has no effect any more. `caught`: the normal mutant `witness` is
   no longer caught. `by`: the oracle `label` (a check that watches the run) no longer reports the witness.
-- `probe`: only for mutants that run as real processes (`tests/mutants/local`): the test that must detect them (`sim.probes`).
+- `probe`: only for mutants that run as real processes (`sim/mutants/local`): the test that must detect them (`sim.probes`).
 - `protocol`: only in a file of the user's own (`read_own`), whose folder does not tell it. Default: `raft`.
 
 This module imports nothing that a mutant may change. Otherwise the original module would be loaded before the mutant can replace
@@ -31,18 +31,18 @@ from pathlib import Path
 from typing import Any, Final
 
 from sim.explore import conditions
+from sim.installation import ROOT
 from sim.typed_table import ScenarioError, read_toml, suggest
 
-ROOT: Final = Path(__file__).resolve().parents[2]
-CATALOGUE: Final = ROOT / "tests" / "mutants"
+CATALOGUE: Final = ROOT / "sim" / "mutants"
 SEEDS_FOLDER: Final = "partition-seeds-"
-"""Prefix of the temporary folder in which `partition.py replay N --mutant NAME` stores the plan (the description of the run) of
-seed N, as `seed-N.json`."""
+"""Prefix of the temporary folder in which `ridethrough partition replay N --mutant NAME` stores the plan (the description of the
+run) of seed N, as `seed-N.json`."""
 PROTOCOLS: Final = ("raft", "bft")
 LOCAL: Final = "local"
 """Used instead of a protocol's name, and as `Mutant.family`, for mutants that run as real processes, not in the simulator."""
 TABLES: Final = (*PROTOCOLS, LOCAL)
-"""The groups of mutants. `partition.py mutants` runs one group and prints a table of the results."""
+"""The groups of mutants. `ridethrough partition mutants` runs one group and prints a table of the results."""
 SAFETY, LIVENESS, ANY = "safety", "liveness", "any"
 """The purpose of a removed safeguard. `any`: unknown, because the mutant is a random change."""
 RANDOM: Final = "random:"
@@ -119,7 +119,7 @@ class Mutant:
     """The name in the call `sometimes(name)` in the safeguard's branch. The call counts how often the branch is taken. Empty:
     there is no such call."""
     focus: str = ""
-    """The focus with which it is run. Empty: runs are drawn as by `partition.py explore`."""
+    """The focus with which it is run. Empty: runs are drawn as by `ridethrough partition explore`."""
     witness: str = ""
     """Harness mutants only: the mutant of the family `core` that the harness, or its oracle `label`, then misses."""
     check: str = ""
@@ -177,7 +177,7 @@ def pick(names: Sequence[str], protocol: str = "") -> list[Mutant]:
             chosen.append(known[name])
         else:
             asked = f"mutants --protocol {protocol} --list" if protocol else "mutants --list"
-            hint = suggest(name, known, f"`partition.py {asked}` names them")
+            hint = suggest(name, known, f"`ridethrough partition {asked}` names them")
             raise MutantError(f"no mutant {name!r}; {hint}")
     return chosen
 
@@ -317,7 +317,7 @@ def mutate(mutants: Sequence[Mutant]) -> dict[str, str]:
             if count != 1:
                 raise MutantError(
                     f"{mutant.name}: the text that it replaces occurs {count} times in {edit.file}, not once. If the safeguard "
-                    f"was rewritten, update tests/mutants. It looks for:\n{edit.old}"
+                    f"was rewritten, update sim/mutants. It looks for:\n{edit.old}"
                 )
             texts[edit.file] = text.replace(edit.old, edit.new)
     return texts

@@ -1,5 +1,5 @@
-"""The command `partition.py mutants`, and the option `--mutant` for commands that run one seed. A mutant is a copy of the source
-with one safeguard removed (`sim.explore.mutants`)."""
+"""The command `ridethrough partition mutants`, and the option `--mutant` for commands that run one seed. A mutant is a copy of
+the source with one safeguard removed (`sim.explore.mutants`)."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from typing import Any, Final, NoReturn
 import click
 from click.core import ParameterSource
 
+from sim import installation, invocation
 from sim.command_line import Names
 from sim.explore import mutants_comparison as comparison
 from sim.explore import mutants_lockstep, mutants_random
@@ -133,6 +134,8 @@ def mutants(
         raise click.UsageError("--out works without --guided and --random; these print their results, with --json for programs")
     if count is not None and (protocol == LOCAL or names or shown or list_only or markdown):
         fail(NOT_WITH_RANDOM, as_json)
+    if not (installation.IS_CHECKOUT or names or shown or list_only or guided):
+        fail(installation.needs_checkout("running all mutants, or random ones,") + ". Single mutants run here, too", as_json)
     terms = Terms(first, seeds, stop, budget)
     try:
         if count is not None:
@@ -220,9 +223,10 @@ def _progress(what: Finding | Control) -> None:
 
 
 def with_mutant_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the option `--mutant` to a command of `partition.py` that has an argument `what` (a seed, or a plan, which describes
-    one run). With this option, the command runs in a new process, with the named mutants. A seed then stands for the plan that
-    the command `mutants` draws from it. If other options say what to draw, the seed stands for the plan that `explore` draws."""
+    """Add the option `--mutant` to a command of `ridethrough partition` that has an argument `what` (a seed, or a plan, which
+    describes one run). With this option, the command runs in a new process, with the named mutants. A seed then stands for the
+    plan that the command `mutants` draws from it. If other options say what to draw, the seed stands for the plan that `explore`
+    draws."""
 
     @click.option(
         "--mutant",
@@ -266,7 +270,8 @@ def rerun(names: Sequence[str], what: str, argv: Sequence[str], command: click.C
     known = next((mutant for mutant in chosen if mutant.family == "core"), chosen[0])
     if known.family == LOCAL:
         raise MutantError(
-            f"{known.name} is tested by a probe, without seeds. Run: python -m sim.probes {known.probe} --mutant {known.name}"
+            f"{known.name} is tested by a probe, without seeds. Run: "
+            f"{invocation.python()} -m sim.probes {known.probe} --mutant {known.name}"
         )
     focus = focus_of(known.protocol, known.focus)
     rest = without_mutants(argv[1:])

@@ -11,6 +11,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
+from sim import invocation
 from sim.explore.guided.corpus import load as load_plans
 from sim.explore.mutants import CORE, LOCAL, Mutant, MutantError, load, pick
 from sim.explore.mutants_findings import Terms
@@ -97,7 +98,7 @@ def save_plans(folder: Path, found: Sequence[Comparison]) -> Iterator[str]:
             folder.mkdir(parents=True, exist_ok=True)
             path = folder / f"{comparison.mutant.name}.json"
             path.write_text(comparison.guided.plan + "\n", encoding="utf-8")
-            yield f"scripts/partition.py replay {path} --on-crash go-on --mutant {comparison.mutant.name}"
+            yield f"{invocation.command('partition')} replay {path} --on-crash go-on --mutant {comparison.mutant.name}"
 
 
 def summary(found: Sequence[Comparison]) -> str:

@@ -17,9 +17,10 @@ from itertools import groupby
 from typing import Final
 
 from sim.explore.conditions import Change
-from sim.explore.mutants import CATALOGUE, ROOT, MutantError
+from sim.explore.mutants import MutantError
+from sim.installation import ROOT
 
-FOLDER: Final = CATALOGUE / "equivalent"
+FOLDER: Final = ROOT / "tests" / "mutants" / "equivalent"
 PAGE: Final = ROOT / "docs" / "reference" / "equivalent-changes.md"
 _INTRODUCTION: Final = """\
 # Changes of conditions that are no bugs

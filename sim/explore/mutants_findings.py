@@ -7,6 +7,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from sim import invocation
 from sim.explore.mutants import Mutant, focus_of
 from sim.explore.mutants_worker import HANGS, is_caught
 from sim.explore.statistics import until_first, wilson
@@ -70,8 +71,8 @@ class Finding:
     truncated: bool = False
     """Whether the time ran out before all seeds were run."""
     scope: str = ""
-    """If no seed caught the mutant: the scope in which `partition.py exhaust` found a violation. A scope is a small cluster in
-    which every order of events is tried."""
+    """If no seed caught the mutant: the scope in which `ridethrough partition exhaust` found a violation. A scope is a small
+    cluster in which every order of events is tried."""
     test: str = ""
     """The unit test that fails because of the mutant, if no run shows anything."""
     words: str = ""
@@ -82,13 +83,13 @@ class Finding:
     def replay(self) -> str:
         """The command that repeats the first detection. Empty if no seed or scope caught the mutant."""
         if self.scope:
-            return f"scripts/partition.py exhaust {self.scope} --mutant {self.mutant.name}"
+            return f"{invocation.command('partition')} exhaust {self.scope} --mutant {self.mutant.name}"
         if self.first is None:
             return ""
         names = f"--mutant {self.mutant.name}"
         if self.mutant.witness:
             names += f" --mutant {self.mutant.witness}"
-        return f"scripts/partition.py replay {self.first} {names}"
+        return f"{invocation.command('partition')} replay {self.first} {names}"
 
     @property
     def verdict(self) -> str:

@@ -19,7 +19,8 @@ from types import CodeType, ModuleType
 from typing import Any
 
 from sim.explore.conditions import watched
-from sim.explore.mutants import ROOT, Mutant, MutantError, mutate, pick, random_change
+from sim.explore.mutants import Mutant, MutantError, mutate, pick, random_change
+from sim.installation import ROOT
 
 
 class _Loader(importlib.machinery.SourceFileLoader):

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     Task = TwinsTask | FuzzTask
 
 _ORDER: Final = 0
-"""The seed that shuffles the scenarios of Twins. It is also the default of `partition.py twins`."""
+"""The seed that shuffles the scenarios of Twins. It is also the default of `ridethrough partition twins`."""
 _CRASH, _LIVENESS, _VIOLATION, _OK = "crash", "liveness", "violation", "ok"
 
 
@@ -65,7 +65,7 @@ def play(focus: dict[str, Any], seed: int) -> tuple[str, str, str, dict[str, int
 
 
 def words(focus: dict[str, Any], seed: int) -> list[str]:
-    """Returns the arguments for `partition.py` that replay a seed with full output."""
+    """Returns the arguments for `ridethrough partition` that replay a seed with full output."""
     from dataclasses import asdict
 
     task = _task(focus)

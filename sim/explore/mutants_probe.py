@@ -13,8 +13,9 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import Executor, as_completed
 from typing import Any, Final
 
-from sim.explore.mutants import ROOT, Mutant, MutantError, mutate
+from sim.explore.mutants import Mutant, MutantError, mutate
 from sim.explore.mutants_findings import Control, Finding, Terms
+from sim.installation import ROOT
 
 GRACE_S: Final = 15
 """Additional seconds for a probe to clean up after its own time limit."""

@@ -6,9 +6,9 @@ reports which values each drawn condition had in each run. So a mutant repeats o
 effect. All others would be the same as the control's.
 
 Unlike the mutants of the catalogue, a random mutant counts as caught by every kind of failed run, also by a crash. If no seed
-catches a mutant of the protocol itself, it also runs in the *scopes* of `partition.py exhaust`: small clusters whose reachable
-states are all visited. If nothing has caught a mutant, and its change is not known to be harmless, the unit tests run with it
-(`sim.explore.mutants_tests`).
+catches a mutant of the protocol itself, it also runs in the *scopes* of `ridethrough partition exhaust`: small clusters whose
+reachable states are all visited. If nothing has caught a mutant, and its change is not known to be harmless, the unit tests run
+with it (`sim.explore.mutants_tests`).
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import Any, Final
 
+from sim import invocation
 from sim.explore import mutants_equivalent
 from sim.explore.conditions import Change, Span
 from sim.explore.mutants import ANY, EXPLORE, RANDOM, Mutant, focuses, instrument_of, pick, random_change, show
@@ -54,7 +55,7 @@ class Fate:
     mutant: Mutant
     result: str = NOT_RUN
     by: str = ""
-    """What caught it: an oracle, a final check, `crash`, `hangs`, a scope of `partition.py exhaust`, or a unit test."""
+    """What caught it: an oracle, a final check, `crash`, `hangs`, a scope of `ridethrough partition exhaust`, or a unit test."""
     text: str = ""
     """The error that was reported, or why the mutant is equivalent."""
     replay: str = ""
@@ -126,7 +127,7 @@ class Draw:
     """Seeds of the general campaign. Each focus runs a twentieth of this number."""
     budget: float = 120.0
     scope_s: float = SCOPE_S
-    """Seconds for each scope of `partition.py exhaust`; 0: do not search."""
+    """Seconds for each scope of `ridethrough partition exhaust`; 0: do not search."""
 
     @property
     def names(self) -> list[str]:
@@ -158,8 +159,8 @@ def run_control(draw: Draw, pool: ThreadPoolExecutor, jobs: int) -> Control:
 
 def run_mutant(mutant: Mutant, draw: Draw, control: Control) -> Fate:
     """Repeat runs of the control with a mutant until one catches it or the time is up. If the change is in the protocol
-    itself, also search the scopes of `partition.py exhaust`. If nothing catches the mutant, run the unit tests, unless the change
-    is known to be no bug."""
+    itself, also search the scopes of `ridethrough partition exhaust`. If nothing catches the mutant, run the unit tests, unless
+    the change is known to be no bug."""
     change = random_change(mutant.name)
     relevant, evaluated = control.relevant(change)
     fate = Fate(mutant, SAME if evaluated else NOT_RUN, evaluated=evaluated)
@@ -170,7 +171,7 @@ def run_mutant(mutant: Mutant, draw: Draw, control: Control) -> Fate:
     # Each scope has its own time limit, so the seeds' limit does not apply.
     searches = run_order(draw.protocol, (), 1e9, scopes=draw.scope_s, **order) if searched and draw.scope_s else ()
     for row in chain(runs, searches):
-        # The control does not search the scopes of `partition.py exhaust`, so it has no hash for them.
+        # The control does not search the scopes of `ridethrough partition exhaust`, so it has no hash for them.
         known = control.hashes.get((row["focus"], row["seed"]))
         fate.cpu_s += row["cpu_s"]
         fate.runs += known is not None
@@ -199,9 +200,9 @@ def run_mutant(mutant: Mutant, draw: Draw, control: Control) -> Fate:
 def _replay(mutant: Mutant, row: Row, searched: bool = False) -> str:
     """Returns the command that repeats a run of a mutant, or the search of a scope."""
     if searched:
-        return f"scripts/partition.py exhaust {row['seed']} --mutant {mutant.name}"
+        return f"{invocation.command('partition')} exhaust {row['seed']} --mutant {mutant.name}"
     focus = f":{row['focus']}" if row["focus"] else ""
-    return f"scripts/partition.py replay {row['seed']} --mutant {mutant.name}{focus}"
+    return f"{invocation.command('partition')} replay {row['seed']} --mutant {mutant.name}{focus}"
 
 
 @dataclass(slots=True)

@@ -54,9 +54,9 @@ def campaign(
 
 
 def _run_core_mutant(mutant: Mutant, terms: Terms) -> Finding:
-    """Run a mutant of a protocol or a node. If no run shows anything, search the scopes of `partition.py exhaust`: small clusters
-    in which every order of events is tried. This is only done for safeguards of safety in the protocol itself. If nothing has
-    shown the mutant yet, run the unit tests, because some of them set up rare cases."""
+    """Run a mutant of a protocol or a node. If no run shows anything, search the scopes of `ridethrough partition exhaust`: small
+    clusters in which every order of events is tried. This is only done for safeguards of safety in the protocol itself. If
+    nothing has shown the mutant yet, run the unit tests, because some of them set up rare cases."""
     finding = run_mutant(mutant, terms)
     if not finding.found and mutant.purpose != LIVENESS and mutant.files[0].startswith(f"consensus/{mutant.protocol}/"):
         search_scopes(finding)

@@ -12,23 +12,24 @@ from typing import Any
 
 import click
 
-from sim.explore.mutants import ROOT, MutantError, pick
+from sim import invocation
+from sim.explore.mutants import MutantError, pick
 from sim.explore.mutants_import import without_mutants
 from sim.explore.output import fail
+from sim.installation import module_command
 
 
 def run_script(names: Sequence[str], argv: Sequence[str]) -> int:
-    """Run a command line (script first) with these mutants and without its `--mutant` options, in a new process: a mutant must be
-    applied before the code that it changes is imported. Returns the exit code. Raises MutantError for an unknown mutant."""
+    """Run a command line of `partition` (as in `sys.argv`) with these mutants and without its `--mutant` options, in a new
+    process: a mutant must be applied before the code that it changes is imported. Returns the exit code. Raises MutantError for
+    an unknown mutant."""
     chosen = pick(names)
-    script = str(Path(argv[0]).resolve())
-    words = ["-m", "sim.explore.mutants_import", ",".join(mutant.name for mutant in chosen), script, *without_mutants(argv[1:])]
-    paths = [str(ROOT), *filter(None, [os.environ.get("PYTHONPATH")])]
-    env = {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
+    script = [os.path.abspath(argv[0]), *([] if Path(argv[0]).name == invocation.SCRIPTS["partition"] else ["partition"])]
+    words = [",".join(mutant.name for mutant in chosen), *script, *without_mutants(argv[1:])]
     # Ctrl-C reaches both processes. The new one handles it; this one only waits.
     before = signal.signal(signal.SIGINT, lambda *_: None)
     try:
-        code = subprocess.run([sys.executable, *words], env=env, check=False).returncode
+        code = subprocess.run([*module_command("sim.explore.mutants_import"), *words], check=False).returncode
     finally:
         signal.signal(signal.SIGINT, before)
     click.echo(f"this was a mutant, without this safeguard: {'; '.join(mutant.removes for mutant in chosen)}", err=True)
@@ -36,8 +37,8 @@ def run_script(names: Sequence[str], argv: Sequence[str]) -> int:
 
 
 def add_mutant_option(command: click.Command) -> None:
-    """Add the option `--mutant` to a command of `partition.py` such as `twins`, which generates scenarios of its own instead of
-    the simulated runs that `explore` draws from seeds."""
+    """Add the option `--mutant` to a command of `ridethrough partition` such as `twins`, which generates scenarios of its own
+    instead of the simulated runs that `explore` draws from seeds."""
     run = command.callback
     assert run is not None
 

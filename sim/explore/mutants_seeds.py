@@ -16,15 +16,16 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
-from sim.explore.mutants import ROOT, SAFETY, Mutant, MutantError, focus_of
+from sim.explore.mutants import SAFETY, Mutant, MutantError, focus_of
 from sim.explore.mutants_findings import Control, Finding, Row, Terms
 from sim.explore.mutants_worker import MOST_HANGS
+from sim.installation import ROOT
 
 PATIENCE: Final = 20.0
 """Limit on the processor time of one seed, in seconds. A seed usually takes less than one second."""
 SCOPE_S: Final = 10.0
-"""Maximum number of seconds for the search of one scope of `partition.py exhaust`: a small cluster whose reachable states are all
-visited."""
+"""Maximum number of seconds for the search of one scope of `ridethrough partition exhaust`: a small cluster whose reachable
+states are all visited."""
 
 
 def seeds(
@@ -116,7 +117,8 @@ def run_mutant(mutant: Mutant, terms: Terms) -> Finding:
 
 
 def search_scopes(finding: Finding) -> None:
-    """Search the scopes of `partition.py exhaust` with the mutant of `finding`, and note the first violation in `finding`."""
+    """Search the scopes of `ridethrough partition exhaust` with the mutant of `finding`, and note the first violation in
+    `finding`."""
     name, protocol = finding.mutant.name, finding.mutant.protocol
     for row in run_order(protocol, [], 1e9, mutants=[name], scopes=SCOPE_S):
         if row["outcome"] == "violation":

@@ -15,9 +15,11 @@ import tempfile
 from collections.abc import Sequence
 from typing import Final
 
-from sim.explore.mutants import ROOT, MutantError
+from sim import installation
+from sim.explore.mutants import MutantError
 from sim.explore.mutants_import import activate
 from sim.explore.mutants_worker import MEMORY
+from sim.installation import ROOT
 
 TESTS: Final = (
     "tests/node", "--ignore=tests/node/io", "--ignore=tests/node/ranking", "tests/consensus",
@@ -34,6 +36,8 @@ def tests_of(protocol: str) -> tuple[str, ...]:
 def failing_test(mutant: str, seconds: float, tests: Sequence[str] = TESTS) -> str | None:
     """Returns the first test that fails because of a mutant, or an empty string if all pass. Returns None if the tests did not
     end in time. Raises MutantError if the test fails with the unchanged source, too."""
+    if not installation.IS_CHECKOUT:
+        raise MutantError(f"{mutant}: no run has caught it, and {installation.needs_checkout('going on')}")
     try:
         failed = _run(mutant, tests, seconds)
     except subprocess.TimeoutExpired:

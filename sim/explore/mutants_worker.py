@@ -129,7 +129,7 @@ def is_caught(row: dict[str, Any], purpose: str) -> bool:
 
     The mutant is caught if a check reported a violation. For a safeguard of liveness, a run without progress also counts, unless
     a node raised an exception. An exception alone does not count. For a random mutant (`any`), every run that did not pass
-    counts, because `partition.py explore` would report it.
+    counts, because `ridethrough partition explore` would report it.
     """
     if purpose == ANY:
         return bool(row["outcome"] != "ok")

@@ -24,6 +24,7 @@ from typing import Final
 
 from sim import native
 from sim.command_line import INTERRUPTED
+from sim.installation import module_command
 from sim.json_checks import read_text
 from sim.native import console
 from sim.native.build import CannotCompile, CompileError
@@ -94,7 +95,7 @@ def worth_compiling(words: Sequence[str]) -> bool:
 def _accepted(words: Sequence[str]) -> bool:
     """Whether the command accepts these arguments. This avoids compiling for minutes before a wrong option is reported. The check
     runs in a separate process, because it imports modules that should be compiled."""
-    asked = subprocess.run([sys.executable, "-m", "sim.explore.check_arguments", *words], capture_output=True, check=False)
+    asked = subprocess.run([*module_command("sim.explore.check_arguments"), *words], capture_output=True, check=False)
     return asked.returncode == 0
 
 

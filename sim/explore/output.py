@@ -1,4 +1,4 @@
-"""Output shared by the commands of `partition.py`. With --json, standard output carries only one JSON object."""
+"""Output shared by the commands of `ridethrough partition`. With --json, standard output carries only one JSON object."""
 
 from __future__ import annotations
 

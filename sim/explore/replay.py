@@ -10,10 +10,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from sim import invocation
 from sim.check.history import encode_operation
 from sim.explore.descriptions import plan_in_words
 from sim.explore.mutants import SEEDS_FOLDER
-from sim.explore.request import SCRIPT, Request, options_of_mutants
+from sim.explore.request import Request, options_of_mutants
 from sim.explore.worker import run_plan
 from sim.report import lanes, perfetto, terminal
 from sim.report.facts import RunFacts, Violation
@@ -74,7 +75,13 @@ def replay_line(request: Request, seed: int) -> str:
     if as_mutants and "--protocol" not in words:
         # With --mutant alone, a seed stands for the plan that the command `mutants` draws.
         words = ["--protocol", request.options.protocol, *words]
-    return f"{SCRIPT} {shlex.join(['replay', str(seed), *words, *as_mutants])}"
+    return f"{invocation.command('partition')} {shlex.join(['replay', str(seed), *words, *as_mutants])}"
+
+
+def as_command(line: str, command: str) -> str:
+    """Returns a line of `replay_line` or `plan_line` with another command in place of `replay`."""
+    program = invocation.command("partition")
+    return line.replace(f"{program} replay", f"{program} {command}", 1)
 
 
 def plan_line(request: Request, path: Path) -> str:
@@ -85,7 +92,7 @@ def plan_line(request: Request, path: Path) -> str:
         what = path.stem.removeprefix("seed-")
         if request.on_crash == "stop":  # with a seed and a mutant, this is not the default
             words += ["--on-crash", "stop"]
-    return f"{SCRIPT} {shlex.join(['replay', what, *words, *as_mutants])}"
+    return f"{invocation.command('partition')} {shlex.join(['replay', what, *words, *as_mutants])}"
 
 
 def replay(request: Request, plan: Plan, command: str) -> Replayed:

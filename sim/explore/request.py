@@ -24,7 +24,6 @@ from sim.virtual.timeline import Timeline
 from sim.virtual.trace import Trace
 from sim.virtual.world import World
 
-SCRIPT: Final = "python scripts/partition.py"
 HARNESS: Final = "harness"
 """Used in place of a check's name (`Result.oracle`) if an exception came from the test harness (the simulator, a fault or a
 check) and not from a node."""

@@ -1,5 +1,5 @@
-"""The commands `partition.py replay` and `partition.py shrink`. Both run one plan (the description of a simulated run), which is
-drawn from a seed or read from a file."""
+"""The commands `ridethrough partition replay` and `ridethrough partition shrink`. Both run one plan (the description of a
+simulated run), which is drawn from a seed or read from a file."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from sim.explore import show
 from sim.explore.descriptions import plan_in_words
 from sim.explore.mutants_command import with_mutant_option
 from sim.explore.output import fail, say
-from sim.explore.replay import Replayed, plan_line, replay, replay_line, verdict_lines, write
-from sim.explore.request import SCRIPT, Request, check, check_plan
+from sim.explore.replay import Replayed, as_command, plan_line, replay, replay_line, verdict_lines, write
+from sim.explore.request import Request, check, check_plan
 from sim.explore.shrink import HarnessFailed, Neighbour, NotFailing, Shrinker, Shrunk, Step, nearest_passing, signature
 from sim.explore.simplify import size
 from sim.explore.summary import EXIT_CRASH, EXIT_OK, EXITS
@@ -172,7 +172,7 @@ def shrink(what: str, out: Path | None, budget: float, as_json: bool, **asked: A
 
     with exit_on_error(as_json):
         plan, line = load_plan(what, request)
-        say([line.replace(f"{SCRIPT} replay", f"{SCRIPT} shrink"), *plan_in_words(plan)], as_json)
+        say([as_command(line, "shrink"), *plan_in_words(plan)], as_json)
         if out is not None:
             out.mkdir(parents=True, exist_ok=True)
         shrunk = Shrinker(request, budget, watch).shrink(plan)

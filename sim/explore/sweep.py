@@ -1,4 +1,5 @@
-"""The command `partition.py sweep`: tries every change of a condition that `mutants --random` can draw, with the unit tests.
+"""The command `ridethrough partition sweep`: tries every change of a condition that `mutants --random` can draw, with the unit
+tests.
 
 Twenty random mutants are a sample. A sweep shows whether any other sample could have a survivor.
 """
@@ -17,12 +18,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from sim import installation
 from sim.explore import conditions, mutants_equivalent
 from sim.explore.conditions import Change
-from sim.explore.mutants import ROOT, MutantError
+from sim.explore.mutants import MutantError
 from sim.explore.mutants_tests import tests_of
 from sim.explore.output import fail
 from sim.finite import Finite
+from sim.installation import ROOT
 
 if TYPE_CHECKING:
     from sim.explore.sweep_runner import Verdict
@@ -123,6 +126,8 @@ def sweep(
     tests/mutants/equivalent/ is no bug, and no test may fail because of it.
 
     Exit codes: 0 every change was noticed or is no bug, 1 otherwise, 2 bad input."""
+    if not installation.IS_CHECKOUT:
+        fail(installation.needs_checkout("sweep"), as_json)
     verdicts: list[Verdict] = []
 
     def found(verdict: Verdict) -> None:

@@ -27,8 +27,9 @@ import pytest
 
 from sim.explore import conditions
 from sim.explore.conditions import Change, Span
-from sim.explore.mutants import ROOT, MutantError
+from sim.explore.mutants import MutantError
 from sim.explore.mutants_worker import MEMORY
+from sim.installation import ROOT
 
 PATIENCE_S: Final = 1.0
 SLOWER: Final = 4

@@ -1,4 +1,4 @@
-"""The commands `import` and `export` of `scripts/cluster.py`."""
+"""The commands `import` and `export` of `ridethrough cluster`."""
 
 from __future__ import annotations
 

@@ -105,7 +105,7 @@ class ParquetTable:
         if find_spec("pyarrow") is None:
             raise UnreadableTable(
                 f"{path}: Parquet needs the package pyarrow, the optional extra `tables`: "
-                "pip install -c constraints.txt -e '.[tables]'; CSV needs no package"
+                "pip install pyarrow; CSV needs no package"
             )
         import pyarrow
         from pyarrow import parquet

@@ -1,4 +1,4 @@
-"""The command `drill.py incidents`: runs models of real outages, each in four configurations: one power feed or separate
+"""The command `ridethrough drill incidents`: runs models of real outages, each in four configurations: one power feed or separate
 feeds, with or without protections against overload. Shows the progress and prints a comparison."""
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from rich.console import Console
 from rich.progress import Progress
 from rich.table import Table
 
+from sim import invocation
 from sim.drill import run as drills
 from sim.drill.live import Live
 from sim.incidents import compare
@@ -37,7 +38,7 @@ def replay(
             raise ScenarioError(f"two of the incidents have the name {one.name}; the results of each need a name of their own")
     if world == drills.LOCAL and len(incidents) != 1:
         raise ScenarioError("with --world local, only one incident can be run at a time; name one, or use --world virtual")
-    command = " ".join(["python scripts/drill.py incidents", *chosen, f"--seed {seed} --world {world}"])
+    command = " ".join([invocation.command("drill"), "incidents", *chosen, f"--seed {seed} --world {world}"])
     if world == drills.LOCAL:
         (incident,) = incidents.values()
         played = {incident.name: _run_locally(incident, seed, folder, console)}

@@ -16,6 +16,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final
 
+from sim import invocation
 from sim.check.history import read_history
 from sim.check.verdict import exit_code
 from sim.drill import run as drills
@@ -107,7 +108,7 @@ def run_one(
     scenario = scenario_of(incident, configuration, after_s, off)
     folder.mkdir(parents=True, exist_ok=True)
     stream = training_data(incident, seed, after_s)
-    command = f"python scripts/drill.py incidents {shlex.quote(incident.asked)} --seed {seed} --world {world}"
+    command = f"{invocation.command('drill')} incidents {shlex.quote(incident.asked)} --seed {seed} --world {world}"
     verdict = drills.run(scenario, seed, folder, world=world, stream=stream, command=command, watcher=watcher)
     facts = json.loads((folder / "run.json").read_text(encoding="utf-8"))
     begin = facts["load_begin_us"]

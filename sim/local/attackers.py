@@ -20,6 +20,7 @@ from node.io.config import Member, TlsFiles
 from node.io.credentials import Credentials
 from node.io.frames import FrameStream, connect
 from node.ranking import commands, queries
+from sim.installation import module_command
 from sim.local.folder import Cluster, load
 from sim.workload.hostile import Attacker
 
@@ -48,7 +49,7 @@ class Attackers:
         return await self._start("burn", str(share))
 
     async def _start(self, *words: str) -> dict[str, Any]:
-        line = [sys.executable, "-m", "sim.local.attackers", str(self._cluster.folder), str(os.getpid()), *words]
+        line = [*module_command("sim.local.attackers"), str(self._cluster.folder), str(os.getpid()), *words]
         self._process = await trio.lowlevel.open_process(line, stdout=subprocess.PIPE)
         return {"pid": self._process.pid}
 

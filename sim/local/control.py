@@ -9,13 +9,13 @@ import os
 import signal
 import socket
 import subprocess
-import sys
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 import trio
 
+from sim.installation import module_command
 from sim.local.daemon import STATE_FILE, is_locked
 from sim.local.layout import FAILED, NOT_RUNNING, ClusterError
 from sim.local.process import is_alive, wait_gone
@@ -41,7 +41,7 @@ def start(folder: Path, *, die_with_parent: bool = False, node_command: Sequence
     if not folder.is_dir():
         raise ClusterError(f"{folder}: no such folder")
     read_end, write_end = os.pipe()
-    command = [sys.executable, "-m", "sim.local.daemon", str(folder), "--ready-fd", str(write_end)]
+    command = [*module_command("sim.local.daemon"), str(folder), "--ready-fd", str(write_end)]
     if die_with_parent:
         command += ["--die-with-parent", str(os.getpid())]
     if node_command is not None:

@@ -33,6 +33,7 @@ import trio
 from node.io import plugins
 from node.io.tuning import ask_for_short_slices
 from sim.exception_groups import first
+from sim.installation import module_command
 from sim.local import layout, namespaces, power_loss
 from sim.local.drill_marker import MARKER
 from sim.local.layout import FAILED, RELAY, USAGE, Cluster, ClusterError, Place
@@ -294,8 +295,8 @@ def node_command(template: list[str], folder: Path) -> Command:
     return command
 
 
-ADVERSARY: Final = [sys.executable, "-m", "sim.local.adversary"]
-DEFAULT_COMMAND: Final = [sys.executable, "-m", "node.io", "--config", "{config}"]
+ADVERSARY: Final = module_command("sim.local.adversary")
+DEFAULT_COMMAND: Final = [*module_command("node.io"), "--config", "{config}"]
 """Runs a node from the sources, without compiled modules."""
 
 

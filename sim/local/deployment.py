@@ -1,4 +1,4 @@
-"""Creates the files of a new Raft cluster that runs on several machines, for `cluster.py deploy`.
+"""Creates the files of a new Raft cluster that runs on several machines, for `ridethrough cluster deploy`.
 
 The folder has these parts:
 

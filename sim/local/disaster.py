@@ -1,4 +1,5 @@
-"""Backups of a local cluster, and recovery after nodes are lost for good: `cluster.py backup` and `cluster.py recover`.
+"""Backups of a local cluster, and recovery after nodes are lost for good: `ridethrough cluster backup` and `ridethrough cluster
+recover`.
 
 Both rebuild the state from the nodes' disks (`node.salvage`). A recovery creates a new cluster with this state. Raft only: a new
 BFT committee would have to trust a state that no quorum of the old one has signed."""

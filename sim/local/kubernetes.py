@@ -132,7 +132,7 @@ Then start the cluster. Clients must run in the same namespace.
 The last command is important. Without it, a node whose volume is lost would start with an empty journal. It has forgotten its
 votes, so the cluster could lose acknowledged writes.
 
-Certificates expire after two years. `cluster.py certificates renew --folder` with this folder renews them. Then run:
+Certificates expire after two years. `ridethrough cluster certificates renew --folder` with this folder renews them. Then run:
 
     kubectl apply -f {SECRETS} && kubectl rollout restart statefulset/{NAME}
 

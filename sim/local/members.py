@@ -100,9 +100,7 @@ def invite(folder: Path, host: str, replaced: str | None, learner: bool = False,
     says that the change may have begun."""
     deployed = deployment.load(folder)
     if deployed is None:
-        raise ClusterError(
-            f"{folder}: --host is only for clusters that cluster.py deploy has made; without it, the new node runs here"
-        )
+        raise ClusterError(f"{folder}: --host is only for clusters that `deploy` has made; without it, the new node runs here")
     with _alone(folder):
         _check_name(folder, replaced)
         if replaced is not None:

@@ -1,4 +1,4 @@
-"""The operations of `scripts/cluster.py` as functions that take and return plain data. Errors are raised as ClusterError."""
+"""The operations of `ridethrough cluster` as functions that take and return plain data. Errors are raised as ClusterError."""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
-"""Renews and revokes the TLS certificates of a cluster, for `scripts/cluster.py certificates`. The cluster is a local one, or one
-on several machines (`sim.local.deployment`). In the second case, the operator must then copy the changed files to these machines.
+"""Renews and revokes the TLS certificates of a cluster, for `ridethrough cluster certificates`. The cluster is a local one, or
+one on several machines (`sim.local.deployment`). In the second case, the operator must then copy the changed files to these
+machines.
 
 The functions raise ClusterError, except `first_end`. The cluster may be running or stopped, and certificates may have expired:
 only files are read and written. Running nodes notice the changes.

@@ -57,7 +57,7 @@ Then run as root on the host:
 and {deployment.http_port} (HTTP).
 
 Use this folder only once. If the host's disk is lost, the node must not start again with a copy of `data`, because it has
-forgotten its votes. Replace it by a node with a new name: `cluster.py replace {member.id} --host ADDRESS=DOMAIN`.
+forgotten its votes. Replace it by a node with a new name: `ridethrough cluster replace {member.id} --host ADDRESS=DOMAIN`.
 """
 
 
@@ -74,8 +74,8 @@ When all nodes run, delete the empty journals here, so that no node ever starts 
 
     rm -r nodes/*/data
 
-Certificates expire after two years. `cluster.py certificates renew --folder` with this folder renews them. Then copy them to
-each host; the running node reads them within seconds. After `certificates revoke`, copy revoked.txt in the same way.
+Certificates expire after two years. `ridethrough cluster certificates renew --folder` with this folder renews them. Then copy
+them to each host; the running node reads them within seconds. After `certificates revoke`, copy revoked.txt in the same way.
 
 {renewed}
 clients/default/   for programs that use the cluster

@@ -1,4 +1,4 @@
-"""Tables and messages that the commands of `scripts/cluster.py` print."""
+"""Tables and messages that the commands of `ridethrough cluster` print."""
 
 from __future__ import annotations
 

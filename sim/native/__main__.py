@@ -1,4 +1,4 @@
-"""Compile the simulator to C (the native build), so that partition.py runs twice as fast.
+"""Compile the simulator to C (the native build), so that simulations run twice as fast.
 
 Exit codes: 0 done, 1 compiling failed, or `status` found no up-to-date build, 2 bad input, 3 a program or file that compiling
 needs is missing.
@@ -29,7 +29,7 @@ def build_() -> None:
     try:
         click.echo(f"the native build is in {make()}")
     except CannotCompile as error:
-        click.echo(f"not compiled: {error}. partition.py runs without it, at half the speed", err=True)
+        click.echo(f"not compiled: {error}. Simulations run without it, at half the speed", err=True)
         sys.exit(CANNOT_COMPILE)
     except (CompileError, OSError) as error:
         click.echo(f"not compiled: {error}", err=True)
@@ -40,7 +40,7 @@ def build_() -> None:
 
 @main.command()
 def status() -> None:
-    """Show whether partition.py uses the native build, and if not, why."""
+    """Show whether simulations use the native build, and if not, why."""
     words = use()
     click.echo(words)
     sys.exit(0 if words == NATIVE else FAILED)

@@ -18,8 +18,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from sim.installation import IS_CHECKOUT, ROOT
 from sim.native.constructors import write_constructors
-from sim.native.modules import MODULES, ROOT, home, key, source
+from sim.native.modules import MODULES, home, key, source
 
 PACKAGES: Final = ("consensus", "node", "sim")
 TICK_S: Final = 0.5
@@ -40,7 +41,7 @@ def missing() -> str:
     """Returns what this machine lacks for compiling, or an empty string."""
     for name in ("mypyc", "setuptools"):
         if importlib.util.find_spec(name) is None:
-            return f"no {name}; `make native` installs it"
+            return f"no {name}; `{'make native' if IS_CHECKOUT else 'pip install mypy setuptools'}` installs it"
     command = os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc"
     compiler = shlex.split(str(command))[0]
     if shutil.which(compiler) is None:

@@ -13,7 +13,9 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
-from sim.native.modules import MODULES, ROOT, home, key
+from sim import invocation
+from sim.installation import IS_CHECKOUT, ROOT, module_command
+from sim.native.modules import MODULES, home, key
 
 NATIVE: Final = "native"
 """Returned by `use` if compiled modules are loaded. Any other result begins with `interpreted: ` and gives the reason."""
@@ -56,8 +58,8 @@ def node_program(root: Path = ROOT) -> list[str]:
     exists. It then handles about an eighth more updates a second."""
     folder = home(root) / key(root)
     if folder.is_dir() and NativeFinder(folder).complete:
-        return [sys.executable, "-m", "sim.native.node", str(folder)]
-    return [sys.executable, "-m", "node.io"]
+        return [*module_command("sim.native.node"), str(folder)]
+    return module_command("node.io")
 
 
 def use(root: Path = ROOT) -> str:
@@ -73,10 +75,14 @@ def use(root: Path = ROOT) -> str:
     folder = home(root) / key(root)
     if not folder.is_dir():
         if folder.parent.is_dir() and any(folder.parent.iterdir()):
-            return "interpreted: sources are newer than the native build; `make native` builds it again"
-        return "interpreted: there is no native build; `make native` makes one"
+            return f"interpreted: sources are newer than the native build; `{_how_to_build()}` builds it again"
+        return f"interpreted: there is no native build; `{_how_to_build()}` makes one"
     finder = NativeFinder(folder)
     if not finder.complete:
-        return f"interpreted: the native build in {folder} is incomplete; remove it, then `make native`"
+        return f"interpreted: the native build in {folder} is incomplete; remove it, then `{_how_to_build()}`"
     sys.meta_path.insert(0, finder)
     return NATIVE
+
+
+def _how_to_build() -> str:
+    return "make native" if IS_CHECKOUT else f"{invocation.python()} -m sim.native build"

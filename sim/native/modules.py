@@ -11,7 +11,8 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-ROOT: Final = Path(__file__).resolve().parents[2]
+from sim.installation import ROOT, cache_folder
+
 LEVEL_VARIABLE: Final = "RIDETHROUGH_NATIVE_LEVEL"
 """Environment variable with the optimisation level of the C compiler, 0 to 3. Tests of compiled modules do not need fast code;
 level 0 compiles in a third of the time."""
@@ -76,7 +77,7 @@ def level() -> str:
 def home(root: Path = ROOT) -> Path:
     """Returns the folder for builds with the current optimisation level. It has one subfolder per key; `build` keeps only the
     newest."""
-    return root / ".cache" / ("native" if level() == USUAL_LEVEL else f"native-{level()}")
+    return cache_folder(root) / ("native" if level() == USUAL_LEVEL else f"native-{level()}")
 
 
 def source(module: str) -> str:

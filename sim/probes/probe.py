@@ -6,7 +6,6 @@ import contextlib
 import http.client
 import os
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
@@ -23,13 +22,13 @@ from node.io.config import Address, Member, TlsFiles
 from node.io.metrics import PREFIX
 from node.protocol import Hello
 from sim.exception_groups import first
+from sim.installation import ROOT, module_command
 from sim.local import layout
 from sim.local.daemon import DEFAULT_COMMAND, PlatterDisks, node_command
 from sim.local.layout import HOST, Cluster
 from sim.local.process import stat_fields
 from sim.local.supervisor import Supervisor
 
-ROOT: Final = Path(__file__).resolve().parents[2]
 START_S: Final = 30.0
 """Longest time for the nodes to start."""
 
@@ -205,7 +204,7 @@ def command(mutants: Sequence[str], disk_mb: int = 0) -> list[str]:
     configuration file. `disk_mb`: see `Probe`."""
     line = DEFAULT_COMMAND
     if mutants:
-        hook = [sys.executable, "-m", "sim.explore.mutants_import", ",".join(mutants)]
+        hook = [*module_command("sim.explore.mutants_import"), ",".join(mutants)]
         line = [*hook, str(ROOT / "node" / "io" / "__main__.py"), "--config", "{config}"]
     if disk_mb:
         line = [*_OWN_MOUNTS, "sh", "-c", _SMALL_DISK, "sh", "{config}", str(disk_mb), *line]

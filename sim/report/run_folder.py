@@ -71,7 +71,7 @@ def _why_not_a_run(folder: Path) -> str:
     if not folder.is_dir():
         return f"{folder} is not a folder; give the folder of a run, such as runs/20260131-120000-quick-1"
     if (folder / "hashes.txt").exists():
-        return f"{folder} has the results of a campaign of `partition.py explore`, not of a drill"
+        return f"{folder} has the results of a campaign of `ridethrough partition explore`, not of a drill"
     inside = sorted(path.parent for path in folder.glob("*/" + VERDICT))
     if inside:
         return f"{folder} is not the folder of a run, but contains such folders, for example {inside[0]}"

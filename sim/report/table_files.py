@@ -31,10 +31,7 @@ def check_formats(formats: Sequence[str]) -> None:
     if not formats:
         raise TableError(f"no format was given; choose {' or '.join(FORMATS)}, or both with a comma")
     if PARQUET in formats and find_spec("pyarrow") is None:
-        raise TableError(
-            "Parquet needs the package pyarrow, the optional extra `tables`: pip install -c constraints.txt -e '.[tables]'; "
-            "CSV needs nothing"
-        )
+        raise TableError("Parquet needs the package pyarrow, the optional extra `tables`: pip install pyarrow; CSV needs nothing")
 
 
 def columns(row: type[Any]) -> dict[str, tuple[type, bool]]:

@@ -131,6 +131,6 @@ def run(plan: Plan) -> Result:
         schedule = "\n".join(f"  {fault}" for fault in plan.schedule) or "  no faults"
         raise AssertionError(
             f"{result.outcome} at {result.at / 1e6:.3f} s, says {result.oracle}: {result.text}\n"
-            f"schedule of seed {plan.seed}:\n{schedule}\nthe plan, for `partition.py replay FILE`:\n{dumps(plan)}"
+            f"schedule of seed {plan.seed}:\n{schedule}\nthe plan, for `ridethrough partition replay FILE`:\n{dumps(plan)}"
         )
     return result

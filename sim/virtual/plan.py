@@ -97,7 +97,7 @@ def loads(text: str, where: str = "plan") -> Plan:
         raise ScheduleError(f"{where}: the JSON cannot be read: {error}") from None
     given = values.pop("format", None) if isinstance(values, dict) else None
     if type(given) is not int or given != FORMAT:
-        raise ScheduleError(f"{where}: not a plan of format {FORMAT}; `partition.py replay SEED --save FILE` writes one")
+        raise ScheduleError(f"{where}: not a plan of format {FORMAT}; `ridethrough partition replay SEED --save FILE` writes one")
     known = {item.name for item in dataclasses.fields(Plan)}
     unknown = sorted(set(values) - known)
     if unknown:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib.util
 import json
 import shutil
 from collections.abc import Callable
@@ -16,6 +15,7 @@ from click.testing import CliRunner
 
 from node.io import certificates, renewal
 from node.io.revocation import read_revoked
+from sim.cli.cluster import main as cluster_command
 from sim.local import layout, renewing
 from sim.local.layout import ClusterError
 
@@ -38,15 +38,9 @@ def folder(made: Path, tmp_path: Path) -> Path:
 
 @pytest.fixture
 def run(folder: Path) -> Run:
-    spec = importlib.util.spec_from_file_location("script", Path(__file__).parents[2] / "scripts" / "cluster.py")
-    assert spec is not None
-    assert spec.loader is not None
-    script = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(script)
-
     def call(*args: str) -> str:
         """Returns the output of `certificates ARGS`. Raises the exception of the command."""
-        done = CliRunner(env={"RIDETHROUGH_CLUSTER": str(folder)}).invoke(script.cli, ["certificates", *args])
+        done = CliRunner(env={"RIDETHROUGH_CLUSTER": str(folder)}).invoke(cluster_command, ["certificates", *args])
         if done.exception is not None:
             raise done.exception
         return done.output

@@ -86,11 +86,11 @@ def test_the_hints_of_recover_name_its_source_and_its_target_and_no_other_cluste
     elsewhere = Cli(tmp_path / "elsewhere")
     for other in ((), ("--folder", "other")):
         refused = elsewhere.inside("recover", str(cli.folder), "new", *other, code=2).stderr
-        assert f" cluster.py down --folder {cli.folder}`" in refused
+        assert f"/cluster.py down --folder {cli.folder}`" in refused
     source, target = layout.create(tmp_path / "old", 1, 1).folder, str(tmp_path / "new")
     for _ in range(2):  # the second time, the target exists already
         done = elsewhere.inside("recover", str(source), target, "--nodes", "1", code=2 * Path(target).exists())
-        assert f" cluster.py up --folder {target}`" in done.stdout + done.stderr
+        assert f"/cluster.py up --folder {target}`" in done.stdout + done.stderr
 
 
 def test_all_domains_can_be_cut_and_restored_with_one_command(cli: Cli) -> None:
@@ -212,7 +212,7 @@ def test_up_says_how_to_replace_a_node_whose_disk_was_wiped_and_which_options_ha
     shutil.rmtree(cluster.node_folder("n2") / "data")
     try:
         warned = cli.inside("up", "--nodes", "5", "--domains", "3").stderr
-        assert " cluster.py replace n2`" in warned
+        assert "/cluster.py replace n2`" in warned
         assert "--nodes is only for a new cluster; this one has 3 nodes" in warned
         assert "--domains" not in warned
     finally:

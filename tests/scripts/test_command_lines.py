@@ -12,7 +12,7 @@ import pytest
 import trio
 from script_inside import run_inside
 
-from sim import command_line
+from sim import command_line, invocation
 from sim.local import control, layout
 from sim.local.process import is_alive
 
@@ -75,12 +75,13 @@ def test_commands_in_a_message_are_completed_so_that_they_can_be_run(monkeypatch
     monkeypatch.chdir(ROOT)
     monkeypatch.setattr(sys, "argv", ["scripts/cluster.py", "kill", "n1"])
     monkeypatch.setattr(sys, "executable", str(ROOT / ".venv/bin/python"))
+    monkeypatch.setenv("PATH", "")
     program = ".venv/bin/python scripts/cluster.py"
     for text, expected in (
         (
-            "`start n1`, `cluster.py up` or `x` and `-n`",
+            "`start n1`, `ridethrough cluster up` or `x` and `-n`",
             f"`{program} start n1 --folder 'a b'`, `{program} up --folder 'a b'` or `x` and `-n`",
         ),
         ("`up --folder c`", f"`{program} up --folder c`"),
     ):
-        assert command_line.runnable(text, ("start", "up"), ["--folder", "a b"]) == expected
+        assert invocation.runnable(text, ("start", "up"), ["--folder", "a b"]) == expected

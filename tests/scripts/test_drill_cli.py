@@ -4,11 +4,9 @@ process may be left behind."""
 from __future__ import annotations
 
 import errno
-import importlib.util
 import json
 import subprocess
 import sys
-import types
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +14,7 @@ import pytest
 from click.testing import CliRunner
 from script_inside import run_inside
 
+from sim.cli.drill import main as drill_command
 from sim.drill import run as drills
 
 ROOT = Path(__file__).parents[2]
@@ -138,7 +137,7 @@ def test_an_unusable_output_folder_is_reported_before_anything_starts(tmp_path: 
     letter.write_text("dear")
     for out, words in ((letter, "not a directory"), (letter / "run", "not a directory"), (tmp_path, "not empty")):
         done = CliRunner().invoke(
-            script().main, ["run", "quick", "--synthetic", "--out", str(out), "--json"]
+            drill_command, ["run", "quick", "--synthetic", "--out", str(out), "--json"]
         )  # fmt: skip
         assert done.exit_code == 2, done.output
         assert words in json.loads(done.stdout)["error"]
@@ -150,7 +149,7 @@ def test_a_power_cut_of_an_unknown_domain_is_refused_before_anything_starts(tmp_
     plan, out = tmp_path / "cut.toml", tmp_path / "run"
     plan.write_text(CUT.replace("leader", "Z"), encoding="utf-8")
     done = CliRunner().invoke(
-        script().main, ["run", str(plan), "--synthetic", "--out", str(out), "--json"]
+        drill_command, ["run", str(plan), "--synthetic", "--out", str(out), "--json"]
     )  # fmt: skip
     assert done.exit_code == 2, done.output
     assert "domain must be one of" in json.loads(done.stdout)["error"]
@@ -226,21 +225,12 @@ def test_a_drill_with_a_partition_counts_the_dropped_bytes_and_is_checked_with_a
     assert left_behind(out) == []
 
 
-def script() -> types.ModuleType:
-    spec = importlib.util.spec_from_file_location("drill_script", ROOT / "scripts/drill.py")
-    assert spec is not None
-    assert spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
-
-
 def test_the_same_scenario_runs_on_virtual_time_and_its_folder_can_be_exported_and_compared(tmp_path: Path) -> None:
     plan = tmp_path / "cut.toml"
     plan.write_text(PARTITION, encoding="utf-8")
     out = tmp_path / "run"
     arguments = ["run", str(plan), "--world", "virtual", "--seed", "5", "--out", str(out), "--json"]
-    done = CliRunner().invoke(script().main, arguments)
+    done = CliRunner().invoke(drill_command, arguments)
     assert done.exit_code == 0, done.output
     verdict = json.loads(done.stdout)
     (fault,) = verdict["faults"]
@@ -250,22 +240,22 @@ def test_the_same_scenario_runs_on_virtual_time_and_its_folder_can_be_exported_a
     assert "messages never arrived" in done.stderr
     assert "dropped messages" in Path(verdict["report"]).read_text(encoding="utf-8")
     assert Path(verdict["lanes"]).read_text(encoding="utf-8").startswith("<!doctype html>")
-    exported = CliRunner().invoke(script().main, ["export", str(out), "--json"])
+    exported = CliRunner().invoke(drill_command, ["export", str(out), "--json"])
     rows = json.loads(exported.stdout)["rows"]
     assert (rows["run"], rows["faults"]) == (1, 1)
     assert min(rows["operations"], rows["samples"], rows["events"]) > 10
-    compared = CliRunner().invoke(script().main, ["compare", str(out), str(out), "--json"])
+    compared = CliRunner().invoke(drill_command, ["compare", str(out), str(out), "--json"])
     found = json.loads(compared.stdout)
     assert (found["comparable"], found["settings"], found["checks"]) == (True, [], [])
     assert all(row["values"][0] == row["values"][1] for row in found["figures"])
-    alone = CliRunner().invoke(script().main, ["compare", str(out)])
+    alone = CliRunner().invoke(drill_command, ["compare", str(out)])
     assert (alone.exit_code, "at least two runs" in alone.stderr) == (2, True)
 
 
 def test_a_scenario_that_the_virtual_world_cannot_run_exits_with_two_and_says_why(tmp_path: Path) -> None:
     plan = tmp_path / "reserved.toml"
     plan.write_text(PARTITION.replace("[cluster]", "[cluster]\nstorage = { reserve_bytes = 9 }"), encoding="utf-8")
-    done = CliRunner().invoke(script().main, ["run", str(plan), "--world", "virtual", "--out", str(tmp_path / "run"), "--json"])
+    done = CliRunner().invoke(drill_command, ["run", str(plan), "--world", "virtual", "--out", str(tmp_path / "run"), "--json"])
     assert done.exit_code == 2
     assert "'reserve_bytes' is no setting of simulated runs; known settings: snapshot_bytes" in done.output
 
@@ -279,7 +269,7 @@ def test_if_the_disk_fills_up_the_run_was_not_possible(tmp_path: Path, monkeypat
     monkeypatch.setattr(drills.Drill, "run", full if during == "run" else lambda drill: None)
     monkeypatch.setattr(drills, "draw", lambda *_: None)
     monkeypatch.setattr(drills, "judge", full)
-    done = CliRunner().invoke(script().main, ["run", "bridge", "--world", "virtual", "--out", str(tmp_path / "run")])
+    done = CliRunner().invoke(drill_command, ["run", "bridge", "--world", "virtual", "--out", str(tmp_path / "run")])
     assert done.exit_code == 3
     assert "no space left on device" in done.stderr.lower()
 

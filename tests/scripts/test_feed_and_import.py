@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import csv
-import importlib.util
 import io
 import json
 import random
@@ -27,6 +26,7 @@ from node.ranking.ids import stored
 from node.ranking.queries import MODEL, POPULARITY
 from sim.check.audit import ArchivedLog
 from sim.check.replicated import NodeState
+from sim.cli.cluster import start
 from sim.import_export.interactions import CHUNK, Interaction, InteractionFile
 from sim.local import layout, operate
 from sim.local.control import Control
@@ -49,16 +49,11 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 def run(cluster: Cluster, *args: str) -> Any:
     """Run a command of scripts/cluster.py in this process. Returns its JSON output."""
-    spec = importlib.util.spec_from_file_location("cluster_script", ROOT / "scripts" / "cluster.py")
-    assert spec is not None
-    assert spec.loader is not None
-    script = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(script)
     out, err = io.StringIO(), io.StringIO()
     with pytest.MonkeyPatch.context() as patch, contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
         patch.setattr(sys, "argv", ["cluster.py", *args, "--folder", str(cluster.folder), "--json"])
         with pytest.raises(SystemExit) as end:
-            script.main()
+            start()
     assert not end.value.code, err.getvalue()
     return json.loads(out.getvalue())
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import csv
-import importlib.util
 import json
 import os
 import re
@@ -19,6 +18,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from sim.explore import summary
+from sim.explore.command import main as partition_command
 from sim.explore.request import Request
 from sim.explore.summary import Summary
 
@@ -41,16 +41,11 @@ def partition(*arguments: str, cwd: Path, **more: str) -> subprocess.CompletedPr
 @pytest.fixture
 def cli(monkeypatch: pytest.MonkeyPatch) -> Callable[..., Result]:
     """Runs commands in this process, for those that run no simulation. A new process needs a second to start."""
-    spec = importlib.util.spec_from_file_location("partition_script", SCRIPT)
-    assert spec is not None
-    assert spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
     monkeypatch.setattr(signal, "signal", lambda number, handler: None)
     monkeypatch.setattr(sys, "path", list(sys.path))
 
     def run(*arguments: str) -> Result:
-        result = CliRunner().invoke(module.main, list(arguments))
+        result = CliRunner().invoke(partition_command, list(arguments))
         assert result.exception is None or isinstance(result.exception, SystemExit), result.exception
         return result
 
@@ -106,7 +101,7 @@ def test_after_a_violation_the_exit_status_is_one_and_there_are_a_report_and_a_c
     for name in ("plan.json", "result.json", "plan.txt", "history.jsonl", "trace.txt", "trace.json.gz", "report.html"):
         assert (report.parent / name).stat().st_size > 0, name
     words = first["replay"].split()
-    assert words[:3] == ["python", "scripts/partition.py", "replay"]
+    assert words[1:3] == [str(SCRIPT), "replay"]
     again = partition(*words[2:], "--json", cwd=tmp_path)
     assert again.returncode == 1
     assert {key: found_in(again)[key] for key in ("oracle", "text", "at")} == {

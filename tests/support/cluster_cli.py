@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import importlib.util
 import io
 import json
 import os
@@ -14,20 +13,10 @@ from typing import Any
 
 import pytest
 
+from sim.cli import cluster
+
 ROOT = Path(__file__).parents[2]
 STANDIN = json.dumps([sys.executable, str(ROOT / "tests" / "sim" / "local" / "standin.py"), "{config}"])
-
-
-def _load_script() -> Any:
-    spec = importlib.util.spec_from_file_location("cluster_script", ROOT / "scripts" / "cluster.py")
-    assert spec is not None
-    assert spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
-
-
-script = _load_script()
 
 
 class Cli:
@@ -35,7 +24,7 @@ class Cli:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.program = "cluster.py"
+        self.program = str(ROOT / "scripts" / "cluster.py")
 
     def __call__(self, *args: str, code: int = 0) -> subprocess.CompletedProcess[str]:
         done = subprocess.run(
@@ -59,7 +48,7 @@ class Cli:
             patch.setattr(sys, "argv", [self.program, *args])
             patch.setenv("RIDETHROUGH_CLUSTER", str(self.folder))
             with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err), pytest.raises(SystemExit) as end:
-                script.main()
+                cluster.start()
         done = subprocess.CompletedProcess(args, int(end.value.code or 0), out.getvalue(), err.getvalue())
         assert done.returncode == code, (args, done.returncode, done.stdout, done.stderr)
         return done

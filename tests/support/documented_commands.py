@@ -4,7 +4,7 @@ page shows."""
 from __future__ import annotations
 
 import argparse
-import importlib.util
+import importlib
 import os
 import re
 import runpy
@@ -23,6 +23,7 @@ from unittest.mock import patch
 import click
 from script_inside import run_inside
 
+from sim.cli.launch import TOOLS
 from sim.command_line import HELP
 from sim.local.control import Control
 from sim.local.folder import load
@@ -156,12 +157,7 @@ def _parse_click(command: click.Command, name: str, arguments: Sequence[str], pa
 
 @cache
 def _command_of(script: str) -> click.Command:
-    spec = importlib.util.spec_from_file_location(f"documented_{Path(script).stem}", ROOT / script)
-    assert spec is not None, script
-    assert spec.loader is not None, script
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    command = module.cli if hasattr(module, "cli") else module.main
+    command = importlib.import_module(TOOLS[Path(script).stem.replace("_", "-")].module).main
     assert isinstance(command, click.Command)
     return command
 

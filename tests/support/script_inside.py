@@ -22,7 +22,7 @@ def run_inside(
     err = out if together else io.StringIO()
     with pytest.MonkeyPatch.context() as patch:
         patch.chdir(folder)
-        patch.setattr(sys, "argv", [script, *arguments])
+        patch.setattr(sys, "argv", [f"scripts/{script}", *arguments])
         patch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
         with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
             try:

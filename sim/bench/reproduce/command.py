@@ -1,4 +1,4 @@
-"""The command `reproduce` of `scripts/bench.py`."""
+"""The command `reproduce` of `ridethrough bench`."""
 
 from __future__ import annotations
 

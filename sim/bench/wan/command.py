@@ -1,4 +1,4 @@
-"""The command `wan` of `scripts/bench.py`."""
+"""The command `wan` of `ridethrough bench`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The command `partition.py debug`."""
+"""The command `ridethrough partition debug`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from sim.explore.debug.language import CommandError
 from sim.explore.descriptions import plan_in_words
 from sim.explore.mutants_command import with_mutant_option
 from sim.explore.output import fail, say
-from sim.explore.request import SCRIPT
+from sim.explore.replay import as_command
 from sim.explore.single_run import exit_on_error, load_plan
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ def debug(what: str, commands: tuple[str, ...], as_json: bool, **asked: Any) -> 
     with exit_on_error(as_json):
         plan, line = load_plan(what, request)
         session = Session(request, plan)
-    say([line.replace(f"{SCRIPT} replay", f"{SCRIPT} debug"), *plan_in_words(plan)], as_json)
+    say([as_command(line, "debug"), *plan_in_words(plan)], as_json)
     try:
         if commands:
             _run_script(session, commands, as_json)

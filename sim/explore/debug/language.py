@@ -205,7 +205,7 @@ def condition(words: list[str], names: Names) -> Condition:
     sought = " ".join(rest)
     if kind == "mark" and sought and not any(sought in mark for mark in names.marks):
         raise CommandError(
-            f"no mark contains {shown(sought)}; {suggest(sought, names.marks, '`partition.py list marks` has all')}"
+            f"no mark contains {shown(sought)}; {suggest(sought, names.marks, '`ridethrough partition list marks` has all')}"
         )
     return Occurrence(kind, party, sought)
 

@@ -1,4 +1,4 @@
-"""The command `partition.py exhaust`."""
+"""The command `ridethrough partition exhaust`."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Stores plans in a folder, so that later campaigns and other machines can use them. A plan describes one simulated run.
 
-Each plan is a JSON file, as `partition.py replay SEED --save FILE` writes it, so it can also be replayed. Its name is a hash of
-its content. So two folders are merged by copying the files of one into the other.
+Each plan is a JSON file, as `ridethrough partition replay SEED --save FILE` writes it, so it can also be replayed. Its name is a
+hash of its content. So two folders are merged by copying the files of one into the other.
 """
 
 from __future__ import annotations

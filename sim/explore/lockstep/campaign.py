@@ -102,7 +102,7 @@ class Tally:
         return reasons
 
     def exit_code(self, liars: bool) -> int:
-        """Returns the exit code, as for `partition.py explore`."""
+        """Returns the exit code, as for `ridethrough partition explore`."""
         if set(self.found) - {CRASH, TERMINATION}:
             return EXIT_VIOLATION
         if self.found:

@@ -1,5 +1,5 @@
-"""The commands `partition.py twins` and `partition.py byzzfuzz`, which test the BFT protocol with two published methods. In each
-round of this protocol, one node proposes a block and all nodes vote on it."""
+"""The commands `ridethrough partition twins` and `ridethrough partition byzzfuzz`, which test the BFT protocol with two published
+methods. In each round of this protocol, one node proposes a block and all nodes vote on it."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from typing import Any, Final, NoReturn
 import click
 
 from consensus.bft.committee import Committee, CommitteeError
+from sim import invocation
 from sim.explore.engine import cores
 from sim.explore.lockstep import byzzfuzz as fuzzing
 from sim.explore.lockstep import campaign as campaigns
@@ -23,7 +24,7 @@ from sim.explore.lockstep.fuzz import SCOPES
 from sim.explore.lockstep.lockstep import Played
 from sim.explore.lockstep.scenarios import Order, ScenarioError, Space
 from sim.explore.output import fail, say
-from sim.explore.request import SCRIPT, options_of_mutants
+from sim.explore.request import options_of_mutants
 from sim.finite import Finite
 
 USUAL: Final = 1_000
@@ -165,7 +166,7 @@ def twins(
     ]
     totals = {"total": space.total, "total_told_apart": space.plain_total}
     facts = {**asdict(shape), "seed": seed, "first": first, **totals}
-    line = " ".join([SCRIPT, "twins", *map(str, words)])
+    line = " ".join([invocation.command("partition"), "twins", *map(str, words)])
     asked = Asked(TwinsTask(shape, seed), beginning, facts, line, "scenario", doubled > 0)
     if number is not None:
         run_one(asked, number, as_json)
@@ -223,7 +224,7 @@ def byzzfuzz(
         *options_of_mutants(),
         "--seed",
     ]
-    line = " ".join([SCRIPT, "byzzfuzz", *map(str, words)])
+    line = " ".join([invocation.command("partition"), "byzzfuzz", *map(str, words)])
     asked = Asked(FuzzTask(shape), beginning, {**asdict(shape), "first": first}, line, "seed", True)
     if number is not None:
         run_one(asked, number, as_json)

@@ -1,4 +1,4 @@
-"""The command `partition.py disk`."""
+"""The command `ridethrough partition disk`."""
 
 from __future__ import annotations
 

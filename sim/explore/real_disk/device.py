@@ -7,13 +7,13 @@ import mmap
 import os
 import shutil
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
 from sim.explore.real_disk.system_calls import Loop, loop_device, memory_file, mount, private_mounts, unmount
+from sim.installation import module_command
 
 SIZE: Final = 16 << 20
 """Size of the disk in bytes. ext4 needs about 8 MiB to have a journal."""
@@ -94,7 +94,7 @@ def device(folder: Path) -> Iterator[Device]:
         # Without blocks that are reserved for root (-m 0), the disk can be filled completely.
         options = ["-q", "-F", "-t", "ext4", "-b", "4096", "-m", "0"]
         subprocess.run([program, *options, f"/proc/self/fd/{image}"], pass_fds=[image], check=True)
-        command = [sys.executable, "-m", "sim.explore.real_disk.recorder", str(image), str(log), str(disk)]
+        command = [*module_command("sim.explore.real_disk.recorder"), str(image), str(log), str(disk)]
         recorder = subprocess.Popen(command, pass_fds=[image, log])
         stack.callback(recorder.wait)
         while disk.stat().st_size != SIZE:

@@ -1,4 +1,4 @@
-"""What all commands of `scripts/cluster.py` share: the options --folder and --json, and how they print."""
+"""What all commands of `ridethrough cluster` share: the options --folder and --json, and how they print."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import click
 
-from sim import command_line
+from sim import invocation
 from sim.local import tables
 from sim.local.layout import ClusterError
 
@@ -70,10 +70,10 @@ def show(grid: tables.Grid) -> None:
 
 
 def runnable(text: str) -> str:
-    """Complete commands in backquotes with the name of the script and, unless it is the default, the folder."""
+    """Complete commands in backquotes with the name of the program and, unless it is the default, the folder."""
     context = click.get_current_context()
     group = context.find_root().command
     assert isinstance(group, click.Group)
     folder = context.params.get("place") or context.params["folder"]
     usual = folder == Path(os.environ.get(FOLDER_VARIABLE) or DEFAULT_FOLDER)
-    return command_line.runnable(text, group.list_commands(context), () if usual else ("--folder", str(folder)))
+    return invocation.runnable(text, group.list_commands(context), () if usual else ("--folder", str(folder)))

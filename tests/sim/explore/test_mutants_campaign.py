@@ -17,7 +17,7 @@ import pytest
 from click.testing import CliRunner
 
 from sim.explore import mutants_check, mutants_run, replay
-from sim.explore.mutants import ROOT, SEEDS_FOLDER, Mutant, MutantError, load, pick
+from sim.explore.mutants import SEEDS_FOLDER, Mutant, MutantError, load, pick
 from sim.explore.mutants_check import run_harness_mutant
 from sim.explore.mutants_command import mutants, plan_text, rerun
 from sim.explore.mutants_findings import Finding, Terms
@@ -26,6 +26,7 @@ from sim.explore.mutants_table import line, markdown
 from sim.explore.mutants_worker import plan_of
 from sim.explore.request import Request
 from sim.explore.single_run import replay_, shrink
+from sim.installation import ROOT
 from sim.virtual import plan as plans
 
 MUTANTS = load()
@@ -48,7 +49,7 @@ def test_an_easy_mutant_is_caught_by_an_oracle_within_few_seeds(name: str, oracl
     assert list(finding.by) == [oracle]
     assert finding.detections == 2
     assert finding.crashes == 0
-    assert finding.replay == f"scripts/partition.py replay {finding.first} --mutant {name}"
+    assert finding.replay == f"ridethrough partition replay {finding.first} --mutant {name}"
     assert f"{name}" in line(finding)
 
 
@@ -247,7 +248,7 @@ def test_the_commands_that_replay_and_shrink_print_for_a_mutant_fail_again(tmp_p
     def partition(*words: str) -> tuple[int, list[str]]:
         command = [sys.executable, "scripts/partition.py", *words]
         done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-        lines = [line for line in done.stdout.splitlines() if line.startswith("python scripts/partition.py")]
+        lines = [line for line in done.stdout.splitlines() if " scripts/partition.py " in line]
         return done.returncode, shlex.split(lines[-1])[2:]
 
     as_mutant = ["--mutant", "vote-does-not-wait"]

@@ -15,11 +15,12 @@ from click.testing import CliRunner
 
 from sim.explore import conditions, mutants_equivalent, mutants_random
 from sim.explore.conditions import Change, in_source
-from sim.explore.mutants import ANY, PROTOCOLS, ROOT, MutantError, mutate, pick, random_change, show
+from sim.explore.mutants import ANY, PROTOCOLS, MutantError, mutate, pick, random_change, show
 from sim.explore.mutants_command import mutants
 from sim.explore.mutants_random import Control, Draw, Fate, Results
 from sim.explore.mutants_seeds import run_order
 from sim.explore.mutants_tests import failing_test
+from sim.installation import ROOT
 
 SOURCE = """
 from __future__ import annotations
@@ -224,7 +225,7 @@ def test_every_scope_is_searched_even_if_the_seeds_have_used_up_their_time(monke
     monkeypatch.setattr(mutants_random, "random_change", lambda _name: CHANGE)
     monkeypatch.setattr(mutants_random, "failing_test", lambda *_: "")
     fate = mutants_random.run_mutant(mutant, Draw("raft", 0, 1, budget=3), rows({0: [True], 1: [True], 2: [True]}))
-    assert fate.replay == f"scripts/partition.py exhaust figure-8 --mutant {mutant.name}"
+    assert fate.replay == f"ridethrough partition exhaust figure-8 --mutant {mutant.name}"
 
 
 def test_a_unit_test_that_fails_because_of_a_mutant_is_found() -> None:

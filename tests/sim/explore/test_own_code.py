@@ -14,12 +14,13 @@ from click.testing import CliRunner
 
 from sim.explore import mutants_seeds
 from sim.explore.command import main
-from sim.explore.mutants import ROOT, Mutant, MutantError, pick
+from sim.explore.mutants import Mutant, MutantError, pick
 from sim.explore.mutants_findings import CRASHES, Table, Terms
 from sim.explore.mutants_seeds import run_mutant
 from sim.explore.mutants_table import rows, summary
 from sim.explore.mutants_worker import HANGS
 from sim.explore.own_folder import read_folder
+from sim.installation import ROOT
 from sim.virtual.faults import catalogue
 
 MUTANT = """

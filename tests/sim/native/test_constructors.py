@@ -17,8 +17,9 @@ from types import ModuleType
 import pytest
 
 from consensus import wire
+from sim.installation import ROOT
 from sim.native.constructors import write_constructors
-from sim.native.modules import MODULES, ROOT, source
+from sim.native.modules import MODULES, source
 
 SOURCE = """
 from __future__ import annotations

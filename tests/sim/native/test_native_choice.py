@@ -15,13 +15,14 @@ import pytest
 
 from sim.explore import native_choice
 from sim.explore.mutants_import import Finder
+from sim.installation import ROOT
 from sim.local.process import is_alive, wait_gone
 from sim.native import build as building
 from sim.native import console
 from sim.native import finder as finders
 from sim.native.build import CannotCompile
 from sim.native.finder import NativeFinder, use
-from sim.native.modules import MODULES, ROOT, WATCHED, home, key, source
+from sim.native.modules import MODULES, WATCHED, home, key, source
 from sim.oracles.committed import CommittedLog
 from sim.oracles.standard import STANDARD
 from sim.virtual import subjects

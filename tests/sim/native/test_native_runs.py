@@ -19,8 +19,9 @@ import pytest
 
 from sim.bench import cluster
 from sim.bench.loads import Load
+from sim.installation import ROOT
 from sim.native.build import CannotCompile, build, missing
-from sim.native.modules import LEVEL_VARIABLE, ROOT, home, key
+from sim.native.modules import LEVEL_VARIABLE, home, key
 
 FIRST, COUNT = 100, 15
 

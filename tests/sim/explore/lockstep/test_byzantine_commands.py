@@ -66,7 +66,7 @@ def test_the_replay_command_of_a_failure_gives_the_same_failure() -> None:
     assert result.exit_code == report["exit_code"] in (1, 3)
     row = report["findings"][0]
     words = row["replay"].split()
-    assert words[:3] == ["python", "scripts/partition.py", "twins"]
+    assert words[:3] == ["ridethrough", "partition", "twins"]
     again = run(twins, *words[3:], "--json")
     assert again.exit_code == report["exit_code"]
     assert json_of(again)["text"] == row["text"]

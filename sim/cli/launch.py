@@ -1,0 +1,111 @@
+"""Finds the tool that a command line asks for, and runs it. Also has `--help`, `--version` and shell completion of the whole."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import os
+import signal
+import sys
+from collections.abc import Iterator
+from types import ModuleType
+from typing import Final, NamedTuple
+
+import click
+from click.shell_completion import get_completion_class
+
+from sim import command_line, invocation
+
+
+class Tool(NamedTuple):
+    module: str
+    """Has the click command `main`. If it also has `start`, that is called instead, to handle errors in the tool's own way."""
+    summary: str
+
+
+TOOLS: Final = {
+    "cluster": Tool("sim.cli.cluster", "Run a cluster on this machine, cut its power, feed and query its model."),
+    "drill": Tool("sim.cli.drill", "Cut power and links of a cluster under load, and check the result."),
+    "partition": Tool("sim.explore.command", "Test protocols in thousands of simulated runs with faults."),
+    "bench": Tool("sim.bench.command", "Measure throughput, latency and recovery."),
+    "check-history": Tool("sim.cli.check_history", "Check whether a recorded history is linearizable."),
+}
+COMPLETE: Final = "_RIDETHROUGH_COMPLETE"
+"""The environment variable through which a shell asks click for completions."""
+
+
+class _Tools(click.Group):
+    """Lists the tools without importing them, which would take seconds. One is imported when a shell completes its words."""
+
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        return list(self.commands)
+
+    def resolve_command(self, ctx: click.Context, args: list[str]) -> tuple[str | None, click.Command | None, list[str]]:
+        name, command, rest = super().resolve_command(ctx, args)
+        return name, importlib.import_module(TOOLS[name].module).main if name in TOOLS else command, rest
+
+
+@click.group(cls=_Tools, commands=[click.Command(name, short_help=tool.summary) for name, tool in TOOLS.items()])
+@click.version_option(package_name="ridethrough", message="%(package)s %(version)s")
+def ridethrough() -> None:
+    """A replicated log of ranking-model state that rides through power cuts, and a harness that tests it.
+
+    To begin: ridethrough drill run quick"""
+
+
+@ridethrough.command(short_help="Print the script for shell completion.")
+@click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
+def completion(shell: str) -> None:
+    """Print the script that lets a shell complete commands and options.
+
+    \b
+    bash, zsh:  eval "$(ridethrough completion bash)"
+    fish:       ridethrough completion fish | source"""
+    kind = get_completion_class(shell)
+    assert kind is not None
+    click.echo(kind(ridethrough, {}, invocation.PROGRAM, COMPLETE).source())
+
+
+def main() -> None:
+    """The entry point of `ridethrough`."""
+    if sys.argv[1:2] == ["--"]:
+        del sys.argv[1]
+    if sys.argv[1:] and sys.argv[1] in TOOLS and COMPLETE not in os.environ:
+        launch(sys.argv.pop(1))
+    else:
+        command_line.start(ridethrough, invocation.PROGRAM)
+
+
+def launch(tool: str) -> None:
+    """Run a tool with the arguments in `sys.argv[1:]`, and exit."""
+    module = _load(tool, sys.argv[1:])
+    if hasattr(module, "start"):
+        module.start()
+    else:
+        command_line.start(module.main, invocation.name(tool))
+
+
+def _load(tool: str, words: list[str]) -> ModuleType:
+    """Import a tool. Compiled modules must be chosen before any of them is imported."""
+    if tool == "partition":
+        from sim.explore.native_choice import choose
+
+        choose(words)
+    elif tool == "bench":
+        from sim import native
+
+        modules = native.use()
+        if modules != native.NATIVE and words[:1] == ["check"]:
+            click.echo(f"bench: {modules}", err=True)
+    with _ended_by_ctrl_c():
+        return importlib.import_module(TOOLS[tool].module)
+
+
+@contextlib.contextmanager
+def _ended_by_ctrl_c() -> Iterator[None]:
+    """Imports take a second or more. If the user presses Ctrl-C meanwhile, the program ends without a traceback."""
+    before = signal.signal(signal.SIGINT, signal.SIG_DFL)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGINT, before)

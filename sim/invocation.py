@@ -1,0 +1,87 @@
+"""How the user has called this program, so that hints and replay lines can be copied and run.
+
+There are three ways: `ridethrough drill`, `python -m sim.cli drill`, and `python scripts/drill.py`. They are told apart by
+`sys.argv[0]`, which worker processes and the processes of mutants inherit. Programs that use the Python API get the first.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import shutil
+import sys
+from collections.abc import Container, Sequence
+from pathlib import Path
+from typing import Final
+
+PROGRAM: Final = "ridethrough"
+SCRIPTS: Final = {
+    "cluster": "cluster.py",
+    "drill": "drill.py",
+    "partition": "partition.py",
+    "bench": "bench.py",
+    "check-history": "check_history.py",
+}
+"""A *tool* is the first word after `ridethrough`. Tool -> its launcher in `scripts/`."""
+
+_QUOTED: Final = re.compile(rf"`(?:{PROGRAM} ({'|'.join(SCRIPTS)}) )?([a-z]+)((?: [^`]*)?)`")
+
+
+def by_script() -> bool:
+    """Whether this process was started through `scripts/`. A user's own `bench.py` does not count."""
+    path = Path(sys.argv[0])
+    return path.name in SCRIPTS.values() and all(path.with_name(name).is_file() for name in SCRIPTS.values())
+
+
+def name(tool: str) -> str:
+    """Returns the short name of a tool, for `Usage:` lines."""
+    return SCRIPTS[tool] if by_script() else f"{PROGRAM} {tool}"
+
+
+def command(tool: str) -> str:
+    """Returns the beginning of a shell command that runs a tool."""
+    called = Path(sys.argv[0])
+    if by_script():
+        return f"{python()} {shlex.quote(_relative(called.with_name(SCRIPTS[tool])))}"
+    if called.parts[-3:] == ("sim", "cli", "__main__.py"):
+        return f"{python()} -m sim.cli {tool}"
+    return f"{_program(called) if called.name == PROGRAM else PROGRAM} {tool}"
+
+
+def python() -> str:
+    """Returns the shell word that starts this Python."""
+    return _program(Path(sys.executable))
+
+
+def runnable(text: str, cluster_commands: Container[str] = (), options: Sequence[str] = ()) -> str:
+    """Returns a message in which each command in backquotes, such as `ridethrough drill list`, begins as `command` says.
+
+    `cluster_commands`: commands of the tool `cluster` that may also stand alone, such as `status`. They get `options` at their
+    end, unless they have the first of these already."""
+
+    def completed(found: re.Match[str]) -> str:
+        tool, word, rest = found.groups()
+        if tool in (None, "cluster") and word in cluster_commands:
+            more = f" {shlex.join(options)}" if options and options[0] not in rest.split() else ""
+            return f"`{command('cluster')} {word}{rest}{more}`"
+        return found[0] if tool is None else f"`{command(tool)} {word}{rest}`"
+
+    return _QUOTED.sub(completed, text)
+
+
+def _program(path: Path) -> str:
+    # Links are not followed: the Python of a virtual environment is a link to one that lacks its packages.
+    on_path = shutil.which(path.name)
+    if on_path is not None and os.path.abspath(on_path) == os.path.abspath(path):
+        return shlex.quote(path.name)
+    shown = _relative(path)
+    return shlex.quote(shown if os.sep in shown else os.path.join(os.curdir, shown))
+
+
+def _relative(path: Path) -> str:
+    whole = Path(os.path.abspath(path))
+    try:
+        return str(whole.relative_to(Path.cwd()))
+    except (ValueError, FileNotFoundError):  # it is elsewhere, or the current folder was removed
+        return str(whole)
