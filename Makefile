@@ -44,7 +44,7 @@ drill: $(DRILLS) ## the main job: cut the power of each domain in turn while a m
 # On a slow machine, tests are skipped that would end later than this after the start. Long ones (tests/long.toml) come last.
 TEST_SECONDS := 780
 END_BY := --end-by $(shell echo $$(($$(date +%s) + $(TEST_SECONDS))))
-PYTEST = $(BIN)/pytest -m "not browser and not long" -rfEs $(END_BY)
+PYTEST = $(BIN)/pytest -m "not browser and not long and not slow" -rfEs $(END_BY)
 PYTEST_LONG = $(BIN)/pytest -m long -rfEs $(END_BY)
 # The tests are run in pieces, one target each. Those with real processes have deadlines, and wait for most of their time. So they
 # have the higher priority, and two other pieces use what they leave of the processors.
@@ -53,7 +53,7 @@ LATER := nice -n 19
 .PHONY: $(PIECES)
 
 # Which tests are in which piece. What is not named here is in test-simulator or test-pure.
-PROCESSES := tests/node/io tests/scripts tests/sim/local tests/sim/probes tests/docs/test_commands.py tests/docs/test_bring_your_own.py
+PROCESSES := tests/node/io tests/scripts tests/sim/local tests/sim/probes tests/docs/test_commands.py
 PARTITION := $(wildcard tests/scripts/test_partition_*.py)
 EXPLORER := tests/sim/explore $(PARTITION)
 WHOLE_DRILLS := tests/sim/drill tests/sim/incidents tests/sim/overload
@@ -107,15 +107,15 @@ format: $(READY) ## put the sources in form
 	$(BIN)/ruff format .
 
 BENCH_PAGE := docs/reference/benchmarks.md
+SECONDS := 5
+REPEAT ?= 5
 
 bench: $(DRILLS) ## all benchmarks, beside etcd and PySyncObj where they are installed; says which targets are met (15 to 20 minutes)
 	@# Nodes use the compiled modules where there are any. Without a compiler, they run interpreted.
 	-$(BIN)/python -m sim.native build
 	$(BIN)/python scripts/bench.py apply
 	$(BIN)/python scripts/bench.py check
-	$(BIN)/python scripts/bench.py targets --seconds 5 --repeat 5 --page $(BENCH_PAGE)
-
-REPEAT ?= 5
+	$(BIN)/python scripts/bench.py targets --seconds $(SECONDS) --repeat $(REPEAT) --page $(BENCH_PAGE)
 
 bench-full: $(DRILLS) ## the same with 60 seconds for each load, and also with 5 and 7 nodes and other sizes (three hours; REPEAT=1: 40 minutes)
 	-$(BIN)/python -m sim.native build

@@ -1,4 +1,4 @@
-"""Small clusters in which `partition.py exhaust` finds the bugs that the pages of this folder tell about."""
+"""Small clusters in which `ridethrough partition exhaust` finds the bugs that the pages of this folder tell about."""
 
 from __future__ import annotations
 

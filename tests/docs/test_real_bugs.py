@@ -30,10 +30,10 @@ every_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 
 
 def words_of(step: Step) -> list[str]:
-    """Returns the command of a step without `python scripts/partition.py`."""
+    """Returns the command of a step without `ridethrough partition`."""
     (command,) = step.commands
-    python, script, *words = shlex.split(command.replace("\\\n", " "))
-    assert (python, script) == ("python", "scripts/partition.py")
+    program, tool, *words = shlex.split(command.replace("\\\n", " "))
+    assert (program, tool) == ("ridethrough", "partition")
     return words
 
 

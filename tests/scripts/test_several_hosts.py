@@ -62,7 +62,6 @@ class Hosts:
         self.operator, self.hosts, self.shims = folder / "operator", folder / "hosts", folder / "shims"
         for made in (self.operator, self.hosts, self.shims):
             made.mkdir()
-        (self.operator / "scripts").symlink_to(ROOT / "scripts")
         for name, text in SHIMS.items():
             (self.shims / name).write_text(f"#!/bin/bash\n{text}\n", encoding="utf-8")
             (self.shims / name).chmod(0o755)
@@ -130,21 +129,21 @@ def hosts(tmp_path: Path) -> Iterator[Hosts]:
 
 def test_three_hosts_are_set_up_as_the_page_says_and_a_lost_one_is_replaced(hosts: Hosts) -> None:
     # The ranking model would take a minute to start, because each host must compile it first.
-    hosts.operate(hosts.command("python scripts/cluster.py deploy clusters/production") + " --machine kv")
+    hosts.operate(hosts.command("ridethrough cluster deploy clusters/production") + " --machine kv")
     hosts.operate("cd clusters/production\n" + hosts.command("scp -r nodes/n"))
     for number in (1, 2, 3):
         hosts.start(number)
-    hosts.operate(hosts.command("cd clusters/production && rm"))
+    hosts.operate(hosts.command("rm -r clusters/production"))
     assert "first" in hosts.operate(f"python -c '{WRITE}' first")
     hosts.operate("cd clusters/production/clients/default\n" + hosts.command("curl --cacert"))
 
     hosts.end(2)
     assert "second" in hosts.operate(f"python -c '{WRITE}' second")
-    printed = hosts.operate(hosts.command("python scripts/cluster.py replace n2"))
+    printed = hosts.operate(hosts.command("ridethrough cluster replace n2"))
     hosts.operate(next(line for line in printed.splitlines() if "scp -r" in line))
     hosts.start(4)
-    members = hosts.command("python scripts/cluster.py members")
+    members = hosts.command("ridethrough cluster members")
     wait_until(lambda: "n2" not in hosts.operate(members), "n4 has replaced n2")
-    assert "n2 is removed" in hosts.operate(hosts.command("python scripts/cluster.py remove n2"))
+    assert "n2 is removed" in hosts.operate(hosts.command("ridethrough cluster remove n2"))
     hosts.end(1)
     assert "second" in hosts.operate(f"python -c '{WRITE}'"), "the new host counts towards the majority"

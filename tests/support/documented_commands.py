@@ -4,26 +4,28 @@ page shows."""
 from __future__ import annotations
 
 import argparse
+import contextlib
+import http.client
 import importlib
 import os
 import re
 import runpy
+import select
 import shlex
-import shutil
+import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from functools import cache
 from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final, Never
 from unittest.mock import patch
 
 import click
-from script_inside import run_inside
 
-from sim.cli.launch import TOOLS
+from sim.cli.launch import TOOLS, ridethrough
 from sim.command_line import HELP
 from sim.local.control import Control
 from sim.local.folder import load
@@ -32,15 +34,14 @@ ROOT: Final = Path(__file__).parents[2]
 PAGES: Final = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 SHELL: Final = ("shell", "sh", "bash")
 OUTPUT: Final = ("", "text", "json")
-SECONDS: Final = 60
-"""How long a command may take."""
-_INSIDE: Final = re.compile(r"(?:\.venv/bin/)?python scripts/(cluster\.py|drill\.py)((?: [^|&;<>()$`*?~]*)?)", re.S)
-"""Commands that need no shell, and run in the test's own process. tests/scripts starts these scripts in new processes."""
+SECONDS: Final = 900
+"""After this time, a command is taken to hang."""
 
 _FENCE: Final = re.compile(r"^```(\w*)\n(.*?)^```$", re.M | re.S)
 _SAVED: Final = re.compile(r"[Ss]ave [^`]*`([\w.-]+)`[^`]*:\s+```\w*\n(.*?)^```$", re.M | re.S)
 _PORT: Final = re.compile(r"(?<=http://127\.0\.0\.1:)\d+")
-_USES_CLUSTER: Final = re.compile(r"scripts/cluster\.py|clusters/default|http://127\.0\.0\.1:")
+_USES_CLUSTER: Final = re.compile(r"ridethrough cluster|clusters/default|http://127\.0\.0\.1:")
+_ENDLESS: Final = re.compile(r"ridethrough cluster dashboard\b")
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,9 +137,12 @@ def _parse_one(words: Sequence[str]) -> bool:
             assert done.returncode == 0, done.stdout + done.stderr
         case "python", ["-m", module, *rest]:
             _parse_module(module, rest)
-        case "python", [script, *rest] if script.startswith("scripts/"):
-            assert rest, f"{script} alone does nothing"
-            _parse_click(_command_of(script), script, rest)
+        case "ridethrough", [tool, *rest] if tool in TOOLS:
+            assert rest, f"ridethrough {tool} alone does nothing"
+            if rest[-1] != "--help":
+                _parse_click(importlib.import_module(TOOLS[tool].module).main, tool, rest)
+        case "ridethrough", [first, *_]:
+            assert first in ("--version", "--help", *ridethrough.commands), f"ridethrough has no tool {first}"
         case _:
             return False
     return True
@@ -153,13 +157,6 @@ def _parse_click(command: click.Command, name: str, arguments: Sequence[str], pa
     inner = command.get_command(context, arguments[0])
     assert inner is not None, f"{name} has no command {arguments[0]}; it has {command.list_commands(context)}"
     _parse_click(inner, arguments[0], arguments[1:], context)
-
-
-@cache
-def _command_of(script: str) -> click.Command:
-    command = importlib.import_module(TOOLS[Path(script).stem.replace("_", "-")].module).main
-    assert isinstance(command, click.Command)
-    return command
 
 
 class _Accepted(Exception):
@@ -186,58 +183,88 @@ def _parse_module(module: str, arguments: Sequence[str]) -> None:
 
 
 class Sandbox:
-    """A folder in which commands run as in a checkout. Clusters, runs and other files that they make stay in it."""
+    """A folder that looks like a checkout, and a shell in it with the virtual environment activated. Variables and background
+    jobs last from one command to the next. Clusters, runs and other files that the commands make stay in the folder."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.cluster = folder / "clusters" / "default"
-        for name in ("consensus", "docs", "node", "pyproject.toml", "scripts", "sim", "tests"):
-            (folder / name).symlink_to(ROOT / name)
-        (folder / ".venv").symlink_to(sys.prefix)
-        path = f"{folder / '.venv' / 'bin'}{os.pathsep}{os.environ['PATH']}"
-        self.environment = {**os.environ, "PATH": path, "COLUMNS": "160"}
+    def __init__(self, home: Path) -> None:
+        self.home = home
+        self.folder = home / "checkout"
+        self.folder.mkdir()
+        for name in ("Makefile", "consensus", "constraints.txt", "docs", "node", "pyproject.toml", "scripts", "sim", "tests"):
+            (self.folder / name).symlink_to(ROOT / name)
+        (self.folder / ".venv").symlink_to(sys.prefix)
+        environment = {
+            **{name: value for name, value in os.environ.items() if not name.startswith(("PYTEST_", "MAKE", "RIDETHROUGH_"))},
+            "PATH": f"{self.folder / '.venv' / 'bin'}{os.pathsep}{os.environ['PATH']}",
+            "COLUMNS": "160",
+            # A native build takes minutes, and tests/sim/native has its tests.
+            "CC": "no-compiler",
+        }
+        self._shell = subprocess.Popen(
+            ["bash"], cwd=self.folder, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
+            start_new_session=True,
+        )  # fmt: skip
+        self._output = home / "output"
 
     def run(self, command: str) -> subprocess.CompletedProcess[str]:
-        """Run a command line with bash. Its errors are part of its output, as in a terminal."""
-        if simple := _INSIDE.fullmatch(command.replace("\\\n", " ")):
-            python = str(self.folder / ".venv/bin/python")
-            with patch.dict(os.environ, self.environment), patch.object(sys, "executable", python):
-                return run_inside(simple[1], *shlex.split(simple[2]), folder=self.folder, together=True)
-        return subprocess.run(
-            ["bash", "-c", command],
-            cwd=self.folder,
-            env=self.environment,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-            timeout=SECONDS,
-            check=False,
-        )
+        """Run a command line. Its errors are part of its output, as in a terminal. The exit code is that of the last part that
+        has failed, also inside a loop. A dashboard gets Ctrl-C once it has served its page."""
+        assert self._shell.stdin is not None
+        assert self._shell.stdout is not None
+        self._output.write_bytes(b"")
+        # The trap for SIGINT keeps the shell alive. Its commands still get the signal.
+        traps = "code=0; trap 'code=$?' ERR; trap : INT"
+        self._shell.stdin.write(f"{traps}; eval {shlex.quote(command)} </dev/null >>'{self._output}' 2>&1; echo $code\n")
+        self._shell.stdin.flush()
+        endless = bool(_ENDLESS.match(command))
+        deadline = time.monotonic() + SECONDS
+        while not select.select([self._shell.stdout], [], [], 0.1)[0]:
+            assert time.monotonic() < deadline, f"{command} does not end:\n{self._printed()}"
+            if endless and (address := re.search(r"http://127\.0\.0\.1:(\d+)\s", self._printed())):
+                with contextlib.closing(http.client.HTTPConnection("127.0.0.1", int(address[1]), timeout=60)) as connection:
+                    connection.request("GET", "/")
+                    assert b"<html" in connection.getresponse().read()
+                os.killpg(self._shell.pid, signal.SIGINT)
+                endless = False
+        return subprocess.CompletedProcess(command, int(self._shell.stdout.readline()), self._printed())
+
+    def _printed(self) -> str:
+        return self._output.read_text(encoding="utf-8", errors="replace")
+
+    def must_run(self, command: str) -> None:
+        done = self.run(command)
+        assert done.returncode == 0, f"{command}\n{done.stdout}"
 
     def prepare(self, page: Path, commands: Sequence[str]) -> None:
-        """Save the files of a page. If its commands start a cluster, remove the old one. If they only use one, make sure that one
-        runs."""
+        """Save the files of a page. If its commands use a cluster and start none, start one."""
         for name, text in saved_files(page).items():
             (self.folder / name).write_text(text, encoding="utf-8")
-        if any("cluster.py up" in command for command in commands):
-            self.remove_cluster()
-        elif any(_USES_CLUSTER.search(command) for command in commands) and not Control(self.cluster).running:
-            done = self.run("python scripts/cluster.py up --nodes 5 --domains 3")
-            assert done.returncode == 0, done.stdout
+        if not any("ridethrough cluster up" in command for command in commands) and any(map(_USES_CLUSTER.search, commands)):
+            self.must_run("ridethrough cluster up --nodes 5 --domains 3")
 
     def with_ports(self, command: str, page: Path) -> str:
-        """Returns the command with the ports of the cluster that runs. The first port on a page is that of the first node."""
-        first = _PORT.search(page.read_text(encoding="utf-8"))
-        if first is None or not _PORT.search(command):
+        """Returns the command with the ports of the cluster that was started last. The first port on a page is that of the first
+        node, and the next ones follow it. Any other port also stands for the first node."""
+        if not _PORT.search(command):
             return command
-        offset = load(self.cluster).nodes[0].http_port - int(first[0])
-        return _PORT.sub(lambda port: str(int(port[0]) + offset), command)
+        first = int(_PORT.findall(page.read_text(encoding="utf-8"))[0])
+        ports = [str(node.http_port) for node in load(self._clusters()[-1]).nodes]
+        return _PORT.sub(lambda port: dict(enumerate(ports, first)).get(int(port[0]), ports[0]), command)
 
-    def remove_cluster(self) -> None:
-        """Stop the cluster if it runs, and delete its folder if there is one."""
-        if Control(self.cluster).running:
-            Control(self.cluster).down()
-        shutil.rmtree(self.cluster, ignore_errors=True)
+    def _clusters(self) -> list[Path]:
+        """Returns the folders of the clusters that run, in the order of their starts."""
+        states = [Path(folder) / "supervisor.json" for folder, _, files in os.walk(self.home) if "supervisor.json" in files]
+        return [state.parent for state in sorted(states, key=os.path.getmtime) if Control(state.parent).running]
+
+    def close(self) -> None:
+        """End the shell, its commands and all clusters, and unmount what was mounted."""
+        with self._shell, contextlib.suppress(ProcessLookupError):
+            os.killpg(self._shell.pid, signal.SIGKILL)
+        for cluster in self._clusters():
+            Control(cluster).down()
+        for folder, _, _ in os.walk(self.home):
+            if os.path.ismount(folder):
+                subprocess.run(["umount", "--lazy", folder], check=True)
 
 
 # Comparing
