@@ -8,3 +8,7 @@ which defines this interface.
 This package imports neither `node` nor `sim`, and no modules for time, I/O, threads or system randomness. Callers pass in the
 time and a random number generator.
 """
+
+from consensus import moved as _moved
+
+_moved.install()

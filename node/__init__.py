@@ -6,3 +6,7 @@ send.
 This package may import `consensus`, but not `sim`. Only `node.io` uses trio, sockets, threads and clocks. The other modules do
 not import it, so that the simulator can run them on virtual time.
 """
+
+from consensus import moved as _moved
+
+_moved.install()

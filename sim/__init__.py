@@ -6,3 +6,7 @@ A scenario (`scenario.py`) describes an experiment. `drill/` runs it on a simula
 
 This package may import `node` and `consensus`. The order in which its own packages may import each other is in pyproject.toml.
 """
+
+from consensus import moved as _moved
+
+_moved.install()

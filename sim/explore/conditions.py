@@ -22,6 +22,8 @@ SOURCES: Final = {
     "bft": ("consensus/*.py", "consensus/bft/*.py", "node/*.py"),
 }
 """Protocol -> the files whose conditions are changed: the protocol and the part of a node that does no I/O."""
+_IMPORT_HOOK: Final = "moved.py"
+"""No part of a protocol, and imported before any mutant can be applied."""
 _SHIFTED: Final[dict[type[ast.cmpop], tuple[str, str]]] = {
     ast.Lt: ("<", "<="), ast.LtE: ("<=", "<"), ast.Gt: (">", ">="), ast.GtE: (">=", ">"),
 }  # fmt: skip
@@ -56,7 +58,7 @@ class Change:
 
 def changes(root: Path, protocol: str) -> list[Change]:
     """Returns every possible change of one condition in the `SOURCES` of a protocol, in the order of the source."""
-    paths = sorted(path for pattern in SOURCES[protocol] for path in root.glob(pattern))
+    paths = sorted(path for pattern in SOURCES[protocol] for path in root.glob(pattern) if path.name != _IMPORT_HOOK)
     return [change for path in paths for change in in_source(path.read_text(encoding="utf-8"), path.relative_to(root).as_posix())]
 
 

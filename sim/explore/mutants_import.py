@@ -18,12 +18,13 @@ from collections.abc import Mapping, Sequence
 from types import CodeType, ModuleType
 from typing import Any
 
+from consensus.moved import SourceLoader
 from sim.explore.conditions import watched
 from sim.explore.mutants import Mutant, MutantError, mutate, pick, random_change
 from sim.installation import ROOT
 
 
-class _Loader(importlib.machinery.SourceFileLoader):
+class _Loader(SourceLoader):
     """Loads a module from changed text. Byte code is neither read nor written."""
 
     def __init__(self, name: str, path: str, text: str) -> None:

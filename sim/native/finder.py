@@ -13,6 +13,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
+from consensus.moved import add_old_names
 from sim import invocation
 from sim.installation import IS_CHECKOUT, ROOT, module_command
 from sim.native.modules import MODULES, home, key
@@ -21,6 +22,12 @@ NATIVE: Final = "native"
 """Returned by `use` if compiled modules are loaded. Any other result begins with `interpreted: ` and gives the reason."""
 CHANGED: Final = "interpreted: this process runs changed sources"
 """Returned by `use` if a mutant is active. No build can be used then."""
+
+
+class _Loader(importlib.machinery.ExtensionFileLoader):
+    def exec_module(self, module: ModuleType) -> None:
+        super().exec_module(module)
+        add_old_names()
 
 
 class NativeFinder(importlib.abc.MetaPathFinder):
@@ -44,7 +51,7 @@ class NativeFinder(importlib.abc.MetaPathFinder):
         found = self._files.get(fullname)
         if found is None:
             return None
-        loader: Any = importlib.machinery.ExtensionFileLoader(fullname, found)
+        loader: Any = _Loader(fullname, found)
         return importlib.util.spec_from_file_location(fullname, found, loader=loader)
 
 
