@@ -22,6 +22,7 @@ def status(replica: Replica, now: int) -> dict[str, Any]:
     that need an explanation:
 
     - `lost_up_to_index`: a damaged disk has lost entries up to there, which the leader sends again. 0 if nothing is missing.
+    - `commands_refused`: reason -> how many commands this node has refused instead of proposing them.
     - `age_us`, `tier`: how old the state is, and whether it counts as `fresh` or `stale`.
     - `witness`: whether this node votes and stores the log, but does not apply it. `applied_index` is then the last entry that is
       committed and on its disk.
@@ -59,6 +60,7 @@ def status(replica: Replica, now: int) -> dict[str, Any]:
         "result_bytes": state.sessions.remembered_bytes(),
         "limits": state.limits.named(),
         "commands_applied": state.commands_applied,
+        "commands_refused": dict(replica.writes.refused_commands),
         "snapshot_index": replica.snapshot_index,
         "journal_bytes": replica.journal_bytes,
         "queries_waiting": len(desk),

@@ -83,6 +83,8 @@ class WriteDesk:
         reached the entry that opened the session, so its true owner is not known yet."""
         self._opening: dict[int, tuple[Connection, int, str, int]] = {}
         """Sessions that are being opened: nonce -> (connection, request, owner, term at the time of the request)."""
+        self.refused_commands: dict[str, int] = {}
+        """Reason -> how many commands were refused for it instead of being proposed."""
 
     # ------------------------------------------------------------------------------------------------ requests
 
@@ -137,6 +139,7 @@ class WriteDesk:
         if problem is not None:
             sometimes("a request is refused: its numbers make no sense")
             code, reason = problem
+            self._count_refused(code, len(seqs))
             return [(connection, Refused(0, session, seqs, int(code), reason, None))]
         if not seqs:
             return []
@@ -146,6 +149,7 @@ class WriteDesk:
         ]
         if bad:
             sometimes("a command is refused: it is malformed or too long")
+            self._count_refused(Code.BAD_COMMAND, len(bad))
             seqs = [seq for place, seq in enumerate(seqs) if place not in bad]
             commands = [command for place, command in enumerate(commands) if place not in bad]
         if seqs:
@@ -242,6 +246,7 @@ class WriteDesk:
                 continue
             refused = Refused(asked.request, asked.session, asked.seqs, int(code), reason, leader)
             replies.append((asked.connection, refused))
+            self._count_refused(code, len(asked.seqs))
             if code == Code.NOT_LEADER:
                 sometimes("a request is refused and told who leads")
             if code != Code.BUSY or asked.session in self._claimed:
@@ -252,6 +257,10 @@ class WriteDesk:
                 self._claimed.pop(asked.session, None)
         self.unproposed, self._bytes = [], 0
         return replies
+
+    def _count_refused(self, code: Code, commands: int) -> None:
+        reason = code.name.lower()
+        self.refused_commands[reason] = self.refused_commands.get(reason, 0) + commands
 
     # -------------------------------------------------------------------------------------------------- outcomes
 

@@ -61,6 +61,7 @@ _GAUGES: Final = (
 _BOOLEANS: Final = frozenset(
     {"quarantined", "storage_stalled", "disk_full", "disk_scarce", "writes_refused_for_space", "on_battery"}
 )
+_FAILED: Final = "server_proposals_failed"
 _COUNTERS: Final = (
     ("commit_index", "server_proposals_committed", "Entries committed since the beginning of the log"),
     ("applied_index", "server_proposals_applied", "Entries applied since the beginning of the log"),
@@ -227,7 +228,7 @@ class _StatusCollector(Collector):
         self.status: dict[str, Any] = {}
 
     def collect(self) -> Iterator[Metric]:
-        counters = {name for _, name, _ in _COUNTERS}
+        counters = {_FAILED, *(name for _, name, _ in _COUNTERS)}
         for name, text, label, values in _computed(self.status) if self.status else ():
             kind = CounterMetricFamily if name in counters else GaugeMetricFamily
             family = kind(f"{PREFIX}_{name}", text, labels=[label] if label else [])
@@ -254,6 +255,10 @@ def _computed(status: Mapping[str, Any]) -> Iterator[_Computed]:
         value = _number(key, status)
         if value is not None:
             yield name, text, "", {"": value}
+    yield _FAILED, "Commands refused instead of being proposed", "reason", _by_name(status.get("commands_refused"))
+    if status.get("last_index") is not None and status.get("applied_index") is not None:
+        pending = max(0, status["last_index"] - status["applied_index"])
+        yield "server_proposals_pending", "Entries in this node's log that are not applied yet", "", {"": float(pending)}
     if not status.get("witness"):  # it has no state
         fresh = float(status.get("tier") == "fresh")
         yield "server_fresh", "1 while this node's state is recent enough to count as fresh", "", {"": fresh}

@@ -28,12 +28,12 @@ Handler = Callable[[Any], None]
 
 
 class Condition(Protocol):
-    """The interface of a fault that can be added to a disk. `sim.virtual.disk_faults` has the built-in ones."""
+    """The interface of a fault that can be added to a disk. `sim.virtual.disk_faults` has the built-in ones.
+
+    `stays`, `free` and `delay` are optional; `DiskFault` describes them."""
 
     ops: tuple[type, ...]
     """The operations whose handlers it replaces."""
-    stays: bool
-    """Whether `MemoryDisk.clear` keeps it."""
 
     def perform(self, disk: MemoryDisk, onward: Handler, op: Any) -> None:
         """Perform `op` as the fault demands. `onward(op)` performs it without this fault."""
@@ -41,14 +41,13 @@ class Condition(Protocol):
     def reading(self, disk: MemoryDisk, name: str, start: int, stop: int) -> None:
         """Called before bytes [start, stop) are read. May raise an error made by `disk.failure`."""
 
-    def free(self, disk: MemoryDisk, left: int) -> int:
-        """Returns the free bytes on the disk; `left` is the number without this condition."""
-
 
 class MemoryDisk:
     """Files in memory. After `cut`, the same object is the disk that the node finds when it restarts."""
 
-    def __init__(self) -> None:
+    def __init__(self, pace: Callable[[Op], int] | None = None) -> None:
+        """`pace` returns the microseconds that an operation takes without faults, for `delay`. None: no time."""
+        self._pace = pace
         self._files: dict[str, File] = {}
         self._dirty: dict[str, File] = {}
         """Contains every file that has unsynced bytes, and possibly files that have none."""
@@ -113,7 +112,8 @@ class MemoryDisk:
         """Returns the number of free bytes on the disk."""
         left = UNLIMITED_SPACE
         for condition in self._conditions:
-            left = condition.free(self, left)
+            if hasattr(condition, "free"):
+                left = condition.free(self, left)
         return left
 
     def close(self) -> None:
@@ -195,8 +195,17 @@ class MemoryDisk:
 
     def clear(self) -> None:
         """Remove every condition except those whose `stays` is true."""
-        self._conditions = [condition for condition in self._conditions if condition.stays]
+        self._conditions = [condition for condition in self._conditions if getattr(condition, "stays", False)]
         self._rebuild()
+
+    def delay(self, op: Op) -> int:
+        """Returns the microseconds that `op` would take now, drawn anew by each call; at least `disk_faults.FOREVER` during a
+        stall. For programs that drive a disk themselves: a `World` has its own queues (`sim.virtual.disk_lanes`)."""
+        took = 0 if self._pace is None else self._pace(op)
+        for condition in self._conditions:
+            if hasattr(condition, "delay"):
+                took = condition.delay(self, op, took)
+        return took
 
     # ------------------------------------------------------- access for faults, oracles and tests, even after a failure
 

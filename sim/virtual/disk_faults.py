@@ -10,12 +10,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from random import Random
-from typing import Any
+from typing import Any, Final
 
-from node.disk import Append, Create, NoSpace, Remove, Rename, Reserve, Sync, SyncDirectory, Truncate
+from node.disk import Append, Create, NoSpace, Op, Remove, Rename, Reserve, Sync, SyncDirectory, Truncate
 from sim.virtual.disk import Handler, MemoryDisk
 from sim.virtual.disk_file import File, Hole
 from sim.virtual.unsynced_bytes import PAGE, SECTOR
+
+FOREVER: Final = 1 << 61
+"""The microseconds that a stalled operation takes (`MemoryDisk.delay`)."""
 
 
 class DiskFault:
@@ -23,6 +26,7 @@ class DiskFault:
 
     ops: tuple[type, ...] = ()
     stays = False
+    """Whether `MemoryDisk.clear` keeps it."""
 
     def __init__(
         self, rng: Random, chance: float = 1.0, files: Sequence[str] = ("",), by: Callable[[str], object] | None = None
@@ -47,6 +51,10 @@ class DiskFault:
     def free(self, disk: MemoryDisk, left: int) -> int:
         """Returns the free bytes on the disk. `left`: their number without this fault."""
         return left
+
+    def delay(self, disk: MemoryDisk, op: Op, took: int) -> int:
+        """Returns the microseconds that `op` takes. `took`: their number without this fault."""
+        return took
 
     def strikes(self, name: str) -> bool:
         """Decide whether the fault affects an operation on file `name`. Each call draws anew."""
@@ -320,3 +328,54 @@ def overwrite(disk: MemoryDisk, name: str, at: int, data: bytes, why: str) -> No
     changed = [place for place, (old, new) in enumerate(zip(before, data, strict=False)) if old != new]
     if changed:
         disk.harm(name, at + changed[0], at + changed[-1] + 1, why)
+
+
+class SlowDisk(DiskFault):
+    """In `MemoryDisk.delay`, operations take `factor` times as long, plus `low` to `high` microseconds."""
+
+    def __init__(
+        self,
+        rng: Random,
+        factor: int = 1,
+        low: int = 0,
+        high: int = 0,
+        files: Sequence[str] = ("",),
+        by: Callable[[str], object] | None = None,
+    ) -> None:
+        """Raises ValueError if operations would become faster."""
+        super().__init__(rng, 1.0, files, by)
+        if factor < 1 or not 0 <= low <= high:
+            raise ValueError(f"expected factor >= 1 and 0 <= low <= high, not {factor}, {low}, {high}")
+        self.factor, self.low, self.high = factor, low, high
+
+    def delay(self, disk: MemoryDisk, op: Op, took: int) -> int:
+        if took >= FOREVER:
+            return took
+        slower = took * self.factor + self.rng.randint(self.low, self.high)
+        if slower > took:
+            self.bite(disk, "slow disk")
+        return slower
+
+
+class Stall(DiskFault):
+    """In `MemoryDisk.delay`, every fsync takes `FOREVER`."""
+
+    def delay(self, disk: MemoryDisk, op: Op, took: int) -> int:
+        if not isinstance(op, Sync | SyncDirectory):
+            return took
+        self.bite(disk, "stalled fsync")
+        return FOREVER
+
+
+class Latency:
+    """A `pace` for a `MemoryDisk`, in microseconds. A sync takes `low` to `high`, and ten times as long with probability `tail`.
+    Other operations take `write`; an append also takes `kib` for each KiB."""
+
+    def __init__(self, rng: Random, low: int = 100, high: int = 1500, tail: float = 0.01, write: int = 5, kib: int = 1) -> None:
+        self._rng, self._low, self._high, self._tail, self._write, self._kib = rng, low, high, tail, write, kib
+
+    def __call__(self, op: Op) -> int:
+        if isinstance(op, Sync | SyncDirectory):
+            took = self._low + int(self._rng.random() * (self._high - self._low + 1))
+            return took if self._rng.random() < 1.0 - self._tail else took * 10
+        return self._write + (len(op.data) * self._kib // 1024 if isinstance(op, Append) else 0)
