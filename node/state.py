@@ -17,6 +17,7 @@ from consensus.core import EntryKind, entry_kind, entry_payload, entry_position
 from consensus.hashing import has_commands, hash_of
 from consensus.marks import sometimes
 from node import blocks
+from node.formats import check_version
 from node.limits import DEFAULT, Limits
 from node.machine import ApplyFailed, Machine
 from node.protocol import Outcome, Refused, SessionOpened
@@ -291,8 +292,7 @@ class ReplicatedState:
             version, *fields = msgpack.unpackb(chunks[0], raw=False)
         except Exception as error:
             raise ValueError(f"not a snapshot of a replicated state: {error}") from None
-        if version not in (1, VERSION):
-            raise ValueError(f"snapshot of state version {version}; this program reads up to version {VERSION}")
+        check_version("the snapshot's state", version, VERSION)
         if list(map(type, fields[:4])) != [int, int, bytes, int] or not 0 <= fields[3] < len(chunks):
             raise ValueError(f"not a snapshot of a replicated state: its first chunk is malformed ({reprlib.repr(fields)})")
         index, term, chain, pieces = fields[:4]

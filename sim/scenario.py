@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from consensus.bft.committee import Committee, CommitteeError
+from node.formats import take_version
 from node.io import plugins
 from sim.byzantine import naming
 from sim.byzantine.naming import LiarsError
@@ -27,6 +28,8 @@ from sim.typed_table import ScenarioError as ScenarioError
 from sim.typed_table import parse_toml, read_table, read_text, shown, suggest
 
 FOLDER: Final = Path(__file__).parent / "scenarios"
+FORMAT: Final = 1
+"""Version of scenario files, under the optional key `format`."""
 
 
 @dataclass(slots=True, frozen=True)
@@ -261,6 +264,7 @@ def load(name_or_path: str) -> Scenario:
     path, text = _path(name_or_path), source(name_or_path)
     try:
         values = parse_toml(text)
+        take_version("the scenario", values, FORMAT)
     except ValueError as error:
         raise ScenarioError(f"{path}: {error}") from None
     return _scenario(values, str(path), path.stem)

@@ -17,7 +17,10 @@ from typing import Final
 import msgpack
 
 from node.disk import DiskError
+from node.formats import check_version
 
+FORMAT: Final = 1
+"""A file of version 1 is a sequence of msgpack byte strings. A later version begins with a map with the key `format`."""
 FOLDER: Final = "applied"
 """Name of the folder with the record, in a node's data folder."""
 
@@ -56,9 +59,12 @@ def _failed(path: Path, error: OSError) -> DiskError:
 
 def read(data: Path) -> Iterator[tuple[str, bytes]]:
     """Yield (name of the file, encoded entry) for everything that a node has recorded in its data folder, oldest first. After a
-    restart, a node applies the entries since its newest snapshot again, so an entry can occur several times. Raises OSError."""
+    restart, a node applies the entries since its newest snapshot again, so an entry can occur several times. Raises OSError,
+    or NewerFormat."""
     for path in sorted((data / FOLDER).glob("*.log")):
         with path.open("rb") as file:
             # An entry that was being written when the process was killed is incomplete. The iteration ends before it.
             for entry in msgpack.Unpacker(file, max_buffer_size=0):
+                if type(entry) is dict:
+                    check_version(str(path), entry.get("format"), FORMAT)
                 yield path.name, entry

@@ -16,6 +16,7 @@ from consensus.bft.committee import Committee, CommitteeError
 from consensus.hashing import BLOCK_KINDS, SHA256
 from consensus.quorum import majority
 from consensus.raft.membership import read_texts
+from node.formats import take_version
 from node.io import certificates, keys, plugins, tls_files
 from node.io.config import (
     BFT,
@@ -39,6 +40,10 @@ from node.io.config import (
 from node.io.toml_table import Table
 
 _LOG_LEVELS: Final = ("debug", "info", "warning", "error")
+
+FORMAT: Final = 1
+"""Version of a node's configuration and of `client.toml`. It is not written into them, because released nodes and clients refuse
+keys that they do not know."""
 
 
 def load(path: Path, *, check_files: bool = True) -> tuple[NodeConfig, list[str]]:
@@ -76,13 +81,18 @@ def load(path: Path, *, check_files: bool = True) -> tuple[NodeConfig, list[str]
 def parse(path: Path) -> dict[str, Any]:
     """Return the content of a TOML file. Raises ConfigError if it cannot be read."""
     try:
-        return tomllib.loads(path.read_text(encoding="utf-8"))
+        values = tomllib.loads(path.read_text(encoding="utf-8"))
     except OSError as error:
         raise ConfigError(path, [f"cannot be read: {(error.strerror or str(error)).lower()}"]) from None
     except UnicodeDecodeError as error:
         raise ConfigError(path, [f"not UTF-8 text at byte {error.start}; a TOML file must be UTF-8"]) from None
     except tomllib.TOMLDecodeError as error:
         raise ConfigError(path, [f"not TOML: {error}"]) from None
+    try:
+        take_version("this file", values, FORMAT)
+    except ValueError as error:
+        raise ConfigError(path, [str(error)]) from None
+    return values
 
 
 # ------------------------------------------------------------------------------------------------ sections

@@ -33,6 +33,10 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from node.formats import NewerFormat, check_version
+
+VERSION: Final = 1
+"""Version of the marks, in their first line. A line without it has version 1."""
 MARKS: Final = "marks"
 """Name of the file with the marks."""
 TRAP: Final = "trap"
@@ -116,7 +120,7 @@ class MarkState:
         - `c|r|u NUMBER NAME NEW KEPT`: a name operation will be done now (see `Pending`).
         - `x`: the latest name operation was not done, for lack of space.
         - `t NUMBER NAME SIZE KEPT DURABLE`: a file will be truncated now (see `Cut`). After a power cut, the
-          file is still at least DURABLE bytes long.
+          file is still at least DURABLE bytes long. Without DURABLE, as release 13f445f9 writes it: SIZE bytes.
         - `s NAME SYNCED DURABLE`: a file was synced (see `Extent`).
         - `d NUMBER`: the folder was synced. This covered all operations up to NUMBER."""
         kind, *words = line.split(" ")
@@ -131,7 +135,7 @@ class MarkState:
         if kind == "d":
             return self._directory_synced(int(words[0]))
         if kind == "t":
-            number, name, size, kept, durable = words
+            number, name, size, kept, durable = [*words, words[2]] if len(words) == 4 else words
             self.number = max(self.number, int(number))
             extent = self.files[name]
             extent.cuts.append(Cut(int(size), kept, extent.synced, extent.durable))
@@ -176,12 +180,13 @@ class MarkState:
 
     def dump(self) -> str:
         """Returns this state as a single line, with which a new file of marks begins."""
-        return "= " + json.dumps(asdict(self), separators=(",", ":"))
+        return "= " + json.dumps({"version": VERSION, **asdict(self)}, separators=(",", ":"))
 
     @classmethod
     def load(cls, text: str) -> MarkState:
         """Returns the state from a line of `dump`. `text`: the line without the `= ` at its beginning."""
         fields = json.loads(text)
+        check_version("the file of marks", dict(fields).get("version", 1), VERSION)
         return cls(
             {name: _extent(extent) for name, extent in fields["files"].items()},
             {name: _extent(extent) for name, extent in fields["kept"].items()},
@@ -195,7 +200,7 @@ def _extent(fields: dict[str, Any]) -> Extent:
 
 
 def read_marks(folder: Path, platter: Path) -> MarkState:
-    """Read the marks of the data `folder`, and return the state. Raises ValueError if a line is invalid.
+    """Read the marks of the data `folder`, and return the state. Raises ValueError if a line is invalid or of a later version.
 
     The latest name operation was announced, but perhaps not done; this is checked in the folder. Files without marks are older
     than the marks, and count as durable."""
@@ -209,6 +214,8 @@ def read_marks(folder: Path, platter: Path) -> MarkState:
                 state = MarkState.load(line[2:])
             else:
                 state.play(line)
+        except NewerFormat as error:
+            raise NewerFormat(f"{path}: {error}") from None
         except (ValueError, KeyError, IndexError, TypeError) as error:
             raise ValueError(f"{path}, line {place}: {line[:80]!r} is no mark ({error!r})") from None
     if state.pending and state.pending[-1].number == state.number:

@@ -9,6 +9,7 @@ from typing import Final
 import structlog
 
 from node.disk_contents import read_disk
+from node.formats import NewerFormat
 from node.io import plugins
 from node.io.applied_log import AppliedLog
 from node.io.config import NodeConfig
@@ -109,6 +110,8 @@ def recover(config: NodeConfig, disk: FileDisk) -> Replica:
         state = ReplicatedState(machine, first_limits, config.witness)
     try:
         return Replica(config.node, identity, core, found.journal, found.recovered, state, disk, found.newest, settings, requests)
+    except NewerFormat as error:
+        raise NodeFailed(f"{config.data}: {error}", code=2) from None
     except ValueError as error:
         if found.recovered.after_damage:
             problem = f"the data is damaged and cannot be repaired: {error} ({'; '.join(found.notes)})"

@@ -11,6 +11,11 @@ from zlib import crc32
 
 import msgpack
 
+from node.formats import NewerFormat, check_version
+
+FORMAT: Final = 1
+"""Version of the snapshot. In version 1, every chunk is an array of rows, and the number is not written: replicas of different
+releases must make the same bytes of the same state. The first chunk of any later version is a map with the key `format`."""
 CHUNK: Final = 1 << 20
 """Maximum bytes of a snapshot chunk."""
 _ROOM: Final = CHUNK - 4096
@@ -55,14 +60,19 @@ def to_chunks(values: dict[bytes, bytes]) -> list[bytes]:
 
 
 def from_chunks(chunks: Sequence[bytes]) -> dict[bytes, bytes]:
-    """Return the keys and values of a snapshot. Raises ValueError if it is malformed."""
+    """Return the keys and values of a snapshot. Raises ValueError if it is malformed or of a later version."""
     values: dict[bytes, bytes] = {}
     try:
         for chunk in chunks:
-            for key, part in msgpack.unpackb(chunk, raw=False):
+            rows = msgpack.unpackb(chunk, raw=False)
+            if type(rows) is dict:
+                check_version("the key-value snapshot", rows.get("format"), FORMAT)
+            for key, part in rows:
                 if type(key) is not bytes or type(part) is not bytes:
                     raise ValueError("a row is [key, part of the value]")
                 values[key] = values.get(key, b"") + part
+    except NewerFormat:
+        raise
     except Exception as error:
         raise ValueError(f"not a snapshot of a key-value machine: {error}") from None
     return values

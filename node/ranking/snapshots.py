@@ -15,6 +15,7 @@ from typing import Any, Final
 import msgpack
 import numpy as np
 
+from node.formats import check_version
 from node.ranking import layout
 from node.ranking.commands import LIVE
 from node.ranking.ids import FIRST_TEXT, Id, stored
@@ -103,9 +104,9 @@ def read(chunks: Sequence[bytes], settings: RankingSettings) -> State:
         manifest = msgpack.unpackb(chunks[0])
     except Exception as error:  # msgpack raises many types of exceptions
         raise ValueError("the manifest of the ranking snapshot is not msgpack") from error
-    if not isinstance(manifest, dict) or manifest.get("format") != FORMAT:
-        found = manifest.get("format") if isinstance(manifest, dict) else manifest
-        raise ValueError(f"the ranking snapshot has format {reprlib.repr(found)}; this program reads format {FORMAT}")
+    if not isinstance(manifest, dict):
+        raise ValueError(f"the manifest of the ranking snapshot is not a map, but {reprlib.repr(manifest)}")
+    check_version("the ranking snapshot", manifest.get("format"), FORMAT)
     try:
         return _read(manifest, b"".join(chunks[1:]), settings)
     except (KeyError, TypeError, IndexError, AttributeError, OverflowError) as error:

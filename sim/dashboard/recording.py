@@ -12,6 +12,7 @@ from sim.dashboard.board import KINDS, STEP_US, Board, time_of
 from sim.dashboard.feed import Feed
 from sim.json_lines import NewLines
 from sim.local.layout import ClusterError
+from sim.report.run_folder import RunFolderError, check_format
 
 SAMPLES, HISTORY = "metrics.jsonl", "history.jsonl"
 MOST_FRAMES: Final = 4000
@@ -90,6 +91,10 @@ class Follower:
 def play_back(run: Path, progress: Callable[[int], None] = lambda percent: None) -> Feed:
     """Read the folder of a finished run, and return all of its frames and events. `progress` is called with the part that has
     been read, in percent. Raises ClusterError if the folder cannot be played back, or OSError."""
+    try:
+        check_format(run)
+    except RunFolderError as error:
+        raise ClusterError(str(error)) from None
     samples, history = run / SAMPLES, run / HISTORY
     if not samples.is_file():
         raise ClusterError(f"{run}: not the folder of a run (it has no {SAMPLES}); `ridethrough drill run` makes one in runs/")

@@ -29,6 +29,7 @@ from sim.drill.load import Load, RankingLoad
 from sim.drill.outages import Outages
 from sim.drill.recorder import Recorder
 from sim.planned_faults import MEMBERS
+from sim.report import run_folder
 from sim.scenario import Scenario
 from sim.scenario_plugins import plugin_of
 from sim.workload.stream import Stream
@@ -307,6 +308,7 @@ class Drill:
         for record in faults:
             record["until_us"] = record["until_us"] or cluster.now()
         facts = {
+            "format": run_folder.FORMAT,
             "scenario": self.scenario.name,
             "seed": self.seed,
             "command": self.command,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -10,6 +9,7 @@ from typing import Any
 from sim.byzantine.lie_counts import LIES_FILE, read_lies
 from sim.check.history import Operation, read_history
 from sim.check.verdict import Cut
+from sim.report.run_folder import read_facts
 
 
 @dataclass(slots=True, frozen=True)
@@ -41,8 +41,8 @@ class RecordedRun:
 
 
 def read_run(folder: Path) -> RecordedRun:
-    """Read the folder of a finished run. Raises OSError if a file cannot be read, and HistoryError if the history is invalid."""
-    facts = json.loads((folder / "run.json").read_text(encoding="utf-8"))
+    """Read the folder of a finished run. Raises RunFolderError, OSError, or HistoryError if the history is invalid."""
+    facts = read_facts(folder)
     data = {node: folder / place["data"] for node, place in facts["nodes"].items()}
     byzantine = {node: str(place["lies"]) for node, place in facts["nodes"].items() if place.get("lies")}
     return RecordedRun(

@@ -21,6 +21,8 @@ from node.ranking.settings import ONE
 from sim.import_export.progress import Watch
 from sim.report.table_files import TableWriter
 
+FORMAT: Final = 1
+"""Version of the exported files."""
 MODEL_FILE: Final = "model.json"
 PATIENCE_MS: Final = 5000
 
@@ -74,6 +76,7 @@ class Exporter:
                         page = await anext(pages, None)
                     counts[table] = writer.count
         facts = {
+            "format": FORMAT,
             "version": self.version,
             "first_index": self._first_index,
             "last_index": self._index,

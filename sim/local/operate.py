@@ -15,12 +15,14 @@ import trio
 from consensus.quorum import has_majority
 from node import finality
 from node.finality import Proven
+from node.formats import NewerFormat
 from node.io import keys, plugins
 from node.io.certificates import CertificateError
 from node.io.client import Client, open_client
 from node.io.client_file import CLIENT_FILE, ClusterAddress
 from node.io.client_types import BadCommand, BadQuery, ClientError, NodeUnavailable
 from node.io.config import BFT, RAFT
+from node.journal_reader import JournalVersion
 from node.protocol import Consistency
 from node.ranking import commands, queries
 from node.ranking.batches import observe_batches
@@ -399,12 +401,15 @@ def verify(folder: Path, live: bool = False) -> AuditReport:
         raise ClusterError(f"{cluster.folder}: no data folder for {', '.join(missing)}", FAILED)
     source = source_of(cluster.protocol)
     origin = None if cluster.origin is None else (cluster.origin.index, bytes.fromhex(cluster.origin.chain))
-    if not live:
-        return audit_folders(folders, source, len(cluster.nodes), origin)
-    with tempfile.TemporaryDirectory(prefix="ridethrough-verify-") as copy:
-        for name, path in folders.items():
-            copy_folder(path, Path(copy) / name)
-        return audit_folders({name: Path(copy) / name for name in folders}, source, len(cluster.nodes), origin)
+    try:
+        if not live:
+            return audit_folders(folders, source, len(cluster.nodes), origin)
+        with tempfile.TemporaryDirectory(prefix="ridethrough-verify-") as copy:
+            for name, path in folders.items():
+                copy_folder(path, Path(copy) / name)
+            return audit_folders({name: Path(copy) / name for name in folders}, source, len(cluster.nodes), origin)
+    except (JournalVersion, NewerFormat) as error:
+        raise ClusterError(f"{cluster.folder}: {error}") from None
 
 
 def verify_proof(folder: Path, proof: Path) -> Proven:

@@ -8,6 +8,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
+from node.formats import check_version
+
+FORMAT: Final = 1
+"""Version of all files in the folder, under the key `format` of `run.json`. A folder without it has version 1."""
 VERDICT: Final = "verdict.json"
 """The results of all checks. It is written last, so a folder that has it belongs to a finished run."""
 _NEEDED: Final = ("acked_updates", "passed", "void", "checks", "cuts", "write_outages")
@@ -19,6 +23,7 @@ class RunFolderError(ValueError):
 
 def read_verdict(folder: Path) -> dict[str, Any]:
     """Returns the content of `verdict.json`. Raises RunFolderError."""
+    check_format(folder)
     path = folder / VERDICT
     if not path.is_file():
         raise RunFolderError(_why_not_a_run(folder))
@@ -31,7 +36,18 @@ def read_verdict(folder: Path) -> dict[str, Any]:
 
 def read_facts(folder: Path) -> dict[str, Any]:
     """Returns the content of `run.json`. Raises RunFolderError."""
-    return _read_object(folder / "run.json")
+    facts = _read_object(folder / "run.json")
+    try:
+        check_version(f"the run in {folder}", facts.get("format", 1), FORMAT)
+    except ValueError as error:
+        raise RunFolderError(str(error)) from None
+    return facts
+
+
+def check_format(folder: Path) -> None:
+    """Raises RunFolderError if a later release has written the folder. A run that still goes on has no `run.json` yet."""
+    if (folder / "run.json").is_file():
+        read_facts(folder)
 
 
 def iterate_metrics(folder: Path) -> Iterator[dict[str, Any]]:

@@ -9,6 +9,7 @@ import json
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from node.formats import newer
 from sim import json_checks
 from sim.faults import fault
 from sim.faults.fault import MOST_NUMBER, Fault, ScheduleError
@@ -96,6 +97,8 @@ def loads(text: str, where: str = "plan") -> Plan:
     except ValueError as error:
         raise ScheduleError(f"{where}: the JSON cannot be read: {error}") from None
     given = values.pop("format", None) if isinstance(values, dict) else None
+    if type(given) is int and given > FORMAT:
+        raise ScheduleError(newer(f"{where}: the plan", given, FORMAT))
     if type(given) is not int or given != FORMAT:
         raise ScheduleError(f"{where}: not a plan of format {FORMAT}; `ridethrough partition replay SEED --save FILE` writes one")
     known = {item.name for item in dataclasses.fields(Plan)}

@@ -1,0 +1,31 @@
+"""Refuses stored data that a later release has written. docs/reference/formats.md lists the formats and their versions."""
+
+from __future__ import annotations
+
+import reprlib
+from typing import Any
+
+
+class NewerFormat(ValueError):
+    """The data may well be intact, so it must be neither repaired nor replaced."""
+
+
+def newer(what: str, found: int, known: int) -> str:
+    """Returns the message for data of version `found`, if this program reads up to version `known`."""
+    return (
+        f"{what} has format version {reprlib.repr(found)}; this program reads up to version {known}. "
+        "Use the later release that wrote it"
+    )
+
+
+def check_version(what: str, found: object, known: int) -> None:
+    """Raises NewerFormat if `found` is above `known`, and ValueError if it is no version at all."""
+    if type(found) is not int or found < 1:
+        raise ValueError(f"{what} has the format version {reprlib.repr(found)}, which is not a positive integer")
+    if found > known:
+        raise NewerFormat(newer(what, found, known))
+
+
+def take_version(what: str, values: dict[str, Any], known: int) -> None:
+    """Remove the optional key `format` from the content of a file that people write, and check it as `check_version` does."""
+    check_version(what, values.pop("format", 1), known)
