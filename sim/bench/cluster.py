@@ -149,7 +149,7 @@ class OwnCluster:
             if load.operation == READ and not self._filled:
                 await client.submit_many(self._puts[: len(self._gets)])
                 self._filled = True
-            with self._stopped(asked) if load.dark else nullcontext():
+            with self._stopped(asked) if load.dark else nullcontext("") as stopped:
                 if load.operation == READ or load.failover:
                     return await self._run(client, asked, load, warm_up, seconds)
                 before = await client.status(asked, timeout_s=START_S)
@@ -162,6 +162,7 @@ class OwnCluster:
         written = _disk_bytes(self._folder / asked / "data") - bytes_before
         entries = max(after["commit_index"] - before["commit_index"], 1)
         measured.more = {"journal_bytes_per_update": written / updates, "updates_per_entry": updates / entries}
+        measured.stopped = stopped
         if bundles:
             measured.more["updates_per_signature"] = updates / max(bundles.signatures - signed, 1)
         return measured
@@ -197,13 +198,13 @@ class OwnCluster:
             yield client
 
     @contextmanager
-    def _stopped(self, asked: str) -> Iterator[None]:
+    def _stopped(self, asked: str) -> Iterator[str]:
         """Stop a node during `with`, but not the one that the client talks to. Otherwise the benchmark would measure the client's
-        time-out."""
-        pid = next(process.pid for name, process in self.servers.processes.items() if name != asked)
+        time-out. Provides the name of the stopped node."""
+        name, pid = next((name, process.pid) for name, process in self.servers.processes.items() if name != asked)
         os.kill(pid, signal.SIGSTOP)
         try:
-            yield
+            yield name
         finally:
             os.kill(pid, signal.SIGCONT)
 

@@ -11,6 +11,7 @@ from rich.console import Console
 
 from sim.bench import apply as apply_bench
 from sim.bench import check as check_bench
+from sim.bench.cluster_command import cluster
 from sim.bench.outage_command import failover, recovery, soak_, staleness, timeouts_
 from sim.bench.output import console, show_environment, show_table
 from sim.bench.reproduce.command import reproduce
@@ -25,7 +26,9 @@ def main() -> None:
     pass
 
 
-for command in (throughput, payload, scale, wan, targets, compare_, failover, timeouts_, recovery, staleness, soak_, reproduce):
+for command in (
+    throughput, cluster, payload, scale, wan, targets, compare_, failover, timeouts_, recovery, staleness, soak_, reproduce,
+):  # fmt: skip
     main.add_command(command)
 
 

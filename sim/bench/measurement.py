@@ -16,7 +16,7 @@ from sim.bench import page, workers
 from sim.bench.loads import LATENCY
 from sim.bench.output import check_output, console, fail, say, show_machines, show_table
 from sim.bench.plots import plot
-from sim.bench.results import Run
+from sim.bench.results import FORMAT, Run
 from sim.bench.systems import BenchError
 from sim.bench.throughput import Contender, Results, measure_all, measure_repetition
 from sim.engine import EngineError
@@ -77,6 +77,7 @@ class Measurement:
             fail(1, str(error), self.as_json)
         names = "; ".join(f"{name} ({one['cpu']}, {one['cores']} cores)" for name, one in results.machines.items())
         found = {
+            "format": FORMAT,
             "latency": LATENCY,
             "environment": next(iter(results.machines.values())),
             "machines": results.machines,

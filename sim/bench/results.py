@@ -10,6 +10,8 @@ from sim.bench.loads import Load, why_void
 from sim.bench.statistics import Interval, mean_interval, percentile
 from sim.bench.systems import BenchError, Measured
 
+FORMAT: Final = 1
+"""Version of a result in JSON, under the key `format`. A result without it has version 1."""
 SHARES: Final = {
     "p10_ms": 0.1,
     "p25_ms": 0.25,

@@ -64,11 +64,14 @@ class Results:
     """Competitor that is not installed -> a text that names its package."""
     machines: dict[str, dict[str, Any]] = field(default_factory=dict)
     """Name of a machine that has measured -> its description (`describe_machine`)."""
+    stopped: dict[tuple[str, int, int, str], str] = field(default_factory=dict)
+    """`Run.group` -> the node that was stopped during its latest repetition; empty if none was."""
 
     def add(self, other: Results) -> None:
         """Add the results of another repetition."""
         self.runs += other.runs
         self.problems += other.problems
+        self.stopped |= other.stopped
         self.missing = other.missing | self.missing
         for name, description in other.machines.items():
             self.machines.setdefault(name, description)
@@ -133,6 +136,7 @@ def _measure_one(
                 try:
                     measured = system.measure(load, min(2.0, seconds / 3), seconds)
                     results.runs.append(summarise(setting, load, repetition, seconds, measured))
+                    results.stopped[results.runs[-1].group] = measured.stopped
                 except BenchError as error:
                     results.problems.append(f"{name}, {load}: {error}. Last log lines: {system.servers.logs()}")
     except Missing as error:

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import click
 
+from node.formats import NewerFormat, check_version
 from node.io.config import BFT, PROTOCOLS, RAFT
 from sim.bench import page
 from sim.bench.compare import compare
@@ -18,7 +19,7 @@ from sim.bench.loads import MANY, READ, WRITE, Load
 from sim.bench.measurement import Measurement, measurement_options
 from sim.bench.output import check_output, console, fail, show_table
 from sim.bench.plots import plot
-from sim.bench.results import Run, parse_runs
+from sim.bench.results import FORMAT, Run, parse_runs
 from sim.bench.scale import measure_scale
 from sim.bench.systems import BenchError
 from sim.bench.targets import SHARED, SIGNED
@@ -218,6 +219,10 @@ def read_runs(path: Path, as_json: bool) -> list[Run]:
     """Returns the runs of a result. Exits with 2 if the file has none."""
     try:
         result = json.loads(path.read_text(encoding="utf-8"))
+        if isinstance(result, dict):
+            check_version(str(path), result.get("format", 1), FORMAT)
         return parse_runs(result["runs"] if isinstance(result, dict) else None)
+    except NewerFormat as error:
+        fail(2, str(error), as_json)
     except (OSError, ValueError, KeyError) as error:
         fail(2, f"{path} is not a result of this benchmark: {error!r}", as_json)
