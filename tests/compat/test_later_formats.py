@@ -1,0 +1,179 @@
+"""Data of a later release is refused with a message that says so. It is neither taken for damaged nor changed."""
+
+import json
+import re
+import struct
+import subprocess
+import sys
+import zlib
+
+import msgpack
+import pytest
+from cluster_cli import Cli
+from release_samples import RELEASES, make_usable, unpack
+from script_inside import ROOT, run_inside
+
+from consensus import wire
+from node import finality, segment, snapshot, state
+from node.formats import NewerFormat, check_version
+from node.io import applied_log, client_file, config_file, durability_marks
+from node.io.config import ConfigError
+from node.io.disk import FileDisk
+from node.journal import Identity
+from node.kv import snapshots as kv_snapshots
+from node.ranking import commands
+from node.ranking import snapshots as ranking_snapshots
+from sim import scenario
+from sim.bench import results
+from sim.check.folders import ReadOnlyDisk
+from sim.local import disaster, folder, layout
+from sim.report import run_folder
+from sim.virtual import plan
+
+LATER = r"version 99; this program reads"
+
+
+@pytest.fixture
+def samples(tmp_path):
+    return unpack(RELEASES[-1], tmp_path)
+
+
+def edit_json(path, **values):
+    path.write_text(json.dumps(json.loads(path.read_text()) | values))
+
+
+def later_marks(home):
+    path = home / "platter" / "marks"
+    path.write_text('= {"version":99,"other":[]}\nq 1\n')
+
+
+def later_journal(home):
+    (path,) = home.glob("data/journal-*.seg")
+    data = bytearray(path.read_bytes())
+    (size,) = struct.unpack_from("<H", data, 10)
+    struct.pack_into("<H", data, 8, 99)
+    struct.pack_into("<I", data, size - 4, zlib.crc32(data[: size - 4]))
+    path.write_bytes(data)
+
+
+def later_snapshot(home):
+    path = max(home.glob("data/*.snap"))
+    data = bytearray(path.read_bytes())
+    struct.pack_into("<H", data, 8, 99)
+    path.write_bytes(data)
+
+
+def rewrite_snapshot(home, change):
+    path = max(home.glob("data/*.snap"))
+    old, chunks = snapshot.read(ReadOnlyDisk(path.parent), path.name)
+    chunks = change(chunks)
+    path.unlink()
+    disk = FileDisk(path.parent)
+    disk.perform(
+        snapshot.write_ops(
+            snapshot.make_manifest(Identity(old.cluster, "n2"), old.index, old.term, old.chain, old.members, chunks), chunks
+        )
+    )
+    disk.close()
+
+
+def later_state(home):
+    rewrite_snapshot(home, lambda chunks: [msgpack.packb([99, "other fields"]), *chunks[1:]])
+
+
+def later_machine(home):
+    rewrite_snapshot(home, lambda chunks: [*chunks[:2], msgpack.packb({"format": 99}), *chunks[2:]])
+
+
+def later_configuration(home):
+    path = home / "config.toml"
+    path.write_text("format = 99\n" + path.read_text())
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(
+    ("kind", "change"),
+    [
+        *(("kv", one) for one in (later_marks, later_journal, later_snapshot, later_state, later_machine, later_configuration)),
+        ("raft", later_machine),
+    ],
+)
+def test_a_node_does_not_start_and_keeps_its_snapshots(samples, kind, change):
+    home = layout.move_ports(make_usable(samples / kind).folder).node_folder("n2")
+    change(home)
+    before = {path: path.read_bytes() for path in home.glob("data/*.snap")}
+    line = [sys.executable, "-m", "node.io", "--config", home / "config.toml"]
+    done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=60)
+    assert done.returncode == 2, done.stderr
+    assert re.search(LATER, done.stderr)
+    assert not re.search("Traceback|damaged|replace the|is no mark", done.stderr)
+    assert {path: path.read_bytes() for path in before} == before
+
+
+def test_verify_refuses_a_later_journal(samples):
+    later_journal(samples / "kv/nodes/n2")
+    assert re.search(LATER, Cli(samples / "kv").inside("verify", code=2).stderr)
+
+
+def test_new_marks_have_their_version(tmp_path):
+    durability_marks.write_marks(tmp_path, durability_marks.MarkState())
+    assert (tmp_path / "marks").read_text().startswith(f'= {{"version":{durability_marks.VERSION},')
+
+
+@pytest.mark.parametrize("line", ["drill.py export {run}", "drill.py compare {run} {run}", "cluster.py dashboard {run}"])
+def test_a_later_run_folder_is_refused(samples, line):
+    edit_json(samples / "run/run.json", format=99)
+    (samples / "run/verdict.json").rename(samples / "run/another-name.json")
+    done = run_inside(*line.format(run=samples / "run").split())
+    assert done.returncode == 2
+    assert re.search(LATER, " ".join(done.stderr.split()))
+
+
+def test_later_plans_scenarios_client_files_and_benchmark_results_are_refused(samples):
+    edit_json(samples / "raft.json", format=99)
+    (samples / "bench.json").write_text('{"format": 99}')
+    for name in ("short.toml", "kv/client.toml"):
+        (samples / name).write_text("format = 99\n" + (samples / name).read_text())
+    for line in (
+        "partition.py replay {0}/raft.json",
+        "drill.py run {0}/short.toml",
+        "bench.py compare {0}/bench.json {0}/bench.json",
+    ):
+        done = run_inside(*line.format(samples).split())
+        assert done.returncode == 2, line
+        assert re.search(LATER, " ".join(done.stderr.split())), line
+    with pytest.raises(ConfigError, match=LATER):
+        client_file.load(samples / "kv")
+
+
+def test_files_that_people_write_may_state_the_present_version(samples):
+    for name, load in (("short.toml", lambda path: scenario.load(str(path))), ("kv/client.toml", client_file.load)):
+        before = load(samples / name)
+        (samples / name).write_text("format = 1\n" + (samples / name).read_text())
+        assert load(samples / name) == before
+
+
+def test_a_later_record_of_applied_entries_is_refused(tmp_path):
+    (tmp_path / "applied").mkdir()
+    (tmp_path / "applied/00000001.log").write_bytes(msgpack.packb({"format": 99}))
+    with pytest.raises(NewerFormat, match=LATER):
+        list(applied_log.read(tmp_path))
+
+
+@pytest.mark.parametrize("found", [0, -1, "2", 1.0, True, None])
+def test_what_is_no_version_is_not_called_a_later_one(found):
+    with pytest.raises(ValueError, match="not a positive integer"):
+        check_version("the file", found, 1)
+
+
+def test_the_reference_page_has_the_present_versions():
+    rows = re.findall(r"^\| ([^|]+) \| (\d+) \|", (ROOT / "docs/reference/formats.md").read_text(), re.M)
+    assert {name: int(version) for name, version in rows} == {
+        "journal segment": segment.VERSION, "snapshot file": snapshot.VERSION, "replicated state": state.VERSION,
+        "ranking snapshot": ranking_snapshots.FORMAT, "key-value snapshot": kv_snapshots.FORMAT,
+        "ranking commands": commands.FORMAT, "wire messages": wire.VERSION, "finality proof": finality.VERSION,
+        "durability marks": durability_marks.VERSION, "applied entries": applied_log.FORMAT, "cluster folder": folder.VERSION,
+        "backup": disaster.VERSION, "node and client configuration": config_file.FORMAT, "scenario": scenario.FORMAT,
+        "plan": plan.FORMAT, "run folder": run_folder.FORMAT, "benchmark result": results.FORMAT,
+        "exported model, campaign summary": 1,
+    }  # fmt: skip

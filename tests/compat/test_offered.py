@@ -1,0 +1,130 @@
+"""What a release offered in its documentation, examples and --help still works. `test_stored_data.py` checks the HTTP routes and
+the commands that need a running cluster."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+import release_surface
+from release_samples import RELEASES, recorded, unpack
+
+from node.disk import Append, Sync
+from node.io import metrics
+from node.kv import KvMachine, put
+from node.protocol import Code, Submit
+from node.state import ReplicatedState
+from node.writes import WriteDesk
+from sim.virtual.disk import MemoryDisk
+from sim.virtual.disk_faults import FOREVER, Latency, SlowDisk, Stall
+
+ROOT = Path(__file__).parents[2]
+NEVER_OFFERED = {("consensus.raft.electing.Electing", "members"), ("consensus.core.CoreView", "vouched_snapshot")}
+"""Arguments of documented classes that no page and no example of a release has."""
+
+
+def run(folder, *words, code=0):
+    """The release's `docs` in `folder` is found before that of this checkout."""
+    (folder / "docs").mkdir(exist_ok=True)
+    (folder / "docs" / "__init__.py").touch()
+    env = os.environ | {"PYTHONPATH": f"{folder}{os.pathsep}{ROOT}"}
+    done = subprocess.run([sys.executable, *words], cwd=folder, env=env, capture_output=True, text=True, timeout=600)
+    assert done.returncode == code, (words, done.stdout[-2000:], done.stderr[-2000:])
+    return done.stdout
+
+
+def script(folder, line, code=0):
+    name, *words = line.split()
+    return json.loads(run(folder, ROOT / "scripts" / name, *words, "--json", code=code))
+
+
+@pytest.fixture(scope="module")
+def commands(tmp_path_factory):
+    return json.loads(run(tmp_path_factory.mktemp("commands"), release_surface.__file__, ROOT))["commands"]
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("release", RELEASES)
+def test_every_command_has_its_flags_and_choices(release, commands):
+    for command, flags in recorded(release)["commands"].items():
+        assert set(flags) <= set(commands[command]), command
+        for flag, choices in flags.items():
+            now = commands[command][flag]
+            assert not now or set(choices) <= set(now), (command, flag)
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_every_documented_name_exists_and_has_its_arguments(release):
+    broken = {}
+    for name, before in recorded(release)["names"].items():
+        now = release_surface.arguments(name)
+        wanted = [one for one in before if (name, one) not in NEVER_OFFERED]
+        # The first two releases differ in the order of some optional arguments, so only one of them can be kept.
+        if now is None or not (set(wanted) <= set(now) if release == RELEASES[0] else now[: len(wanted)] == wanted):
+            broken[name] = (before, now)
+    assert broken == {}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("release", "line"), [(one, line) for one in RELEASES for line in recorded(one)["programs"]])
+def test_a_program_prints_its_json_keys(release, line, tmp_path):
+    (unpack(release, tmp_path) / "run").rename(tmp_path / "earlier")
+    assert release_surface.lost(recorded(release)["programs"][line], release_surface.shape(script(tmp_path, line))) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", RELEASES)
+def test_saved_plans_and_the_examples_run(release, tmp_path):
+    unpack(release, tmp_path)
+    for plan in ("raft.json", "bft.json"):
+        assert script(tmp_path, f"partition.py replay {plan}")["outcome"] == "ok"
+    for options in (
+        "--protocol docs.examples.fixed_leader:FixedLeader",
+        "--machine docs.examples.bank:Bank --oracle docs.examples.bank_total:BankTotal "
+        "--plugin-fault docs.examples.brown_out:BROWN_OUT --fault brown-out",
+    ):
+        assert script(tmp_path, f"partition.py explore --seeds 3 --jobs 1 {options}")["seeds"] == 3
+    run(tmp_path, "-m", "pytest", "docs/examples/bank_properties.py")
+
+
+@pytest.mark.slow
+def test_a_patch_through_an_old_module_path_changes_the_nodes(tmp_path):
+    """The first release's manual made a bug in this way."""
+    (tmp_path / "my_bug.py").write_text(
+        "from consensus.raft.electing import Electing\nElecting._log_is_current = lambda self, last_index, last_term: True\n"
+    )
+    assert script(tmp_path, "partition.py explore --seeds 200 --jobs 1 --plugin my_bug --stop-after 1", code=1)["failures"]
+
+
+def test_a_simulated_disk_says_how_long_operations_take():
+    disk, rng = MemoryDisk(Latency(Random(1), low=100, high=100, tail=0.0, write=5, kib=2)), Random(2)
+    operations = (Append("a", bytes(2048)), Sync("a"))
+    assert [disk.delay(op) for op in operations] == [9, 100]
+    disk.lay(SlowDisk(rng, factor=3, low=1, high=1))
+    disk.lay(Stall(rng))
+    assert [disk.delay(op) for op in operations] == [28, FOREVER]
+    assert disk.bites == {"slow disk": 2, "stalled fsync": 1}
+
+
+def test_a_condition_of_a_disk_needs_only_what_the_first_release_asked_for():
+    disk = MemoryDisk()
+    free = disk.free()
+    disk.lay(SimpleNamespace(ops=(), perform=None, reading=None, delay=lambda disk, op, took: took + 7))
+    assert (disk.free(), disk.delay(Sync("a"))) == (free, 7)
+    disk.clear()
+    assert disk.delay(Sync("a")) == 0
+
+
+def test_the_metrics_of_pending_and_failed_proposals_count():
+    desk = WriteDesk("n1", ReplicatedState(KvMachine()), 20, 0)
+    good = put(b"a", b"b")
+    desk.submit(1, Submit(session=1 << 40, low=0, seqs=[1, 2, 3], commands=[good, bytes(21), good]), "client/a")
+    desk.refuse(Code.NOT_LEADER, "another node leads")
+    assert desk.refused_commands == {"bad_command": 1, "not_leader": 2}
+    found = metrics.samples({"commands_refused": desk.refused_commands, "last_index": 9, "applied_index": 6})
+    assert found["ridethrough_server_proposals_failed"] == [1, 2]
+    assert found["ridethrough_server_proposals_pending"] == [3]
