@@ -23,6 +23,8 @@ from node.machine import Machine
 
 _FIRST_KIND: Final = 100
 """The messages of plugin protocols have kinds (type numbers) from here on (`consensus.wire`)."""
+PATH_VARIABLE: Final = "RIDETHROUGH_PLUGIN_PATH"
+"""Environment variable with more folders to search for plugins, after Python's own. `LocalCluster` sets it for its nodes."""
 
 
 class PluginError(ValueError):
@@ -210,13 +212,22 @@ def import_module(module: str, what: str) -> Any:
 
 def search_current_folder() -> None:
     """Let Python find modules in the current folder, after all other places."""
-    here, project = os.getcwd(), str(Path(__file__).parents[2])
+    _search(os.getcwd())
+
+
+def _search(here: str) -> None:
+    project = str(Path(__file__).parents[2])
     if here in sys.path:
         return
     # An editable installation is not on the path, but searched after it. So a user's `sim.py` would come first.
     if project not in sys.path and any(Path(here, name).exists() for name in ("sim.py", "sim/__init__.py")):
         sys.path.append(project)
     sys.path.append(here)
+
+
+def more_folders() -> list[str]:
+    """Returns the folders in `PATH_VARIABLE`."""
+    return [folder for folder in os.environ.get(PATH_VARIABLE, "").split(os.pathsep) if folder]
 
 
 def load(spec: str, what: str, builtin: str = "") -> Any:
@@ -226,7 +237,8 @@ def load(spec: str, what: str, builtin: str = "") -> Any:
     also = f"{builtin!r} or " if builtin else ""
     if not colon or not name:
         raise PluginError(f"no {what} {spec!r}: give {also}module:Class (for example examples.counter:Counter)")
-    search_current_folder()
+    for folder in (*more_folders(), os.getcwd()):
+        _search(folder)
     found = import_module(module, f"{what} {spec!r}")
     if not hasattr(found, name):
         there = [key for key, value in vars(found).items() if inspect.isclass(value) and value.__module__ == module]

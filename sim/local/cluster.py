@@ -21,6 +21,7 @@ from sim.local.attackers import Attackers
 from sim.local.control import Control
 from sim.local.drill_marker import marked, running_drill
 from sim.local.links import OUTSIDE, now_us
+from sim.local.process import gone
 from sim.scenario import Scenario, serving_of
 
 TURN_BYTES: Final = 64 << 20
@@ -28,7 +29,7 @@ TURN_BYTES: Final = 64 << 20
 answers."""
 
 
-class LocalCluster:
+class DrillCluster:
     """Implements `sim.drill.cluster.Cluster`, the interface that drills use. Clients connect over TLS; a supervisor controls
     power and processes."""
 
@@ -46,12 +47,24 @@ class LocalCluster:
         self._attached = attached
 
     def run(self, program: Callable[[], Awaitable[None]]) -> None:
-        """Run a trio program. If every node has its own network namespace, the program runs in the namespace for clients."""
-        run_id = self.control.namespaces
+        """Run a trio program. If every node has its own network namespace, the program runs in the namespace for clients. Raises
+        ClusterError, in an exception group, as soon as the supervisor ends."""
+        run_id, supervisor = self.control.namespaces, self.control.pid
+
+        async def watch() -> None:
+            await gone(supervisor)
+            raise self.control.not_running()
+
+        async def watched() -> None:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(watch)
+                await program()
+                nursery.cancel_scope.cancel()
+
         with contextlib.ExitStack() as inside:
             if run_id is not None:
                 inside.enter_context(namespaces.entered(namespaces.path_of(run_id, OUTSIDE)))
-            trio.run(program)
+            trio.run(watched)
 
     def open_client(self, name: str, seed: int, events: EventHook) -> AbstractAsyncContextManager[Client]:
         """Open a client that is connected to all nodes."""
@@ -103,7 +116,7 @@ class LocalCluster:
 
 
 @contextlib.contextmanager
-def started(scenario: Scenario, folder: Path, links: str, before: Path | None = None) -> Iterator[LocalCluster]:
+def started(scenario: Scenario, folder: Path, links: str, before: Path | None = None) -> Iterator[DrillCluster]:
     """Create and start the cluster that a scenario (the description of an experiment) asks for. `folder`: the run's folder; the
     cluster gets the folder `cluster` in it. `links`: how the nodes are connected, see `network` in `layout.create`. `before`: a
     checkout of another version, which the nodes run until they are upgraded.
@@ -123,7 +136,7 @@ def started(scenario: Scenario, folder: Path, links: str, before: Path | None = 
     begin_us = now_us()
     command = None if before is None else other_program.node_command(before)
     control.start(made.folder, die_with_parent=True, node_command=command)
-    cluster = LocalCluster(made, begin_us, folder)
+    cluster = DrillCluster(made, begin_us, folder)
     run_id = cluster.control.namespaces
     with marked(made.folder, folder):
         try:
@@ -139,7 +152,7 @@ def started(scenario: Scenario, folder: Path, links: str, before: Path | None = 
 
 
 @contextlib.contextmanager
-def attached(cluster_folder: Path, folder: Path) -> Iterator[LocalCluster]:
+def attached(cluster_folder: Path, folder: Path) -> Iterator[DrillCluster]:
     """Use a cluster that is already running, and leave it running at the end. `folder`: the run's folder. Raises ClusterError if
     the cluster is not running, if it began with the state of another cluster, or if some nodes have no power or network."""
     found = layout.load(cluster_folder)
@@ -151,7 +164,7 @@ def attached(cluster_folder: Path, folder: Path) -> Iterator[LocalCluster]:
     other = running_drill(cluster_folder)
     if other is not None:
         raise layout.ClusterError(f"{cluster_folder}: another drill uses this cluster; its folder is {other}")
-    cluster = LocalCluster(found, now_us(), folder, attached=True)
+    cluster = DrillCluster(found, now_us(), folder, attached=True)
     status = cluster.control.call("status")
     dark = [name for name, domain in status["domains"].items() if domain["power"] == "dark" or domain["silenced"]]
     if dark:

@@ -15,59 +15,74 @@ from typing import Any, Final
 
 import trio
 
+from node.io import plugins
 from sim.installation import module_command
+from sim.local import supervisor_log
 from sim.local.daemon import STATE_FILE, is_locked
 from sim.local.layout import FAILED, NOT_RUNNING, ClusterError
 from sim.local.process import is_alive, wait_gone
+from sim.local.supervisor_log import LOG_FILE
 from sim.typed_table import shown
 
 DOWN_SECONDS: Final = 20.0
 """How long the nodes, and then the supervisor, may take to stop."""
 CALL_SECONDS: Final = 60.0
 """Timeout of an operation. If the operation itself waits, for example until nodes serve, callers add its longest wait."""
+ENDING_SECONDS: Final = 2.0
+"""How long to wait for the reason of a supervisor that seems to be ending."""
 
 _children: dict[int, subprocess.Popen[bytes]] = {}
 """Supervisors that this process started. They must be reaped when they end."""
 
 
-def start(folder: Path, *, die_with_parent: bool = False, node_command: Sequence[str] | None = None) -> int:
+def start(
+    folder: Path, *, die_with_parent: bool = False, parent: int | None = None, node_command: Sequence[str] | None = None,
+    plugin_folders: Sequence[str] = (),
+) -> int:  # fmt: skip
     """Start the supervisor of a cluster as a separate process. Returns its process id.
 
     When this returns, the links, the control socket and the nodes' processes exist, but the nodes do not serve yet.
-    `die_with_parent`: kill the supervisor and all nodes when this process ends for any reason. Only possible in a call from the
-    main thread. `node_command`: the command line to run instead of the real node. In it, `{config}` stands for the path of the
-    node's configuration file, and `{node}` for its id. Raises ClusterError.
+    `die_with_parent`: end the supervisor and kill all nodes when the process `parent` (default: this one) ends for any reason.
+    `node_command`: the command line to run instead of the real node. In it, `{config}` stands for the path of the node's
+    configuration file, and `{node}` for its id. `plugin_folders`: where else the nodes look for plugins. Raises ClusterError.
     """
     if not folder.is_dir():
         raise ClusterError(f"{folder}: no such folder")
     read_end, write_end = os.pipe()
     command = [*module_command("sim.local.daemon"), str(folder), "--ready-fd", str(write_end)]
     if die_with_parent:
-        command += ["--die-with-parent", str(os.getpid())]
+        command += ["--die-with-parent", str(parent or os.getpid())]
     if node_command is not None:
         command += ["--node-command", json.dumps(list(node_command))]
+    environment = {**os.environ, plugins.PATH_VARIABLE: os.pathsep.join([*plugins.more_folders(), *plugin_folders])}
     try:
-        with (folder / "supervisor.log").open("ab") as log:
+        with (folder / LOG_FILE).open("ab") as log:
+            log_start = log.tell()
             child = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, pass_fds=[write_end], start_new_session=True
-            )
+                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, pass_fds=[write_end], start_new_session=True,
+                env=environment,
+            )  # fmt: skip
     except BaseException:
         os.close(read_end)
         raise
     finally:
         os.close(write_end)
     _children[child.pid] = child
-    with open(read_end, "rb") as answer:
-        line = answer.readline()  # returns when the child writes a line or ends
+    try:
+        with open(read_end, "rb") as answer:
+            line = answer.readline()  # returns when the child writes a line or ends
+    except BaseException:  # after Ctrl-C, the caller would not know that there is a cluster to stop
+        child.kill()
+        _children.pop(child.pid).wait()
+        raise
     try:
         state = json.loads(line)
     except ValueError:
-        child.wait()
-        raise ClusterError(
-            f"the supervisor ended with code {child.returncode}; see {folder / 'supervisor.log'}", FAILED
-        ) from None
+        code = _children.pop(child.pid).wait()
+        reason = supervisor_log.sudden_end(supervisor_log.read(folder, log_start), code)
+        raise ClusterError(f"the supervisor ended at its start: {reason} (see {folder / LOG_FILE})", FAILED) from None
     if "error" in state:
-        child.wait()
+        _children.pop(child.pid).wait()
         raise ClusterError(state["error"], state["code"])
     return child.pid
 
@@ -90,6 +105,12 @@ class Control:
         self.folder = folder
 
     def _state(self) -> dict[str, Any]:
+        state = self._state_if_running()
+        if state is None:
+            raise self.not_running()
+        return state
+
+    def _state_if_running(self) -> dict[str, Any] | None:
         try:
             state = json.loads((self.folder / STATE_FILE).read_text(encoding="utf-8"))
             # Check the values: an edited file must not make `down` kill an unrelated process or process group.
@@ -100,7 +121,32 @@ class Control:
                 return dict(state)
         except (OSError, ValueError, KeyError, TypeError, RecursionError):
             pass
-        raise ClusterError(f"no cluster is running in {self.folder}; start one with `up`", NOT_RUNNING)
+        return None
+
+    def not_running(self) -> ClusterError:
+        """Return the error for a cluster that does not run. It says why the last supervisor has ended."""
+        reason = self.end_reason()
+        ended = f" ({reason})" if reason else ""
+        return ClusterError(f"no cluster is running in {self.folder}{ended}; start one with `up`", NOT_RUNNING)
+
+    def end_reason(self) -> str:
+        """Say why the folder's last supervisor has ended. Empty if there was none, if it still runs, or if `down` ended it."""
+        pid, _ = supervisor_log.last_run(self.folder)
+        # A supervisor closes its connections and withdraws its state before it writes its reason.
+        if pid is None or not wait_gone(pid, ENDING_SECONDS):
+            return ""
+        _, output = supervisor_log.last_run(self.folder)
+        child = _children.get(pid)
+        code = None if child is None else child.poll()
+        reason = supervisor_log.noted_reason(output)
+        if not reason and (self.folder / STATE_FILE).exists():
+            reason = supervisor_log.sudden_end(output, code)
+        return reason and f"its supervisor has ended: {reason}; see {self.folder / LOG_FILE}"
+
+    def _no_answer(self, pid: int, error: Exception) -> ClusterError:
+        if self.end_reason() or not self.running:
+            return self.not_running()
+        return ClusterError(f"the supervisor (pid {pid}) does not answer: {error}", NOT_RUNNING)
 
     @property
     def pid(self) -> int:
@@ -110,9 +156,7 @@ class Control:
     @property
     def running(self) -> bool:
         """Whether a supervisor is running."""
-        with contextlib.suppress(ClusterError):
-            return bool(self._state())
-        return False
+        return self._state_if_running() is not None
 
     @property
     def namespaces(self) -> str | None:
@@ -131,9 +175,9 @@ class Control:
                 connection.connect(state["control"])
                 connection.sendall(_request(op, args))
                 with connection.makefile("rb") as answers:
-                    return _result(op, answers.readline())
+                    return _result(answers.readline())
         except OSError as error:
-            raise ClusterError(f"the supervisor (pid {state['pid']}) does not answer: {error}", NOT_RUNNING) from None
+            raise self._no_answer(state["pid"], error) from None
 
     async def acall(self, op: str, **args: Any) -> dict[str, Any]:
         """Like `call`, for trio and without a timeout."""
@@ -141,9 +185,9 @@ class Control:
         try:
             async with await trio.open_unix_socket(state["control"]) as stream:
                 await stream.send_all(_request(op, args))
-                return _result(op, await _Lines(stream).next())
+                return _result(await _Lines(stream).next())
         except (OSError, trio.BrokenResourceError) as error:
-            raise ClusterError(f"the supervisor (pid {state['pid']}) does not answer: {error}", NOT_RUNNING) from None
+            raise self._no_answer(state["pid"], error) from None
 
     @contextlib.asynccontextmanager
     async def watching(self) -> AsyncIterator[trio.MemoryReceiveChannel[dict[str, Any]]]:
@@ -152,10 +196,15 @@ class Control:
         The channel already receives events when the `async with` block begins. So it misses no effect of an operation in the
         block. The channel ends when the supervisor ends, or if thousands of events are unread.
         """
-        async with await trio.open_unix_socket(self._state()["control"]) as stream:
-            await stream.send_all(_request("watch", {}))
-            lines = _Lines(stream)
-            _result("watch", await lines.next())
+        state = self._state()
+        async with contextlib.AsyncExitStack() as stack:
+            try:
+                stream = await stack.enter_async_context(await trio.open_unix_socket(state["control"]))
+                await stream.send_all(_request("watch", {}))
+                lines = _Lines(stream)
+                _result(await lines.next())
+            except (OSError, trio.BrokenResourceError) as error:
+                raise self._no_answer(state["pid"], error) from None
             send, receive = trio.open_memory_channel[dict[str, Any]](4096)
 
             async def pump() -> None:
@@ -212,9 +261,9 @@ def _request(op: str, args: dict[str, Any]) -> bytes:
     return json.dumps({"op": op, "args": args}).encode() + b"\n"
 
 
-def _result(op: str, line: bytes) -> dict[str, Any]:
+def _result(line: bytes) -> dict[str, Any]:
     if not line:
-        raise ClusterError(f"the supervisor ended during `{op}`", NOT_RUNNING)
+        raise ConnectionError("it has closed the connection")
     answer = json.loads(line)
     if not answer["ok"]:
         raise ClusterError(answer["error"], answer["code"])

@@ -24,6 +24,7 @@ import signal
 import socket
 import sys
 import tempfile
+import traceback
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Any, Final, TextIO
@@ -34,13 +35,13 @@ from node.io import plugins
 from node.io.tuning import ask_for_short_slices
 from sim.exception_groups import first
 from sim.installation import module_command
-from sim.local import layout, namespaces, power_loss
+from sim.local import layout, namespaces, power_loss, supervisor_log
 from sim.local.drill_marker import MARKER
 from sim.local.layout import FAILED, RELAY, USAGE, Cluster, ClusterError, Place
 from sim.local.links import Links, LinksError
 from sim.local.namespaces import NamespaceLinks
 from sim.local.node_processes import Command
-from sim.local.process import adopt_orphans, die_with
+from sim.local.process import adopt_orphans, gone, is_alive
 from sim.local.relay import Relay
 from sim.local.supervisor import Supervisor
 from sim.native import node_program
@@ -234,9 +235,11 @@ def make_links(cluster: Cluster) -> Links:
     return NamespaceLinks(domains)
 
 
-async def run(cluster: Cluster, command: Command, newest: Command, ready: Callable[[dict[str, Any]], None]) -> None:
+async def run(
+    cluster: Cluster, command: Command, newest: Command, ready: Callable[[dict[str, Any]], None], parent: int | None = None
+) -> None:
     """Run a cluster until it is stopped. The caller must hold the folder's lock. `command` returns the command line of a node,
-    and `newest` that of a node after the operation `upgrade`.
+    and `newest` that of a node after the operation `upgrade`. `parent`: all nodes are killed when this process ends.
 
     Calls `ready` when the links and the control socket exist and the nodes' processes have been started. Raises
     ClusterError.
@@ -257,6 +260,8 @@ async def run(cluster: Cluster, command: Command, newest: Command, ready: Callab
                 handler = trio.SocketListener(trio.socket.from_stdlib_socket(listener))
                 nursery.start_soon(trio.serve_listeners, server.serve, [handler])
                 nursery.start_soon(_stop_on_signal, supervisor, finished)
+                if parent is not None:
+                    nursery.start_soon(_end_with, parent, finished)
                 state = {"version": 1, "pid": os.getpid(), "control": str(path), "cluster": cluster.cluster}
                 if isinstance(links, NamespaceLinks):
                     state["namespaces"] = links.run_id
@@ -276,10 +281,22 @@ def _close(events: TextIO) -> None:
 
 async def _stop_on_signal(supervisor: Supervisor, finished: trio.Event) -> None:
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as signals:
-        async for _ in signals:
+        async for number in signals:
             if not supervisor.stopping.is_set():
+                supervisor_log.note_end(f"it received {signal.Signals(number).name}")
                 await supervisor.down()
                 finished.set()
+
+
+async def _end_with(parent: int, finished: trio.Event) -> None:
+    # Not `process.die_with`: that follows the thread that started this process, which may end long before its program does.
+    await gone(parent)
+    supervisor_log.note_end(_parent_ended(parent))
+    finished.set()
+
+
+def _parent_ended(parent: int) -> str:
+    return f"the program that started the cluster (pid {parent}) has ended"
 
 
 def node_command(template: list[str], folder: Path) -> Command:
@@ -312,40 +329,48 @@ def main() -> None:
     """Entry point. Started by `sim.local.control.start`."""
     parser = argparse.ArgumentParser(description="Supervise one local cluster.")
     parser.add_argument("folder", type=Path)
-    parser.add_argument("--die-with-parent", type=int, metavar="PID", help="end when this process, the parent, ends")
+    parser.add_argument("--die-with-parent", type=int, metavar="PID", help="end when this process ends")
     parser.add_argument(
         "--ready-fd", type=int, help="file descriptor for one line of JSON: the supervisor's state after the start, or an error"
     )
     parser.add_argument("--node-command", help="a node's command line as a JSON list; {config} and {node} are replaced")
     args = parser.parse_args()
-    if args.die_with_parent is not None:
-        die_with(args.die_with_parent)
     adopt_orphans()
     ask_for_short_slices()  # the relay must not delay the nodes' messages
     _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
 
     def report(state: dict[str, Any]) -> None:
-        if args.ready_fd is not None:
-            os.write(args.ready_fd, json.dumps(state).encode() + b"\n")
-            os.close(args.ready_fd)
+        descriptor, args.ready_fd = args.ready_fd, None  # only once: afterwards the number may belong to another file
+        if descriptor is not None:
+            with contextlib.suppress(BrokenPipeError):
+                os.write(descriptor, json.dumps(state).encode() + b"\n")
+            os.close(descriptor)
 
-    failure: BaseException | None = None
+    locked = False
     try:
         cluster = layout.load(args.folder)
         with folder_lock(cluster.folder):
+            locked = True
+            supervisor_log.note_start()
+            if args.die_with_parent is not None and not is_alive(args.die_with_parent):
+                raise ClusterError(_parent_ended(args.die_with_parent), FAILED)
             (cluster.folder / MARKER).unlink(missing_ok=True)  # left by a drill that was killed
             newest = _usual_command(cluster)
             template = json.loads(args.node_command) if args.node_command is not None else newest
-            trio.run(run, cluster, node_command(template, cluster.folder), node_command(newest, cluster.folder), report)
-    except* (ClusterError, LinksError, OSError) as group:
-        failure = first(group)
-    if failure is not None:
-        code = failure.code if isinstance(failure, ClusterError) else FAILED
-        code = USAGE if isinstance(failure, LinksError) else code
-        print(f"error: {failure}", file=sys.stderr)
-        with contextlib.suppress(OSError):
-            report({"error": str(failure), "code": code})
+            commands = node_command(template, cluster.folder), node_command(newest, cluster.folder)
+            trio.run(run, cluster, *commands, report, args.die_with_parent)
+    except Exception as error:
+        failure = first(error)
+        reason = str(failure)
+        code = failure.code if isinstance(failure, ClusterError) else USAGE if isinstance(failure, LinksError) else FAILED
+        if not isinstance(failure, ClusterError | LinksError | OSError):
+            reason = f"the supervisor failed with {type(failure).__name__}: {failure}"
+            with contextlib.suppress(OSError):
+                traceback.print_exc()
+        if locked or args.ready_fd is None:  # otherwise the log may be that of another supervisor, which goes on
+            supervisor_log.note_end(reason)
+        report({"error": reason, "code": code})
         sys.exit(code)
 
 

@@ -22,7 +22,7 @@ from node.io.client_types import ClientError, NodeUnavailable
 from node.io.config import RAFT
 from sim.local import deployment, kubernetes, layout, operate, renewing, systemd
 from sim.local.control import Control
-from sim.local.layout import FAILED, NOT_RUNNING, RELAY, Cluster, ClusterError
+from sim.local.layout import FAILED, RELAY, Cluster, ClusterError
 
 WAIT_SECONDS: Final = 60.0
 """Default time that a change may take."""
@@ -199,7 +199,7 @@ def _load(folder: Path) -> Cluster:
     if cluster.network != RELAY:
         raise ClusterError(f"{folder}: nodes in network namespaces cannot be added or removed while the cluster runs")
     if not Control(cluster.folder).running:
-        raise ClusterError(f"no cluster is running in {folder}; start it with `up`", NOT_RUNNING)
+        raise Control(cluster.folder).not_running()
     return cluster
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import shutil
 import tempfile
 from collections import deque
@@ -46,11 +47,23 @@ COPY_ATTEMPTS: Final = 5
 @contextlib.asynccontextmanager
 async def connected(cluster: Cluster) -> AsyncIterator[Client]:
     """Open a client of a running cluster. Errors of the client inside the `async with` block become ClusterError."""
-    if not Control(cluster.folder).running:
-        raise ClusterError(f"no cluster is running in {cluster.folder}; start one with `up`", NOT_RUNNING)
-    lie = cluster.lie if cluster.protocol == BFT else None
-    async with connected_to(ClusterAddress(cluster.cluster, cluster.members(), cluster.client_tls(), lie)) as client:
-        yield client
+    supervisor = Control(cluster.folder)
+    if not supervisor.running:
+        raise supervisor.not_running()
+    try:
+        async with connected_to(address_of(cluster)) as client:
+            yield client
+    except ClusterError:
+        if not supervisor.running:
+            raise supervisor.not_running() from None
+        raise
+
+
+def address_of(cluster: Cluster) -> ClusterAddress:
+    """Return what a client needs to know about a cluster."""
+    signing = cluster.signing
+    plain = ClusterAddress(cluster.cluster, cluster.members(), cluster.client_tls())
+    return plain if signing is None else dataclasses.replace(plain, lie=cluster.lie, hash=signing.hash)
 
 
 @contextlib.asynccontextmanager

@@ -91,16 +91,9 @@ class NodeProcess:
 
     async def wait(self) -> int:
         """Wait until the process ends. Returns its exit code, or minus the signal's number if it was killed."""
-        with _end_descriptor(self.pid) as descriptor:
-            while self._child.poll() is None:
-                if descriptor is None:
-                    await trio.sleep(_POLL_SECONDS)
-                    continue
-                try:
-                    await trio.lowlevel.wait_readable(descriptor)
-                finally:
-                    trio.lowlevel.notify_closing(descriptor)
-        return self._child.returncode
+        if self._child.poll() is None:
+            await gone(self.pid)
+        return self._child.wait()
 
     @property
     def alive(self) -> bool:
@@ -183,6 +176,18 @@ def is_alive(pid: int) -> bool:
 def is_stopped(pid: int) -> bool:
     """Return whether a process is stopped by a signal."""
     return stat_fields(pid)[:1] == ["T"]
+
+
+async def gone(pid: int) -> None:
+    """Wait until a process has ended. It need not be a child."""
+    with _end_descriptor(pid) as descriptor:
+        if descriptor is not None:
+            try:
+                return await trio.lowlevel.wait_readable(descriptor)
+            finally:
+                trio.lowlevel.notify_closing(descriptor)
+    while is_alive(pid):
+        await trio.sleep(_POLL_SECONDS)
 
 
 def wait_gone(pid: int, seconds: float) -> bool:
