@@ -102,12 +102,10 @@ def create(
     The folder is created completely or not at all. Raises ClusterError if it exists and is not empty, if a number is invalid, if
     a port is in use, or if the node's configuration rejects a setting.
     """
-    _check_shape(nodes, domains)
-    check_names(protocol, machine, nodes)
-    stop, lie = _fault_limits(nodes, protocol, stop, lie)
+    stop, lie = check_options(nodes, domains, machine, protocol, stop, lie, liars or {}, witnesses)
     if network not in NETWORKS:
         raise ClusterError(f"unknown network {network!r}; there are: {', '.join(NETWORKS)}")
-    _require_unused(folder)
+    require_unused(folder)
     base = _choose_ports(nodes, base_port)
     folder.parent.mkdir(parents=True, exist_ok=True)
     unfinished = Path(tempfile.mkdtemp(prefix=f".{folder.name}.", dir=folder.parent))
@@ -116,9 +114,6 @@ def create(
         places, links = _assign(deal(nodes, domains), base)
         places = _with_liars(places, liars or {}, lie if protocol == BFT else None)
         places = tuple(dataclasses.replace(place, witness=number >= nodes - witnesses) for number, place in enumerate(places))
-        if witnesses and (protocol != RAFT or witnesses > most_witnesses(nodes)):
-            most = most_witnesses(nodes)
-            raise ClusterError(f"at most {most} of {nodes} nodes can be witnesses, and only with the protocol {RAFT}")
         if protocol == BFT:
             places = tuple(_with_signing_key(place, unfinished / "nodes" / place.id) for place in places)
         names = tuple(place.id for place in places[:founders])
@@ -132,7 +127,23 @@ def create(
     return load(folder)
 
 
-def _require_unused(folder: Path) -> None:
+def check_options(
+    nodes: int, domains: int, machine: str, protocol: str, stop: int | None, lie: int | None, liars: Mapping[str, str],
+    witnesses: int,
+) -> tuple[int, int]:  # fmt: skip
+    """Check these arguments of `create`. Returns `stop` and `lie` with their defaults. Raises ClusterError."""
+    _check_shape(nodes, domains)
+    check_names(protocol, machine, nodes)
+    stop, lie = _fault_limits(nodes, protocol, stop, lie)
+    _check_liars(liars, list(deal(nodes, domains)), lie if protocol == BFT else None)
+    if witnesses and (protocol != RAFT or witnesses > most_witnesses(nodes)):
+        most = most_witnesses(nodes)
+        raise ClusterError(f"at most {most} of {nodes} nodes can be witnesses, and only with the protocol {RAFT}")
+    return stop, lie
+
+
+def require_unused(folder: Path) -> None:
+    """Raises ClusterError if no new cluster can be created in this folder."""
     if folder.is_dir() and (folder / CLUSTER_FILE).exists():
         raise ClusterError(
             f"{folder}: there already is a cluster; start it with `up`, give it other ports with `init --move`, or give another "
@@ -220,11 +231,15 @@ def set_liars(folder: Path, liars: Mapping[str, str]) -> Cluster:
     return load(folder)
 
 
-def _with_liars(places: tuple[Place, ...], liars: Mapping[str, str], lie: int | None) -> tuple[Place, ...]:
+def _check_liars(liars: Mapping[str, str], nodes: list[str], lie: int | None) -> None:
     try:
-        naming.check(liars, [place.id for place in places], lie)
+        naming.check(liars, nodes, lie)
     except LiarsError as error:
         raise ClusterError(str(error)) from None
+
+
+def _with_liars(places: tuple[Place, ...], liars: Mapping[str, str], lie: int | None) -> tuple[Place, ...]:
+    _check_liars(liars, [place.id for place in places], lie)
     return tuple(dataclasses.replace(place, lies=liars.get(place.id, "")) for place in places)
 
 

@@ -20,7 +20,7 @@ from node.io.addresses import contact
 from node.io.client import Client
 from node.io.client_types import ClientError, NodeUnavailable
 from node.io.config import RAFT
-from sim.local import deployment, kubernetes, layout, operate, renewing, systemd
+from sim.local import blocking, deployment, kubernetes, layout, operate, renewing, systemd
 from sim.local.control import Control
 from sim.local.layout import FAILED, RELAY, Cluster, ClusterError
 
@@ -41,7 +41,7 @@ def show(folder: Path) -> dict[str, Any]:
     """Return `leader`, `members` and `spare` (how many more nodes may fail before writes stop) of a running cluster, as its
     leader reports them. Without a leader, `members` comes from the node with the longest log, and `leader` and `spare` are None.
     Raises ClusterError."""
-    return trio.run(_show, _connected(folder))
+    return blocking.run(_show, _connected(folder))
 
 
 def add(
@@ -73,7 +73,9 @@ def remove(folder: Path, name: str, wait: float, progress: Progress) -> dict[str
     """Remove a node, and revoke its certificate. Its folder stays. Returns the members. Raises ClusterError."""
     with _alone(folder):
         _check_name(folder, name)
-        result = trio.run(_change, folder, lambda members: [member for member in members if member.name != name], wait, progress)
+        result = blocking.run(
+            _change, folder, lambda members: [member for member in members if member.name != name], wait, progress
+        )
         if (deployed := deployment.load(folder)) is None:
             return result | _forget(folder, name, progress)
         renewing.revoke(folder, f"node/{name}")
@@ -86,7 +88,7 @@ def promote(folder: Path, name: str, wait: float, progress: Progress) -> dict[st
     """Let a learner vote. Returns the members. Raises ClusterError."""
     with _alone(folder):
         _check_name(folder, name)
-        return trio.run(
+        return blocking.run(
             _change, folder, lambda members: [one.at(VOTER) if one.name == name else one for one in members], wait, progress
         )
 
@@ -122,7 +124,7 @@ def invite(folder: Path, host: str, replaced: str | None, learner: bool = False,
                 )
 
         try:
-            trio.run(begin)
+            blocking.run(begin)
         except BaseException as error:
             if not asked.is_set() or isinstance(error, _Refused):
                 deployment.undo_add(deployed, node.id, systemd.Systemd())
@@ -222,7 +224,7 @@ def _join(
             raise _Refused(f"the members are unchanged: {place.id} {ended[place.id]}", FAILED)
         address = contact(next(member for member in changed.members() if member.id == place.id))
         new = Member(place.id, LEARNER if learner else VOTER, address, votes)
-        result = trio.run(
+        result = blocking.run(
             _change, folder, lambda members: [*(one for one in members if one.name != replaced), new], wait, progress, asked
         )
     except BaseException as error:

@@ -1,4 +1,5 @@
-"""The operations of `ridethrough cluster` as functions that take and return plain data. Errors are raised as ClusterError."""
+"""Operations on a cluster's folder that need a client or the nodes' files. They take and return plain data; `LocalCluster` gives
+them types. Errors are raised as ClusterError."""
 
 from __future__ import annotations
 
@@ -13,14 +14,15 @@ from typing import TYPE_CHECKING, Any, Final, TextIO
 
 import trio
 
-from consensus.quorum import has_majority
+from consensus.quorum import has_majority, is_quorum
+from consensus.raft.membership import read_texts
 from node import finality
 from node.finality import Proven
 from node.formats import NewerFormat
 from node.io import keys, plugins
 from node.io.certificates import CertificateError
 from node.io.client import Client, open_client
-from node.io.client_file import CLIENT_FILE, ClusterAddress
+from node.io.client_file import ClusterAddress
 from node.io.client_types import BadCommand, BadQuery, ClientError, NodeUnavailable
 from node.io.config import BFT, RAFT
 from node.journal_reader import JournalVersion
@@ -28,9 +30,8 @@ from node.protocol import Consistency
 from node.ranking import commands, queries
 from node.ranking.batches import observe_batches
 from node.ranking.ids import LARGEST_ID, Id
-from sim.byzantine import naming
 from sim.byzantine.lie_counts import LIES_FILE, read_lies
-from sim.local import control, layout, process
+from sim.local import blocking, control, layout, process
 from sim.local.control import Control
 from sim.local.layout import FAILED, NOT_RUNNING, USAGE, Cluster, ClusterError
 
@@ -86,45 +87,26 @@ async def connected_to(where: ClusterAddress) -> AsyncIterator[Client]:
 
 
 def up(
-    folder: Path,
-    *,
-    nodes: int = 5,
-    domains: int = 3,
-    machine: str = "ranking",
-    protocol: str = RAFT,
-    stop: int | None = None,
-    lie: int | None = None,
-    byzantine: str | None = None,
-    base_port: int | None = None,
-    wait: float = UP_SECONDS,
-    die_with_parent: bool = False,
-    node_command: Sequence[str] | None = None,
-) -> dict[str, Any]:
-    """Start a cluster and wait until a leader serves. Creates the cluster first if the folder has none. `wait`: how many seconds
-    to wait; 0: do not wait.
-
-    `byzantine`: which nodes are Byzantine from now on, and how they misbehave, as text for `sim.byzantine.naming.parse`. None: no
-    change; in a new cluster, no node is Byzantine. `layout.create` and `control.start` describe the other parameters.
+    folder: Path, *, wait: float = UP_SECONDS, die_with_parent: bool = False, parent: int | None = None,
+    node_command: Sequence[str] | None = None, plugin_folders: Sequence[str] = (),
+) -> dict[str, Any]:  # fmt: skip
+    """Start the cluster in a folder and wait until a leader serves. `wait`: how many seconds to wait; 0: do not wait.
+    `control.start` describes the other parameters.
 
     Some nodes may end during the start. `ended` and `warnings` in the result name them if the others can elect a leader. If they
     cannot, or if no leader serves in time, all nodes are stopped and the error says why. `warnings` also names nodes that do not
     serve in time although there is a leader.
     """
-    made = not (folder / layout.CLUSTER_FILE).exists()
-    if made:
-        liars = _liars(byzantine, [f"n{number}" for number in range(1, nodes + 1)])
-        cluster = layout.create(
-            folder, nodes, domains, machine, base_port=base_port, protocol=protocol, stop=stop, lie=lie, liars=liars
-        )  # fmt: skip
-    else:
-        cluster = _existing(folder, byzantine)
-        layout.check_names(cluster.protocol, cluster.machine, len(cluster.nodes))
-    pid = control.start(cluster.folder, die_with_parent=die_with_parent, node_command=node_command)
+    cluster = layout.load(folder)
+    warnings = layout.warnings(cluster)
+    pid = control.start(
+        cluster.folder, die_with_parent=die_with_parent, parent=parent, node_command=node_command, plugin_folders=plugin_folders
+    )
     ended: dict[str, str] = {}
     late: list[str] = []
     if wait > 0:
         try:
-            ended, late = trio.run(_await_leader, cluster, wait)
+            ended, late = blocking.run(_await_leader, cluster, wait)
         except BaseException:
             with contextlib.suppress(ClusterError):
                 Control(cluster.folder).down()
@@ -134,35 +116,14 @@ def up(
         "cluster": cluster.cluster,
         "machine": cluster.machine,
         "protocol": cluster.protocol,
-        "made": made,
         "supervisor": pid,
-        "warnings": layout.warnings(cluster) + _missing(ended, late, wait),
+        "warnings": warnings + _missing(ended, late, wait),
         "ended": ended,
         "nodes": [
             {"node": one.id, "domain": one.domain, "http": cluster.http_url(one.id), "lies": one.lies or None}
             for one in cluster.nodes
         ],
     }
-
-
-def _existing(folder: Path, byzantine: str | None) -> Cluster:
-    """Returns the cluster in a folder. If `byzantine` is not None, first changes which of its nodes are Byzantine."""
-    cluster = layout.load(folder)
-    if not (cluster.folder / CLIENT_FILE).exists():  # made by an earlier version
-        layout.write_client_file(cluster)
-    if byzantine is None:
-        return cluster
-    if Control(cluster.folder).running:
-        raise ClusterError(f"{folder}: the cluster is running; `down` first, then `up --byzantine ...`")
-    liars = _liars(byzantine, [place.id for place in cluster.nodes])
-    return layout.set_liars(cluster.folder, liars)
-
-
-def _liars(byzantine: str | None, nodes: Sequence[str]) -> dict[str, str]:
-    try:
-        return {} if byzantine is None else naming.parse(byzantine, nodes)
-    except naming.LiarsError as error:
-        raise ClusterError(str(error)) from None
 
 
 def _may_elect(cluster: Cluster, gone: Collection[str]) -> bool:
@@ -224,7 +185,7 @@ def status(folder: Path, links: bool = False) -> dict[str, Any]:
     A node's `status` is what it answered. If it did not answer, `status` is None and `error` says why; if it is not running, both
     are None. `lag` is the number of entries between the highest known commit index and the node's applied index. For a Byzantine
     node, `lies` says how it misbehaves, and `lies_told` counts its dishonest messages by kind. With `links`, the result also
-    contains statistics of the network links, such as the number of dropped bytes.
+    contains statistics of the network links, such as the number of dropped bytes. `leader`: see `leader_in`.
     """
     cluster = layout.load(folder)
     result = Control(cluster.folder).call("status", links=links)
@@ -245,7 +206,7 @@ def status(folder: Path, links: bool = False) -> dict[str, Any]:
                 if node["pid"] is not None:
                     nursery.start_soon(ask, client, name)
 
-    trio.run(ask_all)
+    blocking.run(ask_all)
     commit_indexes = [answer["commit_index"] for answer in answers.values() if isinstance(answer, dict)]
     for name, node in result["nodes"].items():
         answer = answers.get(name)
@@ -257,7 +218,34 @@ def status(folder: Path, links: bool = False) -> dict[str, Any]:
         node["lies_told"] = read_lies(cluster.node_folder(name) / LIES_FILE) if strategy else None
         node["lag"] = max(commit_indexes) - answer["applied_index"] if isinstance(answer, dict) else None
     result["folder"] = str(cluster.folder)
+    result["leader"] = leader_in(result, cluster.protocol, cluster.stop)
     return result
+
+
+def leader_in(status: Mapping[str, Any], protocol: str, stop: int = 0) -> str | None:
+    """Return the leader according to a result of `status`, or None. It is a node that has answered.
+
+    A Raft leader that is cut off goes on calling itself the leader for a while. So it counts only if a quorum follows it and is
+    not partitioned from it. With BFT, this is the leader of the highest round that an honest node is in, if it reaches all
+    but `stop` nodes."""
+    nodes = status["nodes"]
+    answers = {name: node["status"] for name, node in nodes.items() if node["status"] is not None}
+    blocked = {frozenset(pair) for fault in status["faults"].values() if fault["kind"] == "partition" for pair in fault["pairs"]}
+
+    def reached_by(name: str) -> list[str]:
+        return [other for other in answers if frozenset((name, other)) not in blocked]
+
+    if protocol == BFT:
+        honest = [answer for name, answer in answers.items() if not nodes[name]["lies"]]
+        named = max(honest, key=lambda answer: answer["term"])["facts"]["leader"] if honest else None
+        return named if named in answers and len(reached_by(named)) >= len(nodes) - stop else None
+    for name, own in sorted(answers.items(), key=lambda item: -item[1]["term"]):
+        if own["role"] != "leader":
+            continue
+        followers = [one for one in reached_by(name) if (answers[one]["leader"], answers[one]["term"]) == (name, own["term"])]
+        if protocol != RAFT or is_quorum(read_texts(own["members"]).quorums, followers):
+            return str(name)
+    return None
 
 
 # The model
@@ -326,7 +314,7 @@ def rank(folder: Path, user: Id, k: int = 10, consistency: str = "any", patience
             "consistency": answer.consistency.name.lower(),
         }
 
-    return trio.run(ask)
+    return blocking.run(ask)
 
 
 def observe(folder: Path, interactions: Sequence[tuple[Id, Id, int]], deadline_s: float = 3.0) -> dict[str, Any]:
@@ -351,7 +339,7 @@ def observe(folder: Path, interactions: Sequence[tuple[Id, Id, int]], deadline_s
             "chain": results[-1].chain.hex(),
         }
 
-    return trio.run(submit)
+    return blocking.run(submit)
 
 
 # Logs and verification

@@ -183,9 +183,10 @@ async def gone(pid: int) -> None:
     with _end_descriptor(pid) as descriptor:
         if descriptor is not None:
             try:
-                return await trio.lowlevel.wait_readable(descriptor)
+                await trio.lowlevel.wait_readable(descriptor)
             finally:
                 trio.lowlevel.notify_closing(descriptor)
+            return
     while is_alive(pid):
         await trio.sleep(_POLL_SECONDS)
 

@@ -17,7 +17,7 @@ from invented_run import invent
 from PIL import Image
 from real_node import wait_until
 
-from sim.local import operate
+from sim.local import LocalCluster
 from sim.local.control import Control
 from sim.local.drill_marker import running_drill
 from sim.local.process import tie_to_this_process
@@ -64,7 +64,7 @@ def check_loads(page: Page, url: str) -> None:
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Path]:
     folder = tmp_path / "local cluster"
-    operate.up(folder, nodes=5, domains=3, die_with_parent=True)
+    LocalCluster(folder, nodes=5, domains=3).up()
     yield folder
     Control(folder).down()
 

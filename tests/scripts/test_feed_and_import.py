@@ -28,7 +28,7 @@ from sim.check.audit import ArchivedLog
 from sim.check.replicated import NodeState
 from sim.cli.cluster import start
 from sim.import_export.interactions import CHUNK, Interaction, InteractionFile
-from sim.local import layout, operate
+from sim.local import LocalCluster, layout, operate
 from sim.local.control import Control
 from sim.local.layout import Cluster
 from sim.workload import movielens
@@ -41,7 +41,7 @@ HTTP_PAGE = ROOT / "docs/how-to/use-http.md"
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     folder = tmp_path_factory.mktemp("feed") / "c"
-    operate.up(folder, nodes=3, domains=3, die_with_parent=True)
+    LocalCluster(folder, nodes=3, domains=3).up()
     yield layout.load(folder)
     if Control(folder).running:
         Control(folder).down()

@@ -11,7 +11,7 @@ from script_inside import run_inside
 
 from node.io import config_file
 from node.io.config import Member
-from sim.local import layout, operate
+from sim.local import LocalCluster, layout, operate
 from sim.local.control import Control
 from sim.local.layout import ClusterError
 
@@ -21,7 +21,7 @@ class Cluster:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        operate.up(folder, nodes=3, machine="kv")
+        LocalCluster(folder, nodes=3, machine="kv").up()
 
     def run(self, *words: str, code: int = 0) -> str:
         """Run a command. Returns what it prints, with errors."""

@@ -9,8 +9,8 @@ from typing import Any
 import click
 
 from sim.local import disaster
+from sim.local.cluster_options import shape_of
 from sim.local.commands.options import common, say, wants_json
-from sim.local.commands.start_stop import shape_of
 from sim.local.control import Control
 from sim.local.layout import ClusterError
 

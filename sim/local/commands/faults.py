@@ -9,16 +9,9 @@ from typing import Any
 import click
 
 from sim.finite import Finite
-from sim.local import control, layout
 from sim.local.commands.options import common, say
-from sim.local.control import Control
+from sim.local.local_cluster import START_SECONDS, LocalCluster
 from sim.targets import ALL
-
-
-def _call(folder: Path, op: str, seconds: float = 0.0, **args: Any) -> dict[str, Any]:
-    """Send a request to the supervisor, the process that runs the nodes. `seconds`: time that it may take in addition to the
-    usual limit."""
-    return Control(layout.load(folder).folder).call(op, control.CALL_SECONDS + seconds, **args)
 
 
 def _named(domain: str) -> str:
@@ -33,7 +26,7 @@ def _named(domain: str) -> str:
 def cut(domain: str, trap: bool, seed: int | None, folder: Path) -> dict[str, Any]:
     """Cut the power of a domain, or of `all` at once. Its links go silent, its processes are killed, and unsynced bytes can be
     lost."""
-    result = _call(folder, "cut", domain=domain, trap=trap, seed=seed)
+    result = LocalCluster(folder).cut(domain, trap=trap, seed=seed).as_json()
     losses = result["losses"].values()
     dead = (result["dead_at"] - result["cut_at"]) / 1000
     say(f"{_named(domain)} has no power: {', '.join(result['losses'])} (killed within {dead:.1f} ms, seed {result['seed']})")
@@ -46,11 +39,11 @@ def cut(domain: str, trap: bool, seed: int | None, folder: Path) -> dict[str, An
 
 @click.command()
 @click.argument("domain")
-@click.option("--wait", type=Finite(0), default=10.0, show_default=True, help="Seconds to wait until its nodes serve.")
+@click.option("--wait", type=Finite(0), default=START_SECONDS, show_default=True, help="Seconds to wait until its nodes serve.")
 @common
 def restore(domain: str, wait: float, folder: Path) -> dict[str, Any]:
     """Restore the power of a domain, or with `all` of every domain without power, and start its nodes."""
-    result = _call(folder, "restore", wait, domain=domain, wait=wait)
+    result = LocalCluster(folder).restore(domain, wait=wait).as_json()
     say(f"{_named(domain)} has power again, after {result['dark_us'] / 1e6:.3f} s without")
     for node, ready_at in result["ready_at"].items():
         if node in result["ended"]:
@@ -70,7 +63,7 @@ def battery(domain: str, off: bool, folder: Path) -> dict[str, Any]:
     """Tell a domain, or `all`, that it runs on battery power.
 
     A Raft leader there hands over leadership, so that a power cut does not interrupt writes."""
-    result = _call(folder, "battery", domain=domain, on=not off)
+    result = LocalCluster(folder).battery(domain, not off).as_json()
     if off:
         say(f"{_named(domain)} has normal power again")
     else:
@@ -83,7 +76,7 @@ def battery(domain: str, off: bool, folder: Path) -> dict[str, Any]:
 @common
 def silence(domain: str, folder: Path) -> dict[str, Any]:
     """Cut a domain off from the network. Its power stays on."""
-    result = _call(folder, "silence", domain=domain)
+    result = LocalCluster(folder).silence(domain).as_json()
     say(f"domain {domain} is cut off from the network; `unsilence {domain}` reconnects it")
     return result
 
@@ -93,7 +86,7 @@ def silence(domain: str, folder: Path) -> dict[str, Any]:
 @common
 def unsilence(domain: str, folder: Path) -> dict[str, Any]:
     """Reconnect a domain that `silence` has cut off."""
-    result = _call(folder, "unsilence", domain=domain)
+    result = LocalCluster(folder).unsilence(domain).as_json()
     say(f"domain {domain} is connected again")
     return result
 
@@ -103,7 +96,7 @@ def unsilence(domain: str, folder: Path) -> dict[str, Any]:
 @common
 def kill(node: str, folder: Path) -> dict[str, Any]:
     """Kill a node's process with SIGKILL: a crash, not a power cut."""
-    result = _call(folder, "kill", node=node)
+    result = LocalCluster(folder).kill(node).as_json()
     say(f"{node} (pid {result['pid']}) is killed; `start {node}` starts it again")
     return result
 
@@ -113,18 +106,18 @@ def kill(node: str, folder: Path) -> dict[str, Any]:
 @common
 def stop(node: str, folder: Path) -> dict[str, Any]:
     """Stop a node with SIGTERM."""
-    result = _call(folder, "stop", node=node)
+    result = LocalCluster(folder).stop(node).as_json()
     say(f"{node} {'was killed, because it did not stop in time' if result['killed'] else 'has stopped'}")
     return result
 
 
 @click.command()
 @click.argument("node")
-@click.option("--wait", type=Finite(0), default=10.0, show_default=True, help="Seconds to wait until it serves.")
+@click.option("--wait", type=Finite(0), default=START_SECONDS, show_default=True, help="Seconds to wait until it serves.")
 @common
 def start(node: str, wait: float, folder: Path) -> dict[str, Any]:
     """Start a node that was stopped or killed, or ended by itself. Exit code 1 if it ends again."""
-    result = _call(folder, "start", wait, node=node, wait=wait)
+    result = LocalCluster(folder).start(node, wait=wait).as_json()
     if result["ready_at"] is None:
         say(f"{node} is started (pid {result['pid']}), but does not serve yet; `logs {node}` shows more")
     else:

@@ -15,6 +15,7 @@ from node.blocks import SIGNED_COMMANDS, decode_block
 from sim.local import operate
 from sim.local.commands.options import common, say, wants_json
 from sim.local.layout import FAILED
+from sim.local.local_cluster import LocalCluster
 
 if TYPE_CHECKING:
     from sim.check.audit import AuditReport
@@ -65,7 +66,7 @@ def verify(proof: Path | None, live: bool, folder: Path) -> dict[str, Any] | Non
     folder."""
     if proof is not None:
         return _verify_proof(folder, proof)
-    report = operate.verify(folder, live)
+    report = LocalCluster(folder).verify(live=live)
     if wants_json():
         click.echo(json.dumps(report.as_json()))
     else:

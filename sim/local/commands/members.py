@@ -14,6 +14,7 @@ from sim.local import layout
 from sim.local import members as changes
 from sim.local.commands.options import common, say, warn
 from sim.local.layout import ClusterError
+from sim.local.local_cluster import LocalCluster
 
 _WAIT = click.option(
     "--wait", type=Finite(0), default=changes.WAIT_SECONDS, show_default=True, help="Maximum number of seconds for the change."
@@ -30,7 +31,7 @@ Command = Callable[..., Any]
 @common
 def members(folder: Path) -> dict[str, Any]:
     """Show the members of the cluster, and how many of them may fail."""
-    result = changes.show(folder)
+    result = LocalCluster(folder).members().as_json()
     for text in result["members"]:
         say(f"{text}{'  leads' if text.partition(' ')[0] == result['leader'] else ''}")
     if result["spare"] is None or result["spare"] < 0:
@@ -56,7 +57,7 @@ def add(
         if witness:
             raise ClusterError("--witness does not work with --host; write `witness = true` in the node's config.toml instead")
         return _invite(folder, host, None, learner, votes)
-    result = changes.add(folder, domain, wait, say, learner=learner, witness=witness, votes=votes)
+    result = LocalCluster(folder).add(domain, learner=learner, witness=witness, votes=votes, wait=wait, progress=say).as_json()
     say(f"{result['node']} is a member.")
     _warn(folder)
     return result
@@ -68,7 +69,7 @@ def add(
 @common
 def remove(folder: Path, node: str, wait: float) -> dict[str, Any]:
     """Remove NODE from the running cluster. The node may have failed already. Its folder stays."""
-    result = changes.remove(folder, node, wait, say)
+    result = LocalCluster(folder).remove(node, wait=wait, progress=say).as_json()
     _warn(folder)
     return result
 
@@ -83,7 +84,7 @@ def replace(folder: Path, node: str, domain: str | None, host: str | None, wait:
     """Replace NODE, whose disk or machine is lost, by a new node with another name."""
     if host is not None:
         return _invite(folder, host, node)
-    result = changes.replace(folder, node, domain, wait, say)
+    result = LocalCluster(folder).replace(node, domain, wait=wait, progress=say).as_json()
     say(f"{result['node']} has taken the place of {node}.")
     _warn(folder)
     return result
@@ -95,7 +96,7 @@ def replace(folder: Path, node: str, domain: str | None, host: str | None, wait:
 @common
 def promote(folder: Path, node: str, wait: float) -> dict[str, Any]:
     """Let the learner NODE vote."""
-    result = changes.promote(folder, node, wait, say)
+    result = LocalCluster(folder).promote(node, wait=wait, progress=say).as_json()
     say(f"{node} votes.")
     return result
 

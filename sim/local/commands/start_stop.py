@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
@@ -14,8 +15,8 @@ from node.io import config
 from sim.finite import Finite
 from sim.local import control, layout, operate, renewing, tables
 from sim.local.commands.options import common, say, show, wants_json, warn
-from sim.local.control import Control
 from sim.local.layout import ClusterError
+from sim.local.local_cluster import LocalCluster
 
 EXAMPLE_REQUEST: Final = {"inputs": [{"name": "user", "shape": [1], "datatype": "INT64", "data": [42]}]}
 
@@ -36,16 +37,6 @@ def with_protocol(command: Callable[..., Any]) -> Callable[..., Any]:
     for option in reversed(options):
         command = option(command)
     return command
-
-
-def shape_of(nodes: int | None, domains: int | None, protocol: str) -> tuple[int, int]:
-    """Returns the numbers of nodes and of power domains (nodes with a common power supply), with defaults for values that are not
-    given. Raft: 5 nodes in 3 domains. BFT: 4 nodes with a domain each, because the loss of a domain counts as the failure of all
-    its nodes. Clusters with fewer than 3 nodes have a domain for each node."""
-    count = nodes if nodes is not None else 4 if protocol == config.BFT else 5
-    if domains is None:
-        domains = count if protocol == config.BFT else min(3, count)
-    return count, domains
 
 
 @click.command()
@@ -79,15 +70,15 @@ def init(
     """Create a cluster's folder with certificates, configurations and empty journals."""
     target = place or folder
     if move:
-        if Control(target).running:
+        if LocalCluster(target).running:
             raise ClusterError(f"{target}: the cluster is running; stop it with `down` first")
         cluster = layout.move_ports(target, base_port)
     else:
-        node_count, domain_count = shape_of(nodes, domains, protocol)
-        cluster = layout.create(
-            target, node_count, domain_count, machine, base_port=base_port, protocol=protocol, stop=stop, lie=lie,
-            witnesses=witnesses,
-        )  # fmt: skip
+        layout.require_unused(target)
+        cluster = LocalCluster(
+            target, nodes=nodes, domains=domains, machine=machine, protocol=protocol, stop=stop, lie=lie, witnesses=witnesses,
+            base_port=base_port,
+        ).init()  # fmt: skip
     warnings = layout.warnings(cluster)
     say(f"cluster {cluster.cluster} in {target}: {len(cluster.nodes)} nodes, base port {cluster.base_port}")
     warn(warnings)
@@ -100,15 +91,17 @@ def init(
     }
 
 
-def _require_same_kind(folder: Path, **wanted: str) -> None:
-    """Raise ClusterError if the folder has a cluster with another protocol or machine than the command line asks for."""
-    if not (folder / layout.CLUSTER_FILE).exists():
-        return
-    context, cluster = click.get_current_context(), layout.load(folder)
-    for name, value in wanted.items():
-        found = getattr(cluster, name)
-        if context.get_parameter_source(name) is ParameterSource.COMMANDLINE and value != found:
-            raise ClusterError(f"{folder}: the cluster there has the {name} {found}; give another folder for a new one")
+def _typed(name: str, value: str) -> str | None:
+    """Return the value of an option if it stands on the command line, otherwise None."""
+    return value if click.get_current_context().get_parameter_source(name) is ParameterSource.COMMANDLINE else None
+
+
+def _caller() -> int:
+    """Return the id of the process that has started this command."""
+    parent = os.getppid()
+    if parent == 0:
+        raise ClusterError("--die-with-parent: the calling process is outside of this container, and cannot be watched")
+    return parent
 
 
 @click.command()
@@ -129,7 +122,7 @@ def _require_same_kind(folder: Path, **wanted: str) -> None:
     "--wait", type=Finite(0), default=operate.UP_SECONDS, show_default=True,
     help="Seconds to wait for a leader. 0: do not wait.",
 )  # fmt: skip
-@click.option("--die-with-parent", is_flag=True, help="Stop the cluster when the calling process ends.")
+@click.option("--die-with-parent", is_flag=True, help="Kill the cluster when the calling process ends.")
 @click.option("--node-command", hidden=True, help="JSON list; {config} and {node} are replaced.")
 @common
 def up(
@@ -137,21 +130,30 @@ def up(
     folder: Path,
     nodes: int | None,
     domains: int | None,
+    machine: str,
     protocol: str,
+    stop: int | None,
+    lie: int | None,
+    byzantine: str | None,
+    base_port: int | None,
+    wait: float,
+    die_with_parent: bool,
     node_command: str | None,
-    **options: Any,
 ) -> dict[str, Any]:
     """Start a cluster and wait until a leader serves. Creates the cluster if the folder has none."""
-    _require_same_kind(place or folder, protocol=protocol, machine=options["machine"])
-    node_count, domain_count = shape_of(nodes, domains, protocol)
-    result = operate.up(
-        place or folder,
-        nodes=node_count,
-        domains=domain_count,
-        protocol=protocol,
-        node_command=control.parse_command(node_command) if node_command is not None else None,
-        **options,
-    )
+    parent = _caller() if die_with_parent else None
+    command = control.parse_command(node_command) if node_command is not None else None
+    target = place or folder
+    if LocalCluster(target).exists:
+        cluster = LocalCluster(
+            target, machine=_typed("machine", machine), protocol=_typed("protocol", protocol), byzantine=byzantine
+        )
+    else:
+        cluster = LocalCluster(
+            target, nodes=nodes, domains=domains, machine=machine, protocol=protocol, stop=stop, lie=lie, byzantine=byzantine,
+            base_port=base_port,
+        )  # fmt: skip
+    result = cluster.up(wait=wait, detach=parent is None, parent=parent, node_command=command).as_json()
     found = {"nodes": len(result["nodes"]), "domains": len({node["domain"] for node in result["nodes"]})}
     for name, wanted in (("nodes", nodes), ("domains", domains)):
         if wanted not in (None, found[name]):
@@ -172,14 +174,7 @@ def up(
 @common
 def down(folder: Path) -> dict[str, Any]:
     """Stop all nodes and the supervisor, the process that runs them, and check that no process is left."""
-    try:
-        home = layout.load(folder).folder
-    except ClusterError:
-        # A running cluster can be stopped even if its configuration file is missing or damaged.
-        home = folder.resolve()
-        if not Control(home).running:
-            raise
-    result = Control(home).down()
+    result = LocalCluster(folder).down().as_json()
     killed = f"; killed, because they did not stop in time: {', '.join(result['killed'])}" if result["killed"] else ""
     say(f"down: {len(result['pids'])} nodes stopped{killed}; no process is left")
     return result
@@ -190,7 +185,7 @@ def down(folder: Path) -> dict[str, Any]:
 @common
 def status(links: bool, folder: Path) -> dict[str, Any]:
     """Show power, role and progress of each node, and whether the states agree."""
-    result = operate.status(folder, links)
+    result = LocalCluster(folder).status(links=links).as_json()
     if not wants_json():
         show(tables.status_table(result))
         notes = (*tables.unanswered(result), *tables.evidence(result), *tables.alarms(result))

@@ -23,7 +23,7 @@ from node.kv import get, put
 from node.protocol import Consistency
 from sim.byzantine.lie_counts import LIES_FILE, Lies, read_lies
 from sim.byzantine.strategy import Own, Send, Strategy
-from sim.local import adversary, control, layout, operate, tables
+from sim.local import LocalCluster, adversary, control, layout, operate, tables
 from sim.local.adversary import LyingNode, make_strategy
 from sim.local.control import Control
 from sim.local.layout import Cluster, ClusterError
@@ -78,7 +78,7 @@ def test_the_others_record_evidence_against_a_node_that_equivocates_and_continue
         assert shown["nodes"]["n1"]["lies"] is None
         assert any("evidence against n2" in words for words in tables.evidence(shown))
         with pytest.raises(ClusterError, match="`down` first"):
-            operate.up(cluster.folder, byzantine="none")
+            LocalCluster(cluster.folder, byzantine="none").up()
     counts = read_lies(cluster.node_folder("n2") / LIES_FILE)
     assert counts
     assert counts.keys() <= {"Proposal", "Vote"}
@@ -193,5 +193,5 @@ def test_the_folder_of_a_cluster_records_the_byzantine_nodes_until_others_are_ch
         make(tmp_path / "d", {"n1": "late", "n2": "late"})
     assert not (tmp_path / "d").exists()
     with pytest.raises(ClusterError, match="did you mean 'silent'"):
-        operate.up(tmp_path / "e", nodes=4, domains=4, protocol="bft", byzantine="2:silence")
+        LocalCluster(tmp_path / "e", nodes=4, domains=4, protocol="bft", byzantine="2:silence")
     assert not (tmp_path / "e").exists()

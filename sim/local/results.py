@@ -1,0 +1,392 @@
+"""What the methods of `LocalCluster` return. The names of the fields are the keys that the commands print with --json.
+
+Fields `..._at` and `at_us` are microseconds of CLOCK_MONOTONIC, like `time.monotonic_ns() // 1000`.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Literal, Self
+
+from consensus.raft.membership import read_texts
+from sim.local.phases import Phase
+from sim.local.process import ended
+from sim.virtual.unsynced_bytes import PowerLoss
+
+Power = Literal["lit", "dark"]
+
+
+class Result:
+    """Base of all results."""
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the result as plain data."""
+        return {name: _plain(value) for name, value in vars(self).items()}
+
+
+def _plain(value: object) -> object:
+    if isinstance(value, Result):
+        return value.as_json()
+    if dataclasses.is_dataclass(value) and not isinstance(value, type):
+        return dataclasses.asdict(value)
+    if isinstance(value, dict):
+        return {key: _plain(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_plain(item) for item in value]
+    return str(value) if isinstance(value, Path) else value
+
+
+# Starting and stopping
+
+
+@dataclass(frozen=True)
+class NodeAddress(Result):
+    """A node, its power domain, and the base URL of its HTTP interface."""
+
+    node: str
+    domain: str
+    http: str
+    lies: str | None
+    """The strategy of a Byzantine node."""
+
+
+@dataclass(frozen=True)
+class ClusterStarted(Result):
+    """The result of `up`."""
+
+    folder: Path
+    cluster: str
+    """The cluster's id."""
+    machine: str
+    protocol: str
+    made: bool
+    """Whether the cluster is new."""
+    supervisor: int
+    """The supervisor's process id."""
+    warnings: list[str]
+    ended: dict[str, str]
+    """Node -> how it ended, for the nodes that could not start."""
+    nodes: list[NodeAddress]
+
+
+@dataclass(frozen=True)
+class ClusterStopped(Result):
+    """The result of `down`."""
+
+    pids: list[int]
+    """The processes of the nodes that were running."""
+    killed: list[str]
+    """The nodes that did not stop in time."""
+    exit_codes: dict[str, int]
+
+
+# Faults
+
+
+@dataclass(frozen=True)
+class PowerCut(Result):
+    """The result of `cut`."""
+
+    domain: str
+    cut_at: int
+    dead_at: int
+    """When the last process had ended."""
+    seed: int
+    pids: dict[str, int]
+    trap: bool
+    held: list[str]
+    """The nodes that were between a write and its fsync."""
+    losses: dict[str, PowerLoss]
+    """Node -> what its disk has lost."""
+    relay_bytes_dropped: int
+
+
+@dataclass(frozen=True)
+class PowerRestored(Result):
+    """The result of `restore`."""
+
+    domain: str
+    restored_at: int
+    dark_us: int
+    """The longest time without power."""
+    pids: dict[str, int]
+    ready_at: dict[str, int | None]
+    """Node -> when it began to serve. None: it does not yet."""
+    ended: dict[str, str]
+    """Node -> how it ended, for the nodes that could not start."""
+
+
+@dataclass(frozen=True)
+class BatterySwitched(Result):
+    """The result of `battery`."""
+
+    at: int
+
+
+@dataclass(frozen=True)
+class Silenced(Result):
+    """The result of `silence`."""
+
+    domain: str
+    silenced_at: int
+
+
+@dataclass(frozen=True)
+class Unsilenced(Result):
+    """The result of `unsilence`."""
+
+    domain: str
+    unsilenced_at: int
+
+
+@dataclass(frozen=True)
+class Partition(Result):
+    """The result of `partition`."""
+
+    label: str
+    laid_at: int
+    pairs: list[tuple[str, str]]
+    """The blocked directions: (sender, receiver)."""
+
+
+@dataclass(frozen=True)
+class Healed(Result):
+    """A partition that `heal` has ended."""
+
+    label: str
+    healed_at: int
+    dropped_bytes: int
+
+
+@dataclass(frozen=True)
+class ProcessExit(Result):
+    """How a node's process has ended."""
+
+    code: int
+    """The exit code, or minus the number of the signal."""
+    at_us: int
+    expected: bool
+    """Whether the supervisor ended it."""
+    tail: list[str]
+    """The last lines of its log, if the end was not expected."""
+    all_gone: bool
+    """Whether its children have ended, too."""
+
+    @classmethod
+    def read(cls, values: Mapping[str, Any] | None) -> Self | None:
+        """Convert the supervisor's description."""
+        return None if values is None else cls(**values)
+
+
+@dataclass(frozen=True)
+class NodeKilled(Result):
+    """The result of `kill`."""
+
+    node: str
+    pid: int
+    killed_at: int
+
+
+@dataclass(frozen=True)
+class NodeStopped(Result):
+    """The result of `stop`."""
+
+    node: str
+    killed: bool
+    """Whether it did not stop in time."""
+    exit: ProcessExit | None
+
+
+@dataclass(frozen=True)
+class NodeStarted(Result):
+    """The result of `start`."""
+
+    node: str
+    pid: int
+    started_at: int
+    ready_at: int | None
+    """None: it does not serve yet."""
+
+
+# Members
+
+
+@dataclass(frozen=True)
+class Members(Result):
+    """The members of a Raft cluster."""
+
+    leader: str | None
+    members: list[str]
+    """Each member's name, followed by its stage and address if there is more to say (`consensus.raft.membership.Member`)."""
+    spare: int | None
+    """How many more may fail before writes stop. None without a leader."""
+
+    @property
+    def names(self) -> list[str]:
+        """The names of the members."""
+        return list(read_texts(self.members).names)
+
+
+@dataclass(frozen=True)
+class MemberAdded(Members):
+    """The members after `add`. `node` is the new one."""
+
+    node: str
+
+
+@dataclass(frozen=True)
+class MemberRemoved(Members):
+    """The members after `remove`."""
+
+    removed: str
+
+
+@dataclass(frozen=True)
+class MemberReplaced(MemberAdded):
+    """The members after `replace`."""
+
+    removed: str
+
+
+# Status
+
+
+@dataclass(frozen=True)
+class ReplicaStatus(Result):
+    """What a node says about itself. `node.status.status` explains the fields."""
+
+    role: str
+    term: int
+    leader: str | None
+    commit_index: int
+    applied_index: int
+    last_index: int
+    chain: str
+    tier: str
+    age_us: int | None
+    quarantined: str | None
+    witness: bool
+    fields: Mapping[str, object] = field(repr=False)
+    """All fields of the answer, including those that depend on the protocol and on the node's version."""
+
+    @classmethod
+    def read(cls, answer: Mapping[str, Any]) -> Self:
+        """Convert a node's answer."""
+        named = {item.name: answer.get(item.name) for item in dataclasses.fields(cls)}
+        values: dict[str, Any] = named | {"witness": bool(named["witness"]), "fields": answer}
+        return cls(**values)
+
+    def as_json(self) -> dict[str, Any]:
+        return dict(self.fields)
+
+
+@dataclass(frozen=True)
+class NodeStatus(Result):
+    """A node's power, process and progress."""
+
+    domain: str
+    power: Power
+    phase: Phase
+    pid: int | None
+    started_at: int | None
+    ready_at: int | None
+    cuts: int
+    """Number of its power cuts since `up`."""
+    last_exit: ProcessExit | None
+    http: str
+    status: ReplicaStatus | None
+    """None if it does not run or did not answer."""
+    error: str | None
+    """Why it did not answer although it runs."""
+    lies: str | None
+    """The strategy of a Byzantine node."""
+    lies_told: dict[str, int] | None
+    lag: int | None
+    """Number of committed entries that it has not applied."""
+
+    @property
+    def role(self) -> str | None:
+        """Such as `leader` or `follower`. None without an answer."""
+        return None if self.status is None else self.status.role
+
+    @property
+    def applied_index(self) -> int:
+        """The last log entry that it has applied. 0 without an answer."""
+        return 0 if self.status is None else self.status.applied_index
+
+    def __str__(self) -> str:
+        if self.status is not None:
+            own = self.status
+            return f"{own.role} in term {own.term}, committed {own.commit_index}, applied {own.applied_index}"
+        if self.phase is Phase.EXITED and self.last_exit is not None:
+            return ended(self.last_exit.as_json())
+        return "no power" if self.power == "dark" else f"{self.phase}, but {self.error}" if self.error else str(self.phase)
+
+
+@dataclass(frozen=True)
+class DomainStatus(Result):
+    """A power domain."""
+
+    power: Power
+    since: int | None
+    """When its power was cut."""
+    silenced: bool
+    nodes: list[str]
+
+
+@dataclass(frozen=True)
+class LinkFault(Result):
+    """An active fault of network links."""
+
+    kind: str
+    """`partition`, `delay` or `rate`."""
+    pairs: list[tuple[str, str]]
+
+
+@dataclass(frozen=True)
+class ClusterStatus(Result):
+    """The result of `status`. Its text has a line for each node."""
+
+    cluster: str
+    machine: str
+    started_at: int
+    now: int
+    domains: dict[str, DomainStatus]
+    nodes: dict[str, NodeStatus]
+    faults: dict[str, LinkFault]
+    folder: Path
+    leader: str | None
+    """See `LocalCluster.leader`. None if there is none now."""
+    links: list[dict[str, str | int]] | None = None
+    """On request: the counts of each link (`sim.local.flow.LinkCounts`)."""
+
+    @classmethod
+    def read(cls, values: Mapping[str, Any]) -> Self:
+        """Convert the result of `sim.local.operate.status`."""
+
+        def node(one: Mapping[str, Any]) -> NodeStatus:
+            own = None if one["status"] is None else ReplicaStatus.read(one["status"])
+            return NodeStatus(
+                **{**one, "phase": Phase(one["phase"]), "last_exit": ProcessExit.read(one["last_exit"]), "status": own}
+            )
+
+        converted = {
+            "domains": {name: DomainStatus(**one) for name, one in values["domains"].items()},
+            "nodes": {name: node(one) for name, one in values["nodes"].items()},
+            "faults": {name: LinkFault(one["kind"], [(a, b) for a, b in one["pairs"]]) for name, one in values["faults"].items()},
+            "folder": Path(values["folder"]),
+        }
+        return cls(**{**values, **converted})
+
+    def as_json(self) -> dict[str, Any]:
+        return {key: value for key, value in super().as_json().items() if key != "links" or value is not None}
+
+    def __str__(self) -> str:
+        lines = [f"leader: {self.leader or 'none'}"]
+        lines += [f"{name} (domain {node.domain}): {node}" for name, node in self.nodes.items()]
+        lines += [f"domain {name} is silenced" for name, domain in self.domains.items() if domain.silenced]
+        lines += [f"{fault.kind}: {', '.join(f'{a}>{b}' for a, b in fault.pairs)}" for fault in self.faults.values()]
+        return "\n".join(lines)
