@@ -16,7 +16,7 @@ import trio
 
 from consensus.quorum import has_majority, is_quorum
 from consensus.raft.membership import read_texts
-from node import finality
+from node import finality, ranking
 from node.finality import Proven
 from node.formats import NewerFormat
 from node.io import keys, plugins
@@ -99,6 +99,8 @@ def up(
     """
     cluster = layout.load(folder)
     warnings = layout.warnings(cluster)
+    if cluster.machine == "ranking" and node_command is None:
+        ranking.warm()  # after an installation, every node would otherwise compile the model while `wait` runs out
     pid = control.start(
         cluster.folder, die_with_parent=die_with_parent, parent=parent, node_command=node_command, plugin_folders=plugin_folders
     )
@@ -237,7 +239,7 @@ def leader_in(status: Mapping[str, Any], protocol: str, stop: int = 0) -> str | 
 
     if protocol == BFT:
         honest = [answer for name, answer in answers.items() if not nodes[name]["lies"]]
-        named = max(honest, key=lambda answer: answer["term"])["facts"]["leader"] if honest else None
+        named: str = max(honest, key=lambda answer: answer["term"])["facts"]["leader"] if honest else ""
         return named if named in answers and len(reached_by(named)) >= len(nodes) - stop else None
     for name, own in sorted(answers.items(), key=lambda item: -item[1]["term"]):
         if own["role"] != "leader":

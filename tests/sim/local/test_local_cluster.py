@@ -241,7 +241,8 @@ def test_a_cluster_with_a_plugin_starts_again_with_its_data_and_works_inside_tri
 def test_nothing_is_left_of_a_temporary_cluster_whose_program_is_killed(then):
     program = (
         f"import sys; from sim.local import LocalCluster; cluster = LocalCluster(nodes=2, settings={SMALL});"
-        f"cluster.up(wait=0, node_command={STANDIN}); print(cluster.folder, flush=True); input(); {then}; print(flush=True); input()"
+        f"cluster.up(wait=0, node_command={STANDIN}); print(cluster.folder, flush=True); "
+        f"input(); {then}; print(flush=True); input()"
     )
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     with subprocess.Popen([sys.executable, "-c", program], env=ENVIRONMENT, start_new_session=True, **pipes) as caller:
@@ -282,7 +283,7 @@ def supervisor_with(code, tmp_path, monkeypatch):
 @pytest.mark.process
 def test_the_reason_of_a_supervisor_that_cannot_start_is_shown(tmp_path, monkeypatch):
     supervisor_with("import sys; sys.modules['trio'] = None", tmp_path, monkeypatch)
-    with pytest.raises(ClusterError, match="at its start: it exited with code 1; its last message: ModuleNotFoundError.*trio"):
+    with pytest.raises(ClusterError, match=r"at its start: it exited with code 1; its last message: ModuleNotFoundError.*trio"):
         standin(tmp_path / "c")
 
 
