@@ -146,7 +146,7 @@ def sandbox(tmp_path: Path) -> Iterator[Sandbox]:
 def follow(page: Path, sandbox: Sandbox) -> None:
     """Run the commands of a page. If this machine cannot run some of them, the test is skipped after the others have passed."""
     sandbox.prepare(page, [command for command in COMMANDS[page] if is_run(command)])
-    given, lacking = dict(GIVEN), []
+    given, lacking, wrong = dict(GIVEN), [], []
     for step in STEPS[page]:
         commands = [command for command in step.commands if is_run(command)]
         if lacks := [lack for rule, ask in NEEDS.items() if any(re.search(rule, one) for one in commands) and (lack := ask())]:
@@ -154,21 +154,24 @@ def follow(page: Path, sandbox: Sandbox) -> None:
             continue
         for rule in [rule for rule in given if any(re.search(rule, command) for command in commands)]:
             sandbox.must_run(given.pop(rule))
-        carry_out(step, commands, sandbox)
+        wrong += carry_out(step, commands, sandbox)
+    if wrong:
+        pytest.fail("\n\n".join(wrong), pytrace=False)
     if lacking:
         pytest.skip("; ".join(lacking))
 
 
-def carry_out(step: Step, commands: list[str], sandbox: Sandbox) -> None:
+def carry_out(step: Step, commands: list[str], sandbox: Sandbox) -> Iterator[str]:
+    """Run the commands of a step, and yield what is wrong."""
     printed = ""
     for command in commands:
         done = sandbox.run(sandbox.with_ports(adapted(command), ROOT / step.page))
         printed += done.stdout
         allowed = next((codes for rule, codes in EXIT_CODES.items() if re.search(rule, command)), (0,))
         if "Traceback" in done.stdout or not (done.returncode in allowed or FAILURE.search(step.shown or "")):
-            pytest.fail(f"{step}: {done.args}\nended with {done.returncode}, and printed:\n{done.stdout}", pytrace=False)
+            yield f"{step}: {done.args}\nended with {done.returncode}, and printed:\n{done.stdout}"
     if step.shown is not None and len(commands) == len(step.commands) and not is_shown(step.shown, printed):
-        pytest.fail(f"{step} shows\n{step.shown}\nbut this was printed:\n{printed}", pytrace=False)
+        yield f"{step} shows\n{step.shown}\nbut this was printed:\n{printed}"
 
 
 WITH_EXPERIMENTS: Final = [page for page in COMMANDS if any(map(EXPERIMENT.search, COMMANDS[page]))]
