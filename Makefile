@@ -9,7 +9,7 @@ DOCS := $(if $(wildcard $(READY)),$(READY),.venv/.docs)
 # Some machines forbid Python to keep what it has compiled; every start of a node would then take twice as long.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup native drill test test-all test-browser check format bench bench-full docs clean
+.PHONY: help setup native drill test-unit test test-slow test-all test-browser check format bench bench-full docs clean
 
 help: ## say what there is
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /: /' | sort
@@ -41,66 +41,32 @@ PROTOCOL ?= raft
 drill: $(DRILLS) ## the main job: cut the power of each domain in turn while a model learns, then check everything (PROTOCOL=bft, SCENARIO=tiktok-2026)
 	$(BIN)/python scripts/drill.py run $(if $(SCENARIO),$(SCENARIO),--protocol $(PROTOCOL))
 
-# On a slow machine, tests are skipped that would end later than this after the start. Long ones (tests/long.toml) come last.
-TEST_SECONDS := 780
-END_BY := --end-by $(shell echo $$(($$(date +%s) + $(TEST_SECONDS))))
-PYTEST = $(BIN)/pytest -m "not browser and not long and not slow" -rfEs $(END_BY)
-PYTEST_LONG = $(BIN)/pytest -m long -rfEs $(END_BY)
-# The tests are run in pieces, one target each. Those with real processes have deadlines, and wait for most of their time. So they
-# have the higher priority, and two other pieces use what they leave of the processors.
-PIECES := test-processes test-simulator test-pure check test-explorer test-drills test-long-compiled test-long-processes test-long-others
-LATER := nice -n 19
-.PHONY: $(PIECES)
+# Markers in the test files fix the tiers (see pyproject.toml). TESTS="PATH..." takes only a part of a tier.
+# One worker for each core, because real processes have deadlines. A file stays with one worker, which makes its fixtures once.
+WORKERS ?= auto
+TESTS ?= tests
+PYTEST = $(BIN)/pytest -n $(WORKERS) --maxprocesses 8 --dist loadfile -rfEs
 
-# Which tests are in which piece. What is not named here is in test-simulator or test-pure.
-PROCESSES := tests/node/io tests/scripts tests/sim/local tests/sim/probes tests/docs/test_commands.py
-PARTITION := $(wildcard tests/scripts/test_partition_*.py)
-EXPLORER := tests/sim/explore $(PARTITION)
-WHOLE_DRILLS := tests/sim/drill tests/sim/incidents tests/sim/overload
-COMPILED := tests/sim/native
-ELSEWHERE := $(PROCESSES) $(EXPLORER) $(WHOLE_DRILLS)
-LONG_FILES := $(shell sed -n 's/^\["\(.*\)"\]$$/\1/p' tests/long.toml)
-without = $(addprefix --ignore ,$(1))
+test-unit: $(READY) ## the tests that start no process and simulate little (about a minute)
+	$(PYTEST) -m "not (process or simulation or slow)" $(TESTS)
 
-test: $(READY) ## lint, types, import rules, and the tests; on a slow machine without the last ones, to end within 15 minutes
-	@echo "nine pieces, three at a time; each shows its output when it is done"
-	@$(MAKE) --no-print-directory --jobs=3 --keep-going --output-sync=target END_BY="$(END_BY)" $(PIECES)
+test: check ## lint, types, import rules, and all tests except the slow ones (about 8 minutes)
+	$(PYTEST) -m "not slow" $(TESTS)
 
-test-all: END_BY :=
-test-all: test ## the same with all tests, however slow the machine is
+test-slow: $(READY) ## exhaustive searches, the compiled build, the site, incidents, the manual's commands, what needs root or other programs
+	$(PYTEST) --no-loadscope-reorder -m slow $(TESTS)
 
-test-processes: $(READY)
-	$(PYTEST) $(PROCESSES) $(call without,$(PARTITION))
+test-all: check ## `test` and `test-slow`
+	$(PYTEST) $(TESTS)
 
-test-explorer: $(READY)
-	$(LATER) $(PYTEST) $(EXPLORER)
-
-test-drills: $(READY)
-	$(LATER) $(PYTEST) $(WHOLE_DRILLS)
-
-test-simulator: $(READY)
-	$(LATER) $(PYTEST) tests/sim $(call without,$(filter tests/sim/%,$(ELSEWHERE)))
-
-test-pure: $(READY)
-	$(LATER) $(PYTEST) tests $(call without,tests/sim $(filter-out tests/sim/%,$(ELSEWHERE)))
-
-test-long-compiled: $(READY)
-	$(LATER) $(PYTEST_LONG) $(COMPILED)
-
-test-long-processes: $(READY)
-	$(PYTEST_LONG) $(filter $(addsuffix %,$(PROCESSES)),$(LONG_FILES))
-
-test-long-others: $(READY)
-	$(LATER) $(PYTEST_LONG) $(filter-out $(addsuffix %,$(PROCESSES) $(COMPILED)),$(LONG_FILES))
-
-test-browser: $(READY) ## look at a report in Chromium (Debian's package chromium)
-	$(BIN)/pytest -m browser tests/browser
+test-browser: $(READY) ## only the slow tests that need Chromium (Debian's package chromium)
+	$(PYTEST) -m browser tests/browser
 
 check: $(READY) ## ruff, mypy strict, import-linter
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
-	$(LATER) $(BIN)/mypy
-	$(LATER) $(BIN)/lint-imports
+	$(BIN)/mypy
+	$(BIN)/lint-imports
 
 format: $(READY) ## put the sources in form
 	$(BIN)/ruff check --fix .

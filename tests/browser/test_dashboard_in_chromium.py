@@ -22,7 +22,7 @@ from sim.local.control import Control
 from sim.local.drill_marker import running_drill
 from sim.local.process import tie_to_this_process
 
-pytestmark = pytest.mark.browser
+pytestmark = [pytest.mark.browser, pytest.mark.slow]
 
 ROOT = Path(__file__).parents[2]
 SCREENSHOT = ROOT / "docs" / "images" / "dashboard.png"

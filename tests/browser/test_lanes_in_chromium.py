@@ -16,7 +16,7 @@ from trace_maker import Made, make
 
 from sim.report.lanes import render
 
-pytestmark = pytest.mark.browser
+pytestmark = [pytest.mark.browser, pytest.mark.slow]
 
 # The page draws in the next animation frame. The probe makes every frame immediate, so that it can check the page after each
 # step.
@@ -83,7 +83,7 @@ def chromium(page: str, profile: Path, *arguments: str, size: str = "1500,950") 
     """Run Chromium on a page. Returns (its output, messages on the page's console)."""
     program = shutil.which("chromium")
     if program is None:
-        pytest.fail("there is no chromium on this machine; install Debian's package: apt-get install chromium")
+        pytest.skip("there is no chromium on this machine; install Debian's package: apt-get install chromium")
     command = [program, "--headless", "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run"]
     command += ["--disable-background-networking", "--disable-component-update", "--disable-sync"]
     command += ["--enable-logging=stderr", "--hide-scrollbars", f"--user-data-dir={profile}"]

@@ -110,6 +110,7 @@ def test_a_node_does_not_start_and_keeps_its_snapshots(samples, kind, change):
     assert {path: path.read_bytes() for path in before} == before
 
 
+@pytest.mark.process
 def test_verify_refuses_a_later_journal(samples):
     later_journal(samples / "kv/nodes/n2")
     assert re.search(LATER, Cli(samples / "kv").inside("verify", code=2).stderr)

@@ -55,11 +55,13 @@ def test_what_never_existed_is_still_missing():
         find("consensus.raft.electing:Nothing")
 
 
+@pytest.mark.process
 def test_the_hook_imports_nothing_that_the_table_names():
     loaded = python("import sys, node; print(*sorted(name for name in sys.modules if name.startswith(('consensus', 'sim'))))")
     assert loaded.split() == ["consensus", "consensus.moved"]
 
 
+@pytest.mark.process
 def test_old_names_exist_in_a_module_that_a_mutant_has_changed():
     python("""
         import sys
@@ -70,6 +72,7 @@ def test_old_names_exist_in_a_module_that_a_mutant_has_changed():
     """)
 
 
+@pytest.mark.process
 def test_packages_modules_and_names_can_move_again_and_again(tmp_path):
     for name, text in {
         "new/__init__.py": "",

@@ -47,6 +47,7 @@ def test_a_truncation_in_the_marks_of_the_first_release_keeps_its_meaning():
     assert state.files["a"] == Extent(50, 50, [Cut(50, "kept-1", 70, 100)])
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("release", WRITERS)
 def test_configurations_marks_and_logs_are_read_as_they_were_written(release, tmp_path):
     unpack(release, tmp_path)
@@ -122,6 +123,7 @@ def test_a_cluster_starts_whole_and_answers_as_before(release, kind, tmp_path):
     assert after["agreed_index"] > was["verify"]["agreed_index"]
 
 
+@pytest.mark.process
 def test_a_backup_is_recovered(tmp_path):
     unpack("360b5e8b", tmp_path)
     done = Cli(tmp_path / "new").inside(

@@ -191,6 +191,7 @@ def test_correct_protocols_pass(kind: Any) -> None:
     run_tests(kind)
 
 
+@pytest.mark.process
 def test_a_protocol_that_needs_every_node_is_not_tested_without_one() -> None:
     command = [sys.executable, "-m", "pytest", "tests/contract/test_protocol_contract.py", "-p", "no:cacheprovider"]
     command += ["--protocol", "every_node_needed:EVERY_NODE", "-k", "minority or does_not_sync"]

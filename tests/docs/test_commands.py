@@ -83,7 +83,12 @@ GIVEN: Final = {
 }
 """What a page asks its reader to have before a command -> a command that makes it."""
 
-EXIT_CODES: Final = {r"--plugin my_bug|--mutant|exhaust my_scopes": (0, 1)}
+EXIT_CODES: Final = {
+    r"explore .*--plugin my_bug": (1,),
+    r"(replay|debug) .*--mutant|sim\.probes .*--mutant": (0, 1),  # the mutant may be noticed
+    r"bench soak": (0, 1),  # in half a minute, memory is still growing
+    r"bench compare": (0, 1),  # one short run may be slower than another by chance
+}
 """Commands that need not end with 0, although their page shows no failure."""
 FAILURE: Final = re.compile(r"error:|FAILED|violation|VIOLATION|liveness|not linearizable")
 """Output that shows a failure, after which any exit code is accepted."""

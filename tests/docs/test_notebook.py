@@ -41,6 +41,7 @@ def kind_of(output: dict[str, Any]) -> str:
     return "picture" if "image/png" in data else "table" if "text/html" in data else "text"
 
 
+@pytest.mark.slow
 def test_the_notebook_runs_and_its_stored_outputs_are_of_the_same_kinds(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     plt.switch_backend("agg")

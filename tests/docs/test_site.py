@@ -11,6 +11,8 @@ from urllib.parse import unquote
 import pytest
 from documented_commands import PAGES, ROOT
 
+pytestmark = pytest.mark.slow
+
 
 def build(sources: Path, folder: Path) -> subprocess.CompletedProcess[str]:
     """Build a site as `make docs` does."""

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
+import pytest
 from replica_world import World
 
 from consensus import wire
@@ -42,6 +43,7 @@ class ByReference(World):
         return found
 
 
+@pytest.mark.simulation
 def test_a_run_is_the_same_with_objects_as_with_bytes() -> None:
     kinds: Counter[type] = Counter()
     for seed in (3, 4, 9, 12):

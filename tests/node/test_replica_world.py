@@ -60,6 +60,7 @@ def test_the_faults_really_had_effects(stories: Counter[str], bite: str, least: 
     assert stories[bite] >= least
 
 
+@pytest.mark.process
 def test_the_same_seed_gives_the_same_trace_in_another_process_and_another_seed_a_different_one() -> None:
     here = Path(__file__).resolve().parents[2]
     program = "from replica_world import World; w = World(3); w.run_story(900_000); print(w.trace, w.now)"

@@ -27,6 +27,8 @@ from sim.local.control import Control
 from sim.local.layout import ClusterError
 from sim.local.process import is_alive
 
+pytestmark = pytest.mark.process
+
 
 @pytest.fixture(scope="module")
 def cli(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cli]:
@@ -349,6 +351,7 @@ def test_real_nodes_learn_rank_and_lose_nothing_acknowledged_to_a_power_cut(tmp_
     assert report["agreed_index"] >= after["index"]
 
 
+@pytest.mark.slow
 def test_after_two_of_three_disks_are_lost_a_new_cluster_serves_what_the_other_one_had(tmp_path: Path) -> None:
     old, new = Cli(tmp_path / "old"), Cli(tmp_path / "new")
     try:

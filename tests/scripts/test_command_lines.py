@@ -25,6 +25,7 @@ def test_scripts_and_their_subcommands_accept_the_short_option_for_help(words: l
     check_help(run_inside(*words, "-h"), words)
 
 
+@pytest.mark.process
 def test_partition_accepts_the_short_option_for_help() -> None:
     """Runs in a new process, because this script may use compiled modules."""
     words = ["partition.py", "explore"]
@@ -57,6 +58,7 @@ def test_a_script_that_is_interrupted_in_a_trio_task_ends_with_a_message_of_one_
     assert capsys.readouterr().err == "bench.py: interrupted\n"
 
 
+@pytest.mark.process
 def test_make_clean_stops_a_running_cluster_before_it_removes_the_folder(tmp_path: Path) -> None:
     shutil.copy(ROOT / "Makefile", tmp_path)
     folder = tmp_path / "clusters" / "of two words"

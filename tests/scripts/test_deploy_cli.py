@@ -80,6 +80,7 @@ def hosts(on_hosts: Path, tmp_path: Path) -> Iterator[Hosts]:
         node.process.wait()
 
 
+@pytest.mark.process
 def test_a_deployed_cluster_serves_loses_its_leader_and_gets_a_new_host_for_it(hosts: Hosts, tmp_path: Path) -> None:
     for name in ("n1", "n2", "n3"):
         hosts.start(name)
@@ -153,6 +154,7 @@ def test_the_program_names_all_packages_that_it_imports(on_hosts: Path) -> None:
     assert {"pynacl" if name == "nacl" else name for name in foreign} == named
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd is not installed")
 def test_systemd_accepts_the_unit(on_hosts: Path, tmp_path: Path) -> None:
     text = (on_hosts / "nodes" / "n1" / "ridethrough.service").read_text(encoding="utf-8")
@@ -215,6 +217,7 @@ def test_the_manifests_fit_together(in_pods: Path, manifests: dict[str, Any]) ->
     assert {port["containerPort"] for port in node["ports"]} == {config.listen.port, config.http.port if config.http else 0}
 
 
+@pytest.mark.process
 def test_a_pod_gets_an_empty_journal_at_the_first_start_and_never_again(manifests: dict[str, Any], tmp_path: Path) -> None:
     """Runs the script of the init container, with folders in place of the volumes."""
     pod = manifests["StatefulSet/ridethrough"]["spec"]["template"]["spec"]

@@ -80,6 +80,7 @@ def verdict_of(done: subprocess.CompletedProcess[str]) -> dict[str, Any]:
     return verdict
 
 
+@pytest.mark.process
 def test_a_drill_with_one_cut_passes_and_leaves_its_evidence_and_no_process(tmp_path: Path) -> None:
     plan = tmp_path / "small.toml"
     plan.write_text(SMALL.format(cuts=1, bites="true") + CUT, encoding="utf-8")
@@ -100,6 +101,20 @@ def test_a_drill_with_one_cut_passes_and_leaves_its_evidence_and_no_process(tmp_
     assert left_behind(out) == []
 
 
+@pytest.mark.process
+def test_a_short_drill_of_real_bft_nodes_passes(tmp_path: Path) -> None:
+    plan = tmp_path / "small.toml"
+    text = SMALL.format(cuts=1, bites="true").replace("nodes = 3\ndomains = 3", 'protocol = "bft"\nnodes = 4\ndomains = 4')
+    plan.write_text(text.replace("three nodes", "four nodes").replace("may_fail = 5", "may_fail = 30") + CUT, encoding="utf-8")
+    done = drill("run", str(plan), "--synthetic", "--seed", "5", "--out", str(tmp_path / "run"), "--json")
+    verdict = verdict_of(done)
+    assert done.returncode == 0, [check for check in verdict["checks"] if not check["passed"]] or verdict["void_reasons"]
+    assert verdict["acked_updates"] > 0
+    assert (verdict["acked_updates_lost"], verdict["digests_equal"], len(verdict["cuts"])) == (0, True, 1)
+    assert verdict["protocol"] == "bft"
+
+
+@pytest.mark.slow
 def test_a_run_without_the_required_power_cut_is_void_and_not_passed(tmp_path: Path) -> None:
     plan = tmp_path / "calm.toml"
     plan.write_text(SMALL.format(cuts=1, bites="true").replace("seconds = 8", "seconds = 2"), encoding="utf-8")
@@ -203,6 +218,7 @@ max_progress_ms = 2000
 """
 
 
+@pytest.mark.process
 def test_a_drill_with_a_partition_counts_the_dropped_bytes_and_is_checked_with_and_without_the_log(tmp_path: Path) -> None:
     plan = tmp_path / "cut.toml"
     plan.write_text(PARTITION, encoding="utf-8")
@@ -260,6 +276,7 @@ def test_a_scenario_that_the_virtual_world_cannot_run_exits_with_two_and_says_wh
     assert "'reserve_bytes' is no setting of simulated runs; known settings: snapshot_bytes" in done.output
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("during", ["run", "checks"])
 def test_if_the_disk_fills_up_the_run_was_not_possible(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, during: str) -> None:
     def full(*_: Any) -> None:
@@ -274,6 +291,7 @@ def test_if_the_disk_fills_up_the_run_was_not_possible(tmp_path: Path, monkeypat
     assert "no space left on device" in done.stderr.lower()
 
 
+@pytest.mark.slow
 def test_a_drill_against_a_running_cluster_leaves_it_running_with_power_in_all_domains(tmp_path: Path) -> None:
     plan, folder, out = tmp_path / "small.toml", tmp_path / "mine", tmp_path / "run"
     plan.write_text(SMALL.format(cuts=1, bites="true").replace("seconds = 8", "seconds = 5") + CUT, encoding="utf-8")

@@ -152,6 +152,7 @@ def recorded(cluster: Cluster, source: str) -> Counter[tuple[Any, Any]]:
     return found
 
 
+@pytest.mark.slow
 def test_an_import_records_each_row_once_while_domains_lose_their_power(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

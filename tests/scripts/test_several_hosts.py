@@ -25,7 +25,7 @@ try:
     REASON = "" if shutil.which("curl") else "curl is not installed"
 except LinksError as reason:
     REASON = str(reason)
-pytestmark = pytest.mark.skipif(bool(REASON), reason=REASON)
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(REASON), reason=REASON)]
 
 PAGE = ROOT / "docs" / "how-to" / "run-on-several-machines.md"
 SHIMS = {

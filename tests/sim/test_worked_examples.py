@@ -48,6 +48,7 @@ def test_the_example_protocol_passes_random_plans() -> None:
         assert result.notes["leaders"] >= 1
 
 
+@pytest.mark.slow
 def test_the_example_check_finds_the_example_mutant_and_nothing_else() -> None:
     own = ["--own", "docs/examples/elections", "--seeds", "2", "--jobs", "1", "--json"]
     for mutant, code in (([], 0), (["--mutant", "docs/examples/elections/equal_timeouts.toml"], 1)):
@@ -116,6 +117,7 @@ def test_everything_is_restored_after_a_brown_out() -> None:
     world.settle()
 
 
+@pytest.mark.slow
 def test_the_example_properties_hold_and_explore_finds_the_example_protocol() -> None:
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "docs/examples/bank_properties.py"],

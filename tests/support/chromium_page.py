@@ -122,7 +122,7 @@ def chromium_page(profile: Path, size: str = "1300,1000", *flags: str) -> Iterat
     """Start Chromium with an empty page, and end it afterwards. `profile`: an empty folder for the browser's own files."""
     program = shutil.which("chromium")
     if program is None:
-        pytest.fail("there is no chromium on this machine; install Debian's package: apt-get install chromium")
+        pytest.skip("there is no chromium on this machine; install Debian's package: apt-get install chromium")
     pipes = [*os.pipe(), *os.pipe()]
     # Chromium reads commands from descriptor 3 and answers on 4. High numbers do not collide with these.
     theirs = [fcntl.fcntl(pipes[place], fcntl.F_DUPFD, 20) for place in (0, 3)]

@@ -276,6 +276,8 @@ _VARIES: Final = re.compile(
     r"|(?<=hedged: )\w+"
 )
 """Text that may differ from one run to the next."""
+_PROGRESS: Final = re.compile(r"^(importing|exporting): .*\n", re.M)
+"""Lines that are printed only if a command takes long enough."""
 _LINES: Final = re.compile(r"[┏┳┓┡╇┩└┴┘━─\s]+")
 """Spaces, and the lines of tables."""
 
@@ -283,6 +285,7 @@ _LINES: Final = re.compile(r"[┏┳┓┡╇┩└┴┘━─\s]+")
 def is_shown(shown: str, printed: str) -> bool:
     """Returns whether a page shows a part of what was printed. `...` stands for anything. Numbers, hashes and the state of a node
     may differ, and so may spaces and the lines of tables."""
+    printed = _PROGRESS.sub("", printed)
     parts = [re.escape(_form(part)) for part in re.split(r"[0-9a-f]*\.\.\.", shown)]  # also the beginning of a hash
     return re.search(".*".join(parts), _form(printed)) is not None
 

@@ -87,6 +87,7 @@ def test_every_metric_of_rules_and_dashboard_is_one_that_a_node_shows() -> None:
     assert wanted <= shown
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("promtool"), reason="promtool comes with Debian's package prometheus")
 def test_prometheus_raises_the_same_alarms_from_the_same_metrics(tmp_path: Path) -> None:
     """For each alarm, give Prometheus the metrics of a node with that problem. After two minutes this alarm must fire, and no

@@ -22,6 +22,8 @@ from node.io.config import EPOCH
 from node.kv import get, put
 from node.protocol import Consistency
 
+pytestmark = pytest.mark.process
+
 TIMING = {"round_ms": 100, "idle_ms": 50}
 
 

@@ -24,6 +24,8 @@ from node.io.revocation import REVOKED, write_revoked
 from node.kv import put
 from sim.local.layout import HOST
 
+pytestmark = pytest.mark.process
+
 PAST = datetime.now(UTC) - timedelta(days=30)
 
 

@@ -226,6 +226,7 @@ while True:
 """
 
 
+@pytest.mark.process
 def test_the_marks_contain_every_sync_that_finished_before_the_process_was_killed(tmp_path: Path) -> None:
     data, platter = tmp_path / "data", tmp_path / "platter"
     root = Path(module.__file__).parents[2]

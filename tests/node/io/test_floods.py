@@ -31,6 +31,8 @@ from node.protocol import (
     StatusRequest,
 )
 
+pytestmark = pytest.mark.process
+
 MIB = 1 << 20
 
 

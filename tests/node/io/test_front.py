@@ -28,6 +28,8 @@ from node.kv import KvMachine, put
 from node.protocol import OpenSession, Query, StatusRequest, Submit
 from sim.local.layout import HOST
 
+pytestmark = pytest.mark.process
+
 
 @asynccontextmanager
 async def running(made: RealCluster, name: str = "n1") -> AsyncIterator[Node]:

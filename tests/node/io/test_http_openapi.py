@@ -42,6 +42,7 @@ def run_schemathesis(port: int) -> tuple[int, str]:
     return done.returncode, done.stdout + done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("machine", "protocol", "skipped", "least"),
     [("ranking", "raft", 2, 25), ("kv", "bft", 0, 11)],

@@ -24,6 +24,8 @@ from node.kv import get, put
 from node.protocol import Consistency, Goodbye, Hello, Leader, Ping, Pong, Query, Submit
 from sim.local.layout import HOST
 
+pytestmark = pytest.mark.process
+
 
 @pytest.fixture(scope="module")
 def alone(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[RealCluster, RealNode]]:

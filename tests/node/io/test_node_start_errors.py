@@ -14,6 +14,8 @@ from real_node import RealCluster, RealNode
 from node.io import certificates
 from sim.local.layout import HOST
 
+pytestmark = pytest.mark.process
+
 BAD_STARTS: dict[str, list[str]] = {
     "config_missing": ["cannot be read: no such file"],
     "unknown_protocol": ["protocol: 'paxos'", "raft"],

@@ -18,6 +18,8 @@ from node.io.client import Client, NoDiskSpace, OutcomeUnknown, open_client
 from node.kv import get, put
 from node.protocol import Consistency
 
+pytestmark = pytest.mark.slow
+
 
 @contextlib.contextmanager
 def small_file_systems(folders: list[Path]) -> Iterator[None]:

@@ -183,6 +183,7 @@ async def test_the_model_of_its_own_examples_adds_and_subtracts() -> None:
         assert result.as_numpy("OUTPUT1").tolist() == [list(range(1, 17))]
 
 
+@pytest.mark.process
 async def test_the_program_in_the_documentation_prints_what_the_documentation_says(tmp_path: Path) -> None:
     page = (Path(__file__).parents[3] / "docs/how-to/use-a-standard-client.md").read_text(encoding="utf-8")
     blocks = dict(reversed(re.findall(r"^```(\w*)\n(.*?)^```$", page, re.M | re.S)))  # the first block of each kind

@@ -20,6 +20,7 @@ import pytest
 from node.ranking import RankingMachine, RankingSettings, commands, compiled, loops, queries
 
 
+@pytest.mark.process
 def test_a_node_loads_its_model_without_the_compiler() -> None:
     code = "import sys, node.ranking.machine; print('numba' in sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=True)
@@ -136,6 +137,7 @@ def test_with_another_layout_of_arrays_the_model_gives_the_same_bits(monkeypatch
     assert use_every_loop() == expected
 
 
+@pytest.mark.slow
 def test_every_loop_is_given_arrays_of_the_kind_that_it_was_compiled_for(monkeypatch: pytest.MonkeyPatch) -> None:
     # Compiled code does not check the addresses that it is given. With the wrong array type it would write to wrong memory.
     seen = set()

@@ -160,6 +160,7 @@ def fingerprint(extreme: bool) -> list[str]:
     return [machine.digest().hex(), *answers]
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("extreme", [False, True])
 def test_the_uncompiled_loops_give_the_same_bits_and_never_overflow(extreme: bool) -> None:
     root = Path(__file__).resolve().parents[3]

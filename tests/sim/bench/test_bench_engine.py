@@ -48,6 +48,7 @@ def test_workers_simulate_the_same_runs_as_this_process(scheduler: str) -> None:
     assert json.loads(there.stdout)["runs"] == json.loads(here.stdout)["runs"]
 
 
+@pytest.mark.slow
 def test_two_threads_of_a_worker_measure_one_after_the_other_and_name_their_machine(scheduler: str, tmp_path: Path) -> None:
     clusters: set[int] = set()
     finished = threading.Event()

@@ -7,6 +7,7 @@ from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
 
+import pytest
 from virtual_drills import explained, run
 
 from sim import scenario
@@ -17,6 +18,7 @@ LONGEST_PAUSE_US = 60_000
 """Half an election timeout. Without a handover, writes would pause for at least a whole one."""
 
 
+@pytest.mark.slow
 def test_writes_go_on_while_the_leader_hands_over_and_when_its_power_then_fails(tmp_path: Path) -> None:
     shipped = scenario.load("battery")
     require = replace(shipped.require, min_cuts=1)

@@ -52,6 +52,7 @@ def run(folder: Path) -> dict[str, Any]:
     return drill.run(small(folder), 1, folder / "run", world="virtual")
 
 
+@pytest.mark.slow
 def test_a_hostile_client_attacks_in_every_way_and_does_not_affect_other_clients(tmp_path: Path) -> None:
     verdict = run(tmp_path)
     assert exit_code(verdict) == PASSED, [check for check in verdict["checks"] if not check["passed"]]

@@ -68,6 +68,7 @@ REQUIRE = "[require]\nmin_writes_per_s = 3\nmax_outage_ms = 2500\n"
 """Each client waits for its write before it starts the next one. So there are few requests while all nodes are dark."""
 
 
+@pytest.mark.simulation
 def test_power_cuts_of_single_nodes_and_of_all_nodes_at_once_lose_nothing(tmp_path: Path, without_trace: None) -> None:
     cuts = cut(0.5, "leader", trap="true") + cut(1.5, "untouched") + cut(2.5, "all", trap="true")
     # No request is answered while all nodes are dark.
@@ -117,6 +118,7 @@ def test_a_byzantine_node_is_reported_with_its_lies_and_evidence_and_its_own_sta
     assert "byzantine" in (base / "run" / LANES).read_text(encoding="utf-8")
 
 
+@pytest.mark.slow
 def test_a_run_with_a_byzantine_node_depends_only_on_the_seed_also_in_another_process(
     equivocated: tuple[dict[str, Any], Path],
 ) -> None:
@@ -207,6 +209,7 @@ max_progress_ms = 1500
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("liar", ["", lying("n4", "hasty")], ids=["all honest", "one lies"])
 def test_progress_is_required_only_during_faults_that_leave_a_quorum_of_honest_members(
     liar: str, tmp_path: Path, without_trace: None
@@ -219,6 +222,7 @@ def test_progress_is_required_only_during_faults_that_leave_a_quorum_of_honest_m
     assert verdict["faults"][0]["counts"]["dropped_messages"] > 50
 
 
+@pytest.mark.slow
 def test_a_scenario_can_ask_for_a_committee_that_tolerates_more_stopped_and_fewer_byzantine_nodes(
     tmp_path: Path, without_trace: None
 ) -> None:
@@ -236,6 +240,7 @@ def test_a_scenario_can_ask_for_a_committee_that_tolerates_more_stopped_and_fewe
 LAX = "cut_between_write_and_fsync = false\nunsynced_bytes = false\n"
 
 
+@pytest.mark.slow
 def test_a_cut_of_the_leader_waits_for_an_honest_leader_and_the_drill_ends_if_there_is_none(
     tmp_path: Path, without_trace: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -282,6 +287,7 @@ unsynced_bytes = false
 """
 
 
+@pytest.mark.slow
 def test_a_ranking_machine_learns_and_serves_although_one_node_lies_to_clients(tmp_path: Path, without_trace: None) -> None:
     path = tmp_path / "made.toml"
     path.write_text(RANKING, encoding="utf-8")

@@ -64,6 +64,7 @@ def traced(tmp_path_factory: pytest.TempPathFactory) -> tuple[dict[str, Any], Pa
     return run(made(base, LOST.format(nodes=3)), base / "run", seed=9, command="again"), base / "run"
 
 
+@pytest.mark.process
 def test_a_run_depends_only_on_the_seed_also_in_another_process_and_without_a_trace(
     traced: tuple[dict[str, Any], Path], tmp_path: Path, without_trace: None
 ) -> None:
@@ -150,6 +151,7 @@ min_cuts = 1
 """
 
 
+@pytest.mark.simulation
 def test_a_ranking_machine_learns_and_answers_during_a_power_cut_on_virtual_time(tmp_path: Path) -> None:
     stream = synthetic(users=60, items=400, events=4_400, seed=3)
     verdict = run(made(tmp_path, RANKING), tmp_path / "run", stream=stream)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import pytest
 from virtual_drills import KV, explained, made, run
 
 from sim.check.verdict import PASSED, exit_code
@@ -33,6 +34,7 @@ min_writes_per_s = 0
 """
 
 
+@pytest.mark.slow
 def test_in_five_quiet_minutes_there_is_no_alarm(tmp_path: Path) -> None:
     verdict = run(made(tmp_path, QUIET.format(seconds=302)), tmp_path / "run", stream=synthetic(seed=1, events=5_000))
     assert exit_code(verdict) == PASSED, explained(verdict)
@@ -62,6 +64,7 @@ domain = "C"
     assert 2.8e6 < verdict["cuts"][0]["at_us"] - raised < 3.1e6
 
 
+@pytest.mark.slow
 def test_there_are_alarms_for_a_member_that_clients_cannot_reach_although_other_members_can(tmp_path: Path) -> None:
     fault = """
 [[faults]]

@@ -12,6 +12,7 @@ from sim import scenario
 from sim.check.verdict import PASSED, exit_code
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["bridge", "one-way", "majorities-ring"])
 def test_the_shipped_partition_scenarios_pass_and_drop_messages_only_in_the_planned_directions(
     name: str, tmp_path: Path, without_trace: None

@@ -96,6 +96,7 @@ LENT_SNAPSHOT = Scope(
 """Only n2 can be elected, and only after it has fetched n1's snapshot."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "scope",
     [
@@ -123,6 +124,7 @@ def test_runs_in_which_a_server_is_elected_with_a_lent_snapshot_are_searched() -
     assert {leader for leaders, _ in search.histories.known for leader in leaders} == {(3, "n2")}
 
 
+@pytest.mark.slow
 def test_each_of_the_two_blocks_of_a_byzantine_leader_is_committed_in_some_runs() -> None:
     search = Search(SCOPES["equivocation"])
     found = search.run(900)
@@ -235,6 +237,7 @@ for mutant, scope in json.loads(sys.argv[1]).items():
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["raft", "bft"])
 def test_each_scope_finds_the_bugs_that_it_is_made_for(protocol: str) -> None:
     bugs = {mutant: bug for mutant, bug in BUGS.items() if SCOPES[bug[0]].protocol.name == protocol}
@@ -280,6 +283,7 @@ def test_a_scope_that_cannot_be_searched_does_not_hide_the_others(
     assert said in done.stderr
 
 
+@pytest.mark.slow
 def test_the_command_shows_a_run_that_leads_to_the_violation() -> None:
     mutant = "old-entries-committed-by-counting"
     command = [sys.executable, "scripts/partition.py", "exhaust", "figure-8", "--mutant", mutant, "--json", "--seconds", "60"]

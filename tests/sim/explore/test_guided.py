@@ -170,6 +170,7 @@ def test_a_corpus_file_cannot_make_the_campaign_load_code(tmp_path: Path) -> Non
     assert corpus.load(tmp_path, Request())[0].oracles == ()
 
 
+@pytest.mark.process
 def test_a_failure_of_a_guided_campaign_can_be_replayed_without_its_corpus(tmp_path: Path) -> None:
     (tmp_path / "never_leads.py").write_text(
         "from sim.oracles.oracle import Oracle\n"

@@ -85,6 +85,7 @@ def test_running_a_mutant_does_not_change_this_process() -> None:
     assert not any(type(found).__module__ == "sim.explore.mutants_import" for found in sys.meta_path)
 
 
+@pytest.mark.slow
 def test_a_blinded_oracle_is_noticed() -> None:
     finding = run_harness_mutant(MUTANTS["blind-to-speech-before-disk"], Terms(seeds=12))
     assert finding.caught
@@ -242,6 +243,7 @@ def test_the_command_that_replays_a_seed_of_a_mutant_has_all_options_of_the_run(
     assert line.endswith("replay 7 --plugin mine --project-client --on-crash stop --mutant votes-twice")
 
 
+@pytest.mark.slow
 def test_the_commands_that_replay_and_shrink_print_for_a_mutant_fail_again(tmp_path: Path) -> None:
     """Without `--mutant`, the printed command would run the intact code, which passes."""
 
@@ -259,6 +261,7 @@ def test_the_commands_that_replay_and_shrink_print_for_a_mutant_fail_again(tmp_p
     assert partition(*shrunk) == (1, shrunk)
 
 
+@pytest.mark.slow
 def test_a_campaign_whose_partitions_drop_nothing_is_void() -> None:
     command = [sys.executable, "-m", "sim.explore.mutants_import", "partitions-drop-nothing"]
     command += ["scripts/partition.py", "explore", "--seeds", "30", "--jobs", "1", "--json"]

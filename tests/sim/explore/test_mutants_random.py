@@ -130,6 +130,7 @@ def test_a_watched_condition_reports_its_values_and_the_run_stays_the_same() -> 
     assert reported <= changed
 
 
+@pytest.mark.slow
 def test_a_harmful_change_is_caught_and_the_result_says_how() -> None:
     enough = "quorum.is_quorum(self._state.log.membership.quorums, granted)"
     name = named("Election._has_quorum", enough, f"not ({enough})")
@@ -228,6 +229,7 @@ def test_every_scope_is_searched_even_if_the_seeds_have_used_up_their_time(monke
     assert fate.replay == f"ridethrough partition exhaust figure-8 --mutant {mutant.name}"
 
 
+@pytest.mark.slow
 def test_a_unit_test_that_fails_because_of_a_mutant_is_found() -> None:
     tests = ["tests/consensus/test_quorum.py"]
     enough = "votes >= majority(members)"
@@ -238,6 +240,7 @@ def test_a_unit_test_that_fails_because_of_a_mutant_is_found() -> None:
     assert failing_test("", 0.01, tests) is None
 
 
+@pytest.mark.slow
 def test_the_command_lists_each_mutant_with_its_change(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mutants_random, "failing_test", lambda *_: "")
     done = CliRunner().invoke(

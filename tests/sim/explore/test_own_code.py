@@ -121,6 +121,7 @@ def test_a_mutant_that_hangs_is_stopped_after_few_seeds(tmp_path: Path, monkeypa
     assert (row.verdict, row.detected_share, row.until_caught) == (HANGS, 0.0, None)
 
 
+@pytest.mark.slow
 def test_explore_runs_the_changed_code_and_prints_a_command_that_fails_again(tmp_path: Path) -> None:
     (known,) = pick(["vote-does-not-wait"])  # the first seed shows it
     (edit,) = known.edits

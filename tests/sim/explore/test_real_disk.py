@@ -235,11 +235,10 @@ COMMAND = [sys.executable, "scripts/partition.py", "disk", "--jobs", "1", "--jso
 
 
 def run(*options: str) -> dict[str, object]:
-    """Cut the power of a real disk, and return the JSON output. Skips the test if this machine cannot do that."""
+    """Cut the power of a real disk, and return the JSON output."""
     done = subprocess.run([*COMMAND, *options], cwd=ROOT, capture_output=True, text=True, timeout=120)
     found: dict[str, object] = json.loads(done.stdout)
-    if done.returncode == 2:
-        pytest.skip(str(found["error"]))
+    assert "error" not in found, found["error"]
     # The exit code may be 1 although no promise was broken: after few power cuts, the simulated disk may not have shown yet that
     # it can lose the same.
     assert done.returncode == found["exit_code"], done.stdout
@@ -249,15 +248,21 @@ def run(*options: str) -> dict[str, object]:
 @pytest.fixture(scope="module")
 def real_disk() -> None:
     """Skips the test if this machine cannot cut the power of a real disk."""
-    run("--cuts", "1")
+    done = subprocess.run([*COMMAND, "--cuts", "1"], cwd=ROOT, capture_output=True, text=True, timeout=120)
+    if done.returncode == 2:
+        pytest.skip(json.loads(done.stdout)["error"])
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("real_disk")
 def test_a_node_on_a_real_file_system_keeps_its_promises_after_every_power_cut() -> None:
     found = run("--cuts", "25")
     assert (found["cuts"], found["broken"]) == (25, [])
     assert found["cuts_during_recovery"]
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("real_disk")
 def test_without_fdatasync_most_power_cuts_of_a_real_file_system_break_a_promise() -> None:
     found = run("--cuts", "15", "--without-fdatasync")
     assert isinstance(found["broken"], list)
@@ -279,6 +284,7 @@ def at_work(folder: Path) -> bool:
     return any(int((process / "io").read_text().split()[3]) > 500_000 for process in recorders(folder))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT])
 @pytest.mark.usefixtures("real_disk")
 def test_nothing_stays_mounted_when_the_command_is_killed(number: signal.Signals, tmp_path: Path) -> None:

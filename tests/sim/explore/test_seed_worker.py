@@ -45,6 +45,7 @@ def hashes_of_a_fresh_process(hash_seed: str) -> list[str]:
     return done.stdout.splitlines()
 
 
+@pytest.mark.process
 def test_a_seed_has_one_trace_hash_in_any_process_alone_or_after_others_traced_or_not() -> None:
     here = hashes_of_a_fresh_process("1")
     assert len(set(here)) == COUNT

@@ -29,6 +29,7 @@ def candidates(plan: Plan) -> Iterator[tuple[str, Plan]]:
         yield from one(plan)
 
 
+@pytest.mark.slow
 @given(seed=st.integers(0, 5000))
 @settings(max_examples=40, derandomize=True, deadline=None)
 def test_every_candidate_is_another_plan_that_can_be_saved_and_whose_faults_lie_within_its_duration(seed: int) -> None:

@@ -25,6 +25,7 @@ def many() -> tuple[Plan, ...]:
     return tuple(draw(seed) for seed in range(2000))
 
 
+@pytest.mark.process
 def test_the_same_seed_gives_the_same_plan_whatever_the_hash_seed() -> None:
     assert [draw(seed) for seed in range(50)] == list(many()[:50])
     program = "from sim.explore.swarm import draw; from sim.virtual.plan import dumps; print(dumps(draw(77)))"

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import dataclasses
 
+import pytest
+
 from sim.incidents.confirm import Trial, refuted, try_out
 from sim.power.grid import Grid, Part
 from sim.power.placement import CutSet, study
@@ -18,6 +20,7 @@ def test_a_majority_writes_and_a_single_node_only_answers() -> None:
     assert try_out(3, {0, 1, 2}) == Trial(writes=False, reads=False)
 
 
+@pytest.mark.slow
 def test_the_claims_of_a_true_study_hold_and_a_false_one_is_named() -> None:
     found = dataclasses.replace(study(GRID, NODES), stops_ranking=[])
     assert found.stops_writes[0].parts == ("board 1",)

@@ -16,6 +16,8 @@ from sim.incidents.report import write_page, write_post_mortem
 from sim.scenario import Protections
 from sim.typed_table import ScenarioError
 
+pytestmark = pytest.mark.slow
+
 PROTECTED = Configuration(SEPARATE, True)
 
 

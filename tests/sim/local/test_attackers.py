@@ -6,7 +6,11 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from sim.local.process import is_alive, wait_gone
+
+pytestmark = pytest.mark.process
 
 DRILL = """
 import sys, trio

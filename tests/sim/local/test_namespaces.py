@@ -63,6 +63,7 @@ def hears(sockets: dict[str, socket.socket], sender: str, receiver: str) -> bool
         return False
 
 
+@pytest.mark.slow
 @needs_namespaces
 def test_packets_are_dropped_only_in_the_blocked_direction_and_counted_for_the_fault(links: NamespaceLinks) -> None:
     with ends(links, *NUMBERS) as sockets:
@@ -78,6 +79,7 @@ def test_packets_are_dropped_only_in_the_blocked_direction_and_counted_for_the_f
         assert links.tolls("cut") == tolls  # counts remain after the fault
 
 
+@pytest.mark.slow
 @needs_namespaces
 def test_no_packet_leaves_enters_or_crosses_a_silent_domain_and_restoring_it_does_not_restore_another(
     links: NamespaceLinks,
@@ -99,6 +101,7 @@ def test_no_packet_leaves_enters_or_crosses_a_silent_domain_and_restoring_it_doe
         links.silence("Z")
 
 
+@pytest.mark.slow
 @needs_namespaces
 def test_an_open_connection_loses_its_packets_too_and_goes_on_after_the_heal(links: NamespaceLinks) -> None:
     with contextlib.ExitStack() as stack:
@@ -118,6 +121,7 @@ def test_an_open_connection_loses_its_packets_too_and_goes_on_after_the_heal(lin
         assert links.tolls("cut")["n1", "n2"].dropped_packets >= 1
 
 
+@pytest.mark.slow
 @needs_namespaces
 def test_packets_above_a_rate_limit_are_dropped(links: NamespaceLinks) -> None:
     with ends(links, "n1", "n2") as sockets:
@@ -128,6 +132,7 @@ def test_packets_above_a_rate_limit_are_dropped(links: NamespaceLinks) -> None:
         assert 80 < toll.dropped_packets < 100
 
 
+@pytest.mark.slow
 @needs_namespaces
 def test_the_network_of_the_machine_itself_does_not_change() -> None:
     def seen() -> list[str]:
@@ -146,6 +151,7 @@ def test_the_network_of_the_machine_itself_does_not_change() -> None:
     assert not links.path("n1").exists()
 
 
+@pytest.mark.slow
 @needs_namespaces
 def test_namespaces_of_a_killed_run_are_removed_and_those_in_use_are_not(links: NamespaceLinks) -> None:
     program = (
@@ -194,6 +200,7 @@ def test_the_error_message_of_the_kernel_is_passed_on(tmp_path: Path, monkeypatc
         NamespaceLinks({"n1": "A"}, suffix="refused").build()
 
 
+@pytest.mark.slow
 @needs_namespaces
 async def test_a_cluster_in_namespaces_is_reached_from_outside_cut_partitioned_and_restored(tmp_path: Path) -> None:
     cluster = layout.create(tmp_path / "c", 2, 2, settings={"storage": {"reserve_bytes": 0}}, network="namespaces")

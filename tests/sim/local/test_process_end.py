@@ -24,6 +24,7 @@ def test_the_exit_code_of_a_node_is_returned(tmp_path):
     assert trio.run(run) == 7
 
 
+@pytest.mark.process
 def test_waiting_tells_a_running_process_from_one_that_has_ended():
     with subprocess.Popen(["sleep", "60"]) as child:
         running = not process.wait_gone(child.pid, 0.03)

@@ -37,6 +37,7 @@ async def test_a_partition_drops_bytes_in_its_directions_until_it_is_healed_and_
             await supervisor.faults.heal("cut")
 
 
+@pytest.mark.process
 @pytest.mark.parametrize(
     ("pairs", "words"),
     [([["n1", "n9"]], "no link joins n1 to n9"), ([["n1"]], "write .sender, receiver."), ([], "names no direction")],

@@ -202,6 +202,7 @@ def test_a_class_whose_constructor_does_not_follow_from_its_fields_is_not_change
     assert path.read_text(encoding="utf-8") == text
 
 
+@pytest.mark.slow
 def test_all_compiled_dataclasses_except_two_get_constructors(tmp_path: Path) -> None:
     left: list[str] = []
     for module in MODULES:

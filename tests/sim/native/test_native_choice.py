@@ -217,6 +217,7 @@ def test_the_progress_of_the_compiler_is_shown(monkeypatch: pytest.MonkeyPatch, 
         assert words in told.err
 
 
+@pytest.mark.process
 def test_an_interruption_ends_the_compiler_and_its_child_processes(tmp_path: Path) -> None:
     pids = tmp_path / "pids"
     program = (

@@ -23,6 +23,8 @@ from sim.installation import ROOT
 from sim.native.build import CannotCompile, build, missing
 from sim.native.modules import LEVEL_VARIABLE, home, key
 
+pytestmark = pytest.mark.slow
+
 FIRST, COUNT = 100, 15
 
 PROGRAM = f"""

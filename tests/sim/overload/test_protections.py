@@ -10,6 +10,8 @@ from sim import scenario
 from sim.drill import run as drill
 from sim.workload.synthetic import synthetic
 
+pytestmark = pytest.mark.slow
+
 EXAMPLE = Path(__file__).parents[3] / "docs/examples/overload.toml"
 
 

@@ -88,6 +88,7 @@ def test_raft_survives_every_schedule(plan: Plan) -> None:
     assert result.acknowledged
 
 
+@pytest.mark.slow
 def test_a_bug_in_voting_is_found_and_shrunk_to_a_small_schedule(monkeypatch: pytest.MonkeyPatch) -> None:
     """Plants a bug: a server votes for the first candidate, even if that one's log is too short."""
     monkeypatch.setattr(Election, "_log_is_current", lambda self, last_index, last_term: True)

@@ -60,6 +60,7 @@ def test_a_run_goes_well_and_the_same_plan_gives_the_same_hash_traced_or_not(see
     assert (one.messages, one.turns, one.bites) == (traced.messages, traced.turns, traced.bites)
 
 
+@pytest.mark.process
 def test_the_hash_is_the_same_in_a_fresh_process_whatever_its_hash_seed() -> None:
     plan = replace(draw(3), duration=2_000_000, operations=40)
     program = (
@@ -308,6 +309,7 @@ def test_random_plans_exist_for_any_number_of_nodes() -> None:
     assert subjects.protocol("raft").vital == 0
 
 
+@pytest.mark.slow
 def test_the_claimed_age_of_an_answer_is_judged_by_the_slowest_rate_of_its_nodes_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     slow = Fault(0, "drift", 200_000, 1_900_000, {"ppm": [0, -300_000, -300_000]})
     plan = replace(SHORT, schedule=(slow,), duration=2_000_000, clients=3, load=Load(pause=(5_000, 20_000)))

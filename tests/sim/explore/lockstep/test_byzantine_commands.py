@@ -154,6 +154,7 @@ def test_exit_codes_distinguish_violations_crashes_missing_progress_and_void_cam
     assert idle.void(liars=False) == ["nothing was ever committed before the links were healed"]
 
 
+@pytest.mark.process
 def test_a_mutant_fails_and_the_replay_command_has_its_name() -> None:
     words = ["--nodes", "5", "--rounds", "2", "--plain", "--scenario", "786", "--mutant", "quorum-of-three-f-plus-one-only"]
     command = [sys.executable, "scripts/partition.py", "twins", "--json", *words]
@@ -163,6 +164,7 @@ def test_a_mutant_fails_and_the_replay_command_has_its_name() -> None:
     assert report["replay"].endswith("--mutant quorum-of-three-f-plus-one-only --scenario 786")
 
 
+@pytest.mark.process
 def test_an_unknown_mutant_is_bad_input() -> None:
     command = [sys.executable, "scripts/partition.py", "byzzfuzz", "--mutant", "quorum-one-shot"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
