@@ -27,6 +27,8 @@ from sim.virtual.observed import observed
 from sim.virtual.plan import Plan
 from sim.virtual.subjects import ProtocolSubject
 
+pytestmark = pytest.mark.simulation
+
 BUILT_IN = ["raft", "bft"]
 SMALL = Plan(0, timing={"retain_bytes": 300})
 """For protocols with this option: compaction keeps only few old entries."""

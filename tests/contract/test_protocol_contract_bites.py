@@ -20,6 +20,8 @@ from docs.examples.fixed_leader import Append, FixedLeader
 from sim.byzantine.committee import committee, notary
 from sim.explore.mutants import ROOT
 
+pytestmark = pytest.mark.simulation
+
 
 class DeliversUnsyncedEntries(FixedLeader):
     def _deliver(self, out: Out) -> None:

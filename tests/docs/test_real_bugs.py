@@ -18,6 +18,8 @@ from sim.explore.lockstep.commands import twins
 from sim.explore.mutants_import import without_mutants
 from sim.explore.single_run import replay_
 
+pytestmark = pytest.mark.process
+
 PAGES: Final = [page for page in sorted((ROOT / "docs/bugs").glob("*.md")) if page.name != "README.md"]
 DIAGRAM: Final = re.compile(r"^```mermaid\n(.*?)^```$", re.M | re.S)
 FAILED: Final = (1, 3)
@@ -37,7 +39,6 @@ def words_of(step: Step) -> list[str]:
     return words
 
 
-@pytest.mark.process
 @every_page
 def test_a_bug_fails_as_its_page_shows(page: Path) -> None:
     printed = ""

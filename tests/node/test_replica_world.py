@@ -12,6 +12,8 @@ from pathlib import Path
 import pytest
 from replica_world import World
 
+pytestmark = pytest.mark.simulation
+
 SEEDS = 32
 """Number of runs. Each takes about 0.3 s. To run more: `python tests/support/replica_world.py FIRST LAST`."""
 

@@ -19,6 +19,8 @@ from sim.cli.cluster import main as cluster_command
 from sim.local import layout, renewing
 from sim.local.layout import ClusterError
 
+pytestmark = pytest.mark.process
+
 Run = Callable[..., str]
 
 

@@ -15,6 +15,8 @@ from wing_gong import hard
 
 from sim.check.general import CAS
 
+pytestmark = pytest.mark.process
+
 ROOT = Path(__file__).parents[2]
 COMMAND = [sys.executable, str(ROOT / "scripts/check_history.py")]
 
@@ -169,7 +171,6 @@ def test_the_exit_code_is_two_if_the_picture_cannot_be_written(tmp_path: Path) -
     assert "cannot write the picture" in done.stderr
 
 
-@pytest.mark.process
 @pytest.mark.skipif(os.name != "posix", reason="sends a signal")
 def test_an_interrupted_check_ends_without_a_verdict_and_without_a_traceback() -> None:
     with subprocess.Popen(

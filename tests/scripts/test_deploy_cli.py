@@ -26,6 +26,8 @@ from node.protocol import Consistency
 from sim.local import deployment, pod_probe
 from sim.local.layout import find_ports
 
+pytestmark = pytest.mark.process
+
 THREE_HOSTS = ("--host", "127.0.0.1=A", "--host", "127.0.0.2=B", "--host", "127.0.0.3=C")
 IMAGE = "registry.example.org/ridethrough:1"
 
@@ -80,7 +82,6 @@ def hosts(on_hosts: Path, tmp_path: Path) -> Iterator[Hosts]:
         node.process.wait()
 
 
-@pytest.mark.process
 def test_a_deployed_cluster_serves_loses_its_leader_and_gets_a_new_host_for_it(hosts: Hosts, tmp_path: Path) -> None:
     for name in ("n1", "n2", "n3"):
         hosts.start(name)
@@ -217,7 +218,6 @@ def test_the_manifests_fit_together(in_pods: Path, manifests: dict[str, Any]) ->
     assert {port["containerPort"] for port in node["ports"]} == {config.listen.port, config.http.port if config.http else 0}
 
 
-@pytest.mark.process
 def test_a_pod_gets_an_empty_journal_at_the_first_start_and_never_again(manifests: dict[str, Any], tmp_path: Path) -> None:
     """Runs the script of the init container, with folders in place of the volumes."""
     pod = manifests["StatefulSet/ridethrough"]["spec"]["template"]["spec"]

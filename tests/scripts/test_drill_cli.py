@@ -17,6 +17,8 @@ from script_inside import run_inside
 from sim.cli.drill import main as drill_command
 from sim.drill import run as drills
 
+pytestmark = pytest.mark.process
+
 ROOT = Path(__file__).parents[2]
 
 SMALL = """
@@ -80,7 +82,6 @@ def verdict_of(done: subprocess.CompletedProcess[str]) -> dict[str, Any]:
     return verdict
 
 
-@pytest.mark.process
 def test_a_drill_with_one_cut_passes_and_leaves_its_evidence_and_no_process(tmp_path: Path) -> None:
     plan = tmp_path / "small.toml"
     plan.write_text(SMALL.format(cuts=1, bites="true") + CUT, encoding="utf-8")
@@ -101,7 +102,6 @@ def test_a_drill_with_one_cut_passes_and_leaves_its_evidence_and_no_process(tmp_
     assert left_behind(out) == []
 
 
-@pytest.mark.process
 def test_a_short_drill_of_real_bft_nodes_passes(tmp_path: Path) -> None:
     plan = tmp_path / "small.toml"
     text = SMALL.format(cuts=1, bites="true").replace("nodes = 3\ndomains = 3", 'protocol = "bft"\nnodes = 4\ndomains = 4')
@@ -218,7 +218,6 @@ max_progress_ms = 2000
 """
 
 
-@pytest.mark.process
 def test_a_drill_with_a_partition_counts_the_dropped_bytes_and_is_checked_with_and_without_the_log(tmp_path: Path) -> None:
     plan = tmp_path / "cut.toml"
     plan.write_text(PARTITION, encoding="utf-8")
@@ -276,7 +275,6 @@ def test_a_scenario_that_the_virtual_world_cannot_run_exits_with_two_and_says_wh
     assert "'reserve_bytes' is no setting of simulated runs; known settings: snapshot_bytes" in done.output
 
 
-@pytest.mark.process
 @pytest.mark.parametrize("during", ["run", "checks"])
 def test_if_the_disk_fills_up_the_run_was_not_possible(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, during: str) -> None:
     def full(*_: Any) -> None:

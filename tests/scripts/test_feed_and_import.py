@@ -33,6 +33,8 @@ from sim.local.control import Control
 from sim.local.layout import Cluster
 from sim.workload import movielens
 
+pytestmark = pytest.mark.process
+
 ROOT = Path(__file__).parents[2]
 CLIENT_PAGE = ROOT / "docs/how-to/use-the-client.md"
 HTTP_PAGE = ROOT / "docs/how-to/use-http.md"

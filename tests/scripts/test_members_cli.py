@@ -15,6 +15,8 @@ from sim.local import LocalCluster, layout, operate
 from sim.local.control import Control
 from sim.local.layout import ClusterError
 
+pytestmark = pytest.mark.process
+
 
 class Cluster:
     """A running cluster with n1 in the power domain A, n2 in B and n3 in C."""

@@ -22,6 +22,8 @@ from sim.explore.command import main
 from sim.explore.native_choice import reason
 from sim.virtual.world import World
 
+pytestmark = pytest.mark.process
+
 SCRIPT = Path(__file__).parents[2] / "scripts" / "partition.py"
 EMPTY = '{"format": 1, "seed": 1}'
 SMALL = ("--nodes", "3", "--clients", "2")
@@ -160,7 +162,6 @@ def script(*arguments: str, stdout: Any) -> subprocess.Popen[str]:
     return subprocess.Popen([sys.executable, str(SCRIPT), *arguments], env=here, stdout=stdout, stderr=subprocess.PIPE, text=True)
 
 
-@pytest.mark.process
 def test_a_closed_output_pipe_ends_the_command_without_a_message() -> None:
     process = script("list", stdout=subprocess.PIPE)
     assert process.stdout is not None
@@ -169,7 +170,6 @@ def test_a_closed_output_pipe_ends_the_command_without_a_message() -> None:
     assert (process.returncode, err) == (141, "")
 
 
-@pytest.mark.process
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs Linux's /dev/full")
 @pytest.mark.parametrize("words", [("list",), ("--help",)])
 def test_an_error_while_writing_to_standard_output_is_reported(words: tuple[str, ...]) -> None:

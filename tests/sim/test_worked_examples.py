@@ -22,6 +22,8 @@ from sim.virtual.observed import observed
 from sim.virtual.plan import Plan
 from sim.virtual.result import OK, VIOLATION
 
+pytestmark = pytest.mark.simulation
+
 ROOT = Path(__file__).parents[2]
 EXAMPLES = sorted((ROOT / "docs/examples").glob("*.py"))
 PAGE = (ROOT / "docs/how-to/bring-your-own.md").read_text(encoding="utf-8")

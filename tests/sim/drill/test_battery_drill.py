@@ -14,6 +14,8 @@ from sim import scenario
 from sim.check.verdict import PASSED, exit_code
 from sim.workload.synthetic import synthetic
 
+pytestmark = pytest.mark.simulation
+
 LONGEST_PAUSE_US = 60_000
 """Half an election timeout. Without a handover, writes would pause for at least a whole one."""
 

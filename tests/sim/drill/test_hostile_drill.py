@@ -18,7 +18,7 @@ from sim.drill import run as drill
 from sim.scenario import ScenarioError
 from sim.workload.hostile import WAYS, idle_ways
 
-pytestmark = pytest.mark.usefixtures("without_trace")
+pytestmark = [pytest.mark.simulation, pytest.mark.usefixtures("without_trace")]
 
 SMALL = """
 [cluster]

@@ -18,6 +18,8 @@ from sim.drill.run_checks import stopping_cuts
 from sim.scenario_plugins import stopped_by_partition, with_machine
 from sim.typed_table import ScenarioError
 
+pytestmark = pytest.mark.simulation
+
 SCENARIO = """
 [cluster]
 nodes = 3

@@ -26,6 +26,8 @@ from sim.virtual.plan import dumps, loads
 from sim.virtual.scenario_plan import plan_of
 from sim.workload.synthetic import synthetic
 
+pytestmark = pytest.mark.simulation
+
 ROOT = Path(__file__).parents[3]
 
 WORDS = ("one_word_a_round", "words_signed", "words_on_disk", "blame_on_liars")
@@ -68,7 +70,6 @@ REQUIRE = "[require]\nmin_writes_per_s = 3\nmax_outage_ms = 2500\n"
 """Each client waits for its write before it starts the next one. So there are few requests while all nodes are dark."""
 
 
-@pytest.mark.simulation
 def test_power_cuts_of_single_nodes_and_of_all_nodes_at_once_lose_nothing(tmp_path: Path, without_trace: None) -> None:
     cuts = cut(0.5, "leader", trap="true") + cut(1.5, "untouched") + cut(2.5, "all", trap="true")
     # No request is answered while all nodes are dark.

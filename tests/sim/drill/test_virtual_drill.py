@@ -22,6 +22,8 @@ from sim.virtual import cluster
 from sim.virtual.network import Link
 from sim.workload.synthetic import synthetic
 
+pytestmark = pytest.mark.simulation
+
 ROOT = Path(__file__).parents[3]
 
 
@@ -151,7 +153,6 @@ min_cuts = 1
 """
 
 
-@pytest.mark.simulation
 def test_a_ranking_machine_learns_and_answers_during_a_power_cut_on_virtual_time(tmp_path: Path) -> None:
     stream = synthetic(users=60, items=400, events=4_400, seed=3)
     verdict = run(made(tmp_path, RANKING), tmp_path / "run", stream=stream)

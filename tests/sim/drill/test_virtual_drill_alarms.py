@@ -11,6 +11,8 @@ from virtual_drills import KV, explained, made, run
 from sim.check.verdict import PASSED, exit_code
 from sim.workload.synthetic import synthetic
 
+pytestmark = pytest.mark.simulation
+
 QUIET = """
 seconds = {seconds}
 evaluate_last = 100

@@ -11,6 +11,8 @@ from virtual_drills import KV, explained, made, run
 from sim import scenario
 from sim.check.verdict import PASSED, exit_code
 
+pytestmark = pytest.mark.simulation
+
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["bridge", "one-way", "majorities-ring"])

@@ -18,6 +18,8 @@ from sim.explore.sources import OtherSources
 from sim.explore.summary import Summary
 from sim.explore.swarm import Options
 
+pytestmark = pytest.mark.process
+
 CAMPAIGN = Campaign(Request(Options(nodes=3, clients=2)), 6, first=200)
 
 

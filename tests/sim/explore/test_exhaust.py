@@ -27,6 +27,8 @@ from sim.explore.exhaust.node_table import CHANGE, INSTALL, PROPOSAL, RESTART, S
 from sim.explore.exhaust.scopes import SCOPES, Disk, Scope
 from sim.explore.exhaust.search import Found, Limits, ScopeError, Search
 
+pytestmark = pytest.mark.simulation
+
 ROOT = Path(__file__).parents[3]
 ONE_ELECTION = replace(SCOPES["elections"], timeouts=1)
 

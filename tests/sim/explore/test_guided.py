@@ -37,6 +37,8 @@ from sim.virtual.plan import Plan, dumps
 from sim.virtual.power import PowerTree
 from sim.virtual.result import OK, Result
 
+pytestmark = pytest.mark.process
+
 ROOT = Path(__file__).parents[3]
 
 
@@ -170,7 +172,6 @@ def test_a_corpus_file_cannot_make_the_campaign_load_code(tmp_path: Path) -> Non
     assert corpus.load(tmp_path, Request())[0].oracles == ()
 
 
-@pytest.mark.process
 def test_a_failure_of_a_guided_campaign_can_be_replayed_without_its_corpus(tmp_path: Path) -> None:
     (tmp_path / "never_leads.py").write_text(
         "from sim.oracles.oracle import Oracle\n"

@@ -29,6 +29,8 @@ from sim.explore.single_run import replay_, shrink
 from sim.installation import ROOT
 from sim.virtual import plan as plans
 
+pytestmark = pytest.mark.process
+
 MUTANTS = load()
 
 

@@ -22,6 +22,8 @@ from sim.explore.mutants_seeds import run_order
 from sim.explore.mutants_tests import failing_test
 from sim.installation import ROOT
 
+pytestmark = pytest.mark.process
+
 SOURCE = """
 from __future__ import annotations
 

@@ -23,6 +23,8 @@ from sim.explore.own_folder import read_folder
 from sim.installation import ROOT
 from sim.virtual.faults import catalogue
 
+pytestmark = pytest.mark.process
+
 MUTANT = """
 [[mutant]]
 name = "{name}"

@@ -27,6 +27,8 @@ from sim.virtual.subjects import SubjectError
 from sim.virtual.trace import Trace
 from sim.virtual.world import World
 
+pytestmark = pytest.mark.process
+
 ROOT = Path(__file__).parents[3]
 FIRST, COUNT = 40, 8
 PROGRAM = f"""
@@ -45,7 +47,6 @@ def hashes_of_a_fresh_process(hash_seed: str) -> list[str]:
     return done.stdout.splitlines()
 
 
-@pytest.mark.process
 def test_a_seed_has_one_trace_hash_in_any_process_alone_or_after_others_traced_or_not() -> None:
     here = hashes_of_a_fresh_process("1")
     assert len(set(here)) == COUNT

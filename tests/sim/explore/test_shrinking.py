@@ -20,6 +20,8 @@ from sim.virtual import plan as plans
 from sim.virtual.plan import Plan
 from sim.virtual.result import CRASH, OK, VIOLATION, Result
 
+pytestmark = pytest.mark.simulation
+
 PASSES = (simplify.tails, simplify.shorter, simplify.fewer, simplify.plainer, simplify.briefer, simplify.simpler_faults)
 
 

@@ -16,6 +16,8 @@ from sim.explore.mutants import ROOT
 from sim.explore.sweep import EQUIVALENT, NOTICED, REFUTED, SURVIVED, result_of, sweep
 from sim.explore.sweep_runner import Verdict
 
+pytestmark = pytest.mark.process
+
 QUORUM = "consensus/quorum.py"
 ENOUGH = "votes >= majority(members)"
 
@@ -29,7 +31,6 @@ def swept(folder: Path, tests: str, *arguments: str) -> tuple[int, dict[str, Any
     return done.returncode, json.loads(done.stdout)
 
 
-@pytest.mark.process
 def test_a_change_survives_until_a_test_fails_or_hangs_because_of_it(tmp_path: Path) -> None:
     code, first = swept(tmp_path, "def test_all():\n    assert has_majority('abc', {'a', 'b', 'c'})")
     rows = {row["after"]: row for row in first["changes"] if row["before"] == ENOUGH}
@@ -45,14 +46,12 @@ def test_a_change_survives_until_a_test_fails_or_hangs_because_of_it(tmp_path: P
     assert [row["result"] for row in second["changes"] if row["before"] == ENOUGH] == [NOTICED]
 
 
-@pytest.mark.process
 def test_a_test_that_fails_without_any_change_is_an_error_and_not_a_detection(tmp_path: Path) -> None:
     code, found = swept(tmp_path, "def test_wrong():\n    assert has_majority('abc', {'a'})")
     assert code == 2
     assert found["error"].endswith("::test_wrong fails although nothing is changed")
 
 
-@pytest.mark.process
 def test_a_test_that_passes_only_after_another_one_is_an_error_and_not_a_detection(tmp_path: Path) -> None:
     tests = "ran = []\ndef test_a():\n    ran.append(1)\ndef test_b():\n    assert has_majority('a', {'a'}) and ran"
     code, found = swept(tmp_path, tests, "--jobs", "1")

@@ -18,6 +18,8 @@ from sim.local import control, layout, operate
 from sim.local.control import Control
 from sim.local.layout import ClusterError
 
+pytestmark = pytest.mark.process
+
 
 class FixedClient:
     """A client whose connections never change. `leader`: the leader that it knows."""

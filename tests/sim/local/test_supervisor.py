@@ -21,6 +21,8 @@ from sim.local.layout import HOST, Cluster, ClusterError
 from sim.local.links import now_us
 from sim.local.process import NodeProcess, is_alive
 
+pytestmark = pytest.mark.process
+
 
 def set_mode(cluster: Cluster, node: str, mode: str) -> None:
     (cluster.node_folder(node) / "mode").write_text(mode)

@@ -14,6 +14,8 @@ from sim.local.layout import HOST, ClusterError
 from sim.local.links import now_us
 from sim.local.supervisor import Supervisor
 
+pytestmark = pytest.mark.process
+
 
 async def test_a_partition_drops_bytes_in_its_directions_until_it_is_healed_and_counts_them(tmp_path: Path) -> None:
     cluster = make(tmp_path / "c")
@@ -37,7 +39,6 @@ async def test_a_partition_drops_bytes_in_its_directions_until_it_is_healed_and_
             await supervisor.faults.heal("cut")
 
 
-@pytest.mark.process
 @pytest.mark.parametrize(
     ("pairs", "words"),
     [([["n1", "n9"]], "no link joins n1 to n9"), ([["n1"]], "write .sender, receiver."), ([], "names no direction")],

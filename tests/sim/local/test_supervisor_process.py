@@ -23,6 +23,8 @@ from sim.local.daemon import folder_lock
 from sim.local.layout import HOST, Cluster, ClusterError
 from sim.local.process import is_alive
 
+pytestmark = pytest.mark.process
+
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
@@ -87,7 +89,6 @@ def test_the_file_of_a_dead_supervisor_counts_for_nothing_even_if_another_proces
     (cluster.folder / "supervisor.json").unlink()
 
 
-@pytest.mark.process
 def test_with_die_with_parent_all_processes_end_with_the_program_that_started_them(cluster: Cluster) -> None:
     program = (
         "import sys, time; from pathlib import Path; from sim.local import control;"

@@ -28,6 +28,8 @@ from sim.virtual.plan import Plan, dumps, loads
 from sim.virtual.result import VIOLATION
 from sim.virtual.world import World
 
+pytestmark = pytest.mark.simulation
+
 HERE = __name__
 SMALL = Plan(0, nodes=3, clients=2, operations=10, quorum=200_000)
 few = settings(

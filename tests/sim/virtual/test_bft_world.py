@@ -31,6 +31,8 @@ from sim.virtual.result import Result
 from sim.virtual.subjects import SubjectError
 from sim.virtual.world import World
 
+pytestmark = pytest.mark.simulation
+
 QUICK = Plan(
     5,
     protocol="bft",

@@ -28,6 +28,8 @@ from sim.virtual.result import CRASH, LIVENESS, OK, VIOLATION, Result
 from sim.virtual.subjects import KvWorkload, SubjectError
 from sim.virtual.trace import Trace
 
+pytestmark = pytest.mark.simulation
+
 HERE = __name__
 SHORT = Plan(5, nodes=3, clients=2, duration=1_500_000, quorum=300_000, operations=20)
 

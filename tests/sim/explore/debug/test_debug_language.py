@@ -19,6 +19,8 @@ from sim.explore.debug.language import (
 )
 from sim.explore.debug.session import Session
 
+pytestmark = pytest.mark.simulation
+
 NAMES = Names(["n1", "n2"], ["c1"], ["a vote is refused: the log is behind", "a snapshot is taken"])
 
 

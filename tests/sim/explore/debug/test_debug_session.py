@@ -24,6 +24,8 @@ from sim.faults.fault import Fault
 from sim.virtual.client import Load
 from sim.virtual.plan import Plan
 
+pytestmark = pytest.mark.simulation
+
 SEED = 3
 FIXED_LEADER = Options("docs.examples.fixed_leader:FixedLeader", "docs.examples.bank:Bank")
 

@@ -21,6 +21,8 @@ from sim.explore.lockstep.campaign import Tally
 from sim.explore.lockstep.commands import byzzfuzz, twins
 from sim.explore.lockstep.lockstep import CRASH, TERMINATION, Counts, Played
 
+pytestmark = pytest.mark.simulation
+
 ROOT = Path(__file__).parents[4]
 
 

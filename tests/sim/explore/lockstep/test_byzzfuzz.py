@@ -15,6 +15,8 @@ from sim.explore.lockstep.fuzz import ANY, SCOPES
 from sim.explore.lockstep.lockstep import CRASH
 from sim.explore.lockstep.scenarios import ScenarioError
 
+pytestmark = pytest.mark.simulation
+
 
 @pytest.mark.parametrize("scope", SCOPES)
 def test_no_seed_makes_honest_nodes_disagree_or_blame_each_other_or_crash(scope: str) -> None:

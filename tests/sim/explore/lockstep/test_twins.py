@@ -18,6 +18,8 @@ from sim.explore.lockstep.lockstep import CRASH, TERMINATION
 from sim.explore.lockstep.scenarios import Order, RoundPlan
 from sim.explore.lockstep.twins import Player, Shape
 
+pytestmark = pytest.mark.simulation
+
 USUAL = Shape()
 PLAIN = Shape(deaf=False)
 """All instances receive the votes of their side of the network."""

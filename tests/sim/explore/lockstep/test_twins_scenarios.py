@@ -11,6 +11,8 @@ from hypothesis import strategies as st
 
 from sim.explore.lockstep.scenarios import Order, RoundPlan, ScenarioError, Space, _symmetries
 
+pytestmark = pytest.mark.simulation
+
 SMALL = [(3, 1, 1, 2, True), (3, 1, 2, 2, False), (4, 1, 2, 2, False), (4, 2, 1, 3, False), (2, 0, 2, 2, True)]
 """Parameters of small spaces: nodes, twins, rounds, sides, deaf."""
 
