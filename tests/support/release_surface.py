@@ -9,6 +9,7 @@ import json
 import re
 import runpy
 import sys
+import time
 import urllib.error
 import urllib.request
 from pathlib import Path
@@ -19,6 +20,8 @@ import click
 SCRIPTS = ("cluster.py", "drill.py", "partition.py", "bench.py", "check_history.py")
 ANY = "any"
 """The shape of null, which says nothing about the type."""
+TABLES = {"match_index", "bites", "details", "lost", "marks", "notes", "fault_details", "faults_drawn", "mark_places"}
+"""Objects whose keys are data: which node leads, or what happened in a run."""
 
 
 class _Started(BaseException):
@@ -85,6 +88,8 @@ def shape(value):
 def lost(before, now, where=""):
     """Returns what the shape `before` has and the shape `now` lacks."""
     if isinstance(before, dict) and isinstance(now, dict):
+        if where.rpartition("/")[2] in TABLES:
+            return []
         return [
             problem
             for key, one in before.items()
@@ -95,8 +100,8 @@ def lost(before, now, where=""):
     return [] if ANY in (before, now) or before == now else [f"{where} was {before}, and is {now}"]
 
 
-def answer(address, method, path, body=""):
-    """Returns the status and the shape of an HTTP answer."""
+def answer(address, method, path, body="", tries=50):
+    """Returns the status and the shape of an HTTP answer. On a busy machine, a node may first answer 503: try again."""
     request = urllib.request.Request(address + path, None if method == "GET" else body.encode(), method=method)
     try:
         response = urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=30)
@@ -104,6 +109,9 @@ def answer(address, method, path, body=""):
         response = error
     with response:
         data = response.read()
+    if response.status == 503 and tries:
+        time.sleep(0.2)
+        return answer(address, method, path, body, tries - 1)
     found = {"headers": {key.lower(): "text" for key in response.headers if key.lower().startswith("x-")}}
     if path == "/metrics":
         found["metrics"] = dict.fromkeys(re.findall(r"^# TYPE (ridethrough_\S+ \S+)", data.decode(), re.M), ANY)

@@ -177,6 +177,14 @@ def test_compiled_and_interpreted_messages_accept_the_same_values() -> None:
     assert sum(line.startswith("5 AppendEntries") for line in native) == 1
 
 
+def test_compiled_modules_have_their_old_paths_and_names() -> None:
+    program = (
+        "from sim.native import use; assert use() == 'native'; import consensus.raft.core, consensus.raft.election as new; "
+        "from consensus.raft.electing import Electing; print(Electing is new.Election, new.__file__.endswith('.py'))"
+    )
+    assert python("-c", program).split() == ["True", "False"]
+
+
 def test_a_compiled_loop_that_never_ends_is_interrupted() -> None:
     assert python("-c", STOPPED).split() == ["given", "up", "0", "True"]
 
