@@ -18,7 +18,7 @@ BODY = json.dumps(ask_for(1, k=200)).encode()
 
 
 @pytest.mark.parametrize(
-    ("coding", "body"), [("gzip", gzip.compress(BODY)), ("deflate", zlib.compress(BODY)), ("identity", BODY)]
+    ("coding", "body"), [("gzip", gzip.compress(BODY, mtime=0)), ("deflate", zlib.compress(BODY)), ("identity", BODY)]
 )
 async def test_a_request_may_be_compressed(coding: str, body: bytes) -> None:
     reply = await request(App(FakeNode()), "POST", INFER, body, {"content-encoding": coding})
@@ -29,11 +29,11 @@ async def test_a_request_may_be_compressed(coding: str, body: bytes) -> None:
     ("coding", "body", "status", "says"),
     [
         ("br", BODY, 415, "send the body as gzip, deflate or uncompressed"),
-        ("gzip, gzip", gzip.compress(BODY), 415, "is not supported"),
+        ("gzip, gzip", gzip.compress(BODY, mtime=0), 415, "is not supported"),
         ("gzip", BODY, 400, "not valid gzip"),
-        ("gzip", gzip.compress(BODY)[:-9], 400, "ends too early"),
-        ("gzip", gzip.compress(BODY) + b"x", 400, "has more data after its end"),
-        ("gzip", gzip.compress(BODY + b" " * 1000), 413, "the unpacked body is longer than 1000 bytes"),
+        ("gzip", gzip.compress(BODY, mtime=0)[:-9], 400, "ends too early"),
+        ("gzip", gzip.compress(BODY, mtime=0) + b"x", 400, "has more data after its end"),
+        ("gzip", gzip.compress(BODY + b" " * 1000, mtime=0), 413, "the unpacked body is longer than 1000 bytes"),
     ],
 )
 async def test_a_body_that_cannot_be_unpacked_is_refused(coding: str, body: bytes, status: int, says: str) -> None:
@@ -44,7 +44,7 @@ async def test_a_body_that_cannot_be_unpacked_is_refused(coding: str, body: byte
 
 async def test_unpacking_stops_at_the_limit() -> None:
     """A body of 100 KiB can expand to 100 MiB."""
-    bomb = gzip.compress(bytes(100 << 20), 1)
+    bomb = gzip.compress(bytes(100 << 20), 1, mtime=0)
     tracemalloc.start()
     try:
         with pytest.raises(Exception, match="longer than 1048576 bytes"):

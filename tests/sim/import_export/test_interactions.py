@@ -41,7 +41,7 @@ def test_columns_are_recognised_by_their_names(tmp_path: Path) -> None:
     [
         '\ufeffUser ID;item;;x\r\n1;Füße;;\r\n\r\n2;"a;b""c";;\r\n',
         'user_id\titem\n1\tFüße\n2\t"a;b""c"',
-        gzip.compress('USER|ITEM\n1|Füße\n2|"a;b""c"\n'.encode()),
+        gzip.compress('USER|ITEM\n1|Füße\n2|"a;b""c"\n'.encode(), mtime=0),
     ],
     ids=["semicolons, BOM, Windows", "tabs, no end of line", "gzip"],
 )
@@ -88,7 +88,7 @@ def test_rows_below_the_minimum_are_left_out_and_counted(tmp_path: Path) -> None
         ("", r"the first line has the columns \(none\)"),
         ("user,item\n1,2\n1,Caf\xe9\n".encode("latin1"), "line 3: not UTF-8 text at byte 6 of the line; .*iconv"),
         ('user,item\n1,2\n1,"two\n', "line 3: not CSV: .* quotation mark"),
-        (gzip.compress(b"user,item\n1,2\n" * 99)[:-9], "damaged gzip data after line"),
+        (gzip.compress(b"user,item\n1,2\n" * 99, mtime=0)[:-9], "damaged gzip data after line"),
         (b"PAR1 and nothing else", "not a Parquet file"),
         ("user,item\n" + "1" * (1 << 20), "line 2: longer than 1 MiB"),
     ],
