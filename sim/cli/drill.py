@@ -8,13 +8,10 @@ from __future__ import annotations
 import dataclasses
 import json
 import os
-import secrets
-import shlex
 import sys
-import time
 from functools import partial
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import NoReturn
 
 import click
 from rich.console import Console
@@ -23,37 +20,26 @@ from rich.live import Live as RichLive
 from sim import command_line
 from sim import scenario as scenarios
 from sim.check.history import HistoryError
-from sim.check.verdict import exit_code, sentence
+from sim.check.verdict import exit_code
 from sim.drill import run as drills
+from sim.drill.launch import MAX_SEED, DrillOptions, DrillResult, PreparedDrill, event_lines, make_folder, prepare
 from sim.drill.live import Live
 from sim.drill.picture import LANES
 from sim.drill.progress import comparison, figures_table, panel, verdict_table
 from sim.incidents.incident import load as load_incident
 from sim.incidents.incident import names as incident_names
 from sim.local import namespaces
-from sim.local.folder import load as load_cluster
-from sim.local.layout import NAMESPACES, NETWORKS, RELAY, ClusterError
+from sim.local.layout import NETWORKS, RELAY, ClusterError
 from sim.local.links import LinksError
 from sim.local.tables import WIDTH
 from sim.report import difference
-from sim.report.html import render
 from sim.report.run_folder import read_verdict
 from sim.report.run_tables import export as export_tables
 from sim.report.table_files import CSV, FORMATS
-from sim.scenario_plugins import with_machine
-from sim.workload import movielens
-from sim.workload.stream import DataError, Stream
-from sim.workload.synthetic import synthetic
+from sim.workload.stream import DataError
 
 console = Console(stderr=True)
 fail = partial(command_line.fail, "drill")
-
-
-def make_folder(folder: Path, as_json: bool) -> None:
-    """Create the folder for the results. Exits if it contains something. Raises OSError."""
-    if folder.exists() and any(folder.iterdir()):
-        fail(2, f"{folder} is not empty; give another --out", as_json)
-    folder.mkdir(parents=True, exist_ok=True)
 
 
 @click.group(help=__doc__)
@@ -70,14 +56,6 @@ def list_(as_json: bool) -> None:
     click.echo(json.dumps(known) if as_json else "\n".join(f"{name:16} {title}" for name, title in known.items()))
 
 
-def check_before(before: Path, starts_nodes: bool) -> None:
-    """Check the option --before. `starts_nodes`: whether the drill starts real processes. Raises ScenarioError."""
-    if not starts_nodes:
-        raise scenarios.ScenarioError("--before needs real processes that the drill starts; leave out --world and --against")
-    if not (before / "node").is_dir():
-        raise scenarios.ScenarioError(f"--before: {before} contains no version of this project; name a checkout")
-
-
 @main.command()
 @click.argument("scenario", required=False)
 @click.option(
@@ -88,7 +66,7 @@ def check_before(before: Path, starts_nodes: bool) -> None:
 @click.option("--machine", help="state machine, instead of the scenario's: kv, or your own as module:Class")
 @click.option(
     "--seed",
-    type=click.IntRange(0, 2**32 - 1),
+    type=click.IntRange(0, MAX_SEED),
     help="decides the load, what happens to unsynced bytes, and which links a partition cuts (default: random)",
 )
 @click.option(
@@ -142,138 +120,47 @@ def run(
         if protocol or machine or against or ratings or use_synthetic or before or links != RELAY:
             fail(2, f"{scenario} is an incident; only --seed, --world, --out and --json can be used with it", as_json)
         replay((scenario,), 1 if seed is None else seed, world, None, out, as_json)
-    seed = secrets.randbits(32) if seed is None else seed
-    scenario = scenario if scenario is not None else "bft" if protocol == "bft" else "default"
+    options = DrillOptions(protocol, machine, world, links, against, before, ratings, use_synthetic)
     try:
-        text = scenarios.source(scenario)
-        if before is not None:
-            check_before(before, world == drills.LOCAL and against is None)
-        plan = load_plan(scenario, protocol, machine, world, links, against)
-        stream = load_stream(scenario, plan, ratings, use_synthetic, seed)
+        drill = prepare(scenario, options, seed, out)
     except (scenarios.ScenarioError, DataError, LinksError, ClusterError) as error:
         fail(2, str(error), as_json)
-    if ratings is not None or use_synthetic:
-        # The published figures are valid only for the complete MovieLens data set.
-        plan = scenarios.without_reference(plan)
-    command = command_of_run(scenario, seed, protocol, machine, world, links, against, before, ratings, use_synthetic)
-    folder = out or Path("runs") / f"{time.strftime('%Y%m%d-%H%M%S')}-{plan.name}-{seed}"
+    about = f"links: {links if world == drills.LOCAL else 'virtual'}" + (f"; {drill.stream.report}" if drill.stream else "")
+    console.print(drill.command, style="bold", markup=False, soft_wrap=True)
+    console.print(f"{drill.scenario.title}; {about}; results go to {drill.folder}", markup=False, soft_wrap=True)
+    for warning in drill.warnings:
+        console.print(warning, style="yellow", markup=False, soft_wrap=True)
     try:
-        make_folder(folder, as_json)
-        (folder / "scenario.toml").write_text(text, encoding="utf-8")
-    except OSError as error:
-        fail(2, f"{folder} cannot hold the results: {(error.strerror or str(error)).lower()}; give another --out", as_json)
-    about = f"links: {links if world == drills.LOCAL else 'virtual'}" + (f"; {stream.report}" if stream else "")
-    console.print(f"[bold]{command}[/bold]\n{plan.title}; {about}; results go to {folder}", soft_wrap=True)
-    if impossible := scenarios.why_unsatisfiable(plan):
-        console.print(f"[yellow]this run cannot pass[/yellow]: {impossible}", soft_wrap=True)
-    try:
-        verdict = carry_out(plan, stream, folder, seed, command, world, links, against, before)
-        report = render(folder)
+        result = carry_out(drill)
     except scenarios.ScenarioError as error:
         fail(2, str(error), as_json)
     except (ClusterError, LinksError) as error:
         fail(3, str(error), as_json)
     except OSError as error:
-        fail(3, f"{error.filename or folder}: {(error.strerror or str(error)).lower()}", as_json)
+        fail(3, f"{error.filename or drill.folder}: {(error.strerror or str(error)).lower()}", as_json)
     except KeyboardInterrupt:
         fail(3, "interrupted; a cluster that the run started was taken down", as_json)
     except HistoryError as error:
         fail(1, str(error), as_json)
-    show_result(verdict, folder, report, as_json)
-    sys.exit(exit_code(verdict))
+    show_result(result, as_json)
+    sys.exit(exit_code(result.verdict))
 
 
-def load_plan(
-    name: str, protocol: str | None, machine: str | None, world: str, links: str, against: Path | None
-) -> scenarios.Scenario:
-    """Returns the scenario with the changes that the options ask for. Raises ScenarioError, LinksError or ClusterError if the
-    options do not fit it."""
-    plan = scenarios.load(name)
-    if protocol is not None:
-        plan = scenarios.with_protocol(plan, protocol)
-    if machine is not None:
-        plan = with_machine(plan, machine)
-    check_world(plan, world, links)
-    if against is None:
-        return plan
-    if world == drills.VIRTUAL or links != RELAY:
-        raise scenarios.ScenarioError("--against uses a running cluster as it is; leave out --world and --links")
-    made = load_cluster(against)
-    return scenarios.on_cluster(plan, len(made.nodes), len(made.domains), made.protocol, made.machine)
-
-
-def check_world(plan: scenarios.Scenario, world: str, links: str) -> None:
-    """Check that the scenario can run in the world and on the network that --world and --links choose. Raises ScenarioError and
-    LinksError."""
-    if world == drills.VIRTUAL:
-        if links != RELAY:
-            raise scenarios.ScenarioError("--links is only for --world local")
-        return
-    if links == NAMESPACES:
-        delays = [str(place) for place, fault in enumerate(plan.faults, 1) if fault.kind == "delay"]
-        if delays:
-            raise scenarios.ScenarioError(
-                f"[[faults]] number {', '.join(delays)}: delays are not possible with --links namespaces; use --links relay"
-            )
-        namespaces.check()
-
-
-def load_stream(name: str, plan: scenarios.Scenario, ratings: Path | None, use_synthetic: bool, seed: int) -> Stream | None:
-    """Returns the training data of the ranking model; None for a scenario with another state machine. Raises ScenarioError or
-    DataError."""
-    if ratings is not None and use_synthetic:
-        raise scenarios.ScenarioError("give --ratings or --synthetic, not both")
-    if plan.workload.machine == "ranking":
-        return synthetic(seed=seed) if use_synthetic else movielens.load(ratings)
-    if ratings is not None or use_synthetic:
-        raise scenarios.ScenarioError(
-            f"{name} has no ranking model in this run; --ratings and --synthetic are training data for one"
-        )
-    return None
-
-
-def command_of_run(
-    scenario: str, seed: int, protocol: str | None, machine: str | None, world: str, links: str, against: Path | None,
-    before: Path | None, ratings: Path | None, use_synthetic: bool,
-) -> str:  # fmt: skip
-    """Returns the command line that repeats a run. Options with their default value are left out."""
-    options = {
-        "--protocol": protocol,
-        "--machine": machine,
-        "--world": world if world != drills.LOCAL else None,
-        "--links": links if links != RELAY else None,
-        "--against": against,
-        "--before": before,
-        "--ratings": ratings,
-    }
-    given = [word for name, value in options.items() if value is not None for word in (name, str(value))]
-    flags = ["--synthetic"] if use_synthetic else []
-    return shlex.join(["python", "scripts/drill.py", "run", scenario, "--seed", str(seed), *given, *flags])
-
-
-def carry_out(
-    plan: scenarios.Scenario, stream: Stream | None, folder: Path, seed: int, command: str, world: str, links: str,
-    against: Path | None, before: Path | None = None,
-) -> dict[str, Any]:  # fmt: skip
-    """Run the scenario and show its progress. Returns the verdict, which contains the results of all checks. Raises the
-    exceptions of `sim.drill.run.run`."""
+def carry_out(drill: PreparedDrill) -> DrillResult:
+    """Run a drill and show its progress."""
     with RichLive(console=console, refresh_per_second=4, transient=True) as live:
-        printed: list[str] = []
+        print_events = event_lines(lambda line: live.console.print(f"  {line}", markup=False))
 
         def watch(state: Live) -> None:
-            for note in state.notes[len(printed) :]:
-                printed.append(note)
-                live.console.print(f"  {state.seconds:6.1f} s  {note}")
+            print_events(state)
             live.update(panel(state))
 
-        return drills.run(
-            plan, seed, folder, world=world, links=links, against=against, before=before, stream=stream,
-            command=command, watcher=watch, say=lambda words: live.update(f"checking the run: {words}"),
-        )  # fmt: skip
+        return drill.run(watch, lambda words: live.update(f"checking the run: {words}"))
 
 
-def show_result(verdict: dict[str, Any], folder: Path, report: Path, as_json: bool) -> None:
+def show_result(result: DrillResult, as_json: bool) -> None:
     """Print the verdict of a run and where its report is."""
+    verdict, folder, report = dict(result.verdict), result.folder, result.report
     lanes = folder / LANES
     if as_json:
         paths = {"folder": str(folder), "report": str(report), **({"lanes": str(lanes)} if lanes.exists() else {})}
@@ -285,14 +172,14 @@ def show_result(verdict: dict[str, Any], folder: Path, report: Path, as_json: bo
             figures = difference.compare_figures([read_verdict(earlier), verdict])
             changed = [row for row in figures if len(set(row.values)) > 1]
             console.print(figures_table([earlier.name, "this run"], changed))
-    console.print(f"{sentence(verdict)}\nreport: {report}", soft_wrap=True)
+    console.print(f"{result.summary}\nreport: {report}", markup=False, soft_wrap=True)
     if lanes.exists():
-        console.print(f"all messages, in a diagram: {lanes}", soft_wrap=True)
+        console.print(f"all messages, in a diagram: {lanes}", markup=False, soft_wrap=True)
 
 
 @main.command()
 @click.argument("names", nargs=-1)
-@click.option("--seed", type=click.IntRange(0, 2**32 - 1), default=1, show_default=True)
+@click.option("--seed", type=click.IntRange(0, MAX_SEED), default=1, show_default=True)
 @click.option(
     "--world",
     type=click.Choice(drills.WORLDS),
@@ -315,9 +202,8 @@ def replay(names: tuple[str, ...], seed: int, world: str, jobs: int | None, out:
     """Run incidents and exit. See the command `incidents`."""
     from sim.incidents import command
 
-    folder = out or Path("runs") / f"{time.strftime('%Y%m%d-%H%M%S')}-incidents-{seed}"
     try:
-        make_folder(folder, as_json)
+        folder = make_folder(out, f"incidents-{seed}", {})
         code = command.replay(names, seed, world, jobs, folder, as_json, console)
     except scenarios.ScenarioError as error:
         fail(2, str(error), as_json)

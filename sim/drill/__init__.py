@@ -6,3 +6,15 @@ results of all checks), then read `program.py` (the run itself). `cluster.py` de
 
 This package may import `report` and the packages that `report` may import.
 """
+
+from typing import TYPE_CHECKING
+
+from sim.lazy_exports import export_lazily
+
+if TYPE_CHECKING:
+    from sim.drill.launch import DrillResult, run_drill
+    from sim.scenario import ScenarioError
+
+__all__ = ["DrillResult", "ScenarioError", "run_drill"]
+
+export_lazily(__name__, {"sim.drill.launch": "DrillResult run_drill", "sim.scenario": "ScenarioError"})

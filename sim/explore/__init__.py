@@ -4,3 +4,14 @@ run (cluster, load and faults) and is drawn from a seed; shrinking simplifies a 
 Start with `campaign.py` and `worker.py`. `swarm.py` draws the plan of a seed. This package may import all packages of `sim`
 except `strategies`.
 """
+
+from typing import TYPE_CHECKING
+
+from sim.lazy_exports import export_lazily
+
+if TYPE_CHECKING:
+    from sim.explore.launch import CampaignResult, Failure, run_campaign
+
+__all__ = ["CampaignResult", "Failure", "run_campaign"]
+
+export_lazily(__name__, {"sim.explore.launch": "CampaignResult Failure run_campaign"})

@@ -26,6 +26,10 @@ BATCH: Final = 25
 """Seeds per batch of a large campaign."""
 FOR_EVER: Final = 1 << 62
 """The number of seeds of a campaign that is limited only by time."""
+COMPLETE_FROM: Final = 5000
+"""By default, a Raft campaign (a run of many seeds) with all kinds of faults and at least this many seeds is void if it is not
+complete. Complete means that every kind of fault had an effect, and that every mark (a rarely taken branch that is counted) was
+reached."""
 GUIDED_BATCH: Final = 2
 """Number of runs in a batch of a guided campaign, which makes its plans from earlier ones."""
 LAG: Final = 24
@@ -61,6 +65,15 @@ class Progress:
     total: int | None
     failures: int
     seconds: float
+
+
+def usually_complete(request: Request, seeds: int) -> bool:
+    """Returns the default of `Campaign.complete`."""
+    options = request.drawn_from
+    # With `members`, the cluster may shrink to one node. No other node could then repair its memory, so faults of the memory are
+    # left out.
+    restricted = options.kinds or options.without or options.themes or request.faults or options.over_budget or options.members
+    return not restricted and COMPLETE_FROM <= seeds < FOR_EVER and options.protocol == "raft"
 
 
 def run(

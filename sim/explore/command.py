@@ -51,10 +51,6 @@ from sim.virtual import plan as plans
 from sim.virtual.plan import Plan
 from sim.virtual.subjects import SubjectError
 
-COMPLETE_FROM: Final = 5000
-"""By default, a Raft campaign (a run of many seeds) with all kinds of faults and at least this many seeds is void if it is not
-complete. Complete means that every kind of fault had an effect, and that every mark (a rarely taken branch that is counted) was
-reached."""
 REPORTED: Final = 3
 """How many failing seeds of a campaign get a report."""
 BAD_INPUT: Final = (ScheduleError, FaultError, SubjectError, TableError, engines.EngineError, OtherSources)
@@ -142,7 +138,7 @@ def list_(topic: str | None, as_json: bool) -> None:
     "--complete/--no-complete",
     default=None,
     help="void unless every kind of fault had an effect and every mark (rare branch) was reached (default: only for raft, with "
-    f"all kinds of faults and at least {COMPLETE_FROM:,} seeds)",
+    f"all kinds of faults and at least {campaigns.COMPLETE_FROM:,} seeds)",
 )
 @click.option("--guided", is_flag=True, help="make new plans from earlier ones that reached rare branches of the code")
 @click.option(
@@ -189,12 +185,7 @@ def explore(
     if seeds is None:
         seeds = campaigns.FOR_EVER if minutes else 100
     if complete is None:
-        options = request.drawn_from
-        all_faults = not (options.kinds or options.without or options.themes or request.faults or options.over_budget)
-        # With `members`, the cluster may shrink to one node. No other node could then repair its memory, so faults of the memory
-        # are left out.
-        all_faults = all_faults and not options.members
-        complete = all_faults and COMPLETE_FROM <= seeds < campaigns.FOR_EVER and options.protocol == "raft"
+        complete = campaigns.usually_complete(request, seeds)
     known: list[Plan] = []
     console = Console(stderr=True)
     try:
@@ -213,8 +204,7 @@ def explore(
     guided = guided or corpus is not None
     campaign = campaigns.Campaign(request, seeds, first, minutes or 0.0, stop_after, complete, guided, tuple(known))
     try:
-        chosen = engines.cluster(engine, request) if engine else engines.processes(min(jobs or engines.cores(), seeds), request)
-        with chosen as running:
+        with engines.start(request, seeds, jobs, engine) as running:
             lines = show.beginning(campaign, running.words, fingerprint(request.modules()), native_choice.chosen())
             say(lines, as_json)
             with seed_table(out, formats, lambda words: say([words], True)) as record, show.progress(console) as watch:

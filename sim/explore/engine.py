@@ -76,3 +76,8 @@ def cluster(address: str, request: Request) -> Iterator[Engine]:
     """Connect to a dask.distributed cluster. `address`: that of its scheduler. Raises EngineError."""
     with connected(address) as (executor, threads):
         yield Engine(executor, threads, fingerprint(request.modules()), lambda: None, f"{threads} workers at {address}")
+
+
+def start(request: Request, seeds: int, jobs: int | None, address: str | None) -> contextlib.AbstractContextManager[Engine]:
+    """Returns the `cluster` at `address`, or else `jobs` local `processes` (default: one per core), at most one per seed."""
+    return cluster(address, request) if address else processes(min(jobs or cores(), seeds), request)

@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from node.io.client import Client
 from node.protocol import Consistency
 from sim.explore import command
-from sim.explore.campaign import Campaign
+from sim.explore.campaign import COMPLETE_FROM, Campaign
 from sim.explore.request import Request, play, prepare
 from sim.explore.single_run import load_plan
 from sim.explore.summary import Summary
@@ -79,7 +79,7 @@ def test_a_long_campaign_with_the_project_client_need_not_reach_everything(monke
 
     monkeypatch.setattr(command.campaigns, "run", run)
     for more in ([], ["--project-client"]):
-        CliRunner().invoke(command.main, ["explore", "--seeds", str(command.COMPLETE_FROM), "--jobs", "1", *more])
+        CliRunner().invoke(command.main, ["explore", "--seeds", str(COMPLETE_FROM), "--jobs", "1", *more])
     assert [campaign.complete for campaign in asked] == [True, False]
 
 
