@@ -6,10 +6,9 @@ Programs use `LocalCluster` (`local_cluster.py`); `commands/` puts it on the com
 `sim.report`, `sim.drill` or `sim.explore`.
 """
 
-# Names are imported at their first use: every supervisor and, through the pytest plugin, every run of pytest imports this file.
-
-import importlib
 from typing import TYPE_CHECKING
+
+from sim.lazy_exports import export_lazily
 
 if TYPE_CHECKING:
     from sim.local.folder import ClusterError
@@ -18,14 +17,11 @@ if TYPE_CHECKING:
 
 __all__ = ["ClusterError", "ClusterStatus", "LocalCluster", "WaitTimeout"]
 
-_MODULES = {"ClusterError": "folder", "ClusterStatus": "results", "LocalCluster": "local_cluster", "WaitTimeout": "local_cluster"}
-
-if not TYPE_CHECKING:  # a type checker would accept every misspelt name
-
-    def __getattr__(name: str) -> object:
-        if name not in _MODULES:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return getattr(importlib.import_module(f"{__name__}.{_MODULES[name]}"), name)
-
-    def __dir__() -> list[str]:
-        return sorted({*globals(), *__all__})
+export_lazily(
+    __name__,
+    {
+        "sim.local.folder": "ClusterError",
+        "sim.local.local_cluster": "LocalCluster WaitTimeout",
+        "sim.local.results": "ClusterStatus",
+    },
+)
