@@ -306,7 +306,7 @@ def test_limits_are_four_integers_that_are_not_negative_and_allow_a_session(fiel
 def test_a_snapshot_in_a_later_format_is_refused_with_both_versions() -> None:
     head, *rest = fresh().snapshot()
     later = msgpack.packb([VERSION + 1, *msgpack.unpackb(head)[1:]])
-    with pytest.raises(ValueError, match=f"state version {VERSION + 1}; this program reads up to version {VERSION}"):
+    with pytest.raises(ValueError, match=f"format version {VERSION + 1}; this program reads up to version {VERSION}"):
         fresh().restore([later, *rest])
 
 
