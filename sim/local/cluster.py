@@ -53,7 +53,8 @@ class DrillCluster:
 
         async def watch() -> None:
             await gone(supervisor)
-            raise self.control.not_running()
+            reason = self.control.end_reason() or "`down` has stopped it"
+            raise layout.ClusterError(f"the cluster is gone: {reason}", layout.NOT_RUNNING)
 
         async def watched() -> None:
             async with trio.open_nursery() as nursery:

@@ -267,7 +267,8 @@ async def _show(connection: Connection) -> dict[str, Any]:
 
 
 def _described(status: dict[str, Any]) -> dict[str, Any]:
-    return {"leader": status["leader"], "members": status["members"], "spare": status["spare"]}
+    alone = status["role"] == "leader" and len(status["members"]) == 1  # a leader without followers reports no `spare`
+    return {"leader": status["leader"], "members": status["members"], "spare": 0 if alone else status["spare"]}
 
 
 async def _change(

@@ -225,7 +225,8 @@ def test_a_cluster_with_a_plugin_starts_again_with_its_data_and_works_inside_tri
                 cluster.client()
             with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"{cluster.http_url('n1')}/status") as answer:
                 assert json.load(answer)["node"] == "n1"
-            assert cluster.members().names == ["n1"]
+            members = cluster.members()
+            assert (members.names, members.spare) == (["n1"], 0)
             cluster.cut("all")
             with pytest.raises(
                 WaitTimeout, match=r"waited 0.1 s for a leader; last seen:\n.*\nn1 \(domain A\): no power"
