@@ -136,7 +136,7 @@ def _stand_in(array: npt.NDArray[Any]) -> ctypes.Array[ctypes.c_int64]:
     """Return memory with the layout that the machine code expects of a numpy object. Uses only numpy's Python interface."""
     fields = max(_DATA, _SIZES, _STEPS) // _WORD + 1
     words = (ctypes.c_int64 * (fields + 2 * array.ndim))()
-    words[fields:] = array.shape + array.strides
+    words[fields:] = [*array.shape, *array.strides]
     words[_DATA // _WORD] = array.ctypes.data
     words[_SIZES // _WORD] = ctypes.addressof(words) + _WORD * fields
     words[_STEPS // _WORD] = ctypes.addressof(words) + _WORD * (fields + array.ndim)
