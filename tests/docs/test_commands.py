@@ -40,7 +40,7 @@ NOT_RUN: Final = {
 SMALLER: Final = {
     r"^make bench$": r"\g<0> SECONDS=1 REPEAT=1 BENCH_PAGE=benchmarks.md",
     r"drill run default": "drill run quick",
-    r"(partition explore (?!.*--(mutant|plugin |stop-after)).*--seeds) \d+": r"\1 8",
+    r"(partition explore (?!.*--(mutant|plugin|own|stop-after)).*--seeds) \d+": r"\1 8",
     r"(partition (twins|byzzfuzz) .*--(scenarios|seeds)) \d+": r"\1 20",
     r"(partition explore .*--minutes) \d+": r"\1 0.1",
     r"partition shrink .*": r"\g<0> --budget 5",

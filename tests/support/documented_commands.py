@@ -12,6 +12,7 @@ import re
 import runpy
 import select
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -190,8 +191,9 @@ class Sandbox:
         self.home = home
         self.folder = home / "checkout"
         self.folder.mkdir()
-        for name in ("Makefile", "consensus", "constraints.txt", "docs", "node", "pyproject.toml", "scripts", "sim", "tests"):
+        for name in ("Makefile", "consensus", "constraints.txt", "node", "pyproject.toml", "scripts", "sim", "tests"):
             (self.folder / name).symlink_to(ROOT / name)
+        shutil.copytree(ROOT / "docs", self.folder / "docs")  # `--own` takes no folder outside the current one
         (self.folder / ".venv").symlink_to(sys.prefix)
         environment = {
             **{name: value for name, value in os.environ.items() if not name.startswith(("PYTEST_", "MAKE", "RIDETHROUGH_"))},
