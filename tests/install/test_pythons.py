@@ -7,15 +7,13 @@ import json
 import os
 import shutil
 import subprocess
-import tomllib
 from pathlib import Path
 
 import pytest
+from installing import PROJECT, copy_sources, install, run
 
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).parents[2]
-PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
 EXTRAS = ("data", "cluster", "tables")
 """The extras that the installed code can use."""
 OLDEST, NEWEST = PROJECT["requires-python"].removeprefix(">="), "3.14"
@@ -59,31 +57,11 @@ def lowest_packages() -> list[str]:
     return fixed
 
 
-def run(folder: Path, *command: str | Path) -> str:
-    """Run a command that must succeed, out of reach of the checkout. Returns its output."""
-    env = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
-    done = subprocess.run(command, cwd=folder, env=env, capture_output=True, text=True, timeout=900, check=False)
-    assert done.returncode == 0, f"{command}\n{done.stdout}\n{done.stderr}"
-    return done.stdout
-
-
-def install(python: str, folder: Path, packages: list[str]) -> Path:
-    """Install the project and `packages` into a new environment. Returns the folder of its programs."""
-    source = folder / "source"  # a copy, because a build writes into the sources and reuses what an earlier one has left
-    for name in ("consensus", "node", "sim"):
-        shutil.copytree(ROOT / name, source / name, ignore=shutil.ignore_patterns("__pycache__"))
-    for name in ("pyproject.toml", PROJECT["readme"], *PROJECT["license-files"]):
-        shutil.copy(ROOT / name, source)
-    programs = folder / "environment" / "bin"
-    run(folder, python, "-m", "venv", programs.parent)
-    run(folder, programs / "pip", "install", "--quiet", "--no-compile", f"{source}[{','.join(EXTRAS)}]", *packages)
-    shutil.rmtree(source)
-    return programs
-
-
 @pytest.mark.parametrize(("version", "packages"), [(OLDEST, "lowest"), (NEWEST, "newest"), (f"{NEWEST}t", "newest")])
 def test_every_module_is_imported_and_the_quick_drill_passes(version: str, packages: str, tmp_path: Path) -> None:
-    programs = install(find_python(version), tmp_path, lowest_packages() if packages == "lowest" else [])
+    python, sources = find_python(version), copy_sources(tmp_path / "sources")
+    programs = install(python, tmp_path, f"{sources}[{','.join(EXTRAS)}]", *(lowest_packages() if packages == "lowest" else []))
+    shutil.rmtree(sources)
     assert "node.ranking.compiled" in run(tmp_path, programs / "python", "-c", IMPORT_ALL).split()
     # A node only logs that this fails, and goes on with slower signatures.
     run(tmp_path, programs / "python", "-c", "from node.io.curve import Curve; Curve()")
