@@ -192,6 +192,12 @@ class CoreView:
     certified_snapshot: int = 0
     """Index of the newest snapshot whose hash a quorum has signed (BFT only); 0 if there is none. Peers are told to fetch this
     snapshot, so it must be kept even when this node has newer ones."""
+    rolled_back_from: int = 0
+    """If this node has learned since its start that it runs on an older copy of its disk: index of an entry that it had confirmed
+    and then lacked. Otherwise 0."""
+    conflict_index: int = 0
+    """Index of an entry that is committed here, while a leader has committed another one. This node has then stopped taking part.
+    0 if there is none."""
 
 
 class Out:

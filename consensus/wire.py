@@ -17,11 +17,11 @@ from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints
 
 import msgpack
 
-VERSION: Final = 5
+VERSION: Final = 6
 """Version of the wire format. Peers exchange it in the first frame of every connection."""
 OLDEST: Final = 4
-"""The oldest version that this program also speaks. So the nodes of a cluster can be upgraded one by one. Between these versions,
-messages differ only in fields that were added at their end (`register`)."""
+"""The oldest version that this program also speaks. So the nodes of a cluster can be upgraded one by one. Later versions only add
+fields at the end of messages, and messages that a cluster can do without (`register`)."""
 
 
 def speaks(version: int) -> bool:
@@ -62,6 +62,8 @@ _kind_of: dict[type, int] = {}
 _fields_of: dict[type, Callable[[Any], list[Any]]] = {}
 _added: dict[type, dict[str, int]] = {}
 """Message class -> its fields that older versions lack, with the version that added them."""
+_since: dict[type, int] = {}
+"""Message class -> the version that added it."""
 _lists_of: dict[int, tuple[bool, ...] | None] = {}
 """For each kind: which of its fields are lists; None if one of them may be a map or of any type."""
 
@@ -134,7 +136,7 @@ def _decoder(cls: type, hints: list[Any], checks: tuple[Check, ...]) -> Decoder:
 
 
 def register(
-    kind: int, exactly: Mapping[str, Any] | None = None, added: Mapping[str, int] | None = None
+    kind: int, exactly: Mapping[str, Any] | None = None, added: Mapping[str, int] | None = None, since: int = OLDEST
 ) -> Callable[[type[T]], type[T]]:
     """Return a class decorator that adds a message class to the table under `kind`. It raises ValueError if the kind is
     taken, and TypeError if a field's type is not supported.
@@ -142,7 +144,8 @@ def register(
     Integers on the wire are never negative. A field annotated with `Any` must be checked by the code that reads it. `exactly`
     gives the types of all fields again. Classes compiled with mypyc need it, because they lose the element types of lists
     (`sim.native.constructors`). `added`: the fields that were added after version `OLDEST`, each with the version that added it.
-    They must be the last fields of the class and need default values, which are used for messages of older nodes.
+    They must be the last fields of the class and need default values, which are used for messages of older nodes. `since`: the
+    version that added the whole message. It is not sent to older nodes.
     """
 
     def enter(cls: type[T]) -> type[T]:
@@ -154,7 +157,7 @@ def register(
             raise TypeError(f"{cls.__name__} has the fields {', '.join(names)}, not {', '.join(exactly)}")
         checks = tuple(_check_for(hints[name]) for name in names)
         _by_kind[kind] = (cls, _decoder(cls, [hints[name] for name in names], checks), checks, names)
-        _kind_of[cls] = kind
+        _kind_of[cls], _since[cls] = kind, since
         if added:
             _added[cls] = dict(added)
         origins = [get_origin(hints[name]) for name in names]
@@ -197,6 +200,11 @@ def encode_for(message: Any, version: int) -> bytes:
     fields = _fields_of[type(message)](message)
     unknown = sum(since > version for since in _added.get(type(message), {}).values())
     return pack(fields[: len(fields) - unknown])
+
+
+def is_known(message: Any, version: int) -> bool:
+    """Return whether a receiver that speaks `version` knows this kind of message."""
+    return _since[type(message)] <= version
 
 
 def kind_of(message: Any) -> int:

@@ -10,7 +10,7 @@ space again, because the journal can only be shortened after a new snapshot."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -131,10 +131,10 @@ class Compaction:
     def _has_plenty(self) -> bool:
         return self._disk.free() >= PLENTY * self._needed(self._growth)
 
-    def _fetched_by_peers(self, now: int) -> Iterable[int]:
-        """Return the snapshots that peers are fetching, or nothing if the disk may soon need their space. In a BFT cluster under
-        load, many checkpoints may pass while a peer fetches a large state. If its snapshot was deleted each time, the peer would
-        never catch up."""
+    def fetched_by_peers(self, now: int) -> Collection[int]:
+        """Return the snapshots that peers are fetching, or nothing if the disk may soon need their space. Under load, many
+        snapshots may be taken while a peer fetches a large state. If its snapshot was deleted each time, the peer would never
+        catch up."""
         fetched = self._transfer.fetched_by_peers(now)
         return fetched if fetched and self._disk.free() >= 2 * self._needed(self._growth) else ()
 
@@ -356,10 +356,12 @@ class Compaction:
         if ops:
             self._job(ops, effects)
 
-    def settle(self, meta: SnapshotMeta, certified: int, now: int, effects: Effects, *, distrusted: bool = False) -> None:
+    def settle(
+        self, meta: SnapshotMeta, certified: int, fetched: Collection[int], effects: Effects, *, distrusted: bool = False
+    ) -> None:
         """Call this when a snapshot is durable and the core has been told of it. Sets `rotate`, except after an early snapshot
         (see `take`) and while signatures are awaited (see `signed`). Removes older snapshots, except the previous one, the one at
-        `certified`, those that a quorum may still sign and those that peers are fetching. `certified`: index of the newest
+        `certified`, those that a quorum may still sign and those that are `fetched` by peers. `certified`: index of the newest
         snapshot that a quorum has signed, 0 if there is none (`CoreView.certified_snapshot`). `distrusted`: the previous snapshot
         is of a diverged state, so it is removed, too."""
         # Keep the previous snapshot, because a peer may be fetching it. Also keep the newest one that a quorum has signed,
@@ -376,7 +378,7 @@ class Compaction:
         self.rotate = self.rotate or not (self._early or waits)
         effects.events.append(("snapshot", {"index": meta.index, "bytes": meta.size}))
         names = self._disk.names()
-        useful = [] if distrusted else [*self._unsigned(names, certified), *self._fetched_by_peers(now)]
+        useful = [] if distrusted else [*self._unsigned(names, certified), *fetched]
         self.reserve(effects, snapshot.clean_ops(names, {meta.index, older, certified, *useful}))
         if self._next_checkpoint is not None:
             checkpoint, self._next_checkpoint = self._next_checkpoint, None

@@ -3,6 +3,8 @@ log must be applied before a read is answered), offered snapshots, changes of ro
 
 from __future__ import annotations
 
+from typing import Final
+
 from consensus.core import Core, CoreView, Out, SnapshotMeta
 from node.clients import Clients
 from node.compaction import Compaction
@@ -15,6 +17,12 @@ from node.snapshot_search import SnapshotSearch
 from node.state import ReplicatedState
 from node.unapplied import Backlog
 from node.writes import WriteDesk
+
+ROLLED_BACK: Final = "this node lacks an entry that it had acknowledged: it runs on an older copy of its disk"
+LOG_CONFLICT: Final = (
+    "the leader has committed another entry than this node: a node that voted for it ran on an older copy of its disk, and "
+    "acknowledged writes may be lost. This node takes no further part, and keeps its log"
+)
 
 
 def restore(
@@ -112,5 +120,9 @@ class CoreDriver:
         if old.membership != new.membership:
             self._digests.set_members(new.members, new.quorums)
             effects.events.append(("members", {"members": list(new.membership)}))
+        if old.rolled_back_from != new.rolled_back_from:
+            effects.events.append(("rolled_back", {"index": new.rolled_back_from, "reason": ROLLED_BACK}))
+        if old.conflict_index != new.conflict_index:
+            effects.events.append(("log_conflict", {"index": new.conflict_index, "reason": LOG_CONFLICT}))
         if (old.role, old.term, old.leader) != (new.role, new.term, new.leader):
             effects.events.append(("role", {"role": new.role, "term": new.term, "leader": new.leader}))

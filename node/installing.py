@@ -28,6 +28,9 @@ class Installer:
         core, out = self._driver.core, self._driver.out
         meta = written.meta
         diverged = self._repair.halted
+        fetched = () if diverged else self._compaction.fetched_by_peers(now)
+        if (tell := getattr(core, "snapshots_in_transfer", None)) is not None:  # only a Raft leader offers snapshots by itself
+            tell(fetched)
         if written.chunks is not None and meta.index > self._repair.reached:
             try:
                 delivered = self._repair.restore(meta.index, written.chunks, meta.chain)
@@ -51,6 +54,6 @@ class Installer:
             core.snapshot_taken(meta, now, out)
         self._driver.carry_out(now, effects)
         certified = core.observe().certified_snapshot
-        self._compaction.settle(meta, certified, now, effects, distrusted=diverged and not self._repair.halted)
+        self._compaction.settle(meta, certified, fetched, effects, distrusted=diverged and not self._repair.halted)
         # Another snapshot may have been fetched completely while this one was being written.
         self._compaction.install(self._repair.reached, effects)

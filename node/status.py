@@ -23,6 +23,7 @@ def status(replica: Replica, now: int) -> dict[str, Any]:
 
     - `lost_up_to_index`: a damaged disk has lost entries up to there, which the leader sends again. 0 if nothing is missing.
     - `commands_refused`: reason -> how many commands this node has refused instead of proposing them.
+    - `rolled_back_from_index`, `conflict_index`: signs of an older copy of a disk, see `CoreView`. 0 if there is none.
     - `age_us`, `tier`: how old the state is, and whether it counts as `fresh` or `stale`.
     - `witness`: whether this node votes and stores the log, but does not apply it. `applied_index` is then the last entry that is
       committed and on its disk.
@@ -48,6 +49,8 @@ def status(replica: Replica, now: int) -> dict[str, Any]:
         "first_index": core.first_index,
         "last_index": core.last_index,
         "lost_up_to_index": core.lost_up_to,
+        "rolled_back_from_index": core.rolled_back_from,
+        "conflict_index": core.conflict_index,
         "chain": state.chain.hex(),
         "digest": own.digest.hex() if own else None,
         "digest_index": own.index if own else None,

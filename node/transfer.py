@@ -63,6 +63,8 @@ class Transfer:
         self._sending: snapshot.Pieces | None = None
         self.damaged = False
         """Whether a snapshot of this node was found to be damaged when a peer requested it."""
+        self._unreadable = 0
+        """Index of the last snapshot of which a piece could not be read. Peers would begin it again and again."""
         self._served: dict[NodeId, tuple[int, int]] = {}
         """Peer -> (start of the current interval, bytes sent in it)."""
         self._fetching: dict[NodeId, tuple[int, int]] = {}
@@ -175,11 +177,8 @@ class Transfer:
         return chunk
 
     def fetched_by_peers(self, now: int) -> set[int]:
-        """Return the indexes of the snapshots that peers are fetching, at most one for each peer. With Raft the set is empty,
-        because the leader offers a newer snapshot to a peer that is fetching an old one."""
-        if not self._distrust:
-            return set()
-        return {index for index, sent_at in self._fetching.values() if now - sent_at < FETCHING}
+        """Return the indexes of the snapshots that peers are fetching, at most one for each peer."""
+        return {index for index, sent_at in self._fetching.values() if now - sent_at < FETCHING and index != self._unreadable}
 
     def close(self) -> None:
         """Close the file that is being sent. A new snapshot of the same entry may have replaced it."""
@@ -204,6 +203,8 @@ class Transfer:
         except (FileNotFoundError, snapshot.SnapshotError, DiskError) as error:
             sometimes("a piece is asked for that is not here (any more)")
             self._sending = None
+            if not isinstance(error, FileNotFoundError):
+                self._unreadable = request.index
             self.damaged = self.damaged or isinstance(error, snapshot.SnapshotCorrupt)
             return gone
         return Chunk(request.index, request.piece, len(self._sending), data)

@@ -13,29 +13,36 @@ persistent   term, vote, log and snapshot, and how much of them is on disk
 election     role, known leader, election timeout, votes
 leader       replication, commits and read barriers, while this server leads
 handover     planned changes of leadership
+reach        which other server could lead
 membership   the members of the cluster; `member_change` is the leader's part in changing them
 follower     entries and snapshots from the leader
 lending      entries from a server that does not lead, if only a server with an older log reaches a majority
+rollback     a server that runs on an older copy of its disk
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from consensus.core import NEVER, CoreView, NodeId, Out, Record, Refusal, RefusalCode, Role, SnapshotMeta, Token
 from consensus.marks import sometimes
 from consensus.raft import follower
 from consensus.raft.election import CANDIDATE, FOLLOWER, LEADER, Election
+from consensus.raft.handover import Backoff
 from consensus.raft.leader import LeaderState
 from consensus.raft.lending import borrow
 from consensus.raft.membership import Membership, read_texts
 from consensus.raft.messages import (
+    Able,
     AppendEntries,
     AppendEntriesReply,
+    Confirmed,
     InstallSnapshot,
     LentEntries,
+    Ping,
+    Pong,
     PreVote,
     PreVoteReply,
     ReadReply,
@@ -46,10 +53,15 @@ from consensus.raft.messages import (
 )
 from consensus.raft.persistent import PersistentState
 from consensus.raft.progress import keep_for_fetchers
+from consensus.raft.reach import Reach
 from consensus.raft.reads import RequestedBarriers
+from consensus.raft.rollback import Acknowledgements, has_forgotten
 from consensus.raft.timing import SafetyViolation, Timing
 
 _NAMES: Final = tuple(role.name.lower() for role in Role)
+HOLD_BACK: Final = 20
+"""A leader that has made way asks for no votes for this many election timeouts. Servers that cannot commit either may be elected
+first, and make way in turn."""
 
 
 class RaftCore:
@@ -76,6 +88,10 @@ class RaftCore:
         self.state = PersistentState(node, read_texts(members))
         self.election = Election(node, self.state, self.timing, rng)
         self.leading: LeaderState | None = None
+        self.reach = Reach(self.state, self.election, self.timing, self._domains)
+        self.acknowledgements = Acknowledgements(self.state)
+        self.backoff = Backoff(self.timing)
+        self._in_transfer: Collection[int] = ()
         self._priority = self.state.priority
         self._requested_barriers = RequestedBarriers()
         self._was_member = False
@@ -92,6 +108,10 @@ class RaftCore:
             ReadReply: self._on_read_reply,
             Succeed: self._on_succeed,
             LentEntries: self._on_lent_entries,
+            Ping: self._on_ping,
+            Pong: self._on_pong,
+            Able: self._on_able,
+            Confirmed: self._on_confirmed,
         }
 
     @property
@@ -126,9 +146,7 @@ class RaftCore:
 
     def resign(self, now: int, out: Out) -> None:
         if self.leading is not None:
-            successor = self.leading.handover.best_peer(self.leading.progress, (0, 0), now)
-            if successor is not None:
-                out.now.append((successor, Succeed(self.state.term, self.state.log.last_index)))
+            self.leading.handover.ask_last(self.leading.progress, now, out)
         if self.role != FOLLOWER:
             self._become_follower(self.state.term, None, now, out)
         self.state.record_commit(now, out)
@@ -145,7 +163,7 @@ class RaftCore:
 
     def receive(self, sender: NodeId, message: Any, now: int, out: Out) -> None:
         handler = self._handlers.get(type(message))
-        if handler is None or sender == self.node:
+        if handler is None or sender == self.node or self.state.conflict_index:
             return
         # The sender need not be a member in this server's log, because the log may be behind (thesis 4.1).
         handler(sender, message, now, out)  # type: ignore[operator]
@@ -154,8 +172,13 @@ class RaftCore:
     def timeout(self, now: int, out: Out) -> None:
         if self.leading is not None:
             if now >= self.leading.deadline and not self.leading.tick(now, out):
+                if self.leading.makes_way:
+                    self.election.holds_back_until = now + HOLD_BACK * self.timing.election
                 self._become_follower(self.state.term, None, now, out)
+        elif self.state.conflict_index:
+            self.election.deadline = NEVER
         elif now >= self.election.deadline:
+            self.acknowledgements.remind_all(out)
             self._campaign(self.election.campaign, now, out)
         for token in self._requested_barriers.late(now):
             sometimes("a read barrier is given up: the leader does not answer")
@@ -216,6 +239,10 @@ class RaftCore:
     def applied(self, index: int, digest: bytes, now: int, out: Out) -> None:
         """Does nothing. Only the BFT core needs the digest: its members sign the state at certain entries."""
 
+    def snapshots_in_transfer(self, indexes: Collection[int]) -> None:
+        """Before `snapshot_taken`: name the older snapshots whose files stay, because peers are fetching them."""
+        self._in_transfer = indexes
+
     def snapshot_taken(self, meta: SnapshotMeta, now: int, out: Out) -> None:
         previous = self.state.snapshot
         if previous is not None and meta.index < previous.index:
@@ -223,13 +250,16 @@ class RaftCore:
         keep = self.state.log.first_with_tail(meta.index, self.timing.retain_bytes)
         if self.leading is not None:
             peers = self.leading.progress.values()
-            keep = keep_for_fetchers(peers, self.state.log, keep, meta, previous, 4 * self.timing.retain_bytes)
+            keep = keep_for_fetchers(peers, self.state.log, keep, meta, previous, 4 * self.timing.retain_bytes, self._in_transfer)
         self.state.snapshot_taken(meta, keep)
 
     def snapshot_installed(self, meta: SnapshotMeta, now: int, out: Out) -> None:
         if meta.term > self.state.term:  # possible if the snapshot was lent
             self._become_follower(meta.term, None, now, out)
-        if not self.state.snapshot_installed(meta, self.leading is not None, now, out):
+        elif self.leading and meta.index > self.state.delivered_index and not self.state.log.agrees(meta.index, meta.term):
+            # An entry of an earlier term was committed in a later one, of which this server has not heard (paper, figure 8).
+            self._become_follower(self.state.term, None, now, out)
+        if not self.state.snapshot_installed(meta, now, out):
             return
         leader = self.election.leader
         if self.role == FOLLOWER and leader is not None:
@@ -278,6 +308,8 @@ class RaftCore:
             lacks_space=leading is not None and leading.lacks_space(self._now),
             full=tuple(leading.full_members() if leading else [self.node] if state.full else []),
             lost_up_to=state.lost[1],
+            rolled_back_from=state.rolled_back_from,
+            conflict_index=state.conflict_index,
         )
 
     # ------------------------------------------------------------------------------------------------ roles
@@ -285,12 +317,14 @@ class RaftCore:
     def _become_follower(self, term: int, leader: NodeId | None, now: int, out: Out) -> None:
         self.election.become_follower(term, leader, now, out)
         self._refuse_reads(out)
+        if self.leading is not None:
+            self.acknowledgements.keep(self.leading.progress)
         self.leading = None
 
     def _become_leader(self, now: int, out: Out) -> None:
         self.state.bound_term = self.state.term
         self.election.become_leader(out)
-        self.leading = LeaderState(self.node, self.state, self.timing, now, self._domains)
+        self.leading = LeaderState(self.node, self.state, self.timing, now, self._domains, self.backoff)
         self.leading.begin(now, out)
 
     def _follow(self, sender: NodeId, term: int, now: int, out: Out) -> bool:
@@ -310,15 +344,18 @@ class RaftCore:
             elif election.role is LEADER:
                 sometimes("a leader steps down: another one leads a later term")
             self._become_follower(term, sender, now, out)
+            self.backoff.follows(sender)
         election.heard_leader(now)
         return True
 
     # -------------------------------------------------------------------------------------------- elections
 
     def _on_pre_vote(self, sender: NodeId, message: PreVote, now: int, out: Out) -> None:
+        self.acknowledgements.remind(sender, (message.last_term, message.last_index), out)
         self.election.on_pre_vote(sender, message, now, out)
 
     def _on_pre_vote_reply(self, sender: NodeId, message: PreVoteReply, now: int, out: Out) -> None:
+        self.reach.answered[sender] = now
         if message.granted:
             self.election.on_pre_vote_granted(sender, message, now, out)
         elif message.term > self.state.term:
@@ -348,6 +385,21 @@ class RaftCore:
         else:
             self._campaign(self.election.succeed, now, out)
 
+    def _on_ping(self, sender: NodeId, message: Ping, now: int, out: Out) -> None:
+        self.reach.on_ping(sender, message, now, out)
+
+    def _on_pong(self, sender: NodeId, message: Pong, now: int, out: Out) -> None:
+        if self.leading is None:
+            self.reach.on_pong(sender, message, now, out)
+        elif message.term == self.state.term:
+            self.leading.handover.answered(sender)
+            if message.able:
+                self.leading.handover.able(sender, now, out)
+
+    def _on_able(self, sender: NodeId, message: Able, now: int, out: Out) -> None:
+        if self.leading is not None and message.term == self.state.term and message.node in self.leading.progress:
+            self.leading.handover.able(message.node, now, out)
+
     def _on_lent_entries(self, sender: NodeId, message: LentEntries, now: int, out: Out) -> None:
         if self.role == CANDIDATE or self.election.hears_leader(now):
             sometimes("lent entries are ignored: an election or a leader has come first")
@@ -373,10 +425,23 @@ class RaftCore:
                 out.wait.append((sender, reply))
                 if reply.success:
                     self.state.bound_term = message.term
+            elif self.state.conflict_index:
+                self._become_follower(message.term, None, now, out)  # its read barriers say nothing about this log
+
+    def _on_confirmed(self, sender: NodeId, message: Confirmed, now: int, out: Out) -> None:
+        state = self.state
+        if not has_forgotten(state, message):
+            return
+        entry = (message.index_term, message.index)
+        if message.term > state.term or (self.role != FOLLOWER and entry > state.position):
+            self._become_follower(max(message.term, state.term), None, now, out)
+        state.rolled_back(entry, self.election.leader, now, out)
 
     def _on_append_entries_reply(self, sender: NodeId, message: AppendEntriesReply, now: int, out: Out) -> None:
         term = self.state.term
         if message.term == term and self.leading is not None:
+            if not message.success and not message.lost:
+                self.acknowledgements.remind(sender, (message.hint_term, message.hint_index), out)
             self.leading.on_reply(sender, message, now, out)
         elif message.term > term:
             sometimes("a leader steps down: a peer knows a later term")

@@ -35,6 +35,7 @@ class Election:
         "_votes",
         "deadline",
         "heard_leader_at",
+        "holds_back_until",
         "leader",
         "resigned",
         "role",
@@ -49,6 +50,8 @@ class Election:
         self._votes: dict[NodeId, bool] = {}  # voter -> granted, in the current pre-vote or election
         self.heard_leader_at = -NEVER  # time of the leader's last message
         self.started_at = 0
+        self.holds_back_until = 0
+        """Until then this server does not ask for votes, because it has made way for another."""
         self.resigned = False
         """Whether this server must not ask for votes, because of `resign`."""
         self.role = FOLLOWER
@@ -88,7 +91,6 @@ class Election:
     def resign(self) -> None:
         """Ask for no votes until `rejoin`."""
         self.resigned = True
-        self.deadline = NEVER
 
     def rejoin(self, now: int) -> None:
         """Allow this server to ask for votes again."""
@@ -97,30 +99,34 @@ class Election:
 
     def reset(self, now: int) -> None:
         """Restart the election timeout with a new random length."""
-        if not self.resigned:
-            election = self._timing.election
-            # This runs with every heartbeat, and `randrange` would cost five times as much.
-            self.deadline = now + election + int(self._rng.random() * election)
+        election = self._timing.election
+        # This runs with every heartbeat, and `randrange` would cost five times as much.
+        self.deadline = now + election + int(self._rng.random() * election)
 
     def _let_others_first(self) -> None:
         """Postpone the next `campaign` of this server, whose disk is full. So servers with disk space can ask for votes first."""
-        if not self.resigned:
-            self.deadline += 2 * self._timing.election
+        self.deadline += 2 * self._timing.election
 
     def _retry_soon(self, now: int) -> None:
         """Schedule the next call of `campaign` sooner than after a whole election timeout. There is no leader to wait for, only
         rival candidates. The random delay makes it unlikely that they collide again. An attempt that comes too early does no
         harm, because it begins with pre-votes, which do not disturb other servers."""
-        if not self.resigned:
-            self.deadline = now + self._timing.heartbeat + self._rng.randrange(self._timing.election)
+        self.deadline = now + self._timing.heartbeat + self._rng.randrange(self._timing.election)
 
     # -------------------------------------------------------------------------------------------- campaigns
 
     def campaign(self, now: int, out: Out) -> None:
         """Handle the election timeout: ask the peers whether they would vote for this server (pre-vote). In four cases this
         server only waits for another timeout: a write to its disk takes too long; its last vote is not durable yet; its disk is
-        full and it has just lost its leader; or it may not lead (`PersistentState.may_lead`)."""
+        full and it has just lost its leader; or it may not lead (`PersistentState.may_lead`). A server that has resigned or holds
+        back only shows how far its log is (`consensus.raft.lending`)."""
         state = self._state
+        if self.resigned or now < self.holds_back_until:
+            out.changed = out.changed or self.leader is not None
+            self.leader = None
+            self.reset(now)
+            self._send_pre_votes(self._other_voters(), out)
+            return
         if state.full and self.leader is not None:
             sometimes("no campaign yet: the disk is full, and others may have space")
             self.leader = None
@@ -147,9 +153,13 @@ class Election:
         self.leader = None
         self._votes = {self._node: True}
         out.changed = True
-        message = PreVote(state.term + 1, state.log.last_index, state.log.last_term, state.commit_index)
-        out.now.extend((peer, message) for peer in self._other_voters())
+        self._send_pre_votes(self._other_voters(), out)
         self._count_pre_votes(now, out)
+
+    def _send_pre_votes(self, peers: list[NodeId], out: Out) -> None:
+        state = self._state
+        message = PreVote(state.term + 1, state.log.last_index, state.log.last_term, state.commit_index)
+        out.now.extend((peer, message) for peer in peers)
 
     def _count_pre_votes(self, now: int, out: Out) -> None:
         """With a majority of pre-votes, become a candidate: enter the next term and request votes."""
@@ -231,6 +241,16 @@ class Election:
         # This reply need not wait for the disk, because it does not bind this server. It only decides whether the sender goes on
         # to request votes, and the term in it can only raise the sender's term.
         out.now.append((sender, PreVoteReply(message.term if granted else term, granted)))
+        if self._must_ask_for_entries(sender, message, now):
+            sometimes("a server that does not campaign asks for the entries that it lacks")
+            self._send_pre_votes([sender], out)
+
+    def _must_ask_for_entries(self, sender: NodeId, message: PreVote, now: int) -> bool:
+        """Return whether the sender of a pre-vote has entries that this server may need to be elected, and would not ask for."""
+        log = self._state.log
+        if self.resigned or self.hears_leader(now) or (message.last_term, message.last_index) <= (log.last_term, log.last_index):
+            return False
+        return not self._state.may_lead() or sender not in log.membership.voters
 
     def on_pre_vote_granted(self, sender: NodeId, message: PreVoteReply, now: int, out: Out) -> None:
         """Count a granted pre-vote. With a majority of pre-votes, this server becomes a candidate."""

@@ -7,15 +7,23 @@ from consensus.marks import sometimes
 from consensus.raft import membership
 from consensus.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshot
 from consensus.raft.persistent import PersistentState
+from consensus.raft.rollback import conflict
 
 
 def append_entries(state: PersistentState, message: AppendEntries, now: int, out: Out) -> AppendEntriesReply | None:
     """Add the entries of the current term's leader to the log. Returns the reply, or None if the message is malformed or
-    contradicts the snapshot; no reply is sent then."""
+    contradicts a committed entry; no reply is sent then."""
     previous, entries = message.prev_index, message.entries
     last = previous + len(entries)
     terms = entry_terms(message) if entries else []
     if terms is None:
+        return None
+    if previous <= state.commit_index and (index := conflict(state, message, terms)):
+        # If that leader has not committed its entry, it may only be out of date: an entry of a lent snapshot can have been
+        # committed in a term that neither server has heard of.
+        if index <= message.commit:
+            state.conflict_index = index
+            out.changed = True
         return None
     if last <= state.delivered_index:
         # All these entries are committed and durable on this server, and may have been dropped from memory.
@@ -27,8 +35,6 @@ def append_entries(state: PersistentState, message: AppendEntries, now: int, out
         # All entries up to `base_index` are committed and were dropped from memory. If the logs agree there, they agree before.
         sometimes("an append begins below what is in memory")
         skip = log.base_index - previous
-        if terms[skip - 1] != log.base_term:
-            return None  # that entry came with a snapshot, and was committed in a term that neither server has heard of
         previous, entries, terms = log.base_index, entries[skip:], terms[skip:]
     elif not log.agrees(previous, message.prev_term):
         hint = min(log.highest_with_term_at_most(previous, message.prev_term), previous - 1)
@@ -37,7 +43,7 @@ def append_entries(state: PersistentState, message: AppendEntries, now: int, out
             sometimes("an append is refused: earlier entries are missing here")
         else:
             sometimes("an append is refused: the entry before it is a different one here")
-        lost = state.lost != (0, 0)
+        lost = state.lost != (0, 0) or state.rolled_back_from > 0
         return AppendEntriesReply(
             state.term, False, previous, hint, log.term_at(hint), message.round, state.full, state.priority, lost
         )

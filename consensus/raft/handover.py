@@ -1,82 +1,161 @@
-"""Planned changes of leadership (thesis 3.10). A leader hands over to a member with a higher priority.
+"""Planned changes of leadership (thesis 3.10). A leader hands over to a member with a higher priority, and to any member if it is
+being removed, or if it cannot reach as many power domains as a commit needs.
 
 Each node has a configured priority. While it runs on battery power, its priority is 0. So a leader that learns of a power failure
 hands over before its battery is empty. Writes then pause for a few milliseconds instead of an election timeout. A leader that is
 shut down hands over even to a member with a lower priority, but not to one with priority 0.
 
-The leader stops accepting proposals, and asks its successor to request votes immediately. If no later term begins within an
-election timeout, the leader accepts proposals again. Only elections decide who leads, so a lost or late message does no harm.
+The leader first finds out who could lead (`consensus.raft.reach`). Then it stops accepting proposals, and asks its successor to
+request votes immediately. If no later term begins within an election timeout, the leader accepts proposals again. Only elections
+decide who leads, so a lost or late message does no harm.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
-from consensus.core import NodeId, Out
+from consensus.core import NEVER, NodeId, Out
 from consensus.marks import sometimes
-from consensus.raft.messages import Succeed
+from consensus.raft.messages import Ping, Succeed
 from consensus.raft.persistent import PersistentState
 from consensus.raft.progress import Progress
 from consensus.raft.timing import Timing
 
 
+class Backoff:
+    """Spaces a server's attempts to hand over, because each stops writes for a moment. It outlasts a term: a successor that fails
+    has usually ended the leader's term, and the leader is elected again."""
+
+    __slots__ = ("_asked", "_pause", "_timing", "until")
+
+    def __init__(self, timing: Timing) -> None:
+        self._timing = timing
+        self._asked: NodeId | None = None
+        self._pause = timing.stall
+        self.until = 0
+        """No attempt begins before this time."""
+
+    def attempt(self, successor: NodeId, now: int) -> None:
+        """Note that an attempt begins. It counts as failed until `follows` says otherwise."""
+        self._asked = successor
+        self.until = now + self._timing.election + self._pause
+        self._pause = min(2 * self._pause, max(self._timing.stall, self._timing.settle))
+
+    def follows(self, leader: NodeId) -> None:
+        """Note that this server has a new leader."""
+        if leader == self._asked:
+            self._asked, self._pause, self.until = None, self._timing.stall, 0
+
+
 class Handover:
     """A leader's search for a better leader. `successor` is the member that it has asked to take over, else None."""
 
-    __slots__ = ("_best", "_best_since", "_rest", "_state", "_timing", "_until", "rest_until", "successor")
+    __slots__ = (
+        "_able", "_answered", "_backoff", "_better_since", "_due", "_state", "_survey_at", "_surveys", "_timing", "_until",
+        "successor",
+    )  # fmt: skip
 
-    def __init__(self, state: PersistentState, timing: Timing, now: int) -> None:
+    def __init__(self, state: PersistentState, timing: Timing, backoff: Backoff) -> None:
         self._state = state
         self._timing = timing
-        self._best: NodeId | None = None
-        self._best_since = now
-        self.rest_until = now
-        """After a failed attempt, no other one is made before this time."""
-        self._rest = timing.stall
-        """How long to wait after the next failed attempt. Each attempt stops writes for a moment."""
-        self._until = now
+        self._backoff = backoff
+        self._better_since: dict[NodeId, int] = {}
+        """Peer that would be a better leader -> since when, without interruption."""
+        self._due: list[NodeId] = []
+        """Those of them that have been so for long enough, the best first."""
+        self._able: dict[NodeId, int] = {}
+        """Server -> when it was last reported that it could lead."""
+        self._answered: set[NodeId] = set()
+        """Peers that have ever answered a survey of this leader."""
+        self._surveys = 0  # how many were made in a row
+        self._survey_at = 0
+        self._until = 0
         """When the leader gives up waiting for its successor."""
         self.successor: NodeId | None = None
 
-    def tick(self, peers: Mapping[NodeId, Progress], now: int, out: Out) -> None:
-        """Ask the best peer to take over if it is better than this leader. Called at regular intervals after the leader has
-        committed an entry of its term."""
+    def tick(self, peers: Mapping[NodeId, Progress], lacks_domains: bool, now: int, out: Out) -> None:
+        """Ask the best peer that is able to take over, if it is better than this leader. Called at regular intervals.
+        `lacks_domains`: this leader cannot commit, so every able peer is better."""
+        state = self._state
         if self.successor is not None:
             if now < self._until:
                 # The first message may have been lost, or may have arrived before the last entries.
-                out.now.append((self.successor, Succeed(self._state.term, self._state.log.last_index)))
+                out.now.append((self.successor, Succeed(state.term, state.log.last_index)))
                 return
             sometimes("a leader goes on: its successor was not elected in time")
             self.successor = None
-            self.rest_until = now + self._rest
-            self._rest = min(2 * self._rest, max(self._timing.stall, self._timing.settle))
-        stays = self._state.node in self._state.log.membership.successors
-        best = self.best_peer(peers, (self._state.priority, 1 << 62) if stays else (-1, 0), now)
-        if best != self._best:
-            self._best, self._best_since = best, now
-        # A leader on battery power does not wait: its power may fail at any moment. Nor does one that will be removed.
-        settle = self._timing.settle if self._state.priority and stays else 0
-        if best is None or now < self.rest_until or now - self._best_since < settle:
+        # A leader on battery power does not wait: its power may fail at any moment. Nor does one that must go.
+        stays = state.node in state.log.membership.successors and not lacks_domains
+        better = self.ready_peers(peers, state.priority if stays else 0, now)
+        settle = self._timing.settle if state.priority and stays else 0
+        self._better_since = {peer: self._better_since.get(peer, now) for peer in better}
+        self._due = [peer for peer in better if now - self._better_since[peer] >= settle]
+        if now < self._backoff.until or not (self._due or lacks_domains):
+            self._due, self._surveys = [], 0
             return
-        sometimes("a leader asks a member with a higher priority to take over")
-        self.successor = best
-        self._until = now + self._timing.election
-        out.now.append((best, Succeed(self._state.term, self._state.log.last_index)))
+        for peer in self._due:
+            # A node of a release without surveys never answers one. It is asked all the same, unless the reason is a lack of
+            # domains: if one is dark, a successor could not even answer reads.
+            cannot_say = self._surveys >= 2 and peer not in self._answered and not lacks_domains
+            if cannot_say or self._is_able(peer, now):
+                self._ask(peer, now, out)
+                return
+        if now >= self._survey_at:
+            self._survey_at = now + self._timing.election
+            self._surveys = min(self._surveys + 1, 2)
+            ping = Ping(state.term, True)
+            out.now += [(peer, ping) for peer in (peers if lacks_domains else self._due)]
 
-    def best_peer(self, peers: Mapping[NodeId, Progress], above: tuple[int, int], now: int) -> NodeId | None:
-        """Return the peer with the highest (priority, index of the last acknowledged entry), if that is higher than `above`.
-        Considers only voters that could take over immediately: they answer, have disk space, and lack only a few entries."""
-        log, best = self._state.log, None
-        # Of several peers with the same priority, keep the one that was the best before. Otherwise two of them could take turns,
-        # and neither would be the best for long enough.
-        highest = (above[0], True, above[1])
+    def answered(self, peer: NodeId) -> None:
+        """Note that a peer has answered a survey."""
+        self._answered.add(peer)
+
+    def able(self, node: NodeId, now: int, out: Out) -> None:
+        """Note that a server could lead. If it is the best choice, it is asked at once; others wait for the next `tick`."""
+        self._able[node] = now
+        if self._due and self._due[0] == node:
+            self._ask(node, now, out)
+
+    def makes_way(self, now: int) -> bool:
+        """Return whether a leader that lacks domains must step down, because a server that it cannot ask could commit. Call it
+        after `tick`. If the result is True, this counts as an attempt."""
+        if self.successor is None and now >= self._backoff.until:
+            for node in self._state.log.membership.voters:
+                if node != self._state.node and self._is_able(node, now):
+                    self._backoff.attempt(node, now)
+                    return True
+        return False
+
+    def is_expected(self, peers: Mapping[NodeId, Progress], now: int) -> bool:
+        """Return whether a leader that will be removed should wait for a handover: a peer is ready, and no attempt has just
+        failed. So it also waits while no peer is able to lead; without this leader, nothing could be written."""
+        return self.successor is not None or (now >= self._backoff.until and bool(self.ready_peers(peers, 0, now)))
+
+    def ask_last(self, peers: Mapping[NodeId, Progress], now: int, out: Out) -> None:
+        """Ask the best peer to take over without a survey, because this server stops leading in any case."""
+        for peer in self.ready_peers(peers, 0, now)[:1]:
+            out.now.append((peer, Succeed(self._state.term, self._state.log.last_index)))
+
+    def ready_peers(self, peers: Mapping[NodeId, Progress], above: int, now: int) -> Sequence[NodeId]:
+        """Return the voters with a priority above `above` that could take over immediately: they answer, have disk space, and
+        lack only a few entries. The highest priority comes first, then the longest log."""
+        log, found = self._state.log, []
         for peer in log.membership.successors:
             progress = peers.get(peer)
             if (
                 progress is not None
-                and progress.priority > 0  # otherwise it would ignore the request
-                and (progress.priority, peer == self._best, progress.match_index) > highest
+                and progress.priority > above
                 and progress.is_near(log, log.last_index, now - self._timing.election)
             ):
-                best, highest = peer, (progress.priority, peer == self._best, progress.match_index)
-        return best
+                found.append((-progress.priority, -progress.match_index, len(found), peer))
+        return [ranked[3] for ranked in sorted(found)]
+
+    def _is_able(self, node: NodeId, now: int) -> bool:
+        return now - self._able.get(node, -NEVER) <= 2 * self._timing.election
+
+    def _ask(self, peer: NodeId, now: int, out: Out) -> None:
+        sometimes("a leader asks a member with a higher priority to take over")
+        self.successor, self._due = peer, []
+        self._until = now + self._timing.election
+        self._backoff.attempt(peer, now)
+        out.now.append((peer, Succeed(self._state.term, self._state.log.last_index)))

@@ -13,12 +13,13 @@ from collections.abc import Mapping, Sequence
 from consensus import quorum
 from consensus.core import UNLIMITED_SPACE, EntryKind, NodeId, Out, Refusal, RefusalCode, Token
 from consensus.marks import sometimes
-from consensus.raft.handover import Handover
+from consensus.raft.handover import Backoff, Handover
 from consensus.raft.member_change import MemberChange
 from consensus.raft.membership import Membership
-from consensus.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshot, ReadReply
+from consensus.raft.messages import AppendEntries, AppendEntriesReply, Confirmed, InstallSnapshot, ReadReply
 from consensus.raft.persistent import PersistentState
 from consensus.raft.progress import REPLICATE, SNAPSHOT, Progress, Span
+from consensus.raft.reach import Domains
 from consensus.raft.reads import Asker, ReadRounds
 from consensus.raft.timing import SafetyViolation, Timing
 
@@ -36,19 +37,21 @@ class LeaderState:
         "_heartbeat_at",
         "_is_leaving",
         "_members",
-        "_needed_domains",
         "_node",
         "_placement",
         "_state",
         "_timing",
         "deadline",
         "handover",
+        "makes_way",
         "progress",
         "reads",
         "term_start",
     )
 
-    def __init__(self, node: NodeId, state: PersistentState, timing: Timing, now: int, placement: Mapping[NodeId, str]) -> None:
+    def __init__(
+        self, node: NodeId, state: PersistentState, timing: Timing, now: int, placement: Mapping[NodeId, str], backoff: Backoff
+    ) -> None:
         """`placement`: server -> its power domain. It has precedence over the domain in the log."""
         self._node = node
         self._placement = placement
@@ -63,9 +66,11 @@ class LeaderState:
             names = tuple(dict.fromkeys((*names, *state.log.membership_at(state.log.membership_index - 1).names)))
         self.progress = {peer: Progress(next_index, now) for peer in names if peer != node}
         self._full = 0  # number of peers whose disks are full
-        self._find_domains()
+        self._domains = Domains(members, placement, timing.commit_domains)
         self.reads = ReadRounds()
-        self.handover = Handover(state, timing, now)
+        self.handover = Handover(state, timing, backoff)
+        self.makes_way = False
+        """Whether `tick` has ended this leadership so that another server can be elected."""
         self._change = MemberChange(state, timing, self.handover)
         self.term_start = next_index
         """Index of the first entry that this leader appends."""
@@ -94,9 +99,9 @@ class LeaderState:
             sometimes("a proposal is refused: no majority has disk space")
             full = ", ".join(self.full_members())
             return Refusal(RefusalCode.NO_SPACE, f"no majority has disk space for another entry (full: {full})", self._node)
-        if self._needed_domains > 1 and self._lacks_domains(now):
+        if self._lacks_domains(now):
             sometimes("a proposal is refused: too few power domains answer")
-            reason = f"each write must be on disks in {self._needed_domains} power domains, and fewer answer"
+            reason = f"each write must be on disks in {self._domains.needed} power domains, and fewer answer"
             return Refusal(RefusalCode.NO_QUORUM, reason, self._node)
         uncommitted = state.log.bytes_between(state.commit_index, state.log.last_index)
         if uncommitted > self._timing.uncommitted_bytes:
@@ -128,17 +133,13 @@ class LeaderState:
         since = now - 2 * self._timing.election
         return [peer for peer, progress in self.progress.items() if not progress.full and progress.heard >= since]
 
-    def _find_domains(self) -> None:
-        """Note in which power domains the voters are, and in how many domains an entry must be on disk before it is committed."""
-        members = {member.name: member for member in self._members.members}
-        self._domains = {name: self._placement.get(name) or members[name].domain or name for name in self._members.voters}
-        self._needed_domains = min(self._timing.commit_domains, len(set(self._domains.values())))
-
     def _lacks_domains(self, now: int) -> bool:
         """Return whether voters in too few power domains were heard from recently, so that nothing can be committed."""
+        if self._domains.needed == 1:
+            return False
         since = now - 2 * self._timing.election
         answering = [peer for peer, progress in self.progress.items() if progress.heard >= since]
-        return len({self._domains[name] for name in [*answering, self._node] if name in self._domains}) < self._needed_domains
+        return not self._domains.covered_by([*answering, self._node])
 
     def _successor_is_ready(self, now: int) -> bool:
         """Return whether another server can take over at once: the peers with disk space are a majority of the cluster, and a
@@ -153,13 +154,18 @@ class LeaderState:
     def tick(self, now: int, out: Out) -> bool:
         """Check whether this server may go on leading, and send heartbeats if they are due. Returns False if it must step down:
         no majority answers (check-quorum, thesis 6.2), entries stay uncommitted for too long, its disk has stalled, its disk is
-        full and another server can take over, or it has been removed from the cluster."""
+        full and another server can take over, it has been removed from the cluster, or only a server that it cannot reach could
+        commit."""
         if self._state.stalled(now, self._timing.stall):
             sometimes("a leader steps down: its disk has stalled")
             return False
         if self._state.full and self._successor_is_ready(now):
             sometimes("a leader steps down: its disk is full, and others have space")
             return False
+        if self._state.commit_index == self._committed:
+            # No further write has carried the commit index to the disk. After a restart, it is this server's only evidence of a
+            # leader that lacks committed entries (`consensus.raft.rollback`).
+            self._state.record_commit(now, out)
         heard = {self._node: now}
         for peer, progress in self.progress.items():
             heard[peer] = progress.heard
@@ -172,15 +178,19 @@ class LeaderState:
         if self._is_leaving and self._change.is_over_for(self._node):
             sometimes("a leader steps down: it has been removed from the cluster")
             self._broadcast(now, out, heartbeat=True)  # tells the other removed members that their removal is committed
-            self._change.ask_successor(self.progress, now, out)
+            self.handover.ask_last(self.progress, now, out)
             return False
         self._check_at = now + self._timing.heartbeat
         self.reads.ask_everybody()
         if now >= self._heartbeat_at:
             self._broadcast(now, out, heartbeat=True)
             self._advance_reads(now, out)  # in a cluster of one, no reply will do this
-        if self._state.commit_index >= self.term_start:
-            self.handover.tick(self.progress, now, out)
+        lacks_domains = self._lacks_domains(now)
+        if self._state.commit_index >= self.term_start or lacks_domains:
+            self.handover.tick(self.progress, lacks_domains, now, out)
+        if lacks_domains and self.handover.makes_way(now):
+            self.makes_way = True
+            return False
         if self._members.changing:
             self._continue_change(now, out)
         if self.progress.keys() - self._members.names:
@@ -200,7 +210,7 @@ class LeaderState:
             return False
         if now - self._committed_at <= 3 * self._timing.stall:
             return False
-        if state.commit_index >= self.term_start and self._needed_domains > 1 and self._lacks_domains(now):
+        if state.commit_index >= self.term_start and self._lacks_domains(now):
             sometimes("a leader goes on although nothing is committed: too few power domains answer")
             self._committed_at = now
             return False
@@ -231,6 +241,12 @@ class LeaderState:
             if message.lost and message.index <= progress.match_index:
                 sometimes("a peer has lost entries that it had acknowledged, and gets them again")
                 progress.match_index = 0
+            elif message.index <= progress.match_index and progress.match_index >= log.base_index:
+                # The reply is late, or the peer runs on an older copy of its disk. Only the peer can tell.
+                index = progress.match_index
+                out.now.append(
+                    (sender, Confirmed(self._state.term, index, log.term_at(index), index <= self._state.commit_index))
+                )
             if progress.mismatched(log, message.index, message.hint_index, message.hint_term):
                 self._send(sender, progress, out, heartbeat=True)
             return
@@ -266,7 +282,7 @@ class LeaderState:
         self._is_leaving = self._node not in self._members.voters
         self._change.update_peers(self.progress, now)
         self._full = sum([progress.full for progress in self.progress.values()])
-        self._find_domains()
+        self._domains = Domains(self._members, self._placement, self._timing.commit_domains)
         self.reads.ask_everybody()
 
     def persisted(self, now: int, out: Out) -> None:
@@ -380,8 +396,8 @@ class LeaderState:
         for peer, progress in self.progress.items():
             reached[peer] = progress.match_index
         index = quorum.reached_by_quorum(self._members.quorums, reached)
-        if self._needed_domains > 1:
-            index = min(index, quorum.reached_in_domains(reached, self._domains, self._needed_domains))
+        if self._domains.needed > 1:
+            index = min(index, quorum.reached_in_domains(reached, self._domains.of, self._domains.needed))
         if index <= state.commit_index:
             return
         # Only entries of the current term are committed by counting replicas (paper 5.4.2, figure 8).

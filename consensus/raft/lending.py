@@ -24,6 +24,10 @@ If some of the missing entries are no longer in the sender's memory, it sends on
 log yet. So C first fetches the sender's newest snapshot. Then it asks for pre-votes again, and gets the rest. Installing the
 snapshot is always safe, because it contains only committed entries.
 
+C may not even know that it could be elected, or by whom: it has missed the entry that made it, or the lender, a voter. Or it has
+lost entries by damage. It then sends no pre-votes to the lender by itself. So it sends one in return for a pre-vote that shows a
+later log. And a server that must not lead sends pre-votes for this purpose alone, without counting the answers.
+
 One case remains in which this does not help: C's last entries are of a term of which the sender has none, and the entries between
 the last one that C knows to be committed and the first one that C lacks do not fit into one message."""
 
@@ -67,11 +71,15 @@ def borrow(state: PersistentState, lender: NodeId, message: LentEntries, now: in
             out.lender = lender
         return
     last = previous + len(terms)
+    end = (terms[-1] if terms else 0, last)
     replaces = previous < log.last_index
+    # Entries that a damaged disk has lost may be missing in a log that ends in a later term than they do.
+    drops_confirmed = replaces or 0 < state.lost[0] < end[0]
     if (
         not terms
-        or (terms[-1], last) <= state.position
-        or (replaces and terms[-1] < state.bound_term)
+        or end <= (log.last_term, log.last_index)
+        or (replaces and end < state.lost)
+        or (drops_confirmed and end[0] < state.bound_term)
         or state.room < UNLIMITED_SPACE
     ):
         sometimes("lent entries are refused: not newer, unsafe, or no space for them")

@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from consensus.core import NodeId, Out, Refusal, RefusalCode
+from consensus.core import NodeId, Refusal, RefusalCode
 from consensus.marks import sometimes
 from consensus.raft.handover import Handover
 from consensus.raft.membership import Membership
-from consensus.raft.messages import Succeed
 from consensus.raft.persistent import PersistentState
 from consensus.raft.progress import Progress
 from consensus.raft.timing import Timing
@@ -48,17 +47,13 @@ class MemberChange:
         membership = log.membership
         if not membership.changing or state.commit_index < max(log.membership_index, term_start):
             return None
-        if not membership.joint and state.node not in membership.successors and self._could_hand_over(peers, now):
+        if not membership.joint and state.node not in membership.successors and self._handover.is_expected(peers, now):
             sometimes("a leader that will be removed hands over before the members change")
             return None
         # Under load, the newest entries are always still on their way to the members. So only committed entries count.
         since, index = now - self._timing.election, state.commit_index
         caught_up = [peer for peer, progress in peers.items() if progress.is_near(log, index, since)]
         return membership.following([*caught_up, state.node])
-
-    def _could_hand_over(self, peers: Mapping[NodeId, Progress], now: int) -> bool:
-        """Return whether another member could lead now, and has not just failed to be elected."""
-        return now >= self._handover.rest_until and self._handover.best_peer(peers, (-1, 0), now) is not None
 
     def update_peers(self, peers: dict[NodeId, Progress], now: int) -> None:
         """Update `peers` after a change of the membership: add new members at once, and delete removed ones after a while."""
@@ -78,9 +73,3 @@ class MemberChange:
         """Return whether a finished change has removed `node`, which leads."""
         state, log = self._state, self._state.log
         return not log.membership.changing and state.commit_index >= log.membership_index and node not in log.membership.voters
-
-    def ask_successor(self, peers: Mapping[NodeId, Progress], now: int, out: Out) -> None:
-        """Ask the best member to take over at once, because this server stops leading."""
-        successor = self._handover.best_peer(peers, (-1, 0), now)
-        if successor is not None:
-            out.now.append((successor, Succeed(self._state.term, self._state.log.last_index)))

@@ -143,3 +143,43 @@ class LentEntries:
     prev_index: int
     prev_term: int
     entries: list[bytes]
+
+
+@register(12, since=6)
+@dataclass(slots=True)
+class Ping:
+    """Asks for a `Pong` (`consensus.raft.reach`). With `survey`, the sender leads `term`, and the receiver also pings the other
+    voters."""
+
+    term: int
+    survey: bool
+
+
+@register(13, since=6)
+@dataclass(slots=True)
+class Pong:
+    """The answer to a `Ping` of `term`. `able`: the sender could be elected, and could commit."""
+
+    term: int
+    able: bool
+
+
+@register(14, since=6)
+@dataclass(slots=True)
+class Able:
+    """Tells the leader of `term` that `node` could be elected, and could commit. It is the sender, or has told the sender so."""
+
+    term: int
+    node: str
+
+
+@register(15, since=6)
+@dataclass(slots=True)
+class Confirmed:
+    """Reminds the receiver that it has acknowledged the entry at `index`, of `index_term` (`consensus.raft.rollback`). `term` is
+    that of the sender. Unless the entry is `committed`, the acknowledgement was given in `term`, and binds only in that term."""
+
+    term: int
+    index: int
+    index_term: int
+    committed: bool

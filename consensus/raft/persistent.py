@@ -47,6 +47,7 @@ class PersistentState:
         "_vote_ticket",
         "bound_term",
         "commit_index",
+        "conflict_index",
         "delivered_index",
         "durable_index",
         "full",
@@ -55,6 +56,7 @@ class PersistentState:
         "lost",
         "node",
         "priority",
+        "rolled_back_from",
         "room",
         "snapshot",
         "term",
@@ -74,6 +76,9 @@ class PersistentState:
         self.lost: Position = (0, 0)
         """If a damaged disk has lost entries that this server may have confirmed: position of the last one. Until the log is at
         least as up-to-date again, the server may not lead. (0, 0): nothing is missing."""
+        self.rolled_back_from = 0
+        self.conflict_index = 0
+        """For these two, see `consensus.core.CoreView` and `consensus.raft.rollback`."""
         self.durable_index = 0
         """Index up to which this server's log is on its disk."""
         self.delivered_index = 0
@@ -206,6 +211,18 @@ class PersistentState:
     def promise(self) -> Record:
         """Return the record that ends every batch of journal records (`records.PROMISE`)."""
         return records.promise(self.term, self.voted_for, self.position)
+
+    def rolled_back(self, entry: Position, leader: NodeId | None, now: int, out: Out) -> None:
+        """Note that this server had confirmed `entry`, which its disk lacks. `leader`: that of the current term, if known."""
+        self.rolled_back_from = entry[1]
+        if entry > self.position:
+            self.lost = entry
+        # A vote in this term may be forgotten, too. So give it to a server that makes no use of it.
+        if self.voted_for is None:
+            self.vote(leader or self.node, now, out)
+        out.records.append(self.promise())  # so that `lost` outlasts a restart
+        self._ticket(now, out)
+        out.changed = True
 
     def _regain(self, out: Out) -> None:
         """Note that this log has grown. If it is as up-to-date as before the damage, this server may lead again."""
@@ -403,17 +420,14 @@ class PersistentState:
         self.snapshot = meta
         self.log.compact(min(drop_up_to, meta.index))
 
-    def snapshot_installed(self, meta: SnapshotMeta, leads: bool, now: int, out: Out) -> bool:
+    def snapshot_installed(self, meta: SnapshotMeta, now: int, out: Out) -> bool:
         """Continue the log after a snapshot that was fetched from a peer and is durable and restored. Returns False if the
-        entries that it covers have been handed out in the meantime. Raises SafetyViolation if this server leads (`leads`) and
-        lacks the snapshot's last entry."""
+        entries that it covers have been handed out in the meantime."""
         if meta.index <= self.delivered_index:
             return False
         if self.log.agrees(meta.index, meta.term):
             sometimes("a snapshot is installed, and the log keeps the entries after it")
             self.log.compact(meta.index)
-        elif leads:
-            raise SafetyViolation(f"{self.node} leads term {self.term} without committed entry {meta.index}")
         else:
             if meta.index < self.log.last_index:
                 sometimes("a snapshot is installed, and a conflicting tail is dropped")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final
@@ -55,6 +55,8 @@ class Progress:
     """The highest commit index that was sent to the peer."""
     snapshot: SnapshotMeta | None = None
     """The snapshot that the peer was told to fetch, in mode SNAPSHOT."""
+    fetched: SnapshotMeta | None = None
+    """The snapshot that the peer has installed, until it has also caught up with the entries after it."""
     full: bool = False
     """Whether the peer has reported that its disk has no space for entries."""
     priority: int = 0
@@ -117,7 +119,7 @@ class Progress:
             if self.snapshot is not None and self.match_index < self.snapshot.index:
                 return advanced
             sometimes("a peer has its snapshot and gets entries again")
-            self.snapshot = None
+            self.fetched, self.snapshot = self.snapshot, None
             self.mode = PROBE
         if index >= self.next_index - 1:
             self.mode = REPLICATE
@@ -155,23 +157,32 @@ class Progress:
 
 
 def keep_for_fetchers(
-    peers: Iterable[Progress], log: Log, keep: int, meta: SnapshotMeta, previous: SnapshotMeta | None, most_bytes: int
-) -> int:
+    peers: Iterable[Progress], log: Log, keep: int, meta: SnapshotMeta, previous: SnapshotMeta | None, most_bytes: int,
+    in_transfer: Collection[int] = (),
+) -> int:  # fmt: skip
     """Return the index up to which a leader may drop entries after it has taken snapshot `meta`. This is `keep`, or a lower index
-    if a peer is fetching a snapshot: the peer will need the entries after its snapshot. If these have more than `most_bytes`,
-    they may be dropped nevertheless. `previous`: the snapshot before `meta`. A peer that is fetching a snapshot older than
-    `previous` is offered `meta` instead."""
+    if a peer is fetching a snapshot or has just fetched one: the peer needs the entries after it. Without them it would have to
+    fetch another one, again and again.
+
+    The entries are dropped nevertheless if they have more than `most_bytes` plus twice the size of the snapshot. A link that can
+    carry the log at all carries a snapshot before the log has grown by the same size.
+
+    The files of `meta`, of `previous` (the snapshot before it) and of the snapshots `in_transfer` stay. A peer that was told to
+    fetch another one is offered `meta` instead."""
+    limit = keep
     for progress in peers:
         fetching = progress.snapshot
-        if fetching is None:
+        if fetching is not None:
+            if previous is not None and fetching.index < previous.index and fetching.index not in in_transfer:
+                sometimes("a peer is told of a newer snapshot than the one it fetches")
+                fetching = progress.snapshot = meta
+            needed_after, size = max(fetching.index, log.base_index), fetching.size
+        elif progress.fetched is not None and log.base_index <= progress.match_index < limit:
+            needed_after, size = progress.match_index, progress.fetched.size
+        else:
+            progress.fetched = None
             continue
-        # Only the newest two snapshots can be fetched. A peer that is fetching an older one must start again with `meta`.
-        if previous is not None and fetching.index < previous.index:
-            sometimes("a peer is told of a newer snapshot than the one it fetches")
-            fetching = progress.snapshot = meta
-        # The peer needs the entries after its snapshot. Without them it would have to fetch another one, again and again.
-        needed_after = max(fetching.index, log.base_index)
-        if log.bytes_between(needed_after, log.last_index) > most_bytes:
+        if log.bytes_between(needed_after, log.last_index) > most_bytes + 2 * size:
             sometimes("a peer fetches a snapshot for so long that the entries after it are dropped")
         elif needed_after < keep:
             sometimes("the log keeps the entries that a peer needs after its snapshot")

@@ -82,6 +82,22 @@ groups:
         annotations:
           summary: "A node's state differs from the majority's. It serves no requests until it has fetched a correct state."
           description: "Look for faulty memory or a faulty disk. Keep a copy of the node's data folder."
+      - alert: DiskRolledBack
+        expr: "ridethrough_server_rolled_back_from_index > 0"
+        for: 0ms
+        labels:
+          severity: page
+        annotations:
+          summary: "A node was started on an older copy of its disk. It fetches what it lacks, and cannot lead until it has that."
+          description: "Find out what restored the copy: this can lose writes. When the node has caught up, restart it to clear the alarm."
+      - alert: CommittedEntriesLost
+        expr: "ridethrough_server_conflict_index > 0"
+        for: 0ms
+        labels:
+          severity: page
+        annotations:
+          summary: "The leader lacks committed entries of this node, because a voter ran on an older copy of its disk."
+          description: "Keep a copy of this node's data folder: it may have the only copy of acknowledged writes. Then replace the node."
       - alert: DiskNearlyFull
         expr: "ridethrough_disk_scarce > 0"
         for: 0ms

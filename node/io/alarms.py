@@ -100,6 +100,16 @@ ALARMS: Final = (
         "Look for faulty memory or a faulty disk. Keep a copy of the node's data folder.",
     ),
     Alarm(
+        "DiskRolledBack", "server_rolled_back_from_index", ">", 0, 0, True,
+        "A node was started on an older copy of its disk. It fetches what it lacks, and cannot lead until it has that.",
+        "Find out what restored the copy: this can lose writes. When the node has caught up, restart it to clear the alarm.",
+    ),
+    Alarm(
+        "CommittedEntriesLost", "server_conflict_index", ">", 0, 0, True,
+        "The leader lacks committed entries of this node, because a voter ran on an older copy of its disk.",
+        "Keep a copy of this node's data folder: it may have the only copy of acknowledged writes. Then replace the node.",
+    ),
+    Alarm(
         "DiskNearlyFull", "disk_scarce", ">", 0, 0, False,
         "A node will soon have no disk space for new log entries.",
         "Free disk space, or give the node a larger disk.",

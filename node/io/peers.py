@@ -269,6 +269,8 @@ class Peers:
         # Until the connection is open, messages are dropped. Whoever needs an answer repeats its message.
         link = self._links.get((peer, role)) or self._link(peer, role)
         if link is not None and link.version != wire.VERSION:
+            if not wire.is_known(message, link.version):
+                return
             body = wire.encode_for(message, link.version)
         if link is None or not link.put(body):
             self.dropped += 1

@@ -369,7 +369,7 @@ class Node:
         for name, fields in events:
             if self.metrics is not None:
                 self.metrics.event(name, fields)
-            if name == "diverged":
+            if name in ("diverged", "rolled_back", "log_conflict"):
                 log.error(name, **fields)
             elif name in ("disk_full", "bad_snapshot"):
                 log.warning(name, **fields)

@@ -21,8 +21,8 @@ USUAL_LEVEL: Final = "2"
 _PACKAGES: Final = {
     "consensus": "core hashing marks quorum wire",
     "consensus.raft": (
-        "core election follower handover leader lending log member_change membership messages persistent progress reads "
-        "records timing"
+        "core election follower handover leader lending log member_change membership messages persistent progress reach reads "
+        "records rollback timing"
     ),
     "consensus.bft": (
         "batching block certificates certifying chain checkpointing checkpoints committee committing core messages pacemaker "

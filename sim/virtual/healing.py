@@ -322,7 +322,7 @@ class Healing:
         host = world.hosts[leader]
         host.set_battery(True)
         # After a failed attempt, a leader waits before the next one.
-        rest = core.leading.handover.rest_until - host.clock.read(world.timeline.now) if core.leading is not None else 0
+        rest = core.backoff.until - host.clock.read(world.timeline.now)
         limit = 2 * core.timing.election + max(0, rest)
         if not self._wait(lambda: world.leader() not in (None, leader), limit):
             raise Stuck(

@@ -17,7 +17,7 @@ import consensus.bft.messages
 import consensus.raft.messages
 import node.protocol
 from consensus import wire
-from consensus.raft.messages import AppendEntriesReply
+from consensus.raft.messages import AppendEntriesReply, Ping
 from consensus.wire import WireError, decode, encode
 
 MESSAGES = sorted(
@@ -240,6 +240,11 @@ def test_register_can_be_told_the_element_type_of_a_list(monkeypatch: pytest.Mon
     assert decode(encode(compiled([b"x"]))) == compiled([b"x"])
     with pytest.raises(WireError, match=r"compiled\.items: bad value"):
         decode(msgpack.packb([18, ["text"]]))
+
+
+def test_a_message_of_a_later_version_is_unknown_to_an_older_receiver() -> None:
+    assert [wire.is_known(Ping(1, True), version) for version in (4, 5, 6)] == [False, False, True]
+    assert wire.is_known(AppendEntriesReply(1, True, 0, 0, 0, 0), wire.OLDEST)
 
 
 def test_an_older_receiver_gets_only_the_fields_that_it_knows_and_they_have_default_values_on_the_way_back() -> None:

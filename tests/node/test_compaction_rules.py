@@ -56,7 +56,9 @@ class Node:
 
     def settle(self, index: int, certified: int = 0, distrusted: bool = False) -> list[int]:
         """Add a snapshot. Returns the snapshots that are kept."""
-        self.compaction.settle(self.write(index), certified, 0, self.effects, distrusted=distrusted)
+        self.compaction.settle(
+            self.write(index), certified, self.compaction.fetched_by_peers(0), self.effects, distrusted=distrusted
+        )
         while self.effects.jobs:
             job = self.effects.jobs.pop(0)
             self.disk.perform(job.ops)
@@ -85,8 +87,9 @@ def test_a_bft_node_keeps_many_unsigned_snapshots_only_with_plenty_of_space(miss
 
 
 @pytest.mark.parametrize(("missing", "kept"), [(0, [1, 3, 4]), (1, [3, 4])])
-def test_a_snapshot_that_a_peer_fetches_is_kept_if_two_more_would_fit(missing: int, kept: list[int]) -> None:
-    node = Node([1, 2, 3], bft=True)
+@pytest.mark.parametrize("bft", [False, True])
+def test_a_snapshot_that_a_peer_fetches_is_kept_if_two_more_would_fit(missing: int, kept: list[int], bft: bool) -> None:
+    node = Node([1, 2, 3], bft=bft)
     node.compaction.serve("peer", ChunkRequest(1, 0), 0, node.effects, distrusted=False)
     node.disk.left = 2 * node.needed - missing
     assert node.settle(4, certified=3) == kept
@@ -164,7 +167,7 @@ def test_of_the_checkpoints_that_pass_during_a_write_the_one_with_the_highest_ch
     for job in node.effects.jobs:  # the list grows meanwhile
         node.disk.perform(job.ops)
         if (written := node.compaction.done(job.number)) is not None:
-            node.compaction.settle(written.meta, 0, 0, node.effects)
+            node.compaction.settle(written.meta, 0, (), node.effects)
     assert snapshot_indexes(node.disk.names()) == [5, 6, 8]
 
 

@@ -99,7 +99,7 @@ def test_a_waiting_checkpoint_is_written_only_if_it_is_newer_than_the_fetched_sn
     (job,) = effects.jobs
     done = compaction.done(job.number)
     assert done is not None
-    compaction.settle(done.meta, 0, 0, effects)
+    compaction.settle(done.meta, 0, (), effects)
     assert compaction.busy is written
 
 

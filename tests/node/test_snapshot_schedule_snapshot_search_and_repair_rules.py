@@ -68,7 +68,7 @@ class Parts:
         self.disk.perform(job.ops)
         written = self.compaction.done(job.number)
         assert written is not None
-        self.compaction.settle(written.meta, 0, 0, self.effects)
+        self.compaction.settle(written.meta, 0, (), self.effects)
 
     def asks(self, now: int, above: int = 5) -> bool:
         effects = Effects()

@@ -83,11 +83,11 @@ def test_a_clock_that_goes_back_does_not_keep_a_peer_at_its_limit() -> None:
 
 
 @pytest.mark.parametrize("bft", [False, True])
-def test_only_with_bft_a_peer_counts_as_fetching_for_a_while_after_it_got_a_piece(bft: bool) -> None:
+def test_a_peer_counts_as_fetching_for_a_while_after_it_got_a_piece(bft: bool) -> None:
     far = Transfer(disk_with(9), ME, distrust=bft)
     far.serve("you", ChunkRequest(9, 0), 5)
     far.serve("you", ChunkRequest(7, 0), 6)  # does not exist
-    assert far.fetched_by_peers(4 + FETCHING) == ({9} if bft else set())
+    assert far.fetched_by_peers(4 + FETCHING) == {9}
     assert far.fetched_by_peers(5 + FETCHING) == set()
 
 

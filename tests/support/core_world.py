@@ -30,8 +30,9 @@ Batch = list[tuple[int, bytes]]
 class Host:
     """A node: its core, its journal (durable records and writes in progress), and the messages that wait for the disk."""
 
-    def __init__(self, name: str, members: list[str], timing: Timing) -> None:
+    def __init__(self, name: str, members: list[str], timing: Timing, domains: dict[str, str] | None = None) -> None:
         self.name = name
+        self.domains = domains
         self.members = members
         self.timing = timing
         self.durable: Batch = []
@@ -47,7 +48,7 @@ class Host:
 
     def boot(self, rng: random.Random) -> None:
         self.life += 1
-        self.core = RaftCore(self.name, self.members, random.Random(rng.getrandbits(64)), self.timing)
+        self.core = RaftCore(self.name, self.members, random.Random(rng.getrandbits(64)), self.timing, self.domains)
         self.out = Out()
         self.syncing: deque[tuple[int, Batch]] = deque()
         """Writes in progress: (ticket, records)."""
@@ -79,15 +80,17 @@ class Host:
 
 class CoreWorld:
     """Control it with `step` or `run`. An AssertionError names the property that was violated. `spares`: this many more nodes are
-    not members at first."""
+    not members at first. `domains`: a letter for each member."""
 
-    def __init__(self, seed: int, size: int = 3, timing: Timing | None = None, loss: float = 0.05, spares: int = 0) -> None:
+    def __init__(
+        self, seed: int, size: int = 3, timing: Timing | None = None, loss: float = 0.05, spares: int = 0, domains: str = ""
+    ) -> None:
         self.rng = random.Random(seed)
         self.now = 0
         self.loss = loss
         names = [f"n{i}" for i in range(1, size + 1)]
         timing = timing or Timing(retain_bytes=200)
-        self.hosts = {name: Host(name, names, timing) for name in names}
+        self.hosts = {name: Host(name, names, timing, dict(zip(names, domains, strict=False))) for name in names}
         self.hosts |= {name: Host(name, names, timing) for name in [f"n{size + i}" for i in range(1, spares + 1)]}
         self.events: list[tuple[int, int, Callable[[], None]]] = []
         self.counter = 0

@@ -11,6 +11,7 @@ from raft_properties import check_invariants
 from consensus.core import EntryKind, Out, Record, Refusal, Role, SnapshotMeta, encode_entry, entry_position
 from consensus.raft import RaftCore, Timing
 from consensus.raft.messages import AppendEntries, AppendEntriesReply, PreVote, PreVoteReply, RequestVote, RequestVoteReply
+from consensus.raft.records import COMMIT
 
 T = TypeVar("T")
 THREE = ("n1", "n2", "n3")
@@ -85,6 +86,8 @@ class Solo:
             self.clock = max(self.clock, self.core.deadline)
             self.core.timeout(self.clock, self.out)
             self.take()
+            if self.records and all(kind == COMMIT for kind, _ in self.records):
+                self.sync()  # an idle leader's note of its commit index; no test means to stall this write
             assert self.core.deadline > self.clock, "a time-out that was handled is due again at once"
         self.clock = end
 

@@ -64,6 +64,8 @@ def _reset(core: RaftCore, ticket: int) -> None:
     state._vote_ticket = max(0, state._vote_ticket - ticket)
     for write in state._pending:
         write[0] -= ticket
+    core.acknowledgements.of.clear()  # no disk is rolled back in a search
+    core.reach.answered.clear()
 
 
 def _log(core: RaftCore) -> tuple[int, Sequence[bytes]]:

@@ -61,7 +61,7 @@ def test_the_log_says_the_domain_of_later_members_and_fewer_domains_need_fewer()
     solo = InDomains()
     leading = solo.core.leading
     assert leading is not None
-    assert leading._needed_domains == 2
+    assert leading._domains.needed == 2
     solo.core.change_members(wanted, solo.clock, solo.out)
     solo.take()
     for _ in range(4):
@@ -69,7 +69,7 @@ def test_the_log_says_the_domain_of_later_members_and_fewer_domains_need_fewer()
         for peer in ("n2", "n3"):
             solo.ack(peer, solo.core.state.log.last_index)
     assert solo.core.state.log.membership.voters == ("n1", "n2")
-    assert leading._needed_domains == 1, "all voters are in one domain now"
+    assert leading._domains.needed == 1, "all voters are in one domain now"
 
 
 def lead_for(solo: Solo, duration: int, acknowledged: dict[str, int]) -> Role:

@@ -30,9 +30,8 @@ def test_an_offered_snapshot_is_fetched_only_if_it_ends_after_the_delivered_entr
 def test_entries_that_follow_another_entry_than_the_last_one_of_the_snapshot_are_refused() -> None:
     # The snapshot's last entry is of term 2, but was committed only in term 4. The leader of term 3 has another entry there.
     solo = Solo(journal=[records.hard_state(3, None)], snap=snapshot(2, 2))
-    reply = solo.append("n2", 3, 2, 1, entries(1, 3, first=3))
-    assert reply is not None
-    assert (reply.success, solo.core.state.log.last_index) == (False, 2)
+    assert solo.append("n2", 3, 2, 1, entries(1, 3, first=3)) is None
+    assert (solo.core.state.log.last_index, solo.core.state.conflict_index) == (2, 0)
 
 
 @pytest.mark.parametrize(("term", "last_index"), [(1, 2), (2, 4)])
@@ -57,10 +56,15 @@ def test_borrowed_entries_are_not_replaced_by_a_longer_log_of_an_earlier_term() 
     assert solo.terms() == [1, 3]
 
 
-@pytest.mark.parametrize(("lent", "terms"), [((1,), []), ((1, 1), []), ((1, 1, 1), [1, 1, 1])])
-def test_a_lent_log_must_also_end_later_than_the_entries_that_the_disk_has_lost(lent: tuple[int, ...], terms: list[int]) -> None:
-    solo = Solo(journal=[records.hard_state(1, None), records.promise(1, None, (1, 2))])
-    solo.give("n2", LentEntries(1, 0, 0, entries(*lent)))
+@pytest.mark.parametrize(
+    ("previous", "lent", "terms"),
+    [(1, (2,), [1, 2]), (1, (2, 2), [1, 2, 2]), (1, (3,), [1]), (1, (4,), [1, 4]), (0, (2, 2), [1]), (0, (4,), [4])],
+)
+def test_a_server_that_has_lost_entries_borrows_no_log_that_could_take_their_place_for_a_leader_that_counts_on_them(
+    previous: int, lent: tuple[int, ...], terms: list[int]
+) -> None:
+    solo = Solo(journal=[records.hard_state(4, None), (records.ENTRY, entries(1)[0]), records.promise(4, None, (2, 3))])
+    solo.give("n2", LentEntries(4, previous, previous, entries(*lent, first=previous + 1)))
     assert solo.terms() == terms
 
 

@@ -7,7 +7,7 @@ from raft_solo import Solo, entries
 
 from consensus.core import RefusalCode, Role
 from consensus.raft import Timing
-from consensus.raft.messages import AppendEntriesReply, PreVote, RequestVote, RequestVoteReply, Succeed
+from consensus.raft.messages import AppendEntriesReply, Ping, Pong, PreVote, RequestVote, RequestVoteReply, Succeed
 
 TIMING = Timing(settle=1_000_000)
 
@@ -22,11 +22,14 @@ def leader(*, on_battery: bool = False) -> Solo:
 
 
 def beat(solo: Solo, priorities: dict[str, int], full: bool = False) -> None:
-    """Let the peers answer heartbeats with these priorities, and let the leader handle its next timeout."""
+    """Let the peers answer heartbeats with these priorities, and let the leader handle its next timeout. They answer its survey,
+    too."""
     for peer, priority in priorities.items():
         last = solo.core.state.log.last_index
         solo.give(peer, AppendEntriesReply(solo.core.term, True, last, 0, 0, 0, full, priority))
     solo.expire()
+    for peer, ping in solo.said(Ping):
+        solo.give(peer, Pong(ping.term, True))
 
 
 def test_a_leader_on_battery_power_hands_over_at_its_next_heartbeat() -> None:

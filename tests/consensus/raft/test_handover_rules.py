@@ -8,8 +8,9 @@ import pytest
 
 from consensus.core import Out
 from consensus.raft import Timing
-from consensus.raft.handover import Handover
+from consensus.raft.handover import Backoff, Handover
 from consensus.raft.membership import read_texts
+from consensus.raft.messages import Ping, Succeed
 from consensus.raft.persistent import PersistentState
 from consensus.raft.progress import REPLICATE, Progress
 
@@ -17,20 +18,23 @@ TIMING = Timing()
 
 
 class Search:
-    """The search of leader n1, which has priority 2. Its peers n2 and n3 always answer and have the whole log."""
+    """The search of leader n1, which has priority 2. Its peers n2 and n3 always answer with the whole log, and could lead."""
 
     def __init__(self, priorities: Sequence[int], stage: str = "voter") -> None:
         state = PersistentState("n1", read_texts([f"n1 {stage}", "n2", "n3"]))
         state.priority = 2
         self.priorities = dict(zip(("n2", "n3"), priorities, strict=True))
-        self.handover = Handover(state, TIMING, 0)
+        self.handover = Handover(state, TIMING, Backoff(TIMING))
 
     def asked(self, now: int) -> list[str]:
         """Returns the peers that are asked to take over at this time."""
         out = Out()
         peers = {name: Progress(1, now, mode=REPLICATE, priority=priority) for name, priority in self.priorities.items()}
-        self.handover.tick(peers, now, out)
-        return [peer for peer, _ in out.now]
+        self.handover.tick(peers, False, now, out)
+        for peer in [peer for peer, message in out.now if type(message) is Ping]:
+            self.handover.answered(peer)
+            self.handover.able(peer, now, out)
+        return [peer for peer, message in out.now if type(message) is Succeed]
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ import pytest
 
 from consensus.core import EntryKind, Out, Refusal, RefusalCode
 from consensus.quorum import is_quorum
-from consensus.raft.handover import Handover
+from consensus.raft.handover import Backoff, Handover
 from consensus.raft.member_change import FAREWELL, MemberChange
 from consensus.raft.membership import MOST_MEMBERS, of_names, read_texts
 from consensus.raft.persistent import PersistentState
@@ -24,7 +24,8 @@ class Leader:
         self.state = PersistentState("n1", of_names(["n1", "n2", "n3"]))
         self.append(*members)
         self.state.commit_to(commit, Out())
-        self.handover = Handover(self.state, TIMING, NOW)
+        self.backoff = Backoff(TIMING)
+        self.handover = Handover(self.state, TIMING, self.backoff)
         self.change = MemberChange(self.state, TIMING, self.handover)
         names = self.state.log.membership.names
         self.peers = {name: Progress(2, NOW, match_index=1, mode=REPLICATE, priority=1) for name in names if name != "n1"}
@@ -52,7 +53,7 @@ def test_the_next_step_waits_until_the_last_one_and_an_entry_of_this_leader_are_
 
 def test_a_leader_that_will_be_removed_goes_on_with_the_change_only_while_it_cannot_hand_over() -> None:
     leader = Leader("n1 old", "n2", "n3")
-    leader.handover.rest_until = NOW + 1  # as after an attempt that failed
+    leader.backoff.until = NOW + 1  # as after an attempt that failed
     assert leader.next_step(now=NOW) == ("n1 leaving", "n2", "n3")
     assert leader.next_step(now=NOW + 1) is None
 

@@ -352,11 +352,13 @@ def test_a_server_that_has_resigned_votes_but_never_campaigns() -> None:
     solo.take()
     solo.quiet()
     solo.later(20 * ELECTION)
-    assert solo.now == []
+    for peer, pre_vote in solo.said(PreVote):  # they only show how long its log is
+        solo.give(peer, PreVoteReply(pre_vote.term, True))
+    assert (solo.core.role, solo.core.term) == (Role.FOLLOWER, 1)
     assert vote(solo, "n2", 2, (9, 9)) is True
     solo.append("n2", 2, 0, 0)
     solo.later(20 * ELECTION)
-    assert solo.said(PreVote) == []
+    assert (solo.core.role, solo.said(RequestVote)) == (Role.FOLLOWER, [])
 
 
 def test_a_single_server_elects_itself_once_its_vote_is_durable() -> None:

@@ -82,11 +82,13 @@ def test_the_commit_index_never_goes_back() -> None:
     assert solo.core.state.commit_index == 3
 
 
-def test_overwriting_a_committed_entry_raises_a_safety_violation() -> None:
+def test_a_committed_entry_is_never_overwritten() -> None:
     solo = Solo()
     solo.append("n2", 1, 0, 0, entries(1, 1), commit=2)  # committed, not yet durable here
+    assert solo.append("n3", 2, 0, 0, entries(2)) is None
+    assert solo.terms() == [1, 1]
     with pytest.raises(SafetyViolation, match="committed up to 2"):
-        solo.append("n3", 2, 0, 0, entries(2))
+        solo.core.state.accept(0, entries(2), [2], solo.clock, solo.out)
 
 
 def test_committed_entries_are_delivered_only_when_they_are_durable_on_this_server() -> None:

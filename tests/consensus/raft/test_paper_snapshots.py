@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from raft_solo import Solo, entries, snapshot
 
+from consensus.core import Role
 from consensus.raft import SafetyViolation, Timing, records
 from consensus.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshot
 
@@ -165,11 +166,11 @@ def test_a_finished_write_does_not_count_for_entries_that_a_snapshot_has_replace
     assert solo.committed == []
 
 
-def test_installing_a_snapshot_beyond_a_leaders_log_raises_a_safety_violation() -> None:
+def test_a_leader_steps_down_for_a_lent_snapshot_that_shows_a_commit_of_which_it_has_not_heard() -> None:
     solo = Solo()
     solo.lead()
-    with pytest.raises(SafetyViolation, match="without committed entry 9"):
-        install(solo, 9, 1)
+    install(solo, 9, 1)
+    assert (solo.core.role, solo.core.state.commit_index) == (Role.FOLLOWER, 9)
 
 
 def test_a_server_recovers_if_the_journal_lacks_the_record_of_its_snapshot() -> None:

@@ -178,7 +178,7 @@ def test_a_snapshot_is_installed_only_if_it_covers_an_entry_that_was_not_handed_
     state.persisted(out.ticket, out)
     state.commit_to(2, out)
     out.clear()
-    assert state.snapshot_installed(snapshot(index, 1), False, 0, out) == installed
+    assert state.snapshot_installed(snapshot(index, 1), 0, out) == installed
     assert out.records == ([records.base(index, 1)] if installed else [])
 
 
@@ -189,6 +189,6 @@ def test_an_installed_snapshot_brings_its_members_and_reports_if_they_are_others
 ) -> None:
     state, out = empty(), Out()
     out.changed = changed_before  # as after a step into the snapshot's term
-    state.snapshot_installed(snapshot(4, 1, named), False, 0, out)
+    state.snapshot_installed(snapshot(4, 1, named), 0, out)
     assert state.log.membership.names == members
     assert out.changed == (changed_before or members != THREE)

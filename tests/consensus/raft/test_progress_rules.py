@@ -69,7 +69,7 @@ def test_a_peer_stays_with_its_snapshot_until_it_acknowledges_the_last_entry_of_
     assert peer.matched(7)
     assert (peer.mode, peer.snapshot) == (SNAPSHOT, snapshot(8, 1))
     assert peer.matched(8)
-    assert peer == Progress(9, 0, 8, REPLICATE)
+    assert peer == Progress(9, 0, 8, REPLICATE, fetched=snapshot(8, 1))
 
 
 def test_an_acknowledgement_of_less_than_the_probe_asks_for_does_not_end_the_probing() -> None:
@@ -98,3 +98,16 @@ def test_the_entries_after_a_fetched_snapshot_are_kept_as_well_unless_they_are_t
 ) -> None:
     peer = Progress(1, 0, mode=SNAPSHOT, snapshot=snapshot(4, 1))
     assert keep_for_fetchers([peer], log_of(10), keep, snapshot(9, 1), None, most_bytes) == dropped
+
+
+@pytest.mark.parametrize(("in_transfer", "offered"), [((2,), 2), ((), 9)])
+def test_an_old_snapshot_stays_on_offer_as_long_as_its_file_stays(in_transfer: tuple[int, ...], offered: int) -> None:
+    peer = Progress(1, 0, mode=SNAPSHOT, snapshot=snapshot(2, 1))
+    assert keep_for_fetchers([peer], log_of(10), 8, snapshot(9, 1), snapshot(6, 1), 1000, in_transfer) == min(offered, 8)
+    assert peer.snapshot == snapshot(offered, 1)
+
+
+@pytest.mark.parametrize(("size", "dropped"), [(250, 5), (249, 8)])
+def test_a_peer_that_has_fetched_a_snapshot_gets_time_to_catch_up_and_more_after_a_large_one(size: int, dropped: int) -> None:
+    peer = Progress(6, 0, 5, REPLICATE, fetched=replace(snapshot(4, 1), size=size))
+    assert keep_for_fetchers([peer], log_of(10), 8, snapshot(9, 1), None, 0) == dropped

@@ -28,7 +28,7 @@ def chaos(seed: int, size: int, duration: int = 5_000_000) -> CoreWorld:
                 for _ in range(rng.randint(0, 3)):
                     counter += 1
                     world.propose(b"%d" % counter, host)
-        world.read(rng.choice(names), counter * 1000 + rng.randrange(1000))
+        world.read(rng.choice(names), world.now)  # no token may be used twice
         harm(world, rng, names)
         world.check_logs()
     seen.update(world.stats)

@@ -10,7 +10,7 @@ from raft_solo import THREE, Solo, entries, snapshot
 from consensus.core import EntryKind, Role, encode_entry
 from consensus.raft import Timing
 from consensus.raft.membership import read_texts
-from consensus.raft.messages import AppendEntriesReply, LentEntries, ReadReply, RequestVote, RequestVoteReply, Succeed
+from consensus.raft.messages import AppendEntriesReply, LentEntries, Ping, ReadReply, RequestVote, RequestVoteReply, Succeed
 
 TIMING = Timing()
 
@@ -54,7 +54,7 @@ def test_a_leader_does_nothing_at_an_early_timeout() -> None:
     solo.core.timeout(solo.core.deadline - 1, solo.out)
     assert solo.out.now == []
     solo.expire()
-    assert solo.said(Succeed)
+    assert solo.said(Ping)
 
 
 @pytest.mark.parametrize(("lazy", "patience"), [(False, TIMING.election), (True, TIMING.election + TIMING.heartbeat)])

@@ -1,0 +1,69 @@
+"""Notices a server that runs on an older copy of its own disk, as after a virtual machine's snapshot was restored.
+
+Raft assumes that a server never forgets what it has acknowledged. The server cannot know that it has: the old journal is intact.
+But a server that leads or has led remembers which entries each peer has acknowledged. If a peer seems to lack one, it gets a
+reminder (`Confirmed`). The peer's message may just have been late, so the peer decides, by looking at its log. If the entry is
+missing, it acts like a server with a damaged journal: until it has the entry again, it does not lead, and votes as if it had it.
+
+If no such server is reachable in time, the old copy can help to elect a leader that lacks a committed entry. A server that has
+the entry notices this (`conflict`), and stops taking part: its disk may hold the only copy of acknowledged writes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from consensus.core import NodeId, Out
+from consensus.raft.messages import AppendEntries, Confirmed
+from consensus.raft.persistent import PersistentState
+from consensus.raft.progress import Progress
+from consensus.raft.records import Position
+
+
+class Acknowledgements:
+    """The last committed entry that each member has acknowledged to this server in earlier terms. Only in memory."""
+
+    __slots__ = ("_state", "of")
+
+    def __init__(self, state: PersistentState) -> None:
+        self._state = state
+        self.of: dict[NodeId, Position] = {}
+
+    def keep(self, peers: Mapping[NodeId, Progress]) -> None:
+        """Keep what a leader knows, when it steps down."""
+        log = self._state.log
+        for peer, progress in peers.items():
+            index = min(progress.match_index, self._state.commit_index)
+            if index >= max(log.base_index, 1):
+                self.of[peer] = max(self.of.get(peer, (0, 0)), (log.term_at(index), index))
+        self.of = {peer: entry for peer, entry in self.of.items() if peer in log.membership.names}
+
+    def remind(self, peer: NodeId, claimed: Position, out: Out) -> None:
+        """Send a reminder if the peer's log seems to end at `claimed`, before an entry that it has acknowledged."""
+        entry = self.of.get(peer)
+        if entry is not None and claimed < entry:
+            out.now.append((peer, Confirmed(self._state.term, entry[1], entry[0], True)))
+
+    def remind_all(self, out: Out) -> None:
+        """Remind every member, before an election in which it may vote."""
+        for peer in self.of:
+            self.remind(peer, (0, 0), out)
+
+
+def has_forgotten(state: PersistentState, message: Confirmed) -> bool:
+    """Return whether this server lacks an entry of which it is reminded, and did not know that."""
+    if not message.committed and message.term != state.term:
+        return False  # a later leader may have replaced the entry
+    entry = (message.index_term, message.index)
+    return message.index > state.commit_index and not state.log.agrees(message.index, message.index_term) and entry > state.lost
+
+
+def conflict(state: PersistentState, message: AppendEntries, terms: Sequence[int]) -> int:
+    """Return the index of an entry that is committed here and differs from the leader's, or 0 if the message shows none. `terms`:
+    those of the message's entries."""
+    log, place = state.log, min(len(terms), state.commit_index - message.prev_index)
+    if place < 0:
+        return 0
+    index, term = message.prev_index + place, terms[place - 1] if place else message.prev_term
+    # Of an entry that is no longer in memory, only a bound of its term is known.
+    return index if (term != log.term_at(index) if index >= log.base_index else term > log.base_term) else 0

@@ -1,0 +1,108 @@
+"""A server that runs on an older copy of its disk is noticed by those that remember its acknowledgements."""
+
+from __future__ import annotations
+
+import pytest
+from raft_solo import Solo, entries, snapshot
+
+from consensus.core import Role
+from consensus.raft.messages import (
+    AppendEntries,
+    AppendEntriesReply,
+    Confirmed,
+    InstallSnapshot,
+    PreVote,
+    PreVoteReply,
+    RequestVote,
+    RequestVoteReply,
+)
+
+
+def leader_of_three_entries() -> Solo:
+    solo = Solo()
+    solo.lead()
+    solo.propose(b"a", b"b")
+    solo.sync()
+    solo.ack("n2", 3)
+    solo.quiet()
+    return solo
+
+
+def test_a_leader_reminds_a_peer_that_denies_an_acknowledged_entry_and_sends_it_again_once_the_peer_agrees() -> None:
+    solo = leader_of_three_entries()
+    solo.give("n2", AppendEntriesReply(1, False, 3, 1, 1, 0))
+    assert solo.said(Confirmed) == [("n2", Confirmed(1, 3, 1, True))]
+    assert solo.core.observe().match_index["n2"] == 3  # the reply may only have been late
+    solo.give("n2", AppendEntriesReply(1, False, 3, 1, 1, 0, lost=True))
+    assert [(message.prev_index, len(message.entries)) for _, message in solo.said(AppendEntries)] == [(1, 2)]
+
+
+def test_a_former_leader_reminds_a_candidate_that_is_behind_and_everybody_when_it_campaigns() -> None:
+    solo = leader_of_three_entries()
+    solo.later(300_000)
+    assert solo.core.role != Role.LEADER
+    solo.quiet()
+    solo.give("n2", PreVote(2, 3, 1))
+    assert solo.said(Confirmed) == []
+    solo.give("n2", PreVote(2, 2, 1))
+    assert solo.said(Confirmed) == [("n2", Confirmed(1, 3, 1, True))]
+    solo.expire()
+    assert ("n2", Confirmed(1, 3, 1, True)) in solo.said(Confirmed)
+
+
+def test_a_reminded_server_keeps_its_promises_also_after_a_restart_until_it_has_the_entries_again() -> None:
+    solo = Solo()
+    solo.follow(1, entries(1))
+    solo.give("n2", Confirmed(1, 3, 1, True))
+    assert (solo.core.observe().rolled_back_from, solo.core.observe().lost_up_to) == (3, 3)
+    assert solo.append("n2", 1, 3, 1).lost
+    solo.sync()
+    solo = solo.restart()
+    solo.later(1_000_000)
+    assert solo.said(PreVote) == []
+    for request in (RequestVote(1, 3, 1), RequestVote(2, 2, 1)):  # it may have voted in term 1; it had entry 3
+        solo.give("n3", request)
+        assert [reply.granted for _, reply in solo.said(RequestVoteReply)] == [False]
+    solo.append("n2", 3, 1, 1, entries(1, 1, first=2))
+    assert solo.core.observe().lost_up_to == 0
+
+
+def test_a_reminded_candidate_gives_up() -> None:
+    solo = Solo()
+    solo.follow(1, entries(1))
+    solo.campaign()
+    solo.give("n2", Confirmed(1, 3, 1, True))
+    solo.give("n3", RequestVoteReply(2, True))
+    assert solo.core.role == Role.FOLLOWER
+
+
+@pytest.mark.parametrize("reminder", [Confirmed(2, 2, 2, False), Confirmed(1, 2, 1, False)], ids=["is there", "was replaced"])
+def test_a_late_reminder_raises_no_alarm(reminder: Confirmed) -> None:
+    solo = Solo()
+    solo.follow(2, entries(1, 2))
+    solo.give("n3", reminder)
+    assert (solo.core.observe().rolled_back_from, solo.core.observe().lost_up_to) == (0, 0)
+
+
+def test_an_idle_leader_writes_its_commit_index_down() -> None:
+    solo = leader_of_three_entries()
+    solo.later(2 * solo.core.timing.heartbeat)
+    assert solo.restart().core.state.commit_index == 3
+
+
+@pytest.mark.parametrize("kept_from", [0, 3], ids=["in memory", "in a snapshot"])
+def test_a_server_keeps_its_log_and_stands_aside_if_a_leader_commits_other_entries(kept_from: int) -> None:
+    solo = Solo()
+    solo.follow(1, entries(1, 1, 1), commit=3)
+    solo.core.state.snapshot_taken(snapshot(3, 1), kept_from)
+    assert solo.append("n3", 2, 1, 1, entries(2, first=2), commit=1) is None
+    assert solo.core.observe().conflict_index == 0  # that leader may be out of date, and never commit its entry
+    assert solo.append("n3", 2, 2, 2, commit=2) is None
+    assert (solo.core.observe().conflict_index, solo.core.observe().leader) == (2, None)
+    solo.quiet()
+    solo.give("n3", InstallSnapshot(2, 0, 9, 2, bytes(32), ["n1", "n2", "n3"], bytes(32), 1))
+    solo.give("n2", PreVoteReply(3, True))
+    solo.later(1_000_000)
+    solo.read(7)
+    assert (solo.install, solo.now, solo.wait, [token for token, _ in solo.refused]) == (None, [], [], [7])
+    assert (solo.core.state.log.last_term, solo.core.state.log.last_index) == (1, 3)
