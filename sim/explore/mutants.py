@@ -4,7 +4,7 @@ safeguard is missing.
 The catalogue `sim/mutants/PROTOCOL/*.toml` consists of tables `[[mutant]]` with these keys:
 
 - `name`; `removes`: the safeguard, in words; `bug`: the real bug that the mutant represents, or the paper or
-  page that asks for the safeguard.
+  page that asks for the safeguard. A file of the user's own may leave out `bug`.
 - `file`, `old`, `new`: the edit; or `edit`: a list of such tables. `old` must occur in the file exactly once.
 - `purpose`: `safety` or `liveness`. A run without progress counts as caught only for `liveness`.
 - `mark`: the name in the call `sometimes(name)` in the safeguard's branch. Such calls count how often a branch is taken.
@@ -274,7 +274,7 @@ def _mutant(row: dict[str, Any], where: str, family: str, protocol: str) -> Muta
     unknown = sorted(set(row) - set(_MUTANT_KEYS))
     if unknown:
         raise MutantError(f"{where}: unknown key {unknown[0]!r}; known: {', '.join(_MUTANT_KEYS)}")
-    missing = [key for key in ("name", "removes", "bug") if not row.get(key)]
+    missing = [key for key in ("name", "removes", *(["bug"] if protocol else [])) if not row.get(key)]
     if missing:
         raise MutantError(f"{where}: {missing[0]} is missing")
     places = row.get("edit") or [{key: row.get(key, "") for key in ("file", "old", "new")}]
@@ -294,8 +294,8 @@ def _mutant(row: dict[str, Any], where: str, family: str, protocol: str) -> Muta
             f"{where}: a local mutant needs `probe`, the name of the test that must detect it; no other mutant has one"
         )
     return Mutant(
-        row["name"], family, protocol or row.get("protocol", PROTOCOLS[0]), row["removes"], row["bug"], edits, kind,
-        row.get("mark", ""), focus, row.get("witness", ""), check, row.get("label", ""), row.get("probe", ""),
+        row["name"], family, protocol or row.get("protocol", PROTOCOLS[0]), row["removes"], row.get("bug", ""), edits,
+        kind, row.get("mark", ""), focus, row.get("witness", ""), check, row.get("label", ""), row.get("probe", ""),
     )  # fmt: skip
 
 

@@ -72,7 +72,7 @@ def plan_of(focus: dict[str, Any], seed: int, protocol: str = "raft") -> Plan:
     """
     import dataclasses
 
-    from sim.explore.swarm import Options, draw
+    from sim.explore.swarm import MIXED_SHARE, Options, draw
 
     options = Options(
         protocol=protocol,
@@ -81,8 +81,8 @@ def plan_of(focus: dict[str, Any], seed: int, protocol: str = "raft") -> Plan:
         without=tuple(focus.get("without", ())),
         members=focus.get("members", False),
     )
-    plan = draw(seed, options)
-    if focus:  # with unusual quorums, a majority of healthy nodes might not be enough for the progress that is demanded
+    plan = draw(seed, options, 0.0 if focus else MIXED_SHARE)
+    if focus:  # it names the unusual quorums that it wants; its faults might leave no others
         timing = {name: value for name, value in plan.timing.items() if name != "commit_domains"}
         plan = dataclasses.replace(plan, witnesses=0, votes=1, timing=timing)
     plan = dataclasses.replace(

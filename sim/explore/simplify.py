@@ -64,13 +64,15 @@ def cut_to(plan: Plan, end: int) -> Plan:
 def ended(plan: Plan, end: int) -> Plan:
     """Returns the plan with its fault phase ended at `end`. Then everything is repaired, and clients need not start a minimum
     number of operations. A plan that fails before `end` still fails at the same moment."""
-    return replace(cut_to(plan, min(end, plan.duration)), quorum=0, operations=0)
+    return replace(cut_to(plan, min(end, plan.duration)), quorum=0, rounds=0, operations=0)
 
 
 def shorter(plan: Plan) -> Iterator[tuple[str, Plan]]:
     """Yields plans with a shorter fault phase, or with less to do after it."""
     if plan.quorum:
         yield "no phase with only a majority healthy", replace(plan, quorum=0)
+    for rounds in range(min(plan.rounds, 4)):
+        yield f"{rounds} rounds with lasting faults", replace(plan, rounds=rounds)
     if plan.operations:
         yield "no minimum number of operations", replace(plan, operations=0)
     for share in (4, 2):
@@ -116,7 +118,7 @@ def plainer(plan: Plan) -> Iterator[tuple[str, Plan]]:
     """Yields plans in which one setting has its default, or one property of network or load its simplest value."""
     usual = Plan(plan.seed)
     changed: dict[str, Any]
-    for name in ("coded", "drift", "witnesses", "votes"):
+    for name in ("coded", "drift", "witnesses", "votes", "priorities"):
         if getattr(plan, name) != getattr(usual, name):
             yield f"{name} as usual", replace(plan, **{name: getattr(usual, name)})
     for name in ("timing", "settings"):
@@ -189,6 +191,7 @@ def size(plan: Plan) -> tuple[int, int, int, int]:
     defaults."""
     usual = Plan(plan.seed)
     odd = len(plan.timing) + len(plan.settings) + bool(plan.drift) + bool(plan.coded) + bool(plan.witnesses) + (plan.votes != 1)
+    odd += bool(plan.priorities) + plan.rounds
     for name in ("weather", "load"):
         mine, default = getattr(plan, name), getattr(usual, name)
         odd += sum(getattr(mine, item.name) != getattr(default, item.name) for item in dataclasses.fields(mine))

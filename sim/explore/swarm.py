@@ -15,11 +15,12 @@ from consensus.hashing import BLAKE3, SHA256
 from consensus.quorum import most_witnesses
 from sim.faults.fault import Fault
 from sim.faults.kind import FaultError, Terrain
+from sim.oracles.raft_quorums import can_commit, voters_of
 from sim.typed_table import suggest
 from sim.virtual import subjects
 from sim.virtual.client import Load
 from sim.virtual.faults.catalogue import KINDS
-from sim.virtual.faults.members import MEMBERS
+from sim.virtual.faults.members import MEMBERS, is_sound
 from sim.virtual.faults.themes import THEMES, Themes
 from sim.virtual.network import LinkProperties
 from sim.virtual.plan import Plan
@@ -41,6 +42,11 @@ OTHER_QUORUMS_SHARE: Final = 0.07
 """Share of the runs in which a write must be on disks in several power domains, or one node has several votes."""
 WITNESSES_SHARE: Final = 0.05
 """Share of the runs in which some nodes are witnesses: they vote and store the log, but do not apply it."""
+MIXED_SHARE: Final = 0.15
+"""Share of the runs that have each of these with a probability of one half: changes of the members with learners, witnesses,
+commits in several power domains, a node with several votes, and priorities. With the shares above alone, three of them would
+hardly ever meet. These runs also have `ROUNDS` further rounds with lasting faults (`sim.virtual.lasting_rounds`)."""
+ROUNDS: Final = 4
 WEIGHTS: Final = {"partition": 5, "outage": 2, "trap": 2, "kill": 2, "rot": 2, "byzantine": 5}
 """Kinds of faults that are drawn more often than others, mostly because they have many variants. All others have weight 1."""
 
@@ -79,7 +85,7 @@ def budget(nodes: int) -> int:
     return (nodes - 1) // 2
 
 
-def draw(seed: int, options: Options = Options()) -> Plan:
+def draw(seed: int, options: Options = Options(), mixed_share: float = MIXED_SHARE) -> Plan:
     """Returns the plan for a seed. Raises FaultError for an unknown kind of fault, and SubjectError for a theme that cannot be
     used."""
     for kind in (*options.kinds, *options.without):
@@ -135,8 +141,13 @@ def draw(seed: int, options: Options = Options()) -> Plan:
         plan = _themed(plan, rng, terrain, themes)
     if not subject.changes_members:
         return plan
-    plan = _with_changes_of_members(_with_lonely_hub(plan) if all_faults else plan, options.members, all_faults)
-    return _with_witnesses(_with_other_quorums(plan)) if all_faults else plan
+    if not all_faults:
+        return _with_changes_of_members(plan, options.members, False)
+    plan = _with_lonely_hub(plan)
+    rng = Streams(seed).fresh("mixed")
+    if rng.random() < mixed_share:
+        return _mixed(plan, rng, options.members)
+    return _with_changes_of_members(_with_witnesses(_with_other_quorums(plan)), options.members, True)
 
 
 def drawable(options: Options) -> list[str]:
@@ -181,27 +192,63 @@ def _with_shortcuts(plan: Plan) -> Plan:
     return dataclasses.replace(plan, settings=settings, timing=timing)
 
 
-def _with_witnesses(plan: Plan) -> Plan:
-    """In a share of the runs, up to half of the nodes are witnesses. This is left out if the members change, because only
-    witnesses might remain. It is also left out if a fault changes a node's memory: without a majority of nodes with a state,
-    nobody could tell which of them is wrong."""
+def _damaged(plan: Plan) -> list[str]:
+    """Returns the nodes that may never start again. Faulty memory does not do that."""
+    faults = [fault for fault in plan.schedule if KINDS[fault.kind].damages and fault.kind != "memory"]
+    values = {value for fault in faults for value in fault.params.values() if type(value) is str}
+    return sorted(values.intersection(f"n{number}" for number in range(1, plan.nodes + 1)))
+
+
+def _mixed(plan: Plan, rng: Random, members: bool) -> Plan:
+    """Combine the features of Raft, see `MIXED_SHARE`. `members`: the members change in any case."""
+    plan = dataclasses.replace(plan, rounds=ROUNDS)
+    if rng.random() < 0.5:
+        plan = _with_votes(plan, rng.choice((2, 3)))
+    if rng.random() < 0.5:
+        plan = _with_commit_domains(plan, rng.choice((2, 3)))
+    if rng.random() < 0.5:
+        plan = _with_witnesses(plan, share=1.0)
+    if rng.random() < 0.5:
+        priorities = tuple(rng.randint(1, 3) for _ in range(plan.nodes))
+        plan = dataclasses.replace(
+            plan, priorities=priorities, timing={**plan.timing, "settle": rng.choice((700_000, 2_000_000))}
+        )
+    if members or rng.random() < 0.5:
+        pace = rng.choice((30_000, 150_000, 500_000, 2_000_000))
+        plan = _with_changes_of_members(plan, True, True, learners=rng.choice((0.5, 1.0)), pace=pace)
+    return plan
+
+
+def _with_witnesses(plan: Plan, share: float = WITNESSES_SHARE) -> Plan:
+    """In a share of the runs, up to half of the nodes are witnesses. This is left out if a fault changes a node's memory: without
+    a majority of nodes with a state, nobody could tell which of them is wrong."""
     rng = Streams(plan.seed).fresh("witnesses")
-    kinds = {fault.kind for fault in plan.schedule}
-    if rng.random() >= WITNESSES_SHARE or plan.founders or kinds & {MEMBERS, "memory"}:
+    if rng.random() >= share or any(fault.kind == "memory" for fault in plan.schedule):
         return plan
     return dataclasses.replace(plan, witnesses=rng.randint(1, most_witnesses(plan.nodes)))
 
 
 def _with_other_quorums(plan: Plan) -> Plan:
-    """In a share of the runs, each write must be on disks in several power domains, or the first node has several votes. This is
-    left out if a node is damaged forever, because the cluster may be unable to write without it. For the same reason, there is no
-    part of the run in which only a random majority is healthy (`quorum=0`)."""
+    """In a share of the runs, each write must be on disks in several power domains, or the first node has several votes."""
     rng = Streams(plan.seed).fresh("commit domains")
-    if rng.random() >= OTHER_QUORUMS_SHARE or any(KINDS[fault.kind].damages for fault in plan.schedule):
+    if rng.random() >= OTHER_QUORUMS_SHARE:
         return plan
-    if rng.random() < 0.3:
-        return dataclasses.replace(plan, quorum=0, votes=rng.choice((2, 3)))
-    return dataclasses.replace(plan, quorum=0, timing={**plan.timing, "commit_domains": rng.choice((2, 3))})
+    return (_with_votes if rng.random() < 0.3 else _with_commit_domains)(plan, rng.choice((2, 3)))
+
+
+def _with_votes(plan: Plan, votes: int) -> Plan:
+    """Give the first node several votes, unless it may be lost: the others might then be no quorum."""
+    return plan if "n1" in _damaged(plan) else dataclasses.replace(plan, votes=votes)
+
+
+def _with_commit_domains(plan: Plan, most: int) -> Plan:
+    """Let each write need `most` power domains, or fewer if a whole domain may be lost."""
+    names, damaged = [f"n{number}" for number in range(1, plan.nodes + 1)], _damaged(plan)
+    for count in range(most, 1, -1):
+        changed = dataclasses.replace(plan, timing={**plan.timing, "commit_domains": count})
+        if can_commit(voters_of(names), [name for name in names if name not in damaged], changed):
+            return changed
+    return plan
 
 
 def _with_lonely_hub(plan: Plan) -> Plan:
@@ -219,9 +266,10 @@ def _with_lonely_hub(plan: Plan) -> Plan:
     return dataclasses.replace(plan, schedule=tuple(sorted((*plan.schedule, *faults), key=lambda fault: fault.at)))
 
 
-def _with_changes_of_members(plan: Plan, always: bool, sometimes: bool) -> Plan:
+def _with_changes_of_members(plan: Plan, always: bool, sometimes: bool, **params: float) -> Plan:
     """Let the members of the cluster change during the run: `always`, or `sometimes` (in `MEMBERS_SHARE` of the runs). Not all
-    nodes need to be members at the beginning. At any time, permanently damaged nodes are a minority of the members."""
+    nodes need to be members at the beginning. At any time, permanently damaged nodes are a minority of the members.
+    `params`: parameters of the fault, instead of those that it draws."""
     rng = Streams(plan.seed).fresh("members")
     if not always and not (sometimes and rng.random() < MEMBERS_SHARE):
         return plan
@@ -229,11 +277,10 @@ def _with_changes_of_members(plan: Plan, always: bool, sometimes: bool) -> Plan:
     # The cluster may shrink to one node. If the memory of that node were damaged, there would be no majority to repair it.
     others = [fault for fault in plan.schedule if fault.kind != "memory"]
     names = [f"n{number}" for number in range(1, plan.nodes + 1)]
-    values = {value for fault in others if KINDS[fault.kind].damages for value in fault.params.values() if type(value) is str}
-    damaged = sorted(values.intersection(names))
-    changes = Fault(number, MEMBERS, CALM, plan.duration, KINDS[MEMBERS].draw(rng, Terrain(names, (), damaged)))
+    damaged = _damaged(plan)
+    changes = Fault(number, MEMBERS, CALM, plan.duration, {**KINDS[MEMBERS].draw(rng, Terrain(names, (), damaged)), **params})
     schedule = tuple(sorted((*others, changes), key=lambda fault: fault.at))
-    founders = [count for count in range(1, plan.nodes + 1) if len({*damaged}.intersection(names[:count])) <= budget(count)]
+    founders = [count for count in range(1, plan.nodes + 1) if is_sound(names[:count], damaged, plan)]
     # With too many damaged nodes (`over_budget`), they are a majority of any members. All nodes are then members.
     return dataclasses.replace(plan, founders=rng.choice(founders or [plan.nodes]), schedule=schedule)
 

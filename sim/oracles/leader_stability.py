@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from consensus.core import Core, CoreView
 from sim.oracles.oracle import Oracle
-from sim.oracles.raft_quorums import is_quorum, voters_of
+from sim.oracles.raft_quorums import can_commit, voters_of
 
 if TYPE_CHECKING:
     from sim.virtual.host import Host
@@ -19,7 +19,8 @@ only fault in this time."""
 
 class LeaderStability(Oracle):
     """No other node becomes leader while the only fault is one partition that does not change, and the leader and a majority can
-    reach each other. A node that cannot reach the leader gets no votes (Raft thesis, 4.2.3 and 9.6)."""
+    reach each other. A node that cannot reach the leader gets no votes (Raft thesis, 4.2.3 and 9.6). The majority must be in
+    enough power domains, and no node may have a higher priority than the leader; otherwise the leader hands over."""
 
     name = "leader stability"
 
@@ -37,6 +38,8 @@ class LeaderStability(Oracle):
         if before is None or now - before[3] < SETTLED or not self._only_a_partition(now):
             return
         name, term, life, since = before
+        if any(other.settings.priority > self.world.hosts[name].settings.priority for other in self.world.hosts.values()):
+            return
         reachable = [other for other in self.world.names if other == name or self._can_reach(name, other)]
         core = self.world.core(name)
         if self.world.hosts[name].life == life and core is not None and self._is_quorum(core, reachable):
@@ -55,7 +58,7 @@ class LeaderStability(Oracle):
         return len(near) == 1 and near[0].kind == "partition" and not near[0].params.get("again") and near[0].until >= now
 
     def _is_quorum(self, core: Core, nodes: list[str]) -> bool:
-        return is_quorum(voters_of(core.observe().membership), nodes)
+        return can_commit(voters_of(core.observe().membership), nodes, self.world.plan)
 
     def _can_reach(self, one: str, other: str) -> bool:
         links = self.world.network.links

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 from consensus.core import CoreView, EntryKind, Record
 from consensus.raft.messages import AppendEntriesReply, RequestVote, RequestVoteReply
 from sim.oracles.oracle import JournalOracle
-from sim.oracles.raft_quorums import KIND, Voters, is_quorum, voters_in, voters_of
+from sim.oracles.raft_quorums import KIND, Voters, can_commit, is_quorum, voters_in, voters_of
 
 if TYPE_CHECKING:
     from sim.virtual.host import Host
@@ -293,13 +293,13 @@ class RaftLog(JournalOracle):
             self.violated(f"{host.name}'s log has lost the committed entry {start}", host.name)
         disks = [*self._durable.items(), *self._wiped]
         held = [name for name, shadow in disks if shadow.prefix(index) == prefix]
-        if not is_quorum(self._voters[prefix], held) and not self._is_later_quorum(index, prefix, held):
+        if not is_quorum(self._voters[prefix], held) and not any(is_quorum(v, held) for v in self._later_voters(index, prefix)):
             self.violated(
                 f"{host.name} treats index {index} as committed, but only {', '.join(held) or 'nobody'} "
                 f"{'has' if len(held) == 1 else 'have'} it on disk",
                 host.name,
             )
-        self._check_domains(host, index, held)
+        self._check_domains(host, index, prefix, held)
         for place in range(start + 1, index + 1):
             value = disk.prefix(place)
             if value is None:
@@ -308,30 +308,23 @@ class RaftLog(JournalOracle):
                 committed.append(value)
                 self._committed_in.append(max(self._committed_in[-1], self._recorded[host.name].term))
 
-    def _check_domains(self, host: Host, index: int, held: list[str]) -> None:
-        """Check that a committed entry is on disks in enough power domains, if the plan requires several. Skipped if the members
-        have ever changed, because the required number then depends on which members the leader knew."""
-        needed = self.world.plan.timing.get("commit_domains", 1)
-        if needed == 1 or len(set(self._voters.values())) > 1:
+    def _check_domains(self, host: Host, index: int, prefix: int, held: list[str]) -> None:
+        """Check that a committed entry is on disks in enough power domains, if the plan requires several."""
+        plan = self.world.plan
+        if plan.timing.get("commit_domains", 1) == 1 or can_commit(self._voters[prefix], held, plan):
             return
-        places = self.world.plan.domains
-        domains = {name: places[place % len(places)].rpartition("/")[0] for place, name in enumerate(self.world.names)}
-        reached = {domains[name] for name in held}
-        if len(reached) < min(needed, len({domains[name] for name in self.world.founders})):
+        if not any(can_commit(voters, held, plan) for voters in self._later_voters(index, prefix)):
             self.violated(
-                f"{host.name} treats index {index} as committed, but only nodes in {', '.join(sorted(reached))} have it on disk",
+                f"{host.name} treats index {index} as committed, but only {', '.join(held)} have it on disk, and they are in too "
+                "few power domains",
                 host.name,
             )
 
-    def _is_later_quorum(self, index: int, prefix: int, held: list[str]) -> bool:
-        """Whether the nodes `held` are a quorum of later members. The leader that committed entry `index` may have had a later
-        change of the members in its log already, and a leader always counts by the latest members in its log."""
-        for log in self._recorded.values():
-            if log.prefix(index) == prefix:
-                later = {self._voters[place] for place in log.prefixes[index - log.base :]}
-                if any(is_quorum(voters, held) for voters in later):
-                    return True
-        return False
+    def _later_voters(self, index: int, prefix: int) -> set[Voters]:
+        """Returns the voters after entry `index` in all logs that have it. The leader that committed the entry may have had a
+        later change of the members in its log already, and a leader always counts by the latest members in its log."""
+        logs = [log for log in self._recorded.values() if log.prefix(index) == prefix]
+        return {self._voters[place] for log in logs for place in log.prefixes[index - log.base :]}
 
     def changed(self, host: Host, view: CoreView) -> None:
         """Check leader completeness: a new leader has every committed entry."""

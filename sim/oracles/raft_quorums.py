@@ -4,11 +4,14 @@ protocol's own code, which may be wrong."""
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgpack
 
 from consensus.core import ENTRY_HEADER_SIZE
+
+if TYPE_CHECKING:
+    from sim.virtual.plan import Plan
 
 KIND: Final = ENTRY_HEADER_SIZE - 1
 """Position of the kind in an encoded log entry."""
@@ -46,3 +49,27 @@ def is_quorum(voters: Voters, agreeing: Sequence[str]) -> bool:
     if balance <= 0:
         return False
     return new == old or is_quorum((new, new), agreeing)
+
+
+def names_of(voters: Voters) -> list[str]:
+    """Returns the names of the old and the new voters, sorted."""
+    return sorted({name for group in voters for name, _ in group})
+
+
+def can_commit(voters: Voters, nodes: Sequence[str], plan: Plan) -> bool:
+    """Whether an entry on the disks of these nodes may be committed: they are a quorum, in as many power domains as the plan
+    demands, or else in all that have voters."""
+    needed = plan.timing.get("commit_domains", 1)
+    if needed > 1:
+        domains = {
+            name: plan.domains[(int(name[1:]) - 1) % len(plan.domains)].rpartition("/")[0] or name for name in names_of(voters)
+        }
+        if len({domain for name, domain in domains.items() if name in nodes}) < min(needed, len({*domains.values()})):
+            return False
+    return is_quorum(voters, nodes)
+
+
+def can_work(voters: Voters, nodes: Sequence[str], plan: Plan) -> bool:
+    """Whether these nodes need no other one to write: they can commit, and one of them can lead."""
+    witnesses = plan.witness_names
+    return can_commit(voters, nodes, plan) and any(name in nodes and name not in witnesses for name in names_of(voters))

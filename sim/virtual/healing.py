@@ -13,7 +13,7 @@ from consensus.raft import RaftCore
 from node.protocol import Consistency
 from sim.check.history import Operation
 from sim.oracles.oracle import Violation
-from sim.oracles.raft_quorums import is_quorum, voters_of
+from sim.oracles.raft_quorums import can_work, is_quorum, voters_of
 from sim.virtual.faults.lasting import add_permanent_fault, stay_byzantine
 from sim.virtual.faults.members import Operator
 from sim.virtual.host import TURN
@@ -110,13 +110,13 @@ class Healing:
                 Operator(world.hosts[core.node]).ask(wanted)
             return False
 
-        if not self._wait(done) and not self.divergence_has_spread():
+        if not self.wait(done) and not self.divergence_has_spread():
             raise Stuck(
                 f"{', '.join(wanted)} have not become the members within {world.plan.patience / 1e6:g} s, although everything is "
                 f"repaired\n{world.explain()}"
             )
 
-    def _wait_for_lost_entries(self) -> None:
+    def wait_for_lost_entries(self) -> None:
         """Check that nodes with damaged disks get their lost log entries back from the others. Until then, a majority that
         contains such a node may be unable to elect a leader."""
         world = self._world
@@ -125,7 +125,7 @@ class Healing:
         def lacking() -> list[str]:
             return [host.name for host in hosts if host.replica is not None and host.replica.core.observe().lost_up_to]
 
-        if lacking() and not self._wait(lambda: not lacking()) and not self.divergence_has_spread():
+        if lacking() and not self.wait(lambda: not lacking()) and not self.divergence_has_spread():
             raise Stuck(
                 f"{', '.join(lacking())}: lost entries are still missing after {world.plan.patience / 1e6:g} s, although "
                 f"everything else is repaired\n{world.explain()}"
@@ -136,7 +136,7 @@ class Healing:
         it took until every client had made progress; 0 if no progress is promised."""
         world = self._world
         self.heal()
-        self._wait_for_lost_entries()
+        self.wait_for_lost_entries()
         rng = world.streams.of("quorum")
         remaining = [name for name in world.names if not world.hosts[name].lost]
         need = world.quorum
@@ -151,7 +151,9 @@ class Healing:
             return 0
         vital = world.names[: world.protocol.vital]
         drawn = [name for name in rng.sample(correct, need) if name not in vital]
-        healthy = sorted([*vital, *drawn][:need])
+        healthy = self._completed(sorted([*vital, *drawn][:need]), correct)
+        if not healthy:
+            return 0
         troubles = []
         for name in world.names:
             if name in healthy or world.hosts[name].lost:
@@ -169,7 +171,7 @@ class Healing:
         def progress() -> bool:
             return not attack.silent() and all(client.done > before[client.name] for client in world.clients)
 
-        if not self._wait(progress):
+        if not self.wait(progress):
             if self.divergence_has_spread():
                 return 0
             silent = attack.silent()
@@ -187,6 +189,20 @@ class Healing:
         took = world.timeline.now - began
         world.timeline.run(max(world.timeline.now, began + world.plan.quorum))
         return took
+
+    def _completed(self, majority: list[str], correct: list[str]) -> list[str]:
+        """Returns a majority of the nodes with as many other `correct` ones as it needs to write: it may lack votes, power
+        domains or a node that is no witness. Empty if even all are too few."""
+        world = self._world
+        if not world.protocol.changes_members:
+            return majority
+        leader = world.leader() if world.members_change() else None
+        core = world.core(leader) if leader is not None else None
+        voters = voters_of(core.observe().membership if core is not None else world.first_members)
+        others = [name for name in correct if name not in majority]
+        world.streams.of("quorum/others").shuffle(others)
+        sets = (sorted([*majority, *others[:count]]) for count in range(len(others) + 1))
+        return next((nodes for nodes in sets if can_work(voters, nodes, world.plan)), [])
 
     def _put_load_on(self, healthy: list[str], rng: Random) -> None:
         """Let every client soon send a request to a healthy node. In some runs all healthy nodes are on battery power, and the
@@ -264,19 +280,19 @@ class Healing:
             )
         for client in world.clients:
             client.active = False
-        caught_up = self._wait(self._caught_up)
+        caught_up = self.wait(self._caught_up)
         if not caught_up and self.divergence_has_spread():
             # A possible reason: a diverged node leads. Its answers are dropped, so clients still wait for writes.
             if self.divergence_is_detected():
                 return False
-            caught_up = self._wait(self._caught_up)
+            caught_up = self.wait(self._caught_up)
         if not caught_up:
             raise self._stuck_behind("everything was repaired")
         self._check_reads()
         if world.protocol.takes_part is not None:
             running = [host.replica.core for host in world.hosts.values() if host.replica is not None]
             since = max((core.observe().term for core in running), default=0)
-            if not self._wait(lambda: not self._silent(since)):
+            if not self.wait(lambda: not self._silent(since)):
                 raise Stuck(
                     f"{', '.join(self._silent(since))}: up to date and connected, but took no part in the protocol for "
                     f"{world.plan.patience / 1e6:g} s\n{world.explain()}"
@@ -302,7 +318,7 @@ class Healing:
             return found
 
         enough = 1 if world.protocol.vital else len(asked)
-        if not self._wait(lambda: len(asked) - len(unanswered()) >= enough):
+        if not self.wait(lambda: len(asked) - len(unanswered()) >= enough):
             silent = unanswered()
             raise Violation(
                 "linearizable reads",
@@ -324,13 +340,13 @@ class Healing:
         # After a failed attempt, a leader waits before the next one.
         rest = core.backoff.until - host.clock.read(world.timeline.now)
         limit = 2 * core.timing.election + max(0, rest)
-        if not self._wait(lambda: world.leader() not in (None, leader), limit):
+        if not self.wait(lambda: world.leader() not in (None, leader), limit):
             raise Stuck(
                 f"{leader} runs on battery power, but has not handed over leadership within {limit / 1e6:g} s, "
                 f"although {', '.join(name for name in able if name != leader)} could lead\n{world.explain()}"
             )
         # The new leader begins with an entry of its own. The final checks skip nodes that have not applied the whole log.
-        if not self._wait(self._caught_up):
+        if not self.wait(self._caught_up):
             raise self._stuck_behind(f"{leader} has handed over leadership")
 
     def _stuck_behind(self, event: str) -> Stuck:
@@ -350,7 +366,7 @@ class Healing:
             if takes_part is not None and not host.lost and (host.replica is None or not takes_part(host.replica.core, since))
         ]
 
-    def _wait(self, done: Callable[[], bool], limit: int = 0) -> bool:
+    def wait(self, done: Callable[[], bool], limit: int = 0) -> bool:
         """Run until `done()` is true, which is checked every five milliseconds. Returns False if that takes longer than `limit`
         microseconds (default: `plan.patience`)."""
         world = self._world

@@ -84,6 +84,8 @@ class Host:
         self.on_battery = False
         self.settings = replace(world.settings, witness=True) if name in world.witnesses else world.settings
         """The settings with which the next process starts."""
+        if (place := world.names.index(name)) < len(world.plan.priorities):
+            self.settings = replace(self.settings, priority=world.plan.priorities[place])
         self.disk = MemoryDisk()
         self.disk.perform(Journal.create_ops(self.identity, reserve=RESERVE))
         self._power_rng: Random = world.streams.of(f"power/{name}")

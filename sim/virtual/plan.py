@@ -42,7 +42,7 @@ class Plan:
     duration: int = 10_000_000
     """Length of the first part of the run, in which the faults happen. Faults that are still active at its end are ended."""
     quorum: int = 1_500_000
-    """Minimum length of the second part, in which only a random majority is healthy. 0 skips this part."""
+    """Minimum length of the second part, in which only a random quorum is healthy. 0 skips this part."""
     patience: int = 6_000_000
     """Time limit for a healthy majority to make progress, and for all nodes to reach the same state after everything is repaired
     in the last part of the run."""
@@ -75,6 +75,14 @@ class Plan:
     an acknowledged write is a violation, unless the nodes that are left are a majority of the members."""
     oracles: tuple[str, ...] = ()
     """Additional oracles (checks that watch the run), as `module:Class`."""
+    priorities: tuple[int, ...] = ()
+    """The priorities of the first nodes as leaders (Raft only, `node.settings.Settings.priority`)."""
+    rounds: int = 0
+    """Number of further rounds with lasting faults after the second part (Raft only, `sim.virtual.lasting_rounds`)."""
+
+    @property
+    def witness_names(self) -> list[str]:
+        return [f"n{number}" for number in range(self.nodes - self.witnesses + 1, self.nodes + 1)]
 
     def without(self, numbers: set[int]) -> Plan:
         """Returns a copy without the faults that have these numbers."""
@@ -119,7 +127,7 @@ def loads(text: str, where: str = "plan") -> Plan:
         if name in values:
             parts = {key: tuple(v) if isinstance(v, list) else v for key, v in values[name].items()}
             values[name] = kind(**parts)  # type: ignore[arg-type]
-    for name in ("domains", "oracles", "committee"):
+    for name in ("domains", "oracles", "committee", "priorities"):
         if values.get(name) is not None:
             values[name] = tuple(values[name])
     return Plan(**values)

@@ -45,6 +45,12 @@ def _committee(value: Any) -> str:
     return f"{shown(value)} is neither null nor [how many nodes may fail, how many of these may be Byzantine]"
 
 
+def _priorities(value: Any) -> str:
+    if isinstance(value, list | tuple) and not any(map(SETTINGS["priority"], value)):
+        return ""
+    return f"{shown(value)} is not a list of numbers from 1 to 100"
+
+
 PLAN: Final[Mapping[str, Check]] = {
     "seed": whole(0, MOST_SEED),
     "protocol": word,
@@ -64,6 +70,8 @@ PLAN: Final[Mapping[str, Check]] = {
     "committee": _committee,
     "over_budget": flag,
     "oracles": texts,
+    "priorities": _priorities,
+    "rounds": whole(0, 1_000),
 }
 """Fields of `sim.virtual.plan.Plan`, without those that are objects or lists of objects."""
 WEATHER: Final[Mapping[str, Check]] = {
@@ -162,6 +170,9 @@ def objection(values: Mapping[str, Any]) -> str:
         return f"witnesses: {witnesses}: at most {most_witnesses(nodes)} of {nodes} nodes, and only with the protocol raft"
     if values.get("votes", 1) > 1 and values.get("protocol", "raft") != "raft":
         return f"votes: {values['votes']}: only with the protocol raft"
+    for name in ("priorities", "rounds"):
+        if values.get(name) and values.get("protocol", "raft") != "raft":
+            return f"{name}: {shown(values[name])}: only with the protocol raft"
     return (
         _table(values, "weather", WEATHER)
         or _table(values, "load", LOAD)

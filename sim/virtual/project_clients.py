@@ -42,7 +42,7 @@ def suited(plan: Plan) -> Plan:
 
 class ProjectClientsWorld(World):
     """A simulated cluster with the project's own clients. After the scheduled faults everything is repaired, and every client
-    must make progress."""
+    must make progress, unless more nodes are lost than the protocol tolerates."""
 
     def make_client(self, name: str) -> Any:
         """Returns the network endpoint for one of the project's own clients."""
@@ -67,6 +67,11 @@ class ProjectClientsWorld(World):
         reader.active = False
         self.clients = [reader]
         healing = Healing(self)
+        if self.has_lost_too_many():
+            reader.active = True
+            healing.check_lost_quorum()
+            self._check_run()
+            return
         if healing.divergence_has_spread() and healing.divergence_is_detected():
             return
         self._make_all_members()
@@ -81,26 +86,32 @@ class ProjectClientsWorld(World):
                 nursery.start_soon(self._run_client, dialler, number)
             await trio.sleep_until(plan.duration / 1e6)
             Healing(self).heal()
-            self.tell_phase("healed", "everything is repaired; every client must make progress")
-            began = self.timeline.now
-            before = [dialler.done for dialler in diallers]
-            with trio.move_on_after(plan.patience / 1e6) as patience:
-                while any(d.done == count for d, count in zip(diallers, before, strict=True)):
-                    await trio.sleep(0.005)
-            if patience.cancelled_caught and not Healing(self).divergence_has_spread():
-                stuck = [d.name for d, count in zip(diallers, before, strict=True) if d.done == count]
-                clock.stop(
-                    Stuck(
-                        f"{', '.join(stuck)}: no write was acknowledged within {plan.patience / 1e6:g} s after everything was "
-                        f"repaired\n{self.explain()}"
-                    )
-                )
-            result.recovery_us = self.timeline.now - began
-            with trio.move_on_after(20 * plan.patience / 1e6):
-                while len(self.history) < plan.operations:
-                    await trio.sleep(0.05)
+            if not self.has_lost_too_many():
+                await self._check_progress(clock, diallers, result)
             for dialler in diallers:
                 dialler.active = False
+
+    async def _check_progress(self, clock: WorldClock, diallers: list[Dialler], result: Result) -> None:
+        """Stop the run unless a write of every client is acknowledged. Then wait for the operations that the plan demands."""
+        plan = self.plan
+        self.tell_phase("healed", "everything is repaired; every client must make progress")
+        began = self.timeline.now
+        before = [dialler.done for dialler in diallers]
+        with trio.move_on_after(plan.patience / 1e6) as patience:
+            while any(d.done == count for d, count in zip(diallers, before, strict=True)):
+                await trio.sleep(0.005)
+        if patience.cancelled_caught and not Healing(self).divergence_has_spread():
+            stuck = [d.name for d, count in zip(diallers, before, strict=True) if d.done == count]
+            clock.stop(
+                Stuck(
+                    f"{', '.join(stuck)}: no write was acknowledged within {plan.patience / 1e6:g} s after everything was "
+                    f"repaired\n{self.explain()}"
+                )
+            )
+        result.recovery_us = self.timeline.now - began
+        with trio.move_on_after(20 * plan.patience / 1e6):
+            while len(self.history) < plan.operations:
+                await trio.sleep(0.05)
 
     async def _run_client(self, dialler: Dialler, number: int) -> None:
         """Run one client: send a few commands together, often with a query, await the outcomes, pause, repeat."""

@@ -3,7 +3,8 @@
 `World(plan, oracles).run()` depends only on the plan (the seed, faults and settings of the run) and the code: the same plan gives
 the same `Result.trace_hash` in any process. A run has three parts. First, faults happen as scheduled. Then a randomly chosen
 majority is healthy while all other nodes have permanent faults, and the majority must make progress. Last, everything is
-repaired, and all nodes must reach the same state. (`sim.virtual.healing` has the last two parts.)
+repaired, and all nodes must reach the same state. (`sim.virtual.healing` has the last two parts. Between them, a plan
+may have `sim.virtual.lasting_rounds`.)
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ from sim.virtual.faults.members import MEMBERS
 from sim.virtual.final_checks import check_run
 from sim.virtual.healing import Healing, Stuck
 from sim.virtual.host import RESTART_DELAY, Host
+from sim.virtual.lasting_rounds import LastingRounds
 from sim.virtual.network import Network
 from sim.virtual.observers import Observers
 from sim.virtual.overrides import Overrides
@@ -84,7 +86,7 @@ class World:
         """The members of the cluster at the beginning."""
         self.first_members = [f"{self.names[0]} voter*{plan.votes}", *self.founders[1:]] if plan.votes > 1 else self.founders
         """The same with their votes, in the text form of `consensus.raft.membership`."""
-        self.witnesses = self.names[len(self.names) - plan.witnesses :]
+        self.witnesses = plan.witness_names
         """Nodes that vote and store the log, but do not apply it."""
         self.quorum, self.budget, self.may_lie = _tolerated(self.protocol, plan)
         """How many nodes must be healthy for progress, how many may be lost, and how many may be Byzantine."""
@@ -202,12 +204,15 @@ class World:
         for running in self.running:
             self.end_fault(running)
         healing = Healing(self)
-        if self.plan.over_budget and len(self.lost()) > self.budget:
+        if self.has_lost_too_many():
             healing.check_lost_quorum()
         else:
             self._make_all_members()
             if self.plan.quorum:
                 result.recovery_us = healing.check_quorum_progress()
+            if self.plan.rounds:
+                LastingRounds(self).run()
+                self._make_all_members()
             if healing.divergence_has_spread() and healing.divergence_is_detected():
                 return
             if not healing.check_full_recovery():
@@ -239,8 +244,12 @@ class World:
 
     def _make_all_members(self) -> None:
         """If the members of the cluster may have changed during the run, make every node a member again, except lost ones."""
-        if len(self.founders) < len(self.names) or any(running.fault.kind == MEMBERS for running in self.running):
+        if self.members_change():
             Healing(self).make_all_members()
+
+    def members_change(self) -> bool:
+        """Whether the members of the cluster may change in this run."""
+        return len(self.founders) < len(self.names) or any(running.fault.kind == MEMBERS for running in self.running)
 
     def inject(self, fault: Fault) -> Running:
         """Start a fault now. Its times `at` and `until` are ignored: it lasts until `end_fault`, unless it ends by itself. Has no
@@ -298,6 +307,10 @@ class World:
     def lost(self) -> dict[str, str]:
         """Returns the nodes that can never start again -> the reason."""
         return {host.name: host.lost for host in self.hosts.values() if host.lost}
+
+    def has_lost_too_many(self) -> bool:
+        """Whether more nodes are lost than the protocol tolerates, and the plan allows that."""
+        return self.plan.over_budget and len(self.lost()) > self.budget
 
     def able_to_serve(self) -> list[str]:
         """Returns the nodes with a correct state: not lost, not diverged, and no witnesses."""

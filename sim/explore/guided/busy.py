@@ -77,11 +77,13 @@ class BusyPlans:
                 lasts = min(fault.until - fault.at, rng.randint(every // 3, every))
                 faults.append(replace(fault, at=at, until=at + lasts))
                 at += every // 2 + rng.randrange(every)
+        lasting = rng.random() < BARE_MAJORITY
         short = replace(
             base,
             duration=length,
             operations=0,
-            quorum=base.quorum if rng.random() < BARE_MAJORITY else 0,
+            quorum=base.quorum if lasting else 0,
+            rounds=min(base.rounds, 1) if lasting else 0,
             clients=min(base.clients, CLIENTS),
             load=replace(base.load, beat=0, pause=rng.choice(PAUSES), wander=0.3, sleep=0.0),
             settings={**base.settings, "snapshot_bytes": rng.choice(SNAPSHOT_BYTES), "digest": DIGEST},

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from sim.faults.fault import Fault
 from sim.faults.running import Running
+from sim.virtual.network import Condition
 
 if TYPE_CHECKING:
     from sim.virtual.world import World
@@ -85,6 +86,29 @@ TROUBLES: Final[tuple[Callable[[World, str, Sequence[str]], str], ...]] = (
 def add_permanent_fault(world: World, name: str, healthy: Sequence[str], rng: Random) -> str:
     """Start a random fault of `TROUBLES` on a node. Returns its description."""
     return rng.choice(TROUBLES)(world, name, healthy)
+
+
+def make_sluggish(world: World, name: str, rng: Random) -> str:
+    """Let a node answer everything, but late: its disk or its links take about as long as an election timeout, or longer. Returns
+    the description."""
+    by, host = _running(world, name), world.hosts[name]
+    if rng.random() < 0.5:
+        host.slowed_by, host.slowness = by, rng.choice((100, 300))
+        return "has a slow disk"
+    delay = rng.choice((40_000, 80_000))
+    for link in world.network.peer_links():
+        if name in (link.source, link.dest):
+            link.lay(Condition("delay", by, rng, low=delay, high=delay + 1_000))
+    return "has slow links"
+
+
+def cut_links(world: World, pairs: Sequence[tuple[str, str]]) -> str:
+    """Cut the links between these nodes in both directions. Returns the description."""
+    for one, other in pairs:
+        by = _running(world, one)
+        world.network.links[one, other].cut(by)
+        world.network.links[other, one].cut(by)
+    return f"cut links: {', '.join(f'{one}-{other}' for one, other in pairs)}"
 
 
 def stay_byzantine(world: World, name: str, rng: Random) -> str:

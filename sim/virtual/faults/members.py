@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
+from consensus.quorum import most_witnesses
 from node.protocol import ChangeMembers, MembersAnswer
 from node.replica import Replica
 from sim.faults.kind import Kind, Params, Terrain
-from sim.faults.rules import PACE, plain
+from sim.faults.rules import PACE, SHARE, optional, plain
 from sim.faults.running import Course, Running
 from sim.json_checks import texts
+from sim.oracles.raft_quorums import can_work, names_of, voters_of
 
 if TYPE_CHECKING:
     from sim.virtual.host import Host
+    from sim.virtual.plan import Plan
     from sim.virtual.world import World
 
 MEMBERS: Final = "members"
@@ -32,7 +36,7 @@ class Operator:
         self._running = running
 
     def ask(self, wanted: list[str]) -> None:
-        """Ask the node to make `wanted` the only voters."""
+        """Ask the node to make `wanted` the only members. They are in the text form of `consensus.raft.membership`."""
         replica = self._host.replica
         if replica is not None:
             seen = list(replica.core.observe().membership)
@@ -49,9 +53,27 @@ class Operator:
             self._running.bite("refused a change" if message.code else "began a change")
 
 
+def is_sound(voters: Sequence[str], damaged: Sequence[str], plan: Plan) -> bool:
+    """Whether a careful operator would choose these voters, which are in text form: at most half of them are witnesses, and they
+    can write without the `damaged` nodes."""
+    counted = voters_of(voters)
+    names = names_of(counted)
+    few_witnesses = len({*names}.intersection(plan.witness_names)) <= most_witnesses(len(names))
+    return few_witnesses and can_work(counted, [name for name in names if name not in damaged], plan)
+
+
+def with_learners(host: Host, voters: list[str], share: float, rng: Random) -> list[str]:
+    """Returns `voters`, and a share of the other nodes as learners. Nodes that vote now, according to `host`, cannot become
+    learners."""
+    assert host.view is not None
+    taken = {*names_of(voters_of(voters)), *names_of(voters_of(host.view.membership))}
+    return [*voters, *(f"{name} learner" for name in host.world.names if name not in taken and rng.random() < share)]
+
+
 def _members(world: World, running: Running) -> Course:
     """Every `pace` microseconds, an operator asks a node that considers itself the leader to replace the members by a random
-    selection of nodes. `damaged`: the nodes that other faults may damage permanently. They are a minority in each selection."""
+    selection of nodes. `damaged`: the nodes that other faults may damage permanently. They are a minority in each selection.
+    `learners`: share of the other nodes that become or stay learners."""
     rng, params = running.rng, running.fault.params
     while True:
         leaders = [host for host in world.hosts.values() if host.view is not None and host.view.role == "leader"]
@@ -59,7 +81,10 @@ def _members(world: World, running: Running) -> Course:
         healthy = [name for name in wanted if name not in params["damaged"]]
         if leaders and healthy:
             others = [name for name in wanted if name not in healthy][: len(healthy) - 1]
-            Operator(rng.choice(leaders), running).ask([*healthy, *others])
+            leader, wanted = rng.choice(leaders), [*healthy, *others]
+            if is_sound(wanted, params["damaged"], world.plan):
+                share = params.get("learners")
+                Operator(leader, running).ask(with_learners(leader, wanted, share, rng) if share else wanted)
         yield params["pace"]
 
 
@@ -69,6 +94,7 @@ def _draw(rng: Random, terrain: Terrain) -> Params:
 
 KINDS: Final = (
     Kind(
-        MEMBERS, "the members of the cluster change (Raft only)", _members, _draw, params={"pace": PACE, "damaged": plain(texts)}
+        MEMBERS, "the members of the cluster change (Raft only)", _members, _draw,
+        params={"pace": PACE, "damaged": plain(texts), "learners": optional(SHARE)},
     ),
-)
+)  # fmt: skip
