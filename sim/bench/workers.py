@@ -14,6 +14,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import as_completed
+from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -56,11 +57,11 @@ def on_workers(
 ) -> tuple[list[Result], list[str]]:
     """Call `measure` with 1 to `repeat` on the cluster whose scheduler is at `address`. `lock`: the file with which a call
     reserves its machine; None if calls may share a machine. Returns the results in the order of the repetitions, and a text for
-    each repetition that failed. Raises EngineError, also if a worker runs other sources."""
+    each repetition that failed. Raises EngineError, also if a worker lacks the package or runs other sources."""
     results: dict[int, Result] = {}
     problems = []
-    with engine.connected(address, one_per_machine=lock is not None) as (executor, _):
-        numbers = {executor.submit(_run_task, measure, number, engine.LOADED, lock): number for number in range(1, repeat + 1)}
+    with engine.connected(address, one_per_machine=lock is not None, begin=partial(_load, measure)) as (executor, _):
+        numbers = {executor.submit(_run_task, measure, number, lock): number for number in range(1, repeat + 1)}
         say(f"{repeat} repetitions were sent to the workers at {address}")
         for future in as_completed(numbers):
             number = numbers[future]
@@ -76,13 +77,16 @@ def on_workers(
     return [results[number] for number in sorted(results)], problems
 
 
-def _run_task(measure: Callable[[int], Result], number: int, sources: str, lock: Path | None) -> tuple[str, Result]:
-    """Run one repetition on a worker. Returns the machine's name and the result. `sources`: the main process's `LOADED`."""
-    _check_sources(sources)
+def _load(measure: object) -> None:
+    """Unpickling the argument imports what it needs. So a worker that lacks a library is refused before its first repetition."""
+
+
+def _run_task(measure: Callable[[int], Result], number: int, lock: Path | None) -> tuple[str, Result]:
+    """Run one repetition on a worker. Returns the machine's name and the result."""
     if lock is None:
         return machine_name(), measure(number)
     with machine_reserved(lock, lambda words: None):
-        return machine_name(), _in_new_process(measure, number, sources)
+        return machine_name(), _in_new_process(measure, number, engine.LOADED)
 
 
 def _check_sources(sources: str) -> None:
@@ -94,7 +98,7 @@ def _check_sources(sources: str) -> None:
 
 
 def _in_new_process(measure: Callable[[int], Result], number: int, sources: str) -> Result:
-    """Call `measure(number)` in a new process, because in the worker's process dask's threads would delay the load client. Raises
+    """Call `measure(number)` in a new process, which uses the compiled modules and holds nothing of earlier repetitions. Raises
     BenchError."""
     # Dask sets this variable for its workers. The nodes must manage their memory as they do without dask.
     variables = {name: value for name, value in os.environ.items() if name != "MALLOC_TRIM_THRESHOLD_"}

@@ -13,6 +13,7 @@ from concurrent.futures.process import BrokenProcessPool
 from dataclasses import dataclass
 from typing import Final
 
+from sim.engine import WorkerDied
 from sim.explore.engine import Engine
 from sim.explore.guided import starters
 from sim.explore.guided.search import Guide
@@ -83,18 +84,19 @@ def run(
     with the progress several times a second, `record` with the result of each seed in the summary, in the order of the seeds.
     After a KeyboardInterrupt, or if a worker process dies, the summary covers the seeds that have finished.
 
-    Raises OtherSources if a worker runs other code than this process, and SubjectError or FaultError if the request is
-    invalid."""
+    Raises EngineError or OtherSources if a worker cannot run the code of this process, and SubjectError or FaultError if the
+    request is invalid."""
     running = _RunningCampaign(campaign, engine, watch, record)
     try:
         running.run()
     except KeyboardInterrupt:
         running.gather()
-    except BrokenProcessPool:
-        low = campaign.first + running.summary.seeds
-        running.summary.died = (
-            f"a worker process died (out of memory?); all seeds below {low} were run. Fewer --jobs need less memory"
-        )
+    except BrokenProcessPool as error:
+        done = f"all seeds below {campaign.first + running.summary.seeds} were run"
+        if isinstance(error, WorkerDied):
+            running.summary.died = f"{error}; {done}"
+        else:
+            running.summary.died = f"a worker process died (out of memory?); {done}. Fewer --jobs need less memory"
         running.take_finished()
     if running.guide is not None:
         running.summary.kept = running.guide.finish()

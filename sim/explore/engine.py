@@ -12,12 +12,13 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, ProcessPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from sim import native
 from sim.engine import EngineError as EngineError
 from sim.engine import connected
-from sim.explore import spawned
+from sim.explore import spawned, worker
 from sim.explore.request import Request
 from sim.explore.sources import fingerprint
 
@@ -73,8 +74,9 @@ def processes(jobs: int, request: Request, method: str = "") -> Iterator[Engine]
 
 @contextlib.contextmanager
 def cluster(address: str, request: Request) -> Iterator[Engine]:
-    """Connect to a dask.distributed cluster. `address`: that of its scheduler. Raises EngineError."""
-    with connected(address) as (executor, threads):
+    """Connect to a dask.distributed cluster. `address`: that of its scheduler. The workers get the request's own modules.
+    Raises EngineError."""
+    with connected(address, modules=request.modules(), begin=partial(worker.begin_remote, request)) as (executor, threads):
         yield Engine(executor, threads, fingerprint(request.modules()), lambda: None, f"{threads} workers at {address}")
 
 

@@ -3,10 +3,10 @@ equal."""
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import importlib.util
 from collections.abc import Sequence
-from pathlib import Path
 
 from sim.engine import LOADED
 
@@ -24,7 +24,10 @@ def fingerprint(modules: Sequence[str] = ()) -> str:
             spec = importlib.util.find_spec(name)
         except (ImportError, ValueError):
             spec = None
-        origin = Path(spec.origin) if spec is not None and spec.origin is not None else None
-        source = origin.read_bytes() if origin is not None and origin.is_file() else b""
+        source = b""
+        # Ask the loader, because a module that was sent to a worker has no file there.
+        if spec is not None and spec.has_location and (read := getattr(spec.loader, "get_data", None)):
+            with contextlib.suppress(OSError):
+                source = read(spec.origin)
         digest.update(name.encode() + b"\0" + source + b"\0")
     return digest.hexdigest()[:16]

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from sim.explore.request import Request, play, prepare
+from sim.explore.request import Request, check, play, prepare
 from sim.explore.sources import OtherSources, fingerprint
 from sim.explore.time_limit import Hung, limited
 from sim.virtual.plan import Plan
@@ -44,11 +44,11 @@ class Batch:
 
 _stop: Event | None = None
 _own_process = False
-"""Whether `begin` has prepared this process. If not, it is a dask worker or the main process."""
+"""Whether `begin` has prepared this process. If not, it is the main process."""
 _one_at_a_time: Final = threading.Lock()
 
 
-def begin(stop: Event, request: Request) -> None:
+def begin(stop: Event | None, request: Request) -> None:
     """Prepare a worker process for batches with the options `request`. Once `stop` is set, batches end after their current
     seed."""
     global _stop, _own_process
@@ -62,6 +62,13 @@ def begin(stop: Event, request: Request) -> None:
     gc.collect()
     gc.freeze()
     gc.disable()
+
+
+def begin_remote(request: Request) -> None:
+    """Like `begin`, on another machine. Raises SubjectError or FaultError if this machine lacks something that the request needs;
+    in a run, that would look like a failure of the seed."""
+    check(request)
+    begin(None, request)
 
 
 def run_batch(request: Request, runs: Sequence[int | Plan], code: str = "") -> Batch:
@@ -91,8 +98,8 @@ def run_batch(request: Request, runs: Sequence[int | Plan], code: str = "") -> B
 
 
 def run_seed(request: Request, seed: int) -> Result:
-    """Draw the plan of a seed, run it and return the result. The run is abandoned after `LIMIT_S`, which only works in the main
-    thread of a process."""
+    """Draw the plan of a seed, run it and return the result. The run is abandoned after `LIMIT_S`. That works only in the main
+    thread of a process, which is where both engines run their batches."""
     return run_plan(request, request.plan(seed))[0]
 
 

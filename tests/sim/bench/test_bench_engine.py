@@ -77,7 +77,7 @@ def test_two_threads_of_a_worker_measure_one_after_the_other_and_name_their_mach
 def test_workers_with_other_sources_are_refused(
     arguments: tuple[str, ...], scheduler: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sim.engine.LOADED", "other")
+    monkeypatch.setattr("sim.engine.sources.LOADED", "other")
     done = bench(*arguments, "--engine", scheduler)
     assert done.exit_code == 2, done.output
     assert "bring it to the same commit" in done.stderr

@@ -6,6 +6,7 @@ from __future__ import annotations
 import sys
 import warnings
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -21,6 +22,22 @@ from sim.explore.swarm import Options
 pytestmark = pytest.mark.process
 
 CAMPAIGN = Campaign(Request(Options(nodes=3, clients=2)), 6, first=200)
+ENDLESS = """
+import time
+from sim.explore import worker
+from sim.oracles.oracle import Oracle
+
+worker.LIMIT_S = 0.5
+
+class Endless(Oracle):
+    name = "endless"
+
+    def applied(self, host, index, chain):
+        end = time.monotonic() + 20
+        while time.monotonic() < end:
+            pass
+        raise TimeoutError("nothing has stopped this run")
+"""
 
 
 def quiet(_now: Any) -> None:
@@ -69,6 +86,16 @@ def test_a_cluster_whose_workers_run_other_code_is_refused(scheduler: str) -> No
             run(CAMPAIGN, engine, quiet)
 
 
+@pytest.mark.filterwarnings("default")
+def test_the_time_limit_works_on_a_cluster(scheduler: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "endless.py").write_text(ENDLESS)
+    monkeypatch.syspath_prepend(tmp_path)
+    campaign = Campaign(Request(Options(oracles=("endless:Endless",))), 1)
+    with engines.cluster(scheduler, campaign.request) as engine:
+        [failure] = run(campaign, engine, quiet).failures
+    assert (failure.oracle, failure.text) == ("hangs", "the run was stopped after 0.5 s of processor time")
+
+
 def test_the_error_without_the_optional_extra_names_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "distributed", None)
     with pytest.raises(EngineError, match="extra `cluster`"), engines.cluster("tcp://127.0.0.1:1", Request()):
@@ -79,6 +106,6 @@ def test_the_error_without_the_optional_extra_names_it(monkeypatch: pytest.Monke
 @pytest.mark.filterwarnings("default")
 def test_an_address_where_no_scheduler_answers_is_refused(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("distributed", reason="the optional extra `cluster` is not installed")
-    monkeypatch.setattr("sim.engine.PATIENCE", "300ms")
+    monkeypatch.setattr("sim.engine.client.PATIENCE", "300ms")
     with pytest.raises(EngineError, match="no scheduler answers"), engines.cluster(address, Request()):
         pass
