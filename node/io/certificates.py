@@ -184,6 +184,11 @@ def issue_node(
 
     `hosts`: names and addresses that HTTP clients use for the node. Peers and this project's own client check the node's name
     instead. Raises CertificateError if the files exist, or if the authority is missing or belongs to another cluster."""
+    return _issue(ca_folder, out_folder, Identity("node", cluster, node), host_names(node, hosts), days, not_before)
+
+
+def host_names(node: str, hosts: Sequence[str]) -> list[x509.GeneralName]:
+    """Returns a node's host names and addresses in the form for a certificate. Raises CertificateError."""
     names: list[x509.GeneralName] = []
     for host in hosts:
         try:
@@ -193,7 +198,7 @@ def issue_node(
                 names.append(x509.DNSName(host))
             except ValueError as error:
                 raise CertificateError(f"host {host!r} of node {node}: {error}") from None
-    return _issue(ca_folder, out_folder, Identity("node", cluster, node), names, days, not_before)
+    return names
 
 
 def issue_client(

@@ -11,6 +11,7 @@ that matches the certificate.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -38,9 +39,11 @@ def renew_authority(folder: Path, cluster: str, needed_until: datetime) -> bool:
 
 
 def renew(
-    authority_folder: Path, certificate: Path, key: Path, *, days: float, revoked_until: int | None = None
-) -> CertificateInfo:
-    """Renew a node's or client's certificate for `days` from now. Returns a description of the new one.
+    authority_folder: Path, certificate: Path, key: Path, *, days: float, revoked_until: int | None = None,
+    more_hosts: Sequence[str] = (),
+) -> CertificateInfo:  # fmt: skip
+    """Renew a node's or client's certificate for `days` from now. Returns a description of the new one. `more_hosts`:
+    names that it gets in addition to those that it has.
 
     `revoked_until`: certificates of this name are revoked if their validity began at or before this time (Unix seconds). None: no
     certificate of this name is revoked. The new certificate becomes valid only after that time. If the old one is revoked, the
@@ -65,6 +68,7 @@ def renew(
         for name in current.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         if not isinstance(name, x509.UniformResourceIdentifier)
     ]
+    names += certificates.host_names(old.name, [host for host in more_hosts if host not in old.hosts])
     identity = Identity(old.kind, old.cluster, old.name)
     fresh = certificates.sign(authority, identity, names, private.public_key(), start, end)
     if new_key:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 import shutil
 import sys
 from collections.abc import Mapping, Sequence
@@ -18,6 +19,7 @@ from node.io.config import Address, Member
 from node.io.durable_file import replace
 from node.journal_reader import segment_name
 from sim.local.deployment import CONFIG, CREDENTIALS, README, Deployment, copy_program, fill
+from sim.local.folder import ClusterError
 
 NAME: Final = "ridethrough"
 """Name of the StatefulSet and of the service that gives each pod a host name."""
@@ -25,6 +27,9 @@ PROBE: Final = "probe"
 """Name of the client that asks whether a node is ready."""
 SECRETS, FIRST_START, MANIFESTS = "secrets.json", "first-start.json", "ridethrough.yaml"
 DATA: Final = "/var/lib/ridethrough"
+NAMESPACE, CLUSTER_DOMAIN = "default", "cluster.local"
+"""What Kubernetes uses unless it is told otherwise."""
+_LABEL: Final = r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
 _USER: Final = 10001
 """User and group of the process in a pod."""
 _NODE_FILES: Final = (CONFIG, *CREDENTIALS, "probe.pem", "probe-key.pem")
@@ -37,15 +42,32 @@ def members(count: int, port: int) -> tuple[Member, ...]:
     return tuple(Member(name, name, Address(f"{name}.{NAME}", port)) for name in names)
 
 
-class Kubernetes:
-    """The nodes are the pods of a StatefulSet. `image`: name of the container image, which the operator builds."""
+def dns_names(pod: str, namespace: str | None, domain: str | None, had: Sequence[str] = ()) -> list[str]:
+    """Return all forms of the pod's name and of the name of the service for HTTP. A certificate must list each, because a
+    wildcard cannot stand for the namespace. `namespace`, `domain`: if None, the latest among the names that the pod `had`, or
+    else the default. Raises ClusterError."""
+    known = [found.groups() for name in had if (found := re.fullmatch(rf"{NAME}-http\.([^.]+)\.svc\.(.+)", name))]
+    usual_namespace, usual_domain = known[-1] if known else (NAMESPACE, CLUSTER_DOMAIN)
+    namespace = usual_namespace if namespace is None else namespace
+    domain = usual_domain if domain is None else domain.removesuffix(".")
+    if not re.fullmatch(_LABEL, namespace):
+        raise ClusterError(f"--namespace {namespace!r}: give at most 63 lower-case letters, digits and inner dashes")
+    if not re.fullmatch(rf"{_LABEL}(\.{_LABEL})*", domain):
+        raise ClusterError(f"--cluster-domain {domain!r}: give a DNS name in lower case, such as {CLUSTER_DOMAIN}")
+    endings = ("", f".{namespace}", f".{namespace}.svc", f".{namespace}.svc.{domain}")
+    return [name + ending for name in (f"{pod}.{NAME}", f"{NAME}-http") for ending in endings]
 
-    def __init__(self, image: str) -> None:
-        self.image = image
+
+class Kubernetes:
+    """The nodes are the pods of a StatefulSet. `image`: name of the container image, which the operator builds. `namespace`,
+    `domain`: where the pods will run, and the DNS domain of that Kubernetes cluster; None: the default."""
+
+    def __init__(self, image: str, namespace: str | None = None, domain: str | None = None) -> None:
+        self.image, self.namespace, self.domain = image, namespace, domain
 
     def hosts(self, member: Member) -> Sequence[str]:
         """Return the names by which HTTP clients reach the pod: its own name, that of the service for HTTP, and local ones."""
-        return (member.address.host, f"{NAME}-http", "localhost", "127.0.0.1")
+        return (*dns_names(member.id, self.namespace, self.domain), "localhost", "127.0.0.1")
 
     def settings(self, member: Member) -> Mapping[str, Any]:
         """Return the setting `data`: the folder for the node's data. It is not the root of the pod's volume, because some file
@@ -67,7 +89,7 @@ class Kubernetes:
         write_secrets(folder, [member.id for member in deployment.members])
         (folder / FIRST_START).write_text(json.dumps(first_start(deployment), indent=1), encoding="utf-8")
         (folder / MANIFESTS).write_text(manifests(deployment, self.image), encoding="utf-8")
-        (folder / README).write_text(_readme(deployment, self.image), encoding="utf-8")
+        (folder / README).write_text(_readme(deployment, self.image, self.namespace), encoding="utf-8")
 
 
 def write_secrets(folder: Path, nodes: Sequence[str]) -> None:
@@ -115,7 +137,8 @@ USER {_USER}
 """
 
 
-def _readme(deployment: Deployment, image: str) -> str:
+def _readme(deployment: Deployment, image: str, namespace: str | None) -> str:
+    kubectl = f"kubectl -n {namespace}" if namespace else "kubectl"
     return f"""\
 The cluster {deployment.cluster}.
 
@@ -123,18 +146,22 @@ Build the image, and make it available to Kubernetes:
 
     docker build -t {image} image && docker push {image}
 
-Then start the cluster. Clients must run in the same namespace.
+Then start the cluster:
 
-    kubectl apply -f {SECRETS} -f {FIRST_START} -f {MANIFESTS}
-    kubectl rollout status statefulset/{NAME}
-    kubectl delete configmap {NAME}-first-start
+    {kubectl} apply -f {SECRETS} -f {FIRST_START} -f {MANIFESTS}
+    {kubectl} rollout status statefulset/{NAME}
+    {kubectl} delete configmap {NAME}-first-start
 
 The last command is important. Without it, a node whose volume is lost would start with an empty journal. It has forgotten its
 votes, so the cluster could lose acknowledged writes.
 
+HTTP clients use https://{NAME}-http.{namespace or NAMESPACE}.svc:{deployment.http_port}.
+If the pods run in another namespace, add its names to the certificates: renew them as below, with --namespace.
+Clients of the binary protocol must run in the pods' namespace.
+
 Certificates expire after two years. `ridethrough cluster certificates renew --folder` with this folder renews them. Then run:
 
-    kubectl apply -f {SECRETS} && kubectl rollout restart statefulset/{NAME}
+    {kubectl} apply -f {SECRETS} && {kubectl} rollout restart statefulset/{NAME}
 
 {MANIFESTS}   has no secrets, and may be changed and kept in a repository.
 {SECRETS}       has the keys of all nodes.

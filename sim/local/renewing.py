@@ -79,8 +79,9 @@ def first_end(folder: Path) -> str:
     return f"first certificate to expire: {first['name']}, {when}{advice}"
 
 
-def renew(folder: Path, names: Sequence[str] = ()) -> dict[str, Any]:
+def renew(folder: Path, names: Sequence[str] = (), namespace: str | None = None, domain: str | None = None) -> dict[str, Any]:
     """Renew the certificates of nodes and clients (default: all). Also renews the authority's if it could expire before them.
+    Pods in Kubernetes get the names that they lack; for `namespace` and `domain`, see `kubernetes.dns_names`.
 
     Returns `renewed` (entries as in `certificates_of`), `authority` (whether the authority's certificate was renewed), and
     `elsewhere` (whether the nodes run on other machines, to which the files must be copied).
@@ -90,14 +91,24 @@ def renew(folder: Path, names: Sequence[str] = ()) -> dict[str, Any]:
     wanted = [_find(name, holders) for name in names] or list(holders)
     places = list(holders)
     authority = cluster.folder / "ca"
+    pods = cluster.nodes if (cluster.folder / kubernetes.SECRETS).exists() else ()
+    if not pods and (namespace is not None or domain is not None):
+        raise ClusterError(f"--namespace and --cluster-domain are for Kubernetes, but {folder} has no {kubernetes.SECRETS}")
     try:
+        hosts = {
+            name: kubernetes.dns_names(pod, namespace, domain, certificates.inspect(holders[name]).hosts)
+            for pod in pods
+            if (name := f"node/{pod}") in wanted
+        }
         revoked = _revoked(cluster)
         needed = certificates.clock() + timedelta(days=LONGEST_DAYS)
         authority_renewed = renewal.renew_authority(authority, cluster.cluster, needed)
         for name in dict.fromkeys(wanted):
             path = holders[name]
             days = certificates.days_of(places.index(name), len(places))
-            renewal.renew(authority, path, path.with_name(KEY), days=days, revoked_until=revoked.get(name))
+            renewal.renew(
+                authority, path, path.with_name(KEY), days=days, revoked_until=revoked.get(name), more_hosts=hosts.get(name, ())
+            )
         renewed = [_entry(name, holders[name], revoked) for name in dict.fromkeys(wanted)]
     except CertificateError as error:
         raise ClusterError(str(error), FAILED) from None

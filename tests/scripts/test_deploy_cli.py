@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import re
 import shutil
+import ssl
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -18,7 +20,7 @@ from real_node import RealNode, wait_until
 from script_inside import run_inside
 
 from node import kv
-from node.io import client_file, config_file
+from node.io import certificates, client_file, config_file
 from node.io.client_file import ClusterAddress
 from node.io.client_sync import SyncClient
 from node.io.client_types import NotDone
@@ -218,6 +220,66 @@ def test_the_manifests_fit_together(in_pods: Path, manifests: dict[str, Any]) ->
     assert {port["containerPort"] for port in node["ports"]} == {config.listen.port, config.http.port if config.http else 0}
 
 
+def is_accepted(folder: Path, pod: str, name: str) -> bool:
+    """Whether an HTTP client that asks for this host name accepts the certificate that the pod gets from the Secret."""
+    secret = json.loads((folder / "secrets.json").read_text(encoding="utf-8"))["stringData"]
+    (folder / "served.pem").write_text(secret[f"{pod}.cert.pem"] + secret[f"{pod}.key.pem"], encoding="utf-8")
+    serving = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    serving.load_cert_chain(folder / "served.pem")
+    asking = ssl.create_default_context(cafile=folder / "clients" / "default" / "ca.pem")
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client, server = asking.wrap_bio(down, up, server_hostname=name), serving.wrap_bio(up, down, server_side=True)
+    for side in (client, server):
+        with contextlib.suppress(ssl.SSLWantReadError):
+            side.do_handshake()
+    try:
+        client.do_handshake()
+    except ssl.SSLCertVerificationError:
+        return False
+    return True
+
+
+def answers_in(folder: Path, namespace: str, domain: str = "cluster.local") -> bool:
+    endings = ("", f".{namespace}", f".{namespace}.svc", f".{namespace}.svc.{domain}")
+    names = [name + ending for name in ("ridethrough-1.ridethrough", "ridethrough-http") for ending in endings]
+    return all(is_accepted(folder, "ridethrough-1", name) for name in names)
+
+
+def renew(folder: Path, *options: str, code: int = 0) -> str:
+    done = run_inside("cluster.py", "certificates", "renew", *options, "--folder", str(folder))
+    assert done.returncode == code, done.stderr
+    return done.stderr
+
+
+def test_a_pod_is_accepted_under_its_names_in_kubernetes_also_after_a_renewal(tmp_path: Path) -> None:
+    folder = tmp_path / "pods"
+    deploy(folder, "--to", "kubernetes", "--image", IMAGE, "--namespace", "shop", "--cluster-domain", "k8s.example")
+    assert answers_in(folder, "shop", "k8s.example")
+    assert "kubectl -n shop apply" in (folder / "README.txt").read_text(encoding="utf-8")
+    before = certificates.inspect(folder / "nodes" / "ridethrough-1" / "cert.pem").hosts
+    renew(folder)
+    assert certificates.inspect(folder / "nodes" / "ridethrough-1" / "cert.pem").hosts == before
+    assert not is_accepted(folder, "ridethrough-1", "ridethrough-0.ridethrough.shop.svc")
+    assert not answers_in(folder, "feed", "k8s.example")
+    renew(folder, "--namespace", "feed")
+    assert answers_in(folder, "feed", "k8s.example")
+    assert answers_in(folder, "shop", "k8s.example")
+
+
+def test_a_renewal_adds_the_names_that_an_older_certificate_lacks(in_pods: Path, on_hosts: Path, tmp_path: Path) -> None:
+    folder = Path(shutil.copytree(in_pods, tmp_path / "pods"))
+    assert answers_in(folder, "default")
+    home = folder / "nodes" / "ridethrough-1"
+    cluster = certificates.inspect(home / "cert.pem").cluster
+    for name in ("cert.pem", "key.pem"):
+        (home / name).unlink()
+    certificates.issue_node(folder / "ca", home, cluster, "ridethrough-1", ("ridethrough-1.ridethrough", "ridethrough-http"))
+    renew(folder)
+    assert answers_in(folder, "default")
+    assert "--namespace 'My Shop'" in renew(folder, "--namespace", "My Shop", code=2)
+    assert "are for Kubernetes" in renew(on_hosts, "--namespace", "shop", code=2)
+
+
 def test_a_pod_gets_an_empty_journal_at_the_first_start_and_never_again(manifests: dict[str, Any], tmp_path: Path) -> None:
     """Runs the script of the init container, with folders in place of the volumes."""
     pod = manifests["StatefulSet/ridethrough"]["spec"]["template"]["spec"]
@@ -263,6 +325,9 @@ def test_a_pod_gets_an_empty_journal_at_the_first_start_and_never_again(manifest
         ("--to systemd --host 10.0.0.1=A --protocol bft", "is for Raft only"),
         ("--to kubernetes", "give the name of the container image"),
         ("--to kubernetes --image x --host 10.0.0.1=A", "--host is for"),
+        ("--to kubernetes --image x --namespace a.b", "--namespace 'a.b': give at most 63"),
+        ("--to kubernetes --image x --cluster-domain a..b", "give a DNS name"),
+        ("--to systemd --host 10.0.0.1=A --namespace a", "--namespace and --cluster-domain are for"),
         ("--to nomad", "'nomad' is not one of"),
     ],
 )

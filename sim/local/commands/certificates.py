@@ -32,13 +32,15 @@ def certificates(folder: Path) -> dict[str, Any] | None:
 
 @certificates.command()
 @click.argument("names", nargs=-1, metavar="[NODE|CLIENT]...")
+@click.option("--namespace", help="Kubernetes: add the names that the pods have in this namespace.")
+@click.option("--cluster-domain", help="Kubernetes: add the names that the pods have in this DNS domain.")
 @common
-def renew(names: tuple[str, ...], folder: Path) -> dict[str, Any]:
+def renew(names: tuple[str, ...], namespace: str | None, cluster_domain: str | None, folder: Path) -> dict[str, Any]:
     """Renew certificates, by default all. Names and keys stay, so the sessions of clients continue; a revoked node or client gets
     a new key.
 
     The certificate of the cluster's authority is also renewed, with the same key, if it would expire before the others."""
-    result = renewing.renew(folder, names)
+    result = renewing.renew(folder, names, namespace, cluster_domain)
     show(tables.certificate_table(result["renewed"]))
     if result["authority"]:
         say("The authority's certificate was renewed too. If other machines use this cluster, copy ca.pem to them.")

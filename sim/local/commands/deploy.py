@@ -30,6 +30,8 @@ NODES: Final = 3
 )
 @click.option("--nodes", type=click.IntRange(1, MAX_NODES), help=f"kubernetes: number of nodes  [default: {NODES}]")
 @click.option("--image", help="kubernetes: name of the container image, which you build from the folder `image`.")
+@click.option("--namespace", help=f"kubernetes: the pods' namespace, for certificates  [default: {kubernetes.NAMESPACE}]")
+@click.option("--cluster-domain", help=f"kubernetes: its DNS domain, for certificates  [default: {kubernetes.CLUSTER_DOMAIN}]")
 @click.option("--machine", type=click.Choice(MACHINES), default=MACHINES[0], show_default=True, help="State machine.")
 @click.option("--port", type=click.IntRange(1, 65535), default=7101, show_default=True, help="Port for nodes and clients.")
 @click.option("--http-port", type=click.IntRange(1, 65535), default=8101, show_default=True, help="Port for HTTP.")
@@ -37,7 +39,7 @@ NODES: Final = 3
 @common
 def deploy(
     target: Path, platform: str, hosts: tuple[str, ...], nodes: int | None, image: str | None, machine: str, port: int,
-    http_port: int, protocol: str, folder: Path,
+    http_port: int, protocol: str, folder: Path, namespace: str | None, cluster_domain: str | None,
 ) -> dict[str, Any]:  # fmt: skip
     """Create the files of a new cluster on several machines: for each node a folder to copy to its host, or manifests for
     Kubernetes. Raft only.
@@ -49,6 +51,8 @@ def deploy(
     if platform == SYSTEMD:
         if nodes is not None or image is not None:
             raise ClusterError("--nodes and --image are for `--to kubernetes`; with systemd, give a --host for each node")
+        if namespace is not None or cluster_domain is not None:
+            raise ClusterError("--namespace and --cluster-domain are for `--to kubernetes`")
         if not hosts:
             raise ClusterError("give a --host for each node, such as --host 10.0.0.1=A --host 10.0.0.2=B --host 10.0.0.3=C")
         runs, members = systemd.Systemd(), deployment.read_hosts(hosts, port)
@@ -57,7 +61,7 @@ def deploy(
             raise ClusterError("--host is for `--to systemd`; Kubernetes chooses the hosts, so give --nodes")
         if not image:
             raise ClusterError("give the name of the container image, such as --image registry.example.org/ridethrough:1")
-        runs, members = kubernetes.Kubernetes(image), kubernetes.members(nodes or NODES, port)
+        runs, members = kubernetes.Kubernetes(image, namespace, cluster_domain), kubernetes.members(nodes or NODES, port)
     made, warnings = deployment.create(target, members, runs, machine=machine, http_port=http_port)
     say(f"{target}: cluster {made.cluster} with {len(members)} node{'s' * (len(members) > 1)}")
     for member in members if platform == SYSTEMD else ():
