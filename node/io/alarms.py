@@ -1,4 +1,4 @@
-"""Alarms: conditions that an operator should learn of before users notice.
+"""Alarms: conditions that an operator should learn of.
 
 Each alarm compares one metric of a node with a bound. Three programs use this list: drills (rehearsals of failures), which report
 how early each alarm was raised; `ridethrough cluster status`; and Prometheus, whose rules are generated from it

@@ -86,6 +86,7 @@ class Metrics:
             ProcessCollector(registry=self.registry)
         info = self._gauge("server_info", "Which node this is; always 1", ("node", "cluster"))
         info.labels(node, cluster).set(1)
+        self._node = node
         self._lock = threading.Lock()
         self._children: dict[tuple[Any, ...], Any] = {}
         self._leader: tuple[str, int] | None = None
@@ -93,6 +94,7 @@ class Metrics:
         self._leader_changes = self._counter("server_leader_changes_seen", "How often this node learnt of another leader or term")
         self._events = self._counter("server_events", "Events of the log, by name", ("event",))
         self._diverged = self._counter("server_divergences", "State digests that differed from the majority's")
+        self._own_diverged = self._counter("server_own_divergences", "Digests of this node that differed from the majority's")
         self._slow_turns = self._counter("server_slow_turns", "Turns longer than 50 ms, by what took the most time", ("part",))
         self._fsync = self._histogram("disk_wal_fsync_duration_seconds", "Time of an fsync of the journal", FSYNC_BUCKETS)
         self._snapshot_bytes = self._gauge("disk_snapshot_bytes", "Size of the newest snapshot")
@@ -164,6 +166,8 @@ class Metrics:
             self._snapshot_bytes.set(fields.get("bytes", 0))
         elif name == "diverged":
             self._diverged.inc()
+            if fields.get("node") == self._node:
+                self._own_diverged.inc()
 
     def query(self, via: str, consistency: str, outcome: str, seconds: float) -> None:
         """Record a query that was answered or refused. `via`: the interface, always `http` at present. `outcome`: `ok`,

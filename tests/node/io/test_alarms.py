@@ -20,7 +20,8 @@ CALM: dict[str, Any] = {
     "role": "leader", "leader": "n1", "term": 3, "age_us": 120_000, "silent": [], "missed": [], "spare": 1,
     "storage_stalled": False, "tier": "fresh",
     "quarantined": None, "disk_scarce": False, "certificates": {"own": 90, "authority": 900}, "on_battery": False,
-    "match_index": {"n2": 5, "n3": 5}, "disk_free_bytes": 1 << 40, "commands_applied": 7,
+    "match_index": {"n2": 5, "n3": 5}, "disk_free_bytes": 1 << 40, "commands_applied": 7, "uptime_us": 9_000_000,
+    "rolled_back_from_index": 0, "conflict_index": 0,
 }  # fmt: skip
 WRONG: dict[str, dict[str, Any]] = {
     "OnBattery": {"on_battery": True},
@@ -32,6 +33,8 @@ WRONG: dict[str, dict[str, Any]] = {
     "StateIsStale": {"tier": "stale", "age_us": None},
     "DiskHangs": {"storage_stalled": True},
     "Diverged": {"quarantined": "digest differs"},
+    "DiskRolledBack": {"rolled_back_from_index": 9},
+    "CommittedEntriesLost": {"conflict_index": 9},
     "DiskNearlyFull": {"disk_scarce": True},
     "CertificateEnds": {"certificates": {"own": 13, "authority": 900}},
 }
@@ -87,8 +90,18 @@ def test_every_metric_of_rules_and_dashboard_is_one_that_a_node_shows() -> None:
     assert wanted <= shown
 
 
+needs_promtool = pytest.mark.skipif(not shutil.which("promtool"), reason="promtool comes with Debian's package prometheus")
+
+
+def promtool_passes(tests: list[dict[str, Any]], folder: Path) -> None:
+    file = folder / "test.yml"
+    file.write_text(json.dumps({"rule_files": [str(SHIPPED / monitoring.RULES)], "evaluation_interval": "5s", "tests": tests}))
+    done = subprocess.run(["promtool", "test", "rules", str(file)], capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
 @pytest.mark.slow
-@pytest.mark.skipif(not shutil.which("promtool"), reason="promtool comes with Debian's package prometheus")
+@needs_promtool
 def test_prometheus_raises_the_same_alarms_from_the_same_metrics(tmp_path: Path) -> None:
     """For each alarm, give Prometheus the metrics of a node with that problem. After two minutes this alarm must fire, and no
     other."""
@@ -112,7 +125,46 @@ def test_prometheus_raises_the_same_alarms_from_the_same_metrics(tmp_path: Path)
                 "promql_expr_test": [{**query, "exp_samples": [{"labels": "{}", "value": 1}]}],
             }
         )
-    file = tmp_path / "test.yml"
-    file.write_text(json.dumps({"rule_files": [str(SHIPPED / monitoring.RULES)], "tests": tests}))
-    done = subprocess.run(["promtool", "test", "rules", str(file)], capture_output=True, text=True, timeout=60, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
+    promtool_passes(tests, tmp_path)
+
+
+@pytest.mark.slow
+@needs_promtool
+@pytest.mark.parametrize(
+    ("happens", "shown", "alert"),
+    [
+        pytest.param(lambda metrics: metrics.fsync(0.6), [{}], "DiskHangs", id="a write hangs"),
+        pytest.param(lambda metrics: metrics.fsync(0.3), [{}], None, id="a write is slow"),
+        pytest.param(lambda metrics: metrics.event("diverged", {"node": "n1"}), [{}], "Diverged", id="the node diverges"),
+        pytest.param(lambda metrics: metrics.event("diverged", {"node": "n2"}), [{}], None, id="another node diverges"),
+        pytest.param(None, [{"uptime_us": 5}], "NodeUnreachable", id="a restart"),
+        pytest.param(None, [None, {}], "NodeUnreachable", id="the replica does not answer"),
+        pytest.param(None, [{"on_battery": True}, {}], "OnBattery", id="one scrape on battery"),
+        pytest.param(None, [{"term": term} for term in (4, 5, 6)], None, id="three elections"),
+        pytest.param(None, [{"term": term} for term in (4, 5, 6, 7)], "LeaderChangesOften", id="four elections"),
+    ],
+)
+def test_prometheus_reports_what_was_over_at_once_for_long_enough(happens, shown, alert, tmp_path: Path) -> None:
+    """Something `happens` between two scrapes, and the next ones see the changes of the status in `shown`, of which the last
+    stays. 40 s later, when Alertmanager has notified, the alert must still fire. In the end, none does."""
+    metrics = Metrics("n1", "c", process=False)
+    scrapes = []
+    for number in range(90):
+        metrics.fsync(0.001)
+        if number == 4 and happens:
+            happens(metrics)
+        change = {} if number < 4 else shown[min(number - 4, len(shown) - 1)]
+        metrics.update({} if change is None else {**CALM, **change})
+        lines = [line.rsplit(" ", 1) for line in metrics.render().decode().splitlines() if not line.startswith("#")]
+        scrapes.append({"up": "1", **dict(lines)})
+    series = []
+    for name in scrapes[0]:
+        metric, _, labels = name.rstrip("}").partition("{")
+        values = " ".join(scrape.get(name, "stale") for scrape in scrapes)
+        series.append({"series": f'{metric}{{job="{monitoring.JOB}",instance="n1",{labels}}}', "values": values})
+    firing = 'count by (alertname) (ALERTS{alertstate="firing"})'
+    checks = [
+        {"expr": firing, "eval_time": at, "exp_samples": [{"labels": f'{{alertname="{name}"}}', "value": 1}] if name else []}
+        for at, name in (("15s", None), ("60s", alert), ("440s", None))
+    ]
+    promtool_passes([{"interval": "5s", "input_series": series, "promql_expr_test": checks}], tmp_path)

@@ -28,6 +28,8 @@ STATUS: dict[str, Any] = {
     "first_index": 5,
     "last_index": 122,
     "lost_up_to_index": 0,
+    "rolled_back_from_index": 0,
+    "conflict_index": 0,
     "digest_agreed_index": None,
     "age_us": 250_000,
     "tier": "fresh",
