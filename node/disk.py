@@ -82,7 +82,15 @@ class Truncate:
     reserve: int = 0
 
 
-Op = Create | Reserve | Append | Sync | SyncDirectory | Rename | Remove | Truncate
+@dataclass(slots=True)
+class Reload:
+    """Let later reads of a file return what the disk has. What an earlier process has left unsynced is written first. What a
+    failed fsync has lost disappears, although the kernel may have shown it until now."""
+
+    name: str
+
+
+Op = Create | Reserve | Append | Sync | SyncDirectory | Rename | Remove | Truncate | Reload
 
 JOURNAL: Final = 0
 """Lane of journal writes: short jobs. Replies wait until they are done."""

@@ -7,13 +7,17 @@ does not start."""
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
 
 from consensus.core import Core, SnapshotMeta
 from node import snapshot
-from node.disk import Disk
-from node.journal import Journal, Recovered
+from node.disk import Disk, Reload
+from node.journal import SPARE, Journal, Recovered
 from node.segment import Identity
 from node.snapshot import SnapshotCorrupt
+
+_IN_USE: Final = ("journal-", "snapshot-", SPARE, snapshot.SPARE)
+"""Prefixes of the files whose bytes a node reads or overwrites. Archived segments are not among them."""
 
 
 @dataclass(slots=True)
@@ -30,6 +34,9 @@ class DiskContents:
 def read_disk(disk: Disk, identity: Identity, core: Core, archive: bool, reserve: int) -> DiskContents:
     """Read the files of a node, and remove an incomplete write at the end of the journal. `core`: the core that will use them.
     `archive`, `reserve`: see `Journal.open`. Raises JournalError, SnapshotError or DiskError if the files cannot be used."""
+    # The last process may have ended at a failed fsync. If this one believed the kernel's cache, it would acknowledge writes
+    # behind a hole.
+    disk.perform([Reload(name) for name in disk.names() if name.startswith(_IN_USE)])
     heals = hasattr(core, "recover_damaged")
     journal, recovered = Journal.open(disk, identity, archive, reserve, heals)
     notes: list[str] = []

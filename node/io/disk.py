@@ -26,6 +26,7 @@ from node.disk import (
     DiskError,
     NoSpace,
     Op,
+    Reload,
     Remove,
     Rename,
     Reserve,
@@ -34,6 +35,7 @@ from node.disk import (
     Truncate,
     written_bytes,
 )
+from node.io import page_cache
 from node.io.durability_marks import NAME, Marks
 from node.io.durable_file import sync_folder
 
@@ -95,6 +97,7 @@ class FileDisk:
             Rename: self._rename,
             Remove: self._remove,
             Truncate: self._truncate,
+            Reload: self._reload,
         }
         if not folder.is_dir():
             self._call("mkdir", ".", folder.mkdir, 0o777, True, True)
@@ -335,6 +338,14 @@ class FileDisk:
         file.synced = end
         if self._marks is not None:
             self._write_mark(op.name, self._marks.synced, op.name, end, size)
+
+    def _reload(self, op: Reload) -> None:
+        if not self._call("fdatasync", op.name, page_cache.drop, self._path(op.name)):
+            problem = (
+                "the kernel shows bytes that are not on the disk, and keeps them because another process has mapped the file; "
+                "end that process or reboot"
+            )
+            raise self._fail("posix_fadvise", op.name, OSError(errno.EBUSY, problem))
 
     def _truncate(self, op: Truncate) -> None:
         file = self._file(op.name)

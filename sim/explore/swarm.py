@@ -13,6 +13,7 @@ from typing import Final
 
 from consensus.hashing import BLAKE3, SHA256
 from consensus.quorum import most_witnesses
+from sim.explore.disk_variants import with_process_restarts
 from sim.faults.fault import Fault
 from sim.faults.kind import FaultError, Terrain
 from sim.oracles.raft_quorums import can_commit, voters_of
@@ -132,7 +133,7 @@ def draw(seed: int, options: Options = Options(), mixed_share: float = MIXED_SHA
         coded=rng.random() < 0.06,
         over_budget=options.over_budget,
     )
-    plan = _with_shortcuts(plan)
+    plan = with_process_restarts(_with_shortcuts(plan))
     if options.themes:
         return _themed(plan, rng, terrain, Themes(1.0, tuple(map(subjects.theme, options.themes))))
     all_faults = _all_faults(options, nodes)

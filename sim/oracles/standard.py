@@ -268,9 +268,19 @@ class ResultsFitIntoMemory(Oracle):
 
 
 class UndamagedStart(Oracle):
-    """A node starts if its disk was not damaged."""
+    """A node starts if its disk was not damaged, and it starts from what the disk has."""
 
     name = "recovery"
+
+    def recovered(self, host: Host, records: Sequence[Record]) -> None:
+        for name in host.disk.listing():
+            for hole in host.disk.file(name).holes:
+                if hole.clean and hole.counted:
+                    self.violated(
+                        f"{host.name} takes bytes {hole.start} to {hole.stop} of {name} for durable, but their fsync has failed, "
+                        "and only the kernel's cache has them",
+                        host.name,
+                    )
 
     def lost(self, host: Host, why: str) -> None:
         if host.name not in self.world.excused:

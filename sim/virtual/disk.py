@@ -15,7 +15,7 @@ from functools import partial
 from random import Random
 from typing import Any, Final, Protocol
 
-from node.disk import Append, Create, DiskError, NoSpace, Op, Remove, Rename, Reserve, Sync, SyncDirectory, Truncate
+from node.disk import Append, Create, DiskError, NoSpace, Op, Reload, Remove, Rename, Reserve, Sync, SyncDirectory, Truncate
 from sim.virtual.disk_file import File, Hole, Pending
 from sim.virtual.unsynced_bytes import FATES, PowerLoss, lose, overlay, undone
 
@@ -245,6 +245,7 @@ class MemoryDisk:
             Rename: self._rename,
             Remove: self._remove,
             Truncate: self._truncate,
+            Reload: self._reload,
         }
         for condition in self._conditions:
             for kind in condition.ops:
@@ -258,7 +259,7 @@ class MemoryDisk:
     def _refuse(self, op: Op, name: str, problem: str) -> DiskError:
         return self.failure(type(op).__name__.lower(), name, problem)
 
-    def _missing(self, op: Append | Sync | Truncate) -> DiskError:
+    def _missing(self, op: Append | Sync | Truncate | Reload) -> DiskError:
         return self._refuse(op, _checked(op.name), "ENOENT (no such file)")
 
     def _append(self, op: Append) -> None:
@@ -285,6 +286,17 @@ class MemoryDisk:
         if file.holes:
             self._acknowledge(op.name, file)
         self._dirty.pop(op.name, None)
+
+    def _reload(self, op: Reload) -> None:
+        file = self._files.get(op.name)
+        if file is None:
+            raise self._missing(op)
+        for hole in file.holes:
+            if hole.clean:
+                file.blank(hole.start, hole.stop)
+                self.bites["unwritten pages dropped"] += 1
+        file.holes = [hole for hole in file.holes if not hole.clean]
+        self._sync(Sync(op.name))
 
     def _acknowledge(self, name: str, file: File) -> None:
         """A sync has returned although some bytes were never written: record them as damaged."""

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any, Final
 
-from node.disk import Append, Create, NoSpace, Op, Remove, Rename, Reserve, Sync, SyncDirectory, Truncate
+from node.disk import Append, Create, NoSpace, Op, Reload, Remove, Rename, Reserve, Sync, SyncDirectory, Truncate
 from sim.virtual.disk import Handler, MemoryDisk
 from sim.virtual.disk_file import File, Hole
 from sim.virtual.unsynced_bytes import PAGE, SECTOR
@@ -125,10 +125,10 @@ class SyncError(DiskFault):
     succeeds without writing them. A failed fsync of a directory loses nothing: a later one can still make the creations, renames
     and removals of files durable.
 
-    `shows`: what reads of the lost pages return. `new`: the written data, until the power is cut (ext4, XFS). `old`: what is on
-    the disk (Btrfs). `either`: one of these, drawn each time."""
+    `shows`: what reads of the lost pages return. `new`: the written data, until a `Reload` or a power cut (ext4, XFS). `old`:
+    what is on the disk (Btrfs). `either`: one of these, drawn each time."""
 
-    ops = (Sync, SyncDirectory)
+    ops = (Sync, SyncDirectory, Reload)
 
     def __init__(
         self,
@@ -147,6 +147,9 @@ class SyncError(DiskFault):
     def perform(self, disk: MemoryDisk, onward: Handler, op: Any) -> None:
         directory = isinstance(op, SyncDirectory)
         name = "." if directory else op.name
+        if isinstance(op, Reload) and name in disk.listing() and disk.file(name).synced >= len(disk.file(name).data):
+            onward(op)  # it has nothing to write
+            return
         if not self.strikes("" if directory else name) or not (directory or name in disk.listing()):
             onward(op)
             return
@@ -171,7 +174,7 @@ class SyncError(DiskFault):
         shown = self.shows == "new" or (self.shows == "either" and self.rng.random() < 0.5)
         for start, stop in lost:
             if shown:
-                file.holes.append(Hole(start, stop, "never written: an earlier fsync of them had failed", True))
+                file.holes.append(Hole(start, stop, "never written: an earlier fsync of them had failed", True, clean=True))
             else:
                 file.blank(start, stop)
 

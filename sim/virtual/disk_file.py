@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 
 @dataclass(slots=True)
@@ -17,6 +17,9 @@ class Hole:
     """If true, reads return the written bytes from the kernel's cache until the power is cut."""
     counted: bool = False
     """Whether `MemoryDisk.damaged` lists the bytes."""
+    clean: bool = False
+    """Whether the bytes are in pages that the kernel has marked as clean after a failed fsync. No sync writes them, and `Reload`
+    drops them. (Other `shown` bytes are in the cache of the drive.)"""
 
 
 @dataclass(slots=True)
@@ -65,7 +68,7 @@ class File:
             self.synced = min(self.synced, size)
             if not reserve:
                 self.durable = min(self.durable, size)
-            self.holes = [Hole(h.start, min(h.stop, size), h.why, h.shown, h.counted) for h in self.holes if h.start < size]
+            self.holes = [replace(hole, stop=min(hole.stop, size)) for hole in self.holes if hole.start < size]
             self.bad = [(start, min(stop, size)) for start, stop in self.bad if start < size]
         del self.data[size:]
         self.end, self.reserve = size, reserve

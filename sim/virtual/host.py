@@ -81,6 +81,8 @@ class Host:
         """(moment of `TRAPS`, the fault that set the trap, `power` or `kill`): the process ends when it reaches this moment."""
         self.crashed = ""
         """The exception or disk error that ended the last process, if there was one."""
+        self.no_reboot: Running | None = None
+        """The fault during which only the process is restarted after a disk error, as systemd and Kubernetes do it."""
         self.on_battery = False
         self.settings = replace(world.settings, witness=True) if name in world.witnesses else world.settings
         """The settings with which the next process starts."""
@@ -132,10 +134,8 @@ class Host:
             replica, records, notes = recover(self)
         except DiskError as refusal:  # temporary: a later attempt may succeed
             self.crashed = f"could not start: {refusal}"
-            # Reboot the machine, not only the process: the kernel may show bytes that are not on the disk.
-            self.disk.cut(self._power_rng)
             world.count("starts that the disk refused")
-            world.timeline.after(RESTART_DELAY, lambda host: host.boot(), self)
+            self.restart_after_disk_error()
             return
         except (JournalError, SnapshotError, ValueError) as damage:
             self._refuse_start(f"{type(damage).__name__}: {damage}")
@@ -163,6 +163,15 @@ class Host:
             world.core_failed(self, error)
             return
         self._turn(now, local)
+
+    def restart_after_disk_error(self) -> None:
+        """End the process, and start it again a little later. The machine reboots meanwhile, unless `no_reboot` is set."""
+        if self.no_reboot is None:
+            self.cut_power()
+        else:
+            self.no_reboot.bite("restarts without a reboot")
+            self.kill()
+        self.world.timeline.after(RESTART_DELAY, lambda host: host.boot(), self)
 
     def _refuse_start(self, why: str) -> None:
         """Mark the node as lost: because of damaged or missing files, it can never start again."""

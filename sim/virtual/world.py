@@ -34,7 +34,7 @@ from sim.virtual.faults import catalogue
 from sim.virtual.faults.members import MEMBERS
 from sim.virtual.final_checks import check_run
 from sim.virtual.healing import Healing, Stuck
-from sim.virtual.host import RESTART_DELAY, Host
+from sim.virtual.host import Host
 from sim.virtual.lasting_rounds import LastingRounds
 from sim.virtual.network import Network
 from sim.virtual.observers import Observers
@@ -392,12 +392,10 @@ class World:
         host.kill()
 
     def disk_failed(self, host: Host, error: Exception) -> None:
-        """Stop a node after a failed disk operation, and restart it later. The whole machine is restarted, not only the process:
-        after a failed fsync the kernel may show bytes that are not on the disk, and only a reboot drops them."""
+        """Stop a node after a failed disk operation, and restart it later."""
         self.notes["nodes stopped by their disk"] += 1
         host.crashed = f"stopped: {error}"
-        host.cut_power()
-        self.timeline.after(RESTART_DELAY, lambda node: node.boot(), host)
+        host.restart_after_disk_error()
 
     def tell_phase(self, name: str, text: str) -> None:
         """Set the current part of the run (`phase`). `text` describes it in the trace."""

@@ -19,7 +19,7 @@ from disk_operations import OPERATIONS, Promised, possible
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from node.disk import Append, Create, DiskError, Op, Remove, Rename, Sync, SyncDirectory, Truncate
+from node.disk import Append, Create, DiskError, Op, Reload, Remove, Rename, Sync, SyncDirectory, Truncate
 from sim.virtual.unsynced_bytes import PowerLoss
 
 
@@ -387,3 +387,10 @@ def test_a_power_cut_leaves_the_same_files_in_memory_and_on_a_real_disk(steps: l
 
 def _may_end_in_zeros(step: Append | Truncate) -> bool:
     return isinstance(step, Truncate) or step.data.endswith(b"\0")
+
+
+def test_a_reload_keeps_what_a_killed_process_had_written(bench: Bench) -> None:
+    bench.disk.perform([Create("empty"), Create("a"), Append("a", b"synced"), Sync("a"), Append("a", b" and not")])
+    bench.restart()
+    bench.disk.perform([Reload("a"), Reload("empty")])
+    assert (bench.disk.read("a"), bench.disk.read("empty")) == (b"synced and not", b"")

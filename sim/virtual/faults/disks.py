@@ -65,13 +65,15 @@ MakeCondition = Callable[[Running, "Host"], DiskFault]
 def _lay(make: MakeCondition) -> Callable[[World, Running], Course]:
     """Returns the generator function of a fault. While the fault lasts, the `DiskFault` from `make` acts on one disk. After an
     error the node stops, and is restarted a little later. `restart`: the node loses power first, so that the errors occur while
-    it starts."""
+    it starts. `reboot` (default: true): whether the machine reboots after an error. If not, the kernel keeps its cache."""
 
     def course(world: World, running: Running) -> Course:
         host = victim(world, running)
         condition = make(running, host)
         try:
             host.disk.lay(condition)
+            if not running.fault.params.get("reboot", True):
+                host.no_reboot = running
             if running.fault.params.get("restart"):
                 host.cut_power()
                 yield 20_000
@@ -79,6 +81,8 @@ def _lay(make: MakeCondition) -> Callable[[World, Running], Course]:
             yield UNTIL_THE_END
         finally:
             host.disk.lift(condition)
+            if host.no_reboot is running:
+                host.no_reboot = None
             host.boot()
 
     return course
@@ -253,7 +257,7 @@ def _draw_memory(rng: Random, terrain: Terrain) -> Params:
     return {"node": rng.choice(terrain.damageable), "rest": rest, "leader": rng.random() < 0.3}
 
 
-_ERROR: Final = {"node": NODE, "rate": SHARE, "restart": optional(FLAG)}
+_ERROR: Final = {"node": NODE, "rate": SHARE, "restart": optional(FLAG), "reboot": optional(FLAG)}
 
 KINDS: Final = (
     Kind("disk stall", "no sync returns", _stall, _draw_stall, params={"node": NODE, "journal": optional(FLAG)}),

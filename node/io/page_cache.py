@@ -1,0 +1,56 @@
+"""Removes a file from the kernel's page cache, so that later reads come from the disk.
+
+If Linux fails to write a page, it reports the error to one fsync and marks the page as clean. Reads then return bytes that the disk
+does not have, and later fsyncs succeed without writing them (Rebello et al., "Can Applications Recover from fsync Failures?",
+USENIX ATC 2020).
+"""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import mmap
+import os
+from pathlib import Path
+from typing import Final
+
+_WINDOW: Final = 4 << 20
+"""Bytes of a file that are examined at once."""
+_mincore: Final = ctypes.CDLL(None, use_errno=True).mincore
+_mincore.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_char_p)
+
+
+def drop(path: Path) -> bool:
+    """Write a file's dirty pages, and drop all its pages. Returns False if pages remain that differ from the disk: the kernel keeps
+    those that another process has mapped. Raises OSError."""
+    with path.open("rb", buffering=0) as file:
+        fd = file.fileno()
+        os.fdatasync(fd)  # first, because the kernel drops only clean pages, and a killed process leaves dirty ones
+        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
+        size = os.fstat(fd).st_size
+        windows = [(start, min(_WINDOW, size - start)) for start in range(0, size, _WINDOW)]
+        kept = [window for window in windows if _is_cached(fd, *window)]
+        return all(_is_on_disk(path, start, os.pread(fd, length, start)) for start, length in kept)
+
+
+def _is_cached(fd: int, start: int, length: int) -> bool:
+    """Whether a page of this part of the file may be in the cache."""
+    pages = ctypes.create_string_buffer(-(-length // mmap.PAGESIZE))
+    try:
+        # ctypes gives the address of writable memory only. Nothing is read or written through this mapping.
+        with mmap.mmap(fd, length, access=mmap.ACCESS_COPY, offset=start) as mapped:
+            failed = _mincore(ctypes.addressof(ctypes.c_char.from_buffer(mapped)), length, pages)
+    except OSError:
+        return True
+    return bool(failed) or any(state & 1 for state in pages.raw)
+
+
+def _is_on_disk(path: Path, start: int, cached: bytes) -> bool:
+    """Whether a read that bypasses the cache returns these bytes. True if the file system has no such reads."""
+    try:
+        with open(os.open(path, os.O_RDONLY | os.O_DIRECT), "rb", buffering=0) as file, mmap.mmap(-1, _WINDOW) as aligned:
+            return aligned[: os.preadv(file.fileno(), [aligned], start)] == cached
+    except OSError as error:
+        if error.errno != errno.EINVAL:
+            raise
+        return True
