@@ -249,6 +249,7 @@ class RaftCore:
             return
         keep = self.state.log.first_with_tail(meta.index, self.timing.retain_bytes)
         if self.leading is not None:
+            self.acknowledgements.keep(self.leading.progress)  # while the log still has the terms of those entries
             peers = self.leading.progress.values()
             keep = keep_for_fetchers(peers, self.state.log, keep, meta, previous, 4 * self.timing.retain_bytes, self._in_transfer)
         self.state.snapshot_taken(meta, keep)
@@ -440,9 +441,12 @@ class RaftCore:
     def _on_append_entries_reply(self, sender: NodeId, message: AppendEntriesReply, now: int, out: Out) -> None:
         term = self.state.term
         if message.term == term and self.leading is not None:
-            if not message.success and not message.lost:
+            self.leading.on_reply(sender, message, now, out)  # first: its own reminder names a later entry
+            if message.success:
+                if message.index < self.state.log.base_index:  # the answer to an offered snapshot, which shows no log
+                    self.acknowledgements.remind_if_beyond(sender, message.index, out)
+            elif not message.lost:
                 self.acknowledgements.remind(sender, (message.hint_term, message.hint_index), out)
-            self.leading.on_reply(sender, message, now, out)
         elif message.term > term:
             sometimes("a leader steps down: a peer knows a later term")
             self._become_follower(message.term, None, now, out)

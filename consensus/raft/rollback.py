@@ -21,7 +21,8 @@ from consensus.raft.records import Position
 
 
 class Acknowledgements:
-    """The last committed entry that each member has acknowledged to this server in earlier terms. Only in memory."""
+    """The last committed entry that each member has acknowledged to this server in earlier terms, or before its latest
+    snapshot. Only in memory."""
 
     __slots__ = ("_state", "of")
 
@@ -30,7 +31,7 @@ class Acknowledgements:
         self.of: dict[NodeId, Position] = {}
 
     def keep(self, peers: Mapping[NodeId, Progress]) -> None:
-        """Keep what a leader knows, when it steps down."""
+        """Keep what a leader knows, when it steps down or drops entries."""
         log = self._state.log
         for peer, progress in peers.items():
             index = min(progress.match_index, self._state.commit_index)
@@ -43,6 +44,11 @@ class Acknowledgements:
         entry = self.of.get(peer)
         if entry is not None and claimed < entry:
             out.now.append((peer, Confirmed(self._state.term, entry[1], entry[0], True)))
+
+    def remind_if_beyond(self, peer: NodeId, index: int, out: Out) -> None:
+        """Send a reminder if the peer has acknowledged an entry after `index`."""
+        if self.of.get(peer, (0, 0))[1] > index:
+            self.remind(peer, (0, 0), out)
 
     def remind_all(self, out: Out) -> None:
         """Remind every member, before an election in which it may vote."""

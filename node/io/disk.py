@@ -340,12 +340,12 @@ class FileDisk:
             self._write_mark(op.name, self._marks.synced, op.name, end, size)
 
     def _reload(self, op: Reload) -> None:
-        if not self._call("fdatasync", op.name, page_cache.drop, self._path(op.name)):
+        if not self._call("reload", op.name, page_cache.drop, self._path(op.name)):
             problem = (
                 "the kernel shows bytes that are not on the disk, and keeps them because another process has mapped the file; "
                 "end that process or reboot"
             )
-            raise self._fail("posix_fadvise", op.name, OSError(errno.EBUSY, problem))
+            raise self._fail("reload", op.name, OSError(errno.EBUSY, problem))
 
     def _truncate(self, op: Truncate) -> None:
         file = self._file(op.name)

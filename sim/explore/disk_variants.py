@@ -6,11 +6,17 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
+from sim.faults.fault import Fault
+from sim.faults.kind import Terrain
+from sim.virtual.faults.catalogue import KINDS
+from sim.virtual.faults.older_disk import OLDER_DISK
 from sim.virtual.plan import Plan
 from sim.virtual.streams import Streams
 
 NO_REBOOT_SHARE: Final = 0.6
 """Share of the failing writes and fsyncs after which only the process is restarted."""
+OLDER_DISK_SHARE: Final = 0.08
+"""Share of the runs in which a follower restarts on an older copy of its disk, besides the other faults."""
 
 
 def with_process_restarts(plan: Plan) -> Plan:
@@ -23,3 +29,14 @@ def with_process_restarts(plan: Plan) -> Plan:
         for fault in plan.schedule
     ]
     return replace(plan, schedule=tuple(schedule))
+
+
+def with_older_disk(plan: Plan, terrain: Terrain) -> Plan:
+    """In a share of the runs, give one of the nodes that may be damaged an older disk. The fault waits for a suitable moment,
+    so it lasts until the end of the schedule."""
+    rng = Streams(plan.seed).fresh("older disk")
+    if rng.random() >= OLDER_DISK_SHARE or not terrain.damageable:
+        return plan
+    number = max((fault.number for fault in plan.schedule), default=-1) + 1
+    fault = Fault(number, OLDER_DISK, rng.randrange(plan.duration // 2), plan.duration, KINDS[OLDER_DISK].draw(rng, terrain))
+    return replace(plan, schedule=tuple(sorted((*plan.schedule, fault), key=lambda fault: fault.at)))

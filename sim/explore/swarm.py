@@ -13,7 +13,7 @@ from typing import Final
 
 from consensus.hashing import BLAKE3, SHA256
 from consensus.quorum import most_witnesses
-from sim.explore.disk_variants import with_process_restarts
+from sim.explore.disk_variants import with_older_disk, with_process_restarts
 from sim.faults.fault import Fault
 from sim.faults.kind import FaultError, Terrain
 from sim.oracles.raft_quorums import can_commit, voters_of
@@ -22,6 +22,7 @@ from sim.virtual import subjects
 from sim.virtual.client import Load
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.faults.members import MEMBERS, is_sound
+from sim.virtual.faults.older_disk import OLDER_DISK
 from sim.virtual.faults.themes import THEMES, Themes
 from sim.virtual.network import LinkProperties
 from sim.virtual.plan import Plan
@@ -144,7 +145,7 @@ def draw(seed: int, options: Options = Options(), mixed_share: float = MIXED_SHA
         return plan
     if not all_faults:
         return _with_changes_of_members(plan, options.members, False)
-    plan = _with_lonely_hub(plan)
+    plan = with_older_disk(_with_lonely_hub(plan), terrain)
     rng = Streams(seed).fresh("mixed")
     if rng.random() < mixed_share:
         return _mixed(plan, rng, options.members)
@@ -162,6 +163,8 @@ def drawable(options: Options) -> list[str]:
         found = [name for name in found if name != "memory"]  # for the reason, see `_with_changes_of_members`
     if MEMBERS not in found and (options.members or _all_faults(options, nodes)):
         found.append(MEMBERS)
+    if _all_faults(options, nodes):
+        found.append(OLDER_DISK)
     return found
 
 
@@ -308,11 +311,11 @@ def _enabled(rng: Random, terrain: Terrain, options: Options) -> list[str]:
 
 
 def _allowed(terrain: Terrain, options: Options) -> list[str]:
-    """Returns the kinds of faults that the options and the protocol allow in the schedule of a plan. Changes of the members are
-    among them only if the user asks for this kind."""
+    """Returns the kinds of faults that the options and the protocol allow in the schedule of a plan. Changes of the members and
+    older disks are among them only if the user asks for these kinds."""
     known = [name for name in (options.kinds or KINDS) if name not in options.without]
     if not (options.kinds and subjects.protocol(options.protocol).changes_members):
-        known = [name for name in known if name != MEMBERS]
+        known = [name for name in known if name not in (MEMBERS, OLDER_DISK)]
     if not terrain.liars:
         known = [name for name in known if not KINDS[name].lies]
     if not terrain.damageable:

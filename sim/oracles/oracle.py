@@ -18,6 +18,9 @@ if TYPE_CHECKING:
     from sim.virtual.host import Host
     from sim.virtual.world import World
 
+Forgotten = tuple[str, int, int]
+"""(leader, its term, index of the last entry that a node had acknowledged to it)."""
+
 
 class Violation(Exception):
     """A safety property was violated. `oracle` names the oracle that found it; `nodes` are the nodes involved."""
@@ -50,6 +53,10 @@ class Oracle:
 
     def formatted(self, host: Host) -> None:
         """A node's disk was created or wiped."""
+
+    def restored(self, host: Host, forgotten: Forgotten | None) -> None:
+        """A node's disk was replaced by an older copy, which lacks the entry `forgotten`. With None, it has got its newest disk
+        back."""
 
     def recovered(self, host: Host, records: Sequence[Record]) -> None:
         """A node has read its journal (the records on its disk) and is starting."""

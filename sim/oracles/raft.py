@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from consensus.core import CoreView, EntryKind, Record
 from consensus.raft.messages import AppendEntriesReply, RequestVote, RequestVoteReply
-from sim.oracles.oracle import JournalOracle
+from sim.oracles.oracle import Forgotten, JournalOracle
 from sim.oracles.raft_quorums import KIND, Voters, can_commit, is_quorum, voters_in, voters_of
 
 if TYPE_CHECKING:
@@ -102,6 +102,8 @@ class RaftLog(JournalOracle):
         self._wiped: list[tuple[str, Shadow]] = []
         """(node, log) of disks that were wiped or damaged. Their entries still count as durable, because a leader may have
         counted them before."""
+        self._rolled_back: set[str] = set()
+        """Nodes whose next start is from an older copy of their disk."""
         self._voters: dict[int, Voters] = {0: voters_of(world.first_members)}
         """Prefix hash -> the voters after the last entry of the prefix."""
 
@@ -113,6 +115,12 @@ class RaftLog(JournalOracle):
         self._recorded[host.name] = Shadow()
         self._durable[host.name] = Shadow()
         self._candidate[host.name] = (0, 0)
+
+    def restored(self, host: Host, forgotten: Forgotten | None) -> None:
+        if forgotten is None:
+            self._rolled_back.discard(host.name)
+        else:
+            self._rolled_back.add(host.name)
 
     def _read(self, shadow: Shadow, records: Sequence[Record], who: str) -> list[Change]:
         """Apply records to a log. Returns the changes. Once the records are synced, `durable` applies these to the durable
@@ -197,8 +205,8 @@ class RaftLog(JournalOracle):
         self.store(host, self._read(self._recorded[host.name], records, host.name))
 
     def recovered(self, host: Host, records: Sequence[Record]) -> None:
-        """Check that the journal still contains everything that was durable. A damaged journal may lack entries, but neither the
-        term nor the vote."""
+        """Check that the journal still contains everything that was durable. A damaged or older journal may lack entries, but
+        neither the term nor the vote."""
         name = host.name
         found, known = Shadow(), self._durable[name]
         # This also works if a snapshot has replaced the beginning of the log: the journal then starts with a `BASE` record.
@@ -207,7 +215,8 @@ class RaftLog(JournalOracle):
             self.violated(f"{name} had term {known.term} on its disk and comes back in term {found.term}", name)
         if found.term == known.term and known.voted and found.voted != known.voted:
             self.violated(f"{name} had voted for {known.voted} in term {known.term} and comes back without this vote", name)
-        if host.healing:
+        if host.healing or name in self._rolled_back:
+            self._rolled_back.discard(name)
             self._wiped.append((name, known))
         else:
             self._compare_logs(name, found, known)

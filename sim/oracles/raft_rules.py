@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from consensus.core import CoreView, Record
 from consensus.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshot, PreVoteReply, RequestVoteReply
-from sim.oracles.oracle import JournalOracle, Oracle
+from sim.oracles.oracle import Forgotten, JournalOracle, Oracle
 from sim.oracles.raft import BASE, ENTRY, HARD_STATE, INDEX_AND_TERM, TERM
 from sim.oracles.raft_quorums import is_quorum, voters_of
 
@@ -70,6 +70,9 @@ class AcknowledgementsKept(Oracle):
     def formatted(self, host: Host) -> None:
         for other in self.world.names:
             self._acknowledged.pop((host.name, other), None)
+
+    def restored(self, host: Host, forgotten: Forgotten | None) -> None:
+        self.formatted(host)
 
     def recovered(self, host: Host, records: Sequence[Record]) -> None:
         if host.healing:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Sequence
+from copy import deepcopy
 from functools import partial
 from random import Random
 from typing import Any, Final, Protocol
@@ -25,6 +26,8 @@ UNLIMITED_SPACE: Final = 1 << 50
 """Free bytes on a disk that is not full."""
 
 Handler = Callable[[Any], None]
+Image = tuple[dict[str, File], list[Pending]]
+"""A copy of a disk's files, and of the changes of names that are not durable yet."""
 
 
 class Condition(Protocol):
@@ -182,6 +185,15 @@ class MemoryDisk:
         self._dirty.clear()
         self._pending.clear()
         self._failed = ""
+
+    def image(self) -> Image:
+        """Returns a copy of everything that was written, like a snapshot of a virtual machine."""
+        return deepcopy((self._files, self._pending))
+
+    def restore(self, image: Image) -> None:
+        """Replace all files by those of an image, which must not be used again. Conditions stay."""
+        self._files, self._pending = image
+        self._dirty = dict(self._files)
 
     def lay(self, condition: Condition) -> None:
         """Add a condition. If several change the same operation, the one added last handles it first."""

@@ -120,7 +120,7 @@ class Healing:
         """Check that nodes with damaged disks get their lost log entries back from the others. Until then, a majority that
         contains such a node may be unable to elect a leader."""
         world = self._world
-        hosts = [host for host in world.hosts.values() if host.healing and host.replica is not None]
+        hosts = [host for host in world.hosts.values() if host.replica is not None]
 
         def lacking() -> list[str]:
             return [host.name for host in hosts if host.replica is not None and host.replica.core.observe().lost_up_to]

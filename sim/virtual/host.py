@@ -8,6 +8,7 @@ between and after these steps (`TRAPS`).
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
@@ -20,7 +21,7 @@ from node.replica import Replica
 from node.segment import Identity
 from node.snapshot import SnapshotError
 from sim.virtual.clock import Clock
-from sim.virtual.disk import MemoryDisk
+from sim.virtual.disk import Image, MemoryDisk
 from sim.virtual.disk_lanes import DiskLanes
 from sim.virtual.lying_host import Lies
 from sim.virtual.recovery import RESERVE, recover
@@ -30,6 +31,7 @@ from sim.virtual.watched_sender import WatchedSender
 
 if TYPE_CHECKING:
     from sim.faults.running import Running
+    from sim.oracles.oracle import Forgotten
     from sim.virtual.trace import Trace
     from sim.virtual.world import World
 
@@ -107,6 +109,8 @@ class Host:
         self._skew = clock.skew
         self.lies: Lies | None = None
         """Changes what the replica sends and receives while the node is Byzantine. None for an honest node."""
+        self.hears_only: Callable[[str, Any], bool] | None = None
+        """If set: (sender, message) -> whether a message from another node reaches the replica."""
         self.lied = False
         """Whether the node has ever been Byzantine. Oracles (the checks of the run) accept whatever such a node sends."""
 
@@ -252,6 +256,12 @@ class Host:
         for hook in self.world.observers.formatted:
             hook(self)
 
+    def restore(self, image: Image, forgotten: Forgotten | None) -> None:
+        """Replace the disk by a copy. Only allowed while the process does not run. `forgotten`: see `Oracle.restored`."""
+        self.disk.restore(image)
+        for hook in self.world.observers.restored:
+            hook(self, forgotten)
+
     def spring_trap(self, moment: str) -> bool:
         """End the process if a fault has set a trap for `moment` (one of `TRAPS`). Returns whether the process has ended."""
         if self.trap is None or self.trap[0] != moment:
@@ -278,7 +288,7 @@ class Host:
 
     def hear_peer(self, sender: str, message: Any) -> None:
         """Receive a message from another node. If this node is Byzantine, its strategy may change the message."""
-        if self.replica is None:
+        if self.replica is None or (self.hears_only is not None and not self.hears_only(sender, message)):
             return
         if self.lies is None:
             self.pass_to_replica(sender, message)

@@ -16,6 +16,7 @@ class Observers:
     def __init__(self, oracles: Sequence[Oracle]) -> None:
         self.oracles = oracles
         self.formatted = hooks(oracles, "formatted")
+        self.restored = hooks(oracles, "restored")
         self.recovered = hooks(oracles, "recovered")
         self.lost = hooks(oracles, "lost")
         self.recorded = hooks(oracles, "recorded")

@@ -180,6 +180,7 @@ def protocol(spec: str) -> ProtocolSubject:
         from sim.oracles.raft import RaftLog
         from sim.oracles.raft_members import LatestMembers, RemovedServers
         from sim.oracles.raft_reads import PromptReads
+        from sim.oracles.raft_rollback import RollbackAlarms
         from sim.oracles.raft_rules import RULES
 
         oracles: tuple[type[Oracle], ...] = (
@@ -190,6 +191,7 @@ def protocol(spec: str) -> ProtocolSubject:
             DivergenceIsFound,
             LatestMembers,
             RemovedServers,
+            RollbackAlarms,
         )
         return ProtocolSubject("raft", RaftCore, oracles=oracles, planned=_raft, changes_members=True, entry_record=ENTRY)
     found = plugins.protocol(STOCK.get(spec, spec))

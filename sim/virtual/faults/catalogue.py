@@ -11,11 +11,11 @@ from sim.faults.kind import FaultError, Kind, Terrain
 from sim.faults.rules import objection
 from sim.json_checks import shown
 from sim.typed_table import suggest
-from sim.virtual.faults import byzantine, clocks, configuration, disks, hostile, links, load, members, power
+from sim.virtual.faults import byzantine, clocks, configuration, disks, hostile, links, load, members, older_disk, power
 
 KINDS: Final[dict[str, Kind]] = {
     kind.name: kind
-    for module in (links, power, disks, clocks, load, hostile, configuration, byzantine, members)
+    for module in (links, power, disks, clocks, load, hostile, configuration, byzantine, members, older_disk)
     for kind in module.KINDS
 }
 SHIPPED: Final = frozenset(KINDS)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from raft_solo import Solo, entries, snapshot
 
-from consensus.core import Role
+from consensus.core import Out, Role
 from consensus.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -35,6 +35,20 @@ def test_a_leader_reminds_a_peer_that_denies_an_acknowledged_entry_and_sends_it_
     assert solo.core.observe().match_index["n2"] == 3  # the reply may only have been late
     solo.give("n2", AppendEntriesReply(1, False, 3, 1, 1, 0, lost=True))
     assert [(message.prev_index, len(message.entries)) for _, message in solo.said(AppendEntries)] == [(1, 2)]
+
+
+def test_a_leader_reminds_a_peer_of_an_entry_that_is_only_in_its_snapshot_by_now() -> None:
+    solo = leader_of_three_entries()
+    solo.propose(b"c")
+    solo.sync()
+    solo.ack("n3", 4)
+    solo.core.snapshot_taken(snapshot(4, 1), 0, Out())
+    solo.core.state.log.compact(4)
+    solo.quiet()
+    solo.ack("n2", 3)
+    assert solo.said(Confirmed) == []
+    solo.ack("n2", 1)
+    assert solo.said(Confirmed) == [("n2", Confirmed(1, 3, 1, True))]
 
 
 def test_a_former_leader_reminds_a_candidate_that_is_behind_and_everybody_when_it_campaigns() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import mmap
 import os
+import re
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -68,27 +69,29 @@ def thin(tmp_path: Path) -> Iterator[ThinDisk]:
             # All metadata and ext4's own journal are at the beginning. They always have space, so only the data of files fails.
             layout = "packed_meta_blocks=1,lazy_itable_init=0,lazy_journal_init=0,nodiscard"
             subprocess.run([program, "-qF", "-t", "ext4", "-b", str(BLOCK), "-N", "64", "-E", layout, str(image)], check=True)
-            os.posix_fallocate(file.fileno(), 0, 5 << 20)
+            groups = subprocess.check_output([Path(program).with_name("dumpe2fs"), image], text=True, stderr=subprocess.DEVNULL)
+            os.posix_fallocate(file.fileno(), 0, BLOCK * int(re.findall(r"  Free blocks: (\d+)", groups)[0]))
         loop = stack.enter_context(loop_device(str(image)))
         mount(loop.path, str(folder), "ext4")
         stack.callback(subprocess.run, ["umount", "--lazy", str(folder)], check=True)
         yield ThinDisk(folder, loop.path, image)
 
 
-def fail_an_fsync(thin: ThinDisk) -> Path:
+def fail_an_fsync(thin: ThinDisk, reserve: int = 4 << 20) -> Path:
     """Returns a file with a block of `a` that is durable, and four blocks of `b` that only the kernel's cache has."""
     with contextlib.closing(FileDisk(thin.folder)) as disk:
-        disk.perform([Create("file", 4 << 20), Append("file", b"a" * BLOCK), Sync("file"), SyncDirectory()])
+        disk.perform([Create("file", reserve), Append("file", b"a" * BLOCK), Sync("file"), SyncDirectory()])
         with thin.failing(), pytest.raises(DiskError, match="fdatasync failed"):
-            disk.perform([Append("file", b"b" * 4 * BLOCK), Sync("file")])
+            disk.perform([Append("file", b"b" * (3 * BLOCK + 100)), Sync("file")])
     path = thin.folder / "file"
     if b"b" not in path.read_bytes():
         pytest.skip("this kernel does not keep pages that it could not write")
     return path
 
 
-def test_a_reload_shows_what_a_reboot_would_show_also_if_a_killed_process_left_dirty_pages(thin: ThinDisk) -> None:
-    path = fail_an_fsync(thin)
+@pytest.mark.parametrize("reserve", [0, 4 << 20])
+def test_a_reload_shows_what_a_reboot_would_show_also_if_a_killed_process_left_dirty_pages(thin: ThinDisk, reserve: int) -> None:
+    path = fail_an_fsync(thin, reserve)
     with path.open("r+b") as file:
         file.write(b"c")  # with large folios, this keeps the unwritten blocks after it in the cache, too
     with contextlib.closing(FileDisk(thin.folder)) as disk:

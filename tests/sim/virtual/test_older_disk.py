@@ -1,0 +1,85 @@
+"""The fault that starts a follower on an older copy of its disk, and the oracle for the alarms."""
+
+from __future__ import annotations
+
+import pytest
+
+from consensus.raft import core as raft_core
+from sim.explore.swarm import Options, draw
+from sim.faults.fault import Fault
+from sim.oracles.oracle import Violation
+from sim.virtual.client import Load
+from sim.virtual.faults.older_disk import OLDER_DISK
+from sim.virtual.observed import observed
+from sim.virtual.plan import Plan
+
+pytestmark = pytest.mark.simulation
+
+
+class Run:
+    """Three busy nodes, just after a follower's disk was replaced. It starts `rest` microseconds later."""
+
+    def __init__(self, rest: int, **plan: object) -> None:
+        self.world = world = observed(Plan(1, nodes=3, clients=2, load=Load(pause=(30_000, 60_000), queries=0.0), **plan))
+        world.begin()
+        self.wait(600_000)
+        self.leader = world.hosts[world.leader()]
+        self.follower = next(host for host in world.hosts.values() if host is not self.leader)
+        self.fault = world.inject(Fault(0, OLDER_DISK, 0, 0, {"node": self.follower.name, "age": 200_000, "rest": rest}))
+        assert world.timeline.run_until(2_000_000, lambda: self.fault.bites["restored"])
+
+    def wait(self, time: int) -> None:
+        self.world.timeline.run(self.world.timeline.now + time)
+
+
+def test_a_follower_on_an_older_disk_raises_the_alarm_and_catches_up() -> None:
+    run = Run(1_000)
+    run.wait(300_000)
+    assert (run.fault.bites["reminded"], run.world.notes["rolled_back"]) == (1, 1)
+    assert run.follower.applied >= run.follower.view.rolled_back_from > 0
+    run.world.settle()
+
+
+def test_it_is_also_reminded_of_entries_that_the_leader_has_since_replaced_by_a_snapshot() -> None:
+    run = Run(1_500_000, timing={"retain_bytes": 300}, settings={"snapshot_bytes": 2_500})
+    run.wait(1_400_000)
+    leader = run.leader.replica.core.observe()
+    acknowledged = leader.match_index[run.follower.name]
+    assert acknowledged < leader.first_index - 1
+    run.wait(2_000_000)
+    assert run.follower.applied > run.follower.view.rolled_back_from == acknowledged
+    run.world.settle()
+
+
+def test_the_fault_is_undone_if_the_leader_is_lost_before_it_can_remind_the_node() -> None:
+    run = Run(100_000)
+    acknowledged = run.leader.replica.core.observe().match_index[run.follower.name]
+    run.leader.kill()
+    run.wait(110_000)
+    assert (run.fault.bites["undone"], run.world.notes["rolled_back"]) == (1, 0)
+    assert run.follower.replica.core.observe().last_index >= acknowledged
+    run.world.settle()
+
+
+def test_the_oracle_notices_a_node_that_raises_no_alarm(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(raft_core, "has_forgotten", lambda state, message: False)
+    with pytest.raises(Violation, match="has raised no alarm"):
+        Run(1_000).wait(1_500_000)
+
+
+@pytest.mark.parametrize(
+    ("event", "on_follower", "beyond"), [("rolled_back", False, 0), ("rolled_back", True, 1), ("log_conflict", True, 0)]
+)
+def test_the_oracle_notices_an_alarm_without_a_cause(event: str, on_follower: bool, beyond: int) -> None:
+    run = Run(1_000)
+    index = run.leader.replica.core.observe().match_index[run.follower.name] + beyond
+    with pytest.raises(Violation) as caught:
+        run.world.replica_event(run.follower if on_follower else run.leader, event, {"index": index})
+    assert caught.value.oracle == "rollback alarms"
+
+
+def test_general_campaigns_draw_older_disks_for_raft_only_and_restarts_without_a_reboot_for_all() -> None:
+    for options, older_disks in ((Options(), True), (Options(protocol="bft", nodes=4), False)):
+        faults = [fault for seed in range(100) for fault in draw(seed, options).schedule]
+        assert any(fault.kind == OLDER_DISK for fault in faults) is older_disks
+        assert {fault.params.get("reboot", True) for fault in faults if fault.kind == "sync error"} == {True, False}
