@@ -31,12 +31,15 @@ def with_process_restarts(plan: Plan) -> Plan:
     return replace(plan, schedule=tuple(schedule))
 
 
-def with_older_disk(plan: Plan, terrain: Terrain) -> Plan:
+def with_older_disk(plan: Plan, terrain: Terrain, earliest: int) -> Plan:
     """In a share of the runs, give one of the nodes that may be damaged an older disk. The fault waits for a suitable moment,
-    so it lasts until the end of the schedule."""
+    so it lasts from `earliest` or later until the end of the schedule."""
     rng = Streams(plan.seed).fresh("older disk")
     if rng.random() >= OLDER_DISK_SHARE or not terrain.damageable:
         return plan
+    if any(KINDS[fault.kind].damages and fault.params.get("node") not in terrain.damageable for fault in plan.schedule):
+        return plan  # a theme damages another node, and one more may be too many
     number = max((fault.number for fault in plan.schedule), default=-1) + 1
-    fault = Fault(number, OLDER_DISK, rng.randrange(plan.duration // 2), plan.duration, KINDS[OLDER_DISK].draw(rng, terrain))
+    at = rng.randrange(earliest, plan.duration // 2)
+    fault = Fault(number, OLDER_DISK, at, plan.duration, KINDS[OLDER_DISK].draw(rng, terrain))
     return replace(plan, schedule=tuple(sorted((*plan.schedule, fault), key=lambda fault: fault.at)))

@@ -145,7 +145,7 @@ def draw(seed: int, options: Options = Options(), mixed_share: float = MIXED_SHA
         return plan
     if not all_faults:
         return _with_changes_of_members(plan, options.members, False)
-    plan = with_older_disk(_with_lonely_hub(plan), terrain)
+    plan = with_older_disk(_with_lonely_hub(plan), terrain, CALM)
     rng = Streams(seed).fresh("mixed")
     if rng.random() < mixed_share:
         return _mixed(plan, rng, options.members)

@@ -257,7 +257,8 @@ def _draw_memory(rng: Random, terrain: Terrain) -> Params:
     return {"node": rng.choice(terrain.damageable), "rest": rest, "leader": rng.random() < 0.3}
 
 
-_ERROR: Final = {"node": NODE, "rate": SHARE, "restart": optional(FLAG), "reboot": optional(FLAG)}
+_ERROR: Final = {"node": NODE, "rate": SHARE, "restart": optional(FLAG)}
+_LOSING: Final = {**_ERROR, "reboot": optional(FLAG)}
 
 KINDS: Final = (
     Kind("disk stall", "no sync returns", _stall, _draw_stall, params={"node": NODE, "journal": optional(FLAG)}),
@@ -266,11 +267,11 @@ KINDS: Final = (
     }),
     Kind(
         "write error", "writes fail with EIO",
-        _lay(lambda run, host: WriteError(run.rng, run.fault.params["rate"], by=run.bite)), _draw_error, params=_ERROR,
+        _lay(lambda run, host: WriteError(run.rng, run.fault.params["rate"], by=run.bite)), _draw_error, params=_LOSING,
     ),
     Kind(
         "sync error", "an fsync fails, and the unsynced data is lost",
-        _lay(lambda run, host: SyncError(run.rng, run.fault.params["rate"], by=run.bite)), _draw_error, params=_ERROR,
+        _lay(lambda run, host: SyncError(run.rng, run.fault.params["rate"], by=run.bite)), _draw_error, params=_LOSING,
     ),
     Kind(
         "read error", "reads fail with EIO when a node starts",

@@ -34,6 +34,8 @@ HERE = terrain(Plan(1))
 WRITTEN_ONLY = {"full disk": {"stays"}}
 """Kind -> parameters that only hand-written schedules contain. With them, a run could not meet the requirements for runs with
 drawn faults."""
+ADDED_LATER = {kind: {"reboot"} for kind in ("write error", "sync error")}
+"""Kind -> parameters that `sim.explore.disk_variants` adds to a drawn schedule."""
 
 
 @pytest.mark.parametrize("name", KINDS)
@@ -41,7 +43,7 @@ def test_a_kind_knows_the_parameters_that_it_draws_and_no_others(name: str) -> N
     rules = KINDS[name].params
     assert rules is not None
     drawn = [set(KINDS[name].draw(Random(seed), HERE)) for seed in range(200)]
-    assert set().union(*drawn) == set(rules) - WRITTEN_ONLY.get(name, set())
+    assert set().union(*drawn, ADDED_LATER.get(name, ())) == set(rules) - WRITTEN_ONLY.get(name, set())
     assert {key for key, rule in rules.items() if rule.needed} <= set.intersection(*drawn)
 
 
