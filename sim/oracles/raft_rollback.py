@@ -5,9 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
+from consensus.raft import Timing
 from sim.oracles.oracle import Forgotten, Oracle
-from sim.virtual.host import TURN
-from sim.virtual.subjects import raft_timing
 
 if TYPE_CHECKING:
     from sim.virtual.host import Host
@@ -40,7 +39,7 @@ class RollbackAlarms(Oracle):
     def __init__(self, world: World) -> None:
         super().__init__(world)
         self._rollbacks: dict[str, _Rollback] = {}
-        self._interval = 1 + raft_timing(world.plan).heartbeat // _LOOKS
+        self._interval = 1 + world.plan.timing.get("heartbeat", Timing().heartbeat) // _LOOKS
 
     def restored(self, host: Host, forgotten: Forgotten | None) -> None:
         if forgotten is None:
@@ -80,7 +79,8 @@ class RollbackAlarms(Oracle):
 
     def _can_send(self, source: Host, dest: Host) -> bool:
         link = self.world.network.links[source.name, dest.name]
-        return not (link.cuts or link.conditions) and source.turn_cost == TURN and source.paused_until <= self.world.timeline.now
+        prompt = source.turn_cost <= self._interval and source.paused_until <= self.world.timeline.now
+        return prompt and not (link.cuts or link.conditions)
 
     def finished(self) -> None:
         if self.world.phase != "healed":
