@@ -45,7 +45,7 @@ _PACKAGES: Final = {
     "sim.faults": "running",
     "sim.oracles": (
         "bft bft_reader bft_reads bft_rules bft_promises committed divergence leader_stability needless_work oracle raft_members "
-        "raft_quorums raft_reads raft_rules raft standard"
+        "raft_quorums raft_reads raft_rollback raft_rules raft standard"
     ),
     "sim.virtual": (
         "bft_client client clock connection disk disk_file disk_lanes disk_rot healing host network power "

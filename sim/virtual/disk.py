@@ -11,7 +11,6 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Sequence
-from copy import deepcopy
 from functools import partial
 from random import Random
 from typing import Any, Final, Protocol
@@ -188,7 +187,8 @@ class MemoryDisk:
 
     def image(self) -> Image:
         """Returns a copy of everything that was written, like a snapshot of a virtual machine."""
-        return deepcopy((self._files, self._pending))
+        pending = [Pending(op.kind, op.name, op.new, None if op.gone is None else op.gone.copy()) for op in self._pending]
+        return {name: file.copy() for name, file in self._files.items()}, pending
 
     def restore(self, image: Image) -> None:
         """Replace all files by those of an image, which must not be used again. Conditions stay."""

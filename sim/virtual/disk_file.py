@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 
 @dataclass(slots=True)
@@ -20,6 +20,14 @@ class Hole:
     clean: bool = False
     """Whether the bytes are in pages that the kernel has marked as clean after a failed fsync. No sync writes them, and `Reload`
     drops them. (Other `shown` bytes are in the cache of the drive.)"""
+
+    def up_to(self, size: int) -> Hole:
+        """Returns a copy that ends at offset `size` at the latest."""
+        return Hole(self.start, min(self.stop, size), self.why, self.shown, self.counted, self.clean)
+
+
+def _copies(holes: list[Hole]) -> list[Hole]:
+    return [hole.up_to(hole.stop) for hole in holes]
 
 
 @dataclass(slots=True)
@@ -60,6 +68,13 @@ class File:
         """Number of written bytes for which a sync has returned."""
         return min(self.synced, len(self.data))
 
+    def copy(self) -> File:
+        """Returns a file that shares nothing with this one. (`copy.deepcopy` cannot create objects of compiled classes.)"""
+        cuts = [Truncation(t.size, t.tail[:], t.synced, t.durable, _copies(t.holes), t.bad[:]) for t in self.truncations]
+        return File(
+            self.data[:], self.end, self.size, self.reserve, self.synced, self.durable, cuts, _copies(self.holes), self.bad[:]
+        )
+
     def truncate(self, size: int, reserve: int) -> None:
         """Remove the data after `size`. Until the next sync a power cut may undo this. If `reserve` is 0, the file then ends at
         `size`. Otherwise the file keeps its length, or grows so that `reserve` bytes follow `size`."""
@@ -68,7 +83,7 @@ class File:
             self.synced = min(self.synced, size)
             if not reserve:
                 self.durable = min(self.durable, size)
-            self.holes = [replace(hole, stop=min(hole.stop, size)) for hole in self.holes if hole.start < size]
+            self.holes = [hole.up_to(size) for hole in self.holes if hole.start < size]
             self.bad = [(start, min(stop, size)) for start, stop in self.bad if start < size]
         del self.data[size:]
         self.end, self.reserve = size, reserve
