@@ -139,7 +139,8 @@ class Handover:
     def ready_peers(self, peers: Mapping[NodeId, Progress], above: int, now: int) -> Sequence[NodeId]:
         """Return the voters with a priority above `above` that could take over immediately: they answer, have disk space, and
         lack only a few entries. The highest priority comes first, then the longest log."""
-        log, found = self._state.log, []
+        log = self._state.log
+        found: list[tuple[int, int, int, NodeId]] = []
         for peer in log.membership.successors:
             progress = peers.get(peer)
             if (
