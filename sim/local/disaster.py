@@ -10,12 +10,14 @@ import dataclasses
 import shutil
 import tempfile
 import time
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from consensus.hashing import SHA256
 from consensus.quorum import is_quorum
-from consensus.raft.membership import read_texts
+from consensus.raft.membership import LEARNER, Membership, read_texts
 from node import salvage, snapshot
 from node.disk import DiskError
 from node.io import toml_table
@@ -30,7 +32,7 @@ from node.state import ReplicatedState
 from sim.check.folders import ReadOnlyDisk
 from sim.local import layout, operate
 from sim.local.control import Control
-from sim.local.folder import Cluster, Origin
+from sim.local.folder import DEFAULT_CLIENT, RELAY, SETTINGS, Cluster, Origin
 from sim.local.layout import FAILED, ClusterError
 from sim.typed_table import parse_toml, read_text
 
@@ -50,6 +52,10 @@ class Survey:
     source: str
     """The node, or the backup, that the state comes from."""
     state: ReplicatedState
+    settings: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    """The settings in the cluster's cluster.toml."""
+    not_kept: list[str] = field(default_factory=list)
+    """What else the cluster had that a recovered one does not get, in words."""
 
 
 def backup(folder: Path, target: Path) -> dict[str, Any]:
@@ -73,6 +79,8 @@ def backup(folder: Path, target: Path) -> dict[str, Any]:
         "chain": state.chain.hex(),
         "nodes": len(cluster.nodes),
         "taken": time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime()),
+        "not_kept": found.not_kept,
+        **{name: dict(table) for name, table in found.settings.items()},
     }
     target.parent.mkdir(parents=True, exist_ok=True)
     unfinished = Path(tempfile.mkdtemp(prefix=f".{target.name}.", dir=target.parent))
@@ -114,8 +122,26 @@ def survey(source: Path) -> Survey:
     found = {one.node: one.log.last_index for one in remains}
     # Count only nodes that vote. The log names them if the members have ever changed. Otherwise, they are the founders.
     founders = cluster.founders or tuple(place.id for place in cluster.nodes)
-    complete = is_quorum((best.log.membership if best.log.membership.voters else read_texts(founders)).quorums, found)
-    return Survey(cluster.machine, complete, found, lost, best.node, _rebuild(best, cluster.machine))
+    members = best.log.membership if best.log.membership.voters else read_texts(founders)
+    # A cluster.toml without a hash function means SHA-256, but a new cluster would get another one.
+    settings = {**cluster.settings, "storage": {"hash": SHA256, **cluster.settings.get("storage", {})}}
+    state = _rebuild(best, cluster.machine)
+    complete = is_quorum(members.quorums, found)
+    return Survey(cluster.machine, complete, found, lost, best.node, state, settings, _peculiarities(cluster, members))
+
+
+def _peculiarities(cluster: Cluster, members: Membership) -> list[str]:
+    """Describe what belongs to single nodes or to the authority of a cluster. A recovered cluster has new ones."""
+    clients = sorted(path.name for path in (cluster.folder / "clients").glob("*") if path.name != DEFAULT_CLIENT)
+    lists = {
+        "witnesses ({}); `add --witness` adds one": [place.id for place in cluster.nodes if place.witness],
+        "learners ({}); `add --learner` adds one": [one.name for one in members.members if one.stage == LEARNER],
+        "members with several votes ({}); `add --votes` adds one": [one.name for one in members.members if one.votes > 1],
+        "certificates of clients ({}); `certificates client` issues new ones": clients,
+        "the network ({}); the new cluster uses the relay": [] if cluster.network == RELAY else [cluster.network],
+        **{f"edits of nodes/{place.id}/config.toml ({{}})": layout.edited_keys(cluster, place) for place in cluster.nodes},
+    }
+    return [text.format(", ".join(names)) for text, names in lists.items() if names]
 
 
 def _read_backup(folder: Path) -> Survey:
@@ -130,11 +156,15 @@ def _read_backup(folder: Path) -> Survey:
             raise ClusterError(f"{folder}: the backup has no snapshot file", FAILED)
         state = ReplicatedState(make_machine(machine))
         state.restore(newest[1])
-    except (KeyError, ValueError, OSError, SnapshotError) as error:
+        settings: dict[str, dict[str, Any]] = {name: dict(about[name]) for name in SETTINGS if name in about}
+        unknown = (
+            "the settings in cluster.toml, such as storage.commit_domains: this backup is from a version that did not save them"
+        )
+        not_kept = [str(text) for text in about.get("not_kept", [unknown])]
+    except (KeyError, TypeError, ValueError, OSError, SnapshotError) as error:
         raise ClusterError(f"{folder}: the backup is damaged: {str(error) or type(error).__name__}", FAILED) from None
-    return Survey(
-        machine, True, {"backup": state.applied_index}, {}, f"the backup of {about.get('taken', 'unknown time')}", state
-    )
+    source = f"the backup of {about.get('taken', 'unknown time')}"
+    return Survey(machine, True, {"backup": state.applied_index}, {}, source, state, settings, not_kept)
 
 
 def _rebuild(remains: salvage.Remains, machine: str) -> ReplicatedState:
@@ -144,9 +174,22 @@ def _rebuild(remains: salvage.Remains, machine: str) -> ReplicatedState:
         raise ClusterError(f"the state of {remains.node} cannot be rebuilt: {error}", FAILED) from None
 
 
+def settings_for(found: Survey, domains: int) -> tuple[Mapping[str, Mapping[str, Any]], list[str]]:
+    """Return the settings of a recovered cluster with this many power domains, and what it does not keep, in words."""
+    storage = found.settings.get("storage", {})
+    before = storage.get("commit_domains")
+    if not isinstance(before, int) or before <= domains:
+        return found.settings, found.not_kept
+    lowered = (
+        f"storage.commit_domains = {before}; it is {domains} now, because the new cluster has no more power domains (--domains)"
+    )
+    return {**found.settings, "storage": {**storage, "commit_domains": domains}}, [lowered, *found.not_kept]
+
+
 def recover(found: Survey, target: Path, nodes: int, domains: int) -> Cluster:
-    """Create a new cluster in the folder `target`, whose nodes begin with the surveyed state. Raises ClusterError."""
-    cluster = layout.create(target, nodes, domains, found.machine)
+    """Create a new cluster in the folder `target`, whose nodes begin with the surveyed state. Its settings are those of
+    `settings_for`. Raises ClusterError."""
+    cluster = layout.create(target, nodes, domains, found.machine, settings=settings_for(found, domains)[0])
     try:
         names = [place.id for place in cluster.nodes]
         for name in names:

@@ -32,6 +32,7 @@ from node.io import certificates, config, config_file, keys, plugins, toml_table
 from node.io.client_file import CLIENT_FILE
 from node.io.config import BFT, RAFT
 from node.io.disk import FileDisk
+from node.io.file_system import data_warnings
 from node.journal import Journal
 from node.segment import Identity
 from sim.byzantine import naming
@@ -291,12 +292,31 @@ def write_client_file(cluster: Cluster) -> None:
 
 
 def warnings(cluster: Cluster) -> list[str]:
-    """Return the warnings about the nodes' configuration, such as a domain that contains a quorum, or an even number of
-    nodes. Raises ClusterError if the configuration is invalid."""
+    """Return the warnings about the nodes' configuration, such as a domain that contains a quorum, an even number of nodes,
+    or data that is kept in memory only. Raises ClusterError if the configuration is invalid."""
     try:
-        return config_file.load(cluster.node_folder(cluster.nodes[0].id) / "config.toml")[1]
+        found = config_file.load(cluster.node_folder(cluster.nodes[0].id) / "config.toml")[1]
     except config.ConfigError as error:
         raise ClusterError(str(error)) from None
+    in_memory = [warning for data in cluster.data_folders().values() for warning in data_warnings(data)]
+    return found + (data_warnings(cluster.folder) or in_memory if in_memory else [])
+
+
+def edited_keys(cluster: Cluster, place: Place) -> list[str]:
+    """Return the keys in which a node's config.toml differs from what cluster.toml says, such as `timing.election_ms`. The list
+    is empty if the file cannot be read."""
+
+    def flat(values: Mapping[str, Any]) -> dict[str, Any]:
+        tables = {name: table for name, table in values.items() if isinstance(table, Mapping)}
+        nested = {f"{name}.{key}": value for name, table in tables.items() for key, value in table.items()}
+        return {key: value for key, value in values.items() if key not in tables} | nested
+
+    try:
+        found = flat(config_file.parse(cluster.node_folder(place.id) / "config.toml"))
+    except config.ConfigError:
+        return []
+    written = flat(_node_config(cluster, place))
+    return [key for key, value in found.items() if written.get(key) != value]
 
 
 def _protocol_table(cluster: Cluster) -> dict[str, Any]:

@@ -8,9 +8,9 @@ from typing import Any
 
 import click
 
-from sim.local import disaster
+from sim.local import disaster, layout
 from sim.local.cluster_options import shape_of
-from sim.local.commands.options import common, say, wants_json
+from sim.local.commands.options import common, say, wants_json, warn
 from sim.local.control import Control
 from sim.local.layout import ClusterError
 
@@ -42,7 +42,9 @@ def recover(
     """Create a new cluster with the state of SOURCE: a backup, or the folder of a stopped cluster.
 
     If less than a majority of the disks can still be read, some acknowledged writes may be lost. The command then lists what is
-    left, and needs --unsafe and your consent. SOURCE is not changed."""
+    left, and needs --unsafe and your consent. SOURCE is not changed.
+
+    The new cluster has the settings of the old one. Warnings name what it cannot keep."""
     if Control(source).running:
         down = f"`down --folder {shlex.quote(str(source))}`"
         raise ClusterError(f"{source}: the cluster is running; stop it with {down}, or the new one would lack its next writes")
@@ -65,8 +67,10 @@ def recover(
             raise ClusterError("nothing was changed, because you did not consent; to consent in advance, add --unsafe --yes")
     count, places = shape_of(nodes, domains, "raft")
     made = disaster.recover(found, place, count, places)
+    _, not_kept = disaster.settings_for(found, places)
+    warn([*(f"not kept: {text}" for text in not_kept), *layout.warnings(made)])
     say(f"{place}: a new cluster with the state after entry {entry}, from {found.source}. Start it with `up`")
     return {
         "folder": str(made.folder), "cluster": made.cluster, "index": entry, "from": found.source, "complete": found.complete,
-        "readable": found.found, "lost": found.lost,
+        "readable": found.found, "lost": found.lost, "not_kept": not_kept,
     }  # fmt: skip

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 from pathlib import Path
 
 import pytest
+from script_inside import run_inside
 
 from consensus.core import EntryKind, encode_entry
 from consensus.raft import records
 from consensus.raft.membership import read_texts
 from node import repair
+from node.io import config_file, toml_table
 from node.io.disk import FileDisk
 from node.journal import Journal
 from node.segment import Identity
@@ -101,3 +104,39 @@ def test_a_bft_cluster_is_refused(tmp_path: Path) -> None:
     layout.create(tmp_path / "c", 4, 4, "kv", protocol="bft")
     with pytest.raises(ClusterError, match="only Raft clusters"):
         disaster.backup(tmp_path / "c", tmp_path / "backup")
+
+
+@pytest.mark.parametrize("source", ["c", "backup"])
+def test_a_recovered_cluster_has_the_old_settings_and_the_command_names_what_it_cannot_keep(tmp_path: Path, source: str) -> None:
+    settings = {"storage": {"commit_domains": 3, "hash": "sha256", "reserve_bytes": 0}, "limits": {"max_command_bytes": 500_000}}
+    old = layout.create(tmp_path / "c", 3, 3, "kv", settings=settings, witnesses=1)
+    edited = old.node_folder("n2") / "config.toml"
+    edited.write_text(f"priority = 7\n{edited.read_text()}")
+    disaster.backup(old.folder, tmp_path / "backup")
+
+    def recover(domains: int, *words: str) -> tuple[int, str]:
+        new = tmp_path / f"new{domains}"
+        shape = ("--nodes", "3", "--domains", str(domains))
+        done = run_inside("cluster.py", "recover", str(tmp_path / source), str(new), *shape, *words, together=True)
+        assert done.returncode == 0, done.stdout
+        config = config_file.load(new / "nodes" / "n1" / "config.toml")[0]
+        assert (config.limits.max_command_bytes, config.storage.hash) == (500_000, "sha256")
+        return config.storage.commit_domains, done.stdout
+
+    domains, said = recover(3, "--json")
+    assert domains == 3
+    assert json.loads(said)["not_kept"] == [
+        "witnesses (n3); `add --witness` adds one",
+        "edits of nodes/n2/config.toml (priority)",
+    ]
+    domains, said = recover(2)
+    assert domains == 2
+    assert "warning: not kept: storage.commit_domains = 3; it is 2 now" in said
+
+
+def test_a_backup_of_an_earlier_version_is_said_to_have_no_settings(tmp_path: Path) -> None:
+    about = disaster.backup(stopped_cluster(tmp_path / "c", n1=[1], n2=[1], n3=[1]).folder, tmp_path / "backup")
+    del about["not_kept"], about["storage"]
+    (tmp_path / "backup" / disaster.BACKUP_FILE).write_text(toml_table.dump(about))
+    (missing,) = disaster.survey(tmp_path / "backup").not_kept
+    assert "storage.commit_domains" in missing
