@@ -9,7 +9,7 @@ import os
 import signal
 import socket
 import subprocess
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -18,7 +18,7 @@ import trio
 from node.io import plugins
 from sim.installation import module_command
 from sim.local import supervisor_log
-from sim.local.daemon import STATE_FILE, is_locked
+from sim.local.daemon import SOCKET_FILE, STATE_FILE, anchored, is_locked
 from sim.local.layout import FAILED, NOT_RUNNING, ClusterError
 from sim.local.process import is_alive, wait_gone
 from sim.local.supervisor_log import LOG_FILE
@@ -123,6 +123,17 @@ class Control:
             pass
         return None
 
+    @contextlib.contextmanager
+    def _socket_path(self, state: dict[str, Any]) -> Iterator[str]:
+        """Provide the path of the control socket. If the folder was renamed, the path in `state` leads nowhere, or to another
+        cluster. So it counts only if the socket is outside the folder."""
+        with anchored(self.folder) as anchor:
+            yield str(anchor / SOCKET_FILE) if (anchor / SOCKET_FILE).exists() else state["control"]
+
+    async def _connect(self, state: dict[str, Any]) -> trio.SocketStream:
+        with self._socket_path(state) as path:
+            return await trio.open_unix_socket(path)
+
     def not_running(self) -> ClusterError:
         """Return the error for a cluster that does not run. It says why the last supervisor has ended."""
         reason = self.end_reason()
@@ -170,9 +181,9 @@ class Control:
         answer."""
         state = self._state()
         try:
-            with socket.socket(socket.AF_UNIX) as connection:
+            with socket.socket(socket.AF_UNIX) as connection, self._socket_path(state) as path:
                 connection.settimeout(timeout)
-                connection.connect(state["control"])
+                connection.connect(path)
                 connection.sendall(_request(op, args))
                 with connection.makefile("rb") as answers:
                     return _result(answers.readline())
@@ -183,7 +194,7 @@ class Control:
         """Like `call`, for trio and without a timeout."""
         state = self._state()
         try:
-            async with await trio.open_unix_socket(state["control"]) as stream:
+            async with await self._connect(state) as stream:
                 await stream.send_all(_request(op, args))
                 return _result(await _Lines(stream).next())
         except (OSError, trio.BrokenResourceError) as error:
@@ -199,7 +210,7 @@ class Control:
         state = self._state()
         async with contextlib.AsyncExitStack() as stack:
             try:
-                stream = await stack.enter_async_context(await trio.open_unix_socket(state["control"]))
+                stream = await stack.enter_async_context(await self._connect(state))
                 await stream.send_all(_request("watch", {}))
                 lines = _Lines(stream)
                 _result(await lines.next())

@@ -49,6 +49,9 @@ from sim.native import node_program
 STATE_FILE: Final = "supervisor.json"
 LOCK_FILE: Final = "supervisor.lock"
 EVENTS_FILE: Final = "events.jsonl"
+SOCKET_FILE: Final = "control.sock"
+AFTER_RENAMING: Final = ("status", "stop", "kill", "down")
+"""The operations that work after the folder was renamed. Others would use the old path, where another cluster may be."""
 LONGEST_SOCKET_PATH: Final = 100
 """Bytes. The kernel's own limit is 107."""
 LONGEST_REQUEST: Final = 64 * 1024
@@ -119,13 +122,24 @@ def is_locked(folder: Path) -> bool:
 
 
 @contextlib.contextmanager
-def control_socket(folder: Path) -> Iterator[tuple[socket.socket, Path]]:
-    """Open a listening Unix socket in `folder`. If the path of the socket would be too long there, use a new temporary folder."""
-    path, extra = folder / "control.sock", None
+def anchored(folder: Path) -> Iterator[Path]:
+    """Provide a short path that leads this process to a folder, even after the folder was renamed. Raises OSError."""
+    descriptor = os.open(folder, os.O_PATH | os.O_DIRECTORY)
+    try:
+        yield Path(f"/proc/self/fd/{descriptor}")
+    finally:
+        os.close(descriptor)
+
+
+@contextlib.contextmanager
+def control_socket(folder: Path, anchor: Path) -> Iterator[tuple[socket.socket, Path]]:
+    """Open a listening Unix socket in `folder`. If the path of the socket would be too long there, use a new temporary folder.
+    `anchor`: the folder as `anchored` provides it."""
+    path, extra = folder / SOCKET_FILE, None
     if len(os.fsencode(path)) > LONGEST_SOCKET_PATH:
         extra = Path(tempfile.mkdtemp(prefix="ridethrough-"))
-        path = extra / "control.sock"
-    path.unlink(missing_ok=True)
+        path = extra / SOCKET_FILE
+    (anchor / SOCKET_FILE).unlink(missing_ok=True)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         before = os.umask(0o177)  # only the owner may connect: a client can kill the cluster
@@ -137,7 +151,7 @@ def control_socket(folder: Path) -> Iterator[tuple[socket.socket, Path]]:
         yield listener, path
     finally:
         listener.close()
-        path.unlink(missing_ok=True)
+        (anchor / SOCKET_FILE).unlink(missing_ok=True)
         if extra is not None:
             shutil.rmtree(extra, ignore_errors=True)
 
@@ -145,7 +159,9 @@ def control_socket(folder: Path) -> Iterator[tuple[socket.socket, Path]]:
 class ControlServer:
     """Answers requests by calling the operations of a `Supervisor`."""
 
-    def __init__(self, supervisor: Supervisor, finished: trio.Event) -> None:
+    def __init__(self, supervisor: Supervisor, finished: trio.Event, anchor: Path) -> None:
+        """`anchor`: the cluster's folder as `anchored` provides it."""
+        self._anchor = anchor
         self._supervisor = supervisor
         self._finished = finished
         names = (
@@ -199,6 +215,8 @@ class ControlServer:
             operation = self._operations.get(op)
             if operation is None:
                 raise ClusterError(f"unknown operation {op!r}; there are: {', '.join(self._operations)}, watch")
+            if op not in AFTER_RENAMING:
+                self._refuse_if_renamed()
             args = request.get("args", {})
             inspect.signature(operation).bind(**args)
             answer = {"ok": True, "result": await operation(**args)}
@@ -213,6 +231,11 @@ class ControlServer:
         finally:
             if op == "down" and answer["ok"]:  # also if the caller was interrupted and does not read the answer
                 self._finished.set()
+
+    def _refuse_if_renamed(self) -> None:
+        before = self._supervisor.cluster.folder
+        if not (before.exists() and before.samefile(self._anchor)):
+            raise ClusterError(f"{self._anchor.resolve()}: the cluster was started as {before}; run `down`, then `up`", FAILED)
 
     async def _watch(self, stream: trio.SocketStream) -> None:
         async with self._supervisor.events.subscribe() as events:
@@ -248,11 +271,12 @@ async def run(
     with contextlib.ExitStack() as stack:
         events = (cluster.folder / EVENTS_FILE).open("a", encoding="utf-8")
         stack.callback(_close, events)
-        listener, path = stack.enter_context(control_socket(cluster.folder))
+        anchor = stack.enter_context(anchored(cluster.folder))
+        listener, path = stack.enter_context(control_socket(cluster.folder, anchor))
         links = make_links(cluster)
         supervisor = Supervisor(cluster, command, PlatterDisks(), events, links, newest)
         finished = trio.Event()
-        server = ControlServer(supervisor, finished)
+        server = ControlServer(supervisor, finished, anchor)
         state_path = cluster.folder / STATE_FILE
         try:
             async with trio.open_nursery() as nursery:
@@ -271,7 +295,7 @@ async def run(
                 await finished.wait()
                 nursery.cancel_scope.cancel()
         finally:
-            layout.withdraw(state_path)
+            layout.withdraw(anchor / STATE_FILE)
 
 
 def _close(events: TextIO) -> None:

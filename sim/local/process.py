@@ -129,8 +129,9 @@ class NodeProcess:
         return self._new_lines.read()
 
     def tail(self, lines: int = TAIL_LINES) -> list[str]:
-        """Return the last lines that this process wrote."""
-        with self.log.open("rb") as log:
+        """Return the last lines that this process wrote; none if its log was renamed or deleted."""
+        text = ""
+        with contextlib.suppress(OSError), self.log.open("rb") as log:
             end = log.seek(0, os.SEEK_END)
             log.seek(max(self.log_start, end - 16_384))
             text = log.read().decode("utf-8", "replace")

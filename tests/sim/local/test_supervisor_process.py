@@ -173,3 +173,23 @@ def test_sigterm_to_the_supervisor_stops_all_nodes_normally(cluster: Cluster) ->
     assert not any(map(is_alive, pids.values()))
     kept = [json.loads(line) for line in (cluster.folder / "events.jsonl").read_text().splitlines()]
     assert [event["code"] for event in kept if event["event"] == "exit"] == [0, 0, 0]
+
+
+@pytest.mark.parametrize("name", ["renamed", "long" * 40])
+def test_a_renamed_cluster_can_be_stopped_and_leaves_a_new_one_at_its_old_path_alone(cluster: Cluster, name: str) -> None:
+    pid = control.start(cluster.folder, node_command=STANDIN)
+    pids = wait_serving(Control(cluster.folder))
+    renamed = Control(cluster.folder.rename(cluster.folder.with_name(name)))
+    try:
+        os.kill(pids["n3"], signal.SIGKILL)  # the supervisor then looks for its log
+        make(cluster.folder, 1, 1)
+        control.start(cluster.folder, node_command=STANDIN)
+        with pytest.raises(ClusterError, match=r"was started as .*; run `down`, then `up`"):
+            renamed.call("cut", domain="A")
+        assert renamed.down()["killed"] == []
+    finally:
+        if is_alive(pid):
+            os.kill(pid, signal.SIGKILL)
+    assert not any(map(is_alive, [pid, *pids.values()]))
+    assert not renamed.end_reason()
+    assert list(wait_serving(Control(cluster.folder))) == ["n1"]
