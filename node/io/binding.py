@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from typing import Final
 
 import trio
@@ -21,6 +22,12 @@ async def bind(address: Address, key: str, backlog: int = BACKLOG) -> list[trio.
     """Listen on an address. `key`: the name of the setting that contains it, for the error message. Raises NodeFailed."""
     try:
         return await trio.open_tcp_listeners(address.port, host=address.host, backlog=backlog)
+    except socket.gaierror as error:
+        raise NodeFailed(
+            f"cannot listen on {address} ({key}): the name cannot be looked up ({error.strerror}). "
+            "Use an IP address, so that the node also starts while the name servers are down",
+            code=2,
+        ) from None
     except OSError as error:
         raise NodeFailed(
             f"cannot listen on {address} ({key}): {(error.strerror or str(error)).lower()}. "

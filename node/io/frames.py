@@ -20,6 +20,7 @@ from consensus import wire
 from node.io.certificates import CertificateError, Identity
 from node.io.credentials import Credentials
 from node.io.direct import Direct
+from node.io.host_names import open_stream
 from node.io.intake import MESSAGE_COST, Pace
 from node.io.memory import Account
 from node.io.tls import (
@@ -281,7 +282,8 @@ async def connect(
     timeout_s: float = HANDSHAKE_TIMEOUT_S,
     max_frame: int = wire.MAX_FRAME,
 ) -> FrameStream:
-    """Connect to the node `expect_node` of `cluster` by TCP and TLS, within `timeout_s`.
+    """Connect to the node `expect_node` of `cluster` by TCP and TLS, within `timeout_s`. If the first lookup of a host name
+    takes more than half of this time, the call fails, and a later one uses the result (`node.io.host_names`).
 
     With TLS 1.3, the other side may refuse this process's certificate after this function has returned. The first `receive` then
     returns an empty list, and `FrameStream.ended` is the reason. Raises HandshakeError if the node is unreachable, if its
@@ -289,13 +291,12 @@ async def connect(
     where = f"{expect_node} at {host}:{port}"
     try:
         with trio.fail_after(timeout_s):
-            tcp = await trio.open_tcp_stream(host, port)
+            tcp = await open_stream(host, port, timeout_s / 2)
             context = tls.client if isinstance(tls, Credentials) else tls
             secured = await handshake(tcp, context, server_side=False, timeout_s=timeout_s)
     except trio.TooSlowError:
         raise HandshakeError(f"{where}: no connection within {timeout_s:g} s") from None
-    except (OSError, RuntimeError, UnicodeError) as error:
-        # RuntimeError: no thread could be started to look up the host name. UnicodeError: a part of it is too long.
+    except OSError as error:
         raise HandshakeError(f"{where}: cannot connect: {_os_text(error)}") from None
     except HandshakeError as error:
         raise HandshakeError(f"{where}: {error}") from None

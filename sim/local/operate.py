@@ -19,7 +19,7 @@ from consensus.raft.membership import read_texts
 from node import finality, ranking
 from node.finality import Proven
 from node.formats import NewerFormat
-from node.io import keys, plugins
+from node.io import host_names, keys, plugins
 from node.io.certificates import CertificateError
 from node.io.client import Client, open_client
 from node.io.client_file import ClusterAddress
@@ -42,6 +42,8 @@ UP_SECONDS: Final = 30.0
 """How long `up` waits for a leader by default."""
 STATUS_SECONDS: Final = 0.7
 """How long a node may take to answer a status request."""
+LOOKUP_SECONDS: Final = 30.0
+"""How long a command waits for the addresses of host names. Each name server that is down costs 5 s."""
 COPY_ATTEMPTS: Final = 5
 
 
@@ -70,6 +72,7 @@ def address_of(cluster: Cluster) -> ClusterAddress:
 @contextlib.asynccontextmanager
 async def connected_to(where: ClusterAddress) -> AsyncIterator[Client]:
     """Like `connected`, for a cluster that may run on other machines."""
+    await host_names.wait_for_any([member.address.host for member in where.members], LOOKUP_SECONDS)
     try:
         async with open_client(
             where.members, where.tls, cluster=where.cluster, name=layout.DEFAULT_CLIENT, signing=where.signing

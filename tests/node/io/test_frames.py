@@ -372,11 +372,13 @@ async def test_a_refused_connection_and_a_missing_answer_are_reported(pki: Pki) 
 
 
 async def test_a_node_is_unreachable_while_no_thread_can_look_up_its_name(pki: Pki, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def fail(*_: object, **__: object) -> None:
+    def fail(*_: object) -> None:
         raise RuntimeError("can't start new thread")
 
-    monkeypatch.setattr(trio.to_thread, "run_sync", fail)
-    with pytest.raises(HandshakeError, match=r"n1 at n1\.test:1: cannot connect: can't start new thread"):
+    monkeypatch.setattr("threading.Thread.start", fail)
+    with pytest.raises(
+        HandshakeError, match=r"n1 at n1\.test:1: cannot connect: cannot look up n1\.test: can't start new thread"
+    ):
         await frames.connect("n1.test", 1, pki.connector(), cluster=CLUSTER, expect_node="n1")
 
 
