@@ -30,10 +30,16 @@ INVITE_SECONDS: Final = 10.0
 """How long `invite` tries to find a leader that accepts the change."""
 LEADER_SECONDS: Final = 3.0
 """How long `show` waits for a leader. After that, it asks every connected node for the members."""
+LAG_SECONDS: Final = 0.5
+"""A node has caught up if it applies everything that is committed at some moment within this time."""
+REPORT_SECONDS: Final = 2.0
+"""Time between two reports of how far a new node is."""
 _POLL_SECONDS: Final = 0.05
 
 Progress = Callable[[str], None]
 """Called with a line of text whenever the change has made a step."""
+Wanted = Callable[[Sequence[Member]], Sequence[Member]]
+"""Returns the members after a change, given the present ones."""
 Connection = AbstractAsyncContextManager[Client]
 
 
@@ -57,8 +63,8 @@ def add(
 
 
 def replace(folder: Path, name: str, domain: str | None, wait: float, progress: Progress) -> dict[str, Any]:
-    """Replace a node by a new one in the same domain, or in `domain`. The old node may be lost already. It counts as a voter
-    until the new one has caught up. Returns the members. Raises ClusterError."""
+    """Replace a node by a new one in the same domain, or in `domain`. The old node may be lost already. It stays a member
+    until the new one, a learner at first, has applied the log. Returns the members. Raises ClusterError."""
     with _alone(folder):
         place = _load(folder).node(name)
         replaced = _check_replaceable(folder, name)
@@ -88,9 +94,11 @@ def promote(folder: Path, name: str, wait: float, progress: Progress) -> dict[st
     """Let a learner vote. Returns the members. Raises ClusterError."""
     with _alone(folder):
         _check_name(folder, name)
-        return blocking.run(
+        result = blocking.run(
             _change, folder, lambda members: [one.at(VOTER) if one.name == name else one for one in members], wait, progress
         )
+        blocking.run(_catch_up, folder, name, wait, progress)
+        return result
 
 
 def invite(folder: Path, host: str, replaced: str | None, learner: bool = False, votes: int = 1) -> dict[str, Any]:
@@ -218,19 +226,33 @@ def _join(
     changed, place = layout.add_node(cluster, domain, witness, votes)
     progress(f"{place.id} starts in domain {domain}")
     asked = trio.Event()
+    joined = False
     try:
         ended = control.call("reload", wait=wait, timeout=wait + 10)["ended"]
         if place.id in ended:
             raise _Refused(f"the members are unchanged: {place.id} {ended[place.id]}", FAILED)
         address = contact(next(member for member in changed.members() if member.id == place.id))
         new = Member(place.id, LEARNER if learner else VOTER, address, votes)
-        result = blocking.run(
-            _change, folder, lambda members: [*(one for one in members if one.name != replaced), new], wait, progress, asked
-        )
+
+        def finally_(members: Sequence[Member]) -> list[Member]:
+            return [*(one for one in members if one.name not in (replaced, new.name)), new]
+
+        def at_first(members: Sequence[Member]) -> list[Member]:
+            # The leader knows only what a member has stored, and applying that can take much longer. So the old node would be
+            # removed too early if this were one change.
+            return [*(one for one in members if one.name != new.name), new if replaced is None else new.at(LEARNER)]
+
+        result = blocking.run(_change, folder, at_first, wait, progress, asked, finally_)
+        joined = True
+        blocking.run(_catch_up, folder, new.name, wait, progress)
+        if replaced is not None:
+            result = blocking.run(_change, folder, finally_, wait, progress)
     except BaseException as error:
-        if asked.is_set() and not isinstance(error, _Refused):
-            then = f" When it has, `remove {replaced}` revokes its certificate." if replaced is not None else ""
-            progress(f"{place.id} may still join; `members` shows it.{then} To give it up: `remove {place.id}`")
+        if joined or (asked.is_set() and not isinstance(error, _Refused)):
+            promotion = "" if learner else f"`promote {place.id}`, then "
+            finish = "" if replaced is None else f" To finish: {promotion}`remove {replaced}`."
+            state = "has joined" if joined else "may still join"
+            progress(f"{place.id} {state}; `members` shows it.{finish} To give it up: `remove {place.id}`")
             raise
         layout.drop_node(changed, place.id)
         control.call("reload")
@@ -272,13 +294,12 @@ def _described(status: dict[str, Any]) -> dict[str, Any]:
 
 
 async def _change(
-    folder: Path, wanted: Callable[[Sequence[Member]], Sequence[Member]], wait: float, progress: Progress,
-    asked: trio.Event | None = None,
+    folder: Path, wanted: Wanted, wait: float, progress: Progress, asked: trio.Event | None = None, goal: Wanted | None = None,
 ) -> dict[str, Any]:  # fmt: skip
     """Change the members of the cluster in `folder` to `wanted(present members)`, and wait until the change is committed.
-    `asked`: see `_begin`."""
+    `asked`, `goal`: see `_begin`."""
     async with _connected(folder) as client:
-        names = await _begin(client, wanted, _witnesses(folder), wait, trio.Event() if asked is None else asked)
+        names = await _begin(client, wanted, _witnesses(folder), wait, trio.Event() if asked is None else asked, goal)
         with trio.move_on_after(wait):
             return await _finished(client, names, progress)
     raise ClusterError(
@@ -289,11 +310,11 @@ async def _change(
 
 
 async def _begin(
-    client: Client, wanted: Callable[[Sequence[Member]], Sequence[Member]], witnesses: Collection[str], wait: float,
-    asked: trio.Event,
+    client: Client, wanted: Wanted, witnesses: Collection[str], wait: float, asked: trio.Event, goal: Wanted | None = None,
 ) -> set[str]:  # fmt: skip
     """Begin to change the members to `wanted(present members)`. `witnesses`: names of all witnesses; may include former members.
     `asked`: is set before the first request. Until then, the change has certainly not begun, whatever this raises.
+    `goal`: the members after a second change; they are checked instead, so that the first is not made in vain.
     Returns the names of the wanted members. Raises _Refused if the change has not begun, and another ClusterError if it is not
     known whether it has."""
     until = trio.current_time() + wait
@@ -305,8 +326,9 @@ async def _begin(
             members = wanted(_stable(status["members"]))
             # If the members have changed since a request that was not answered, the change has begun.
             if before is None or before == status["members"]:
-                _check_spare(members, status["silent"])
-                _check_witnesses(members, witnesses)
+                checked = members if goal is None else goal(members)
+                _check_spare(checked, status["silent"])
+                _check_witnesses(checked, witnesses)
                 before = status["members"]
                 asked.set()
                 await client.change_members([str(member) for member in members], status["members"])
@@ -371,6 +393,35 @@ async def _finished(client: Client, names: set[str], progress: Progress) -> dict
             progress(f"members: {', '.join(_words(member) for member in membership.members)}")
         if status["members_settled"] and set(membership.names) == names:
             return _described(status)
+
+
+async def _catch_up(folder: Path, name: str, wait: float, progress: Progress) -> None:
+    """Wait until a member has applied the log, and keeps up with new entries. Raises ClusterError after `wait` seconds."""
+    state = "does not answer"
+    async with _connected(folder) as client:
+        with trio.move_on_after(wait):
+            target, since, report_at = None, 0.0, trio.current_time() + REPORT_SECONDS
+            while True:
+                try:
+                    if target is None:
+                        leader = await client.status(client.leader or "")
+                        target, since = leader["commit_index"], trio.current_time()
+                    status = await client.status(name)
+                except (ClientError, KeyError):
+                    pass  # the leader has changed, or the node is busy with a snapshot
+                else:
+                    state = f"has applied {status['applied_index']} of {target} log entries"
+                    if status["quarantined"]:
+                        state = "is in quarantine"
+                    elif status["applied_index"] >= target and not status.get("not_a_member"):
+                        if trio.current_time() - since <= LAG_SECONDS:
+                            return
+                        target = None
+                if trio.current_time() >= report_at:
+                    report_at += REPORT_SECONDS
+                    progress(f"{name} {state}")
+                await trio.sleep(_POLL_SECONDS)
+    raise ClusterError(f"{name} has not caught up after {wait:g} s: it {state}; `status` shows how far it is", FAILED)
 
 
 def _words(member: Member) -> str:

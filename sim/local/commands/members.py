@@ -17,7 +17,7 @@ from sim.local.layout import ClusterError
 from sim.local.local_cluster import LocalCluster
 
 _WAIT = click.option(
-    "--wait", type=Finite(0), default=changes.WAIT_SECONDS, show_default=True, help="Maximum number of seconds for the change."
+    "--wait", type=Finite(0), default=changes.WAIT_SECONDS, show_default=True, help="Maximum number of seconds for each step."
 )
 _DOMAIN = click.option("--domain", help="Power domain of the new node  [default: the one with the fewest nodes]")
 _HOST = click.option(

@@ -1,14 +1,18 @@
-"""Tests of interrupted changes of the members. The cluster's nodes are invented."""
+"""Tests of interrupted and slow changes of the members. The cluster's nodes are invented."""
 
 from __future__ import annotations
 
 import contextlib
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+import trio
+import trio.testing
 
-from sim.local import deployment, members
+from sim.local import blocking, deployment, layout, members
+from sim.local.layout import ClusterError
 from sim.local.systemd import Systemd
 
 
@@ -67,3 +71,53 @@ def test_an_invitation_that_was_interrupted_before_its_first_request_can_be_repe
     with pytest.raises(KeyboardInterrupt):
         invite(Interrupted("change_members"))
     assert known() == ["n1", "n2", "n3", "n4"]  # the change may have begun
+
+
+class SlowToApply:
+    """A cluster that changes its members at once. It has 1,000 log entries and commits 100 a second. The new node, n4, applies
+    `speed` entries a second."""
+
+    leader = "n1"
+
+    def __init__(self, folder: Path, speed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.members = ["n1", "n2", "n3"]
+        self.speed = speed
+        self.lag_at_removal: int | None = None
+        self.clock = trio.testing.MockClock(autojump_threshold=0)
+        layout.create(folder, 3, 3, "kv", settings={"storage": {"reserve_bytes": 0}})
+        supervisor = SimpleNamespace(running=True, call=lambda *_, **__: {"ended": {}})
+        monkeypatch.setattr(members, "Control", lambda _: supervisor)
+        monkeypatch.setattr(members, "_connected", lambda _: contextlib.nullcontext(self))
+        monkeypatch.setattr(blocking, "run", lambda *call: trio.run(*call, clock=self.clock))
+
+    async def wait_connected(self, *_: Any, **__: Any) -> None:
+        pass
+
+    async def status(self, node: str) -> dict[str, Any]:
+        commit = 1000 + int(100 * trio.current_time())
+        applied = min(commit, int(self.speed * trio.current_time())) if node == "n4" else commit
+        fixed = {"role": "leader", "leader": "n1", "members_settled": True, "silent": [], "spare": 1, "quarantined": None}
+        return {**fixed, "members": self.members, "commit_index": commit, "applied_index": applied}
+
+    async def change_members(self, wanted: list[str], _: list[str]) -> None:
+        self.members = wanted
+        if "n2" not in wanted:
+            status = await self.status("n4")
+            self.lag_at_removal = status["commit_index"] - status["applied_index"]
+
+
+def test_a_node_is_replaced_only_when_the_new_one_has_applied_the_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, said = SlowToApply(tmp_path / "c", 200, monkeypatch), list[str]()
+    assert members.replace(tmp_path / "c", "n2", None, 60, said.append)["removed"] == "n2"
+    assert [text.split()[:2] for text in cluster.members] == [["n1"], ["n3"], ["n4", "voter"]]
+    assert cluster.lag_at_removal <= 100 * members.LAG_SECONDS
+    assert any(line.startswith("n4 has applied") for line in said)
+
+
+def test_the_old_node_stays_if_the_new_one_cannot_keep_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, said = SlowToApply(tmp_path / "c", 90, monkeypatch), list[str]()
+    with pytest.raises(ClusterError, match="n4 has not caught up after 60 s: it has applied"):
+        members.replace(tmp_path / "c", "n2", None, 60, said.append)
+    assert [text.split()[:2] for text in cluster.members] == [["n1"], ["n2"], ["n3"], ["n4", "learner"]]
+    assert len(layout.load(tmp_path / "c").nodes) == 4
+    assert "To finish: `promote n4`, then `remove n2`" in said[-1]
