@@ -12,6 +12,8 @@ if __name__ == "__main__":
     # `node.io.command` replaces these handlers.
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: os._exit(0))
+    for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
+        signal.signal(number, signal.SIG_IGN)
 
     # By default, numpy starts a thread per core for matrix products. A node computes none.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")

@@ -7,13 +7,14 @@ belongs to another node.
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import resource
 import signal
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any, Final, NoReturn
 
 import click
 
@@ -27,11 +28,16 @@ from node.disk import DiskError
 from node.io.certificates import CertificateError
 from node.io.config import ConfigError, NodeConfig
 from node.io.config_file import load
+from node.io.descriptors import client_limits
+from node.io.file_system import data_warnings
 from node.io.recovery import NodeFailed
 from node.io.server import Node
 from node.io.tuning import ask_for_short_slices, keep_free_memory
 from node.journal import JournalError
 from node.snapshot import SnapshotError
+
+REOPEN_SIGNALS: Final = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+"""Signals that tools for log rotation send. By default, each would end the process without a word."""
 
 
 def fail(code: int, error: BaseException | str) -> NoReturn:
@@ -47,14 +53,23 @@ def settle() -> None:
     gc.enable()
 
 
-async def serve(node: Node) -> None:
-    """Run a node until SIGTERM or SIGINT."""
+async def serve(node: Node, reopen_log: Callable[[], None] = lambda: None) -> None:
+    """Run a node until SIGTERM or SIGINT. `reopen_log` is called after each of `REOPEN_SIGNALS`."""
+    log = structlog.get_logger()
     async with trio.open_nursery() as nursery:
 
         async def wait_for_signal() -> None:
-            with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
-                async for _ in signals:
-                    node.leave()
+            with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, *REOPEN_SIGNALS) as signals:
+                async for number in signals:
+                    if number not in REOPEN_SIGNALS:
+                        node.leave()
+                        continue
+                    try:
+                        reopen_log()
+                    except OSError as error:
+                        log.error("log_not_reopened", signal=signal.Signals(number).name, reason=str(error))
+                    else:
+                        log.info("log_reopened", signal=signal.Signals(number).name)
 
         nursery.start_soon(wait_for_signal)
         await node.run()
@@ -81,15 +96,30 @@ def run(path: Path, check: bool = False, make: MakeNode = Node) -> None:
         config, warnings = load(path)
     except ConfigError as error:
         fail(2, error)
+    warnings += data_warnings(config.data)
+    # Many systems allow a process 1,024 open files by default. HTTP connections alone may need that many.
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     if check:
+        try:
+            warnings += filter(None, [client_limits(config).warning])
+        except NodeFailed as error:
+            warnings.append(str(error))  # no error, because the node may be started with another limit
         for warning in warnings:
             click.echo(f"warning: {warning}")
         click.echo(f"{path}: valid, {len(warnings)} warnings")
         return
     try:
-        set_up_logging(config.log)
+        reopen_log = set_up_logging(config.log)
     except OSError as error:
         fail(2, f"{config.log.file}: cannot open the log ({(error.strerror or str(error)).lower()}); see [log]")
+
+    def reopen_quietly(*_: object) -> None:  # until `serve` handles these signals; the interrupted code may be logging
+        with contextlib.suppress(OSError):
+            reopen_log()
+
+    for number in REOPEN_SIGNALS:
+        signal.signal(number, reopen_quietly)
     log = structlog.get_logger()
     for warning in warnings:
         log.warning("config", warning=warning)
@@ -98,9 +128,6 @@ def run(path: Path, check: bool = False, make: MakeNode = Node) -> None:
     sys.setswitchinterval(0.0005)
     ask_for_short_slices()
     keep_free_memory()
-    # Many systems allow a process 1,024 open files by default. HTTP connections alone may need that many.
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     try:
         node = make(config, settle)
     except (DiskError, JournalError, SnapshotError, CertificateError, NodeFailed) as error:
@@ -110,7 +137,7 @@ def run(path: Path, check: bool = False, make: MakeNode = Node) -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: setattr(node, "leaving", True))
     try:
-        node.reactor.host(serve, node)
+        node.reactor.host(serve, node, reopen_log)
     except BaseException as error:
         end_badly(log, error)
 

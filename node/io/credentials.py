@@ -156,7 +156,7 @@ class Credentials:
         until = self._revoked.get(shown.who)
         if until is None or shown.begins > until:
             return ""
-        return f"the certificate of {shown.who} is revoked; `ridethrough cluster certificates renew {shown.who}` issues a new one"
+        return revoked_text(shown.who)
 
     def _expiry(self, shown: _PeerCertificate) -> str:
         """Returns an error message if the certificate has expired, else ""."""
@@ -261,6 +261,11 @@ class Credentials:
             certificates.life_of(certificate),
             certificates.life_of(ca),
         )
+
+
+def revoked_text(who: str) -> str:
+    """Returns what the owner of a revoked certificate is told. Keep the words: nodes recognise them (`node.io.removal`)."""
+    return f"the certificate of {who} is revoked; `ridethrough cluster certificates renew {who}` issues a new one"
 
 
 def believed_time(clock: float, own: tuple[float, float]) -> float:

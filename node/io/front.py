@@ -247,7 +247,7 @@ class FrontThread:
                 self._replica_loop.run_sync_soon(self._ended.set)
 
     async def _serve(self) -> None:
-        from node.io.http import serve_http
+        from node.io.http import Limits, serve_http
         from node.io.metrics import Metrics
 
         with trio.CancelScope() as scope:
@@ -261,6 +261,8 @@ class FrontThread:
             self._node.metrics = metrics
             self._node.reactor.call_soon(self._node.report_connections)
             front = Front(self._node)
+            allowed = self._node.client_limits
+            limits = Limits(connections=allowed.http, new_connections=max(1, allowed.http_new // len(self._listeners)))
             writing = trio.CancelScope(shield=True)
 
             async def write() -> None:
@@ -271,7 +273,9 @@ class FrontThread:
                 writers.start_soon(write)
                 try:
                     async with trio.open_nursery() as nursery:
-                        serve = functools.partial(serve_http, names=config.http_names, metrics=metrics, listeners=self._listeners)
+                        serve = functools.partial(
+                            serve_http, names=config.http_names, metrics=metrics, limits=limits, listeners=self._listeners
+                        )
                         await nursery.start(serve, front, config.http, self._node.http_tls)
                         self._replica_loop.run_sync_soon(self._node.settled)
                 finally:

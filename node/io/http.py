@@ -263,6 +263,8 @@ def reason_not_to_serve(status: dict[str, Any]) -> str | None:
     state, which may be stale. It counts as ready, because otherwise a load balancer would remove all nodes during an outage."""
     if status.get("quarantined"):
         return str(status["quarantined"])
+    if status.get("not_a_member"):
+        return str(status["not_a_member"])
     if status.get("witness"):
         return "this node is a witness: it votes and stores the log, but answers no queries"
     if status.get("stopping"):

@@ -4,6 +4,8 @@ Accepting a connection takes a node longer than handling most requests. Under ov
 times a second. A node that accepted all these connections would have no time left to answer requests. So an overloaded node stops
 listening for some milliseconds. The kernel then refuses new connections at almost no cost, and the node answers the requests on
 its open connections.
+
+A client that opens a pool of connections looks the same at first, but soon stops. `Burst` tells the two apart.
 """
 
 from __future__ import annotations
@@ -16,15 +18,16 @@ from typing import Final, Self
 import structlog
 import trio
 
+from node.io.descriptors import HTTP_NEW
 from node.io.http_connection import waited
 from node.io.logs import RateLimitedLog
 
 BACKLOG: Final = 4096
 """Maximum number of connections that the kernel queues until they are accepted."""
-MOST_NEW: Final = 256
-"""Maximum number of new connections accepted at once. If more are waiting, the node is overloaded and refuses them."""
+REFILL_S: Final = 8.0
+"""Time in which a `Burst` that was used up becomes whole again."""
 LATE_S: Final = 0.03
-"""If a connection has waited for longer than this in the kernel's queue, the node is overloaded as well."""
+"""If a connection has waited for longer than this in the kernel's queue, the node is overloaded."""
 ERROR_PAUSE_S: Final = 0.1
 """Pause before the next attempt after `accept` or `listen` has failed."""
 _BROKEN: Final = frozenset({errno.EBADF, errno.EINVAL, errno.ENOTSOCK, errno.EOPNOTSUPP})
@@ -33,10 +36,34 @@ _BROKEN: Final = frozenset({errno.EBADF, errno.EINVAL, errno.ENOTSOCK, errno.EOP
 log = structlog.get_logger()
 
 
+class Burst:
+    """A token bucket of new connections that are admitted although they exceed a limit. It is enough for a client's pool. A flood
+    empties it at once, and then meets the limits."""
+
+    def __init__(self, size: int) -> None:
+        self._size = size
+        self._left = float(size)
+        self._counted_at = trio.current_time()
+
+    def take(self, count: int) -> bool:
+        """Returns whether `count` more connections are admitted, and if so, counts them."""
+        now = trio.current_time()
+        self._left = min(self._size, self._left + (now - self._counted_at) * self._size / REFILL_S)
+        self._counted_at = now
+        if self._left < count:
+            return False
+        self._left -= count
+        return True
+
+
 class Acceptor:
     """Accepts the connections of one listening socket."""
 
-    def __init__(self, listening: trio.socket.SocketType) -> None:
+    def __init__(self, listening: trio.socket.SocketType, most: int = HTTP_NEW, burst: int = 0) -> None:
+        """`most`: maximum number of connections accepted at once. If more are waiting, the node is overloaded. `burst`: size of
+        the `Burst` that is used up before the node stops listening for that reason, or because it is late."""
+        self._most = most
+        self._burst = Burst(burst)
         # Trio's own `accept` returns only one connection per iteration of trio's loop. Under load, an iteration takes many
         # milliseconds.
         self._socket = socket.fromfd(listening.fileno(), listening.family, socket.SOCK_STREAM)
@@ -60,7 +87,7 @@ class Acceptor:
         await trio.lowlevel.wait_readable(self._socket)
         new: list[socket.socket] = []
         try:
-            while len(new) < MOST_NEW:
+            while len(new) < self._most:
                 new.append(self._socket.accept()[0])
         except (BlockingIOError, ConnectionAbortedError):
             pass
@@ -71,7 +98,8 @@ class Acceptor:
             if not new:
                 await trio.sleep(ERROR_PAUSE_S)
         # Connections that arrived before this object was created have waited for the node's start, which is no sign of overload.
-        if len(new) == MOST_NEW or (new and min(waited(new[0]), trio.current_time() - self._began) > LATE_S):
+        late = bool(new) and min(waited(new[0]), trio.current_time() - self._began) > LATE_S
+        if (late or len(new) == self._most) and not self._burst.take(len(new)):
             self.stop_listening()
         return new
 

@@ -15,6 +15,7 @@ from urllib.parse import parse_qsl
 import trio
 
 from node.io.client_types import BadCommand, ClientError, NoDiskSpace, NotDone, OutcomeUnknown, Overloaded, Result, SessionLost
+from node.io.descriptors import HTTP_CONNECTIONS, HTTP_NEW
 from node.io.http_slots import Busy, RequestSlots
 from node.io.http_statistics import InferenceStatistics
 from node.io.http_wire import Head, Response
@@ -90,7 +91,7 @@ class Limits:
     quorum."""
     checks: int = 32
     """How many requests for health, status and metrics are handled at once. They never queue behind other requests."""
-    connections: int = 1024
+    connections: int = HTTP_CONNECTIONS
     """Connections that may be open at once."""
     silent_s: float = 1.0
     """When all connections are in use, one whose client has been silent for this long is closed to make room for a new one."""
@@ -102,6 +103,10 @@ class Limits:
     """After a write was committed, the server waits at most this long until this node's replica has applied it, too."""
     drain_s: float = 1.0
     """Longest time for requests in progress to finish when the HTTP server stops."""
+    new_connections: int = HTTP_NEW
+    """Maximum number of new connections that are accepted at once. More are a sign of overload."""
+    burst: int = 512
+    """How many new connections are admitted despite signs of overload (`http_accept.Burst`)."""
 
 
 class HttpError(Exception):

@@ -20,7 +20,7 @@ import trio
 from node.io.certificates import Identity
 from node.io.config import Address, ConfigError, TlsFiles
 from node.io.credentials import Credentials
-from node.io.http_accept import BACKLOG, Acceptor
+from node.io.http_accept import BACKLOG, Acceptor, Burst
 from node.io.http_calls import RETRY_AFTER, HttpError, Limits, Request
 from node.io.http_connection import Connection, Disconnected, has_disconnected
 from node.io.http_idle import IdleWatch
@@ -32,7 +32,8 @@ MOST_AT_ONCE: Final = 32
 """Number of new connections set up in a row before other tasks, such as requests in progress, may run."""
 MOST_UNUSED: Final = 32
 """Maximum number of connections whose client has not sent anything yet. Without this limit, thousands of clients could connect
-faster than the node can read their requests. All of them would time out and connect again."""
+faster than the node can read their requests. All of them would time out and connect again. For the pools of
+clients, a `Burst` may exceed this limit, up to half of all connections."""
 UNUSED_S: Final = 0.25
 """When `MOST_UNUSED` is reached, the oldest of these connections is closed to make room for another, if it is at least this
 old."""
@@ -95,6 +96,7 @@ class HttpServer:
         first."""
         self._unused: OrderedDict[Connection, None] = OrderedDict()
         """Connections whose client has not sent anything yet, oldest first."""
+        self._burst = Burst(self._limits.burst)
         self._arriving: dict[trio.CancelScope, int] = {}
         """The bodies that are still being received, oldest first: cancel scope -> bytes reserved for the body. Cancelling the
         scope drops the body, and its client gets an error response."""
@@ -158,16 +160,16 @@ class HttpServer:
     async def _accept(self, listener: trio.SocketListener) -> None:
         """Accept connections until cancelled. While the limit on open connections is reached, the kernel refuses new ones."""
         async with listener:
-            with Acceptor(listener.socket) as acceptor:
+            with Acceptor(listener.socket, self._limits.new_connections, self._limits.burst) as acceptor:
                 while True:
                     new = await acceptor.accept()
                     try:
                         while new:
                             if not self._has_room():
                                 await trio.sleep(NO_ROOM_S)
-                            while not self._has_room():
-                                acceptor.stop_listening()
-                                await trio.sleep(NO_ROOM_S)
+                                while not self._has_room():
+                                    acceptor.stop_listening()
+                                    await trio.sleep(NO_ROOM_S)
                             # Newest first: these clients have waited for the shortest time, so they will time out last.
                             self._add(new.pop())
                             if not len(new) % MOST_AT_ONCE:
@@ -179,8 +181,10 @@ class HttpServer:
     def _has_room(self) -> bool:
         """Whether another connection may be opened. If a limit is reached, tries to make room: it closes a connection whose
         client has been silent for long. It never closes a new one, because its client must get time to send a request."""
-        if len(self._unused) >= MOST_UNUSED and not self._close_if_silent(self._unused, UNUSED_S):
-            return False
+        if len(self._unused) >= MOST_UNUSED:
+            in_burst = len(self._unused) < self._limits.connections // 2 and self._burst.take(1)
+            if not in_burst and not self._close_if_silent(self._unused, UNUSED_S):
+                return False
         return len(self._open) < self._limits.connections or self._close_if_silent(self._idle, self._limits.silent_s)
 
     def _close_if_silent(self, connections: OrderedDict[Connection, None], silent_s: float) -> bool:

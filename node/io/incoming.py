@@ -52,6 +52,9 @@ GREETING_S: Final = 5.0
 MOST_GREETING: Final = 64
 """Maximum number of connections that have not sent their Hello yet. When there is one more, the oldest of them is closed. So a
 client that opens many connections and sends nothing cannot keep others out. Connections of members are closed last."""
+MOST_CLOSING: Final = 16
+"""Maximum number of refused connections that stay open for a moment, so that the other side can read the reason. Further ones are
+closed at once. The same limit holds for clients that lose their place to another."""
 PEER_SILENCE_S: Final = 3.0
 """A connection of a peer is closed if nothing has arrived on it for this long. Peers send a ping every 0.1 s. A peer that loses
 power does not close its connections."""
@@ -92,12 +95,16 @@ class IncomingConnections:
         peer_pace: Pace,
         reactor: Reactor,
         heard_contact: Callable[[str, str], None] = lambda peer, contact: None,
+        max_clients: int | None = None,
     ) -> None:
         """`from_peer(peer, messages)` and `from_client(connection, messages, size)` are called with decoded messages. `size`:
         length of the messages in bytes, which must be passed to `ClientConnection.taken` when they have been handled.
         `client_connected` and `client_disconnected` are called with the connection. None of these functions may block or raise.
         `pace` limits how much is decoded for clients, and `peer_pace` how much for peers in a BFT cluster, because these may be
-        Byzantine. `heard_contact(peer, contact)` is called when a peer has said where it can be reached."""
+        Byzantine. `heard_contact(peer, contact)` is called when a peer has said where it can be reached. `max_clients`
+        replaces the configured limit."""
+        self._max_clients = max_clients or config.limits.max_clients
+        self._closing = 0
         self._config = config
         self._reactor = reactor
         self._tls = tls
@@ -206,7 +213,15 @@ class IncomingConnections:
         if reason:
             who = _describe(frames)
             self._rate_limited(log.warning, "connection_closed", who, who=who, reason=reason)
-            await frames.farewell(reason, LAST_WORDS_S)
+            await self._farewell(frames, reason)
+
+    async def _farewell(self, frames: FrameStream, reason: str) -> None:
+        if self._closing < MOST_CLOSING:
+            self._closing += 1
+            try:
+                await frames.farewell(reason, LAST_WORDS_S)
+            finally:
+                self._closing -= 1
 
     async def _exchange_hellos(self, tcp: trio.abc.Stream) -> tuple[FrameStream, Hello, list[Any]] | None:
         """Do the TLS handshake and exchange Hellos. Returns (stream, the other side's Hello, messages that arrived with it), or
@@ -269,7 +284,7 @@ class IncomingConnections:
         """Returns whether one more client may connect with this certificate. If the limit on clients is reached, tries to make
         room: closes the newest connection of the certificate that has the most."""
         connections = self._connections
-        if connections.total < self._config.limits.max_clients:
+        if connections.total < self._max_clients:
             return True
         if certificate.startswith("node/") and connections.held.get(certificate, 0) < NODE_CONNECTIONS:
             return True
@@ -277,7 +292,8 @@ class IncomingConnections:
         if greedy is None:
             return False
         newest = next(one for one in reversed(self.clients) if one.account.owner == greedy and one.has_place)
-        newest.expel(f"{connections.held[greedy]} connections of {greedy}, the most of all, leave no room for others")
+        close = newest.expel if len(self.clients) - connections.total < MOST_CLOSING else newest.drop
+        close(f"{connections.held[greedy]} connections of {greedy}, the most of all, leave no room for others")
         newest.has_place = False
         connections.give(greedy)
         return True

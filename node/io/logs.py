@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import os
 import sys
 from collections.abc import Callable
 from typing import IO, Any, Final
@@ -47,8 +48,9 @@ class _Stream:
             self._stream.flush()
 
 
-def set_up_logging(settings: Log) -> None:
-    """Configure logging for the whole process. Raises OSError if the log file cannot be opened."""
+def set_up_logging(settings: Log) -> Callable[[], None]:
+    """Configure logging for the whole process. Returns a function that opens the log file again, if there is one, after it was
+    renamed for rotation. Both raise OSError if the file cannot be opened."""
     stream = settings.file.open("a", encoding="utf-8") if settings.file else sys.stderr
     structlog.configure(
         processors=[
@@ -61,6 +63,13 @@ def set_up_logging(settings: Log) -> None:
         logger_factory=structlog.PrintLoggerFactory(_Stream(stream)),
         cache_logger_on_first_use=True,
     )
+
+    def reopen() -> None:
+        if settings.file:
+            with settings.file.open("ab") as fresh:
+                os.dup2(fresh.fileno(), stream.fileno(), inheritable=False)  # atomic, so other threads may be writing
+
+    return reopen
 
 
 class RateLimitedLog:

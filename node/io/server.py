@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 import trio
 
+from consensus.raft import RaftCore
 from node.disk import JOURNAL, SNAPSHOT, DiskError, Job
 from node.finality import Proof
 from node.io import frames as framing
@@ -27,8 +28,9 @@ from node.io.addresses import AddressBook, contact
 from node.io.binding import HTTP_BACKLOG, bind
 from node.io.certificates import Identity as Owner
 from node.io.client_connection import ClientConnection
-from node.io.config import Member, NodeConfig
+from node.io.config import RAFT, Member, NodeConfig
 from node.io.credentials import Credentials
+from node.io.descriptors import client_limits
 from node.io.disk import FileDisk
 from node.io.front import FrontThread
 from node.io.incoming import IncomingConnections
@@ -41,6 +43,7 @@ from node.io.peers import PeerLink, Peers
 from node.io.protocols import proof_of
 from node.io.reactor import Reactor
 from node.io.recovery import NodeFailed, explain, recover
+from node.io.removal import RemovalWatch
 from node.io.revocation import REVOKED
 from node.io.status_fields import watch_battery, watch_certificates
 from node.io.turn_times import TurnTimes
@@ -83,8 +86,12 @@ class Node:
     def __init__(self, config: NodeConfig, settled: Callable[[], None] = lambda: None) -> None:
         """Recover the state from disk. `settled` is called once, when the node serves peers, clients and HTTP.
 
-        Raises CertificateError if its TLS files are unusable, and what `node.io.recovery.recover` raises."""
+        Raises CertificateError if its TLS files are unusable, NodeFailed if the process may open too few files, and what
+        `node.io.recovery.recover` raises."""
         self.config = config
+        self.client_limits = client_limits(config)
+        if self.client_limits.warning:
+            log.warning("config", warning=self.client_limits.warning)
         self.settled = settled
         self.metrics: Metrics | None = None
         """Created by the HTTP thread, because metrics are served only over HTTP. None before that, and in a node without HTTP."""
@@ -214,9 +221,11 @@ class Node:
         self._peers.connect([member.id for member in config.peers])
         self._incoming = IncomingConnections(
             config, self._tls, self._from_peer, self.from_client, self._client_connected, self._client_disconnected,
-            self._memory, self._client_pace, self._peer_pace, self.reactor, book.heard,
+            self._memory, self._client_pace, self._peer_pace, self.reactor, book.heard, self.client_limits.clients,
         )  # fmt: skip
         nursery.start_soon(watch_members, config, self.replica, self._peers, self._tls, self.leave)
+        if config.protocol == RAFT and isinstance(core := self.replica.core, RaftCore):
+            nursery.start_soon(RemovalWatch(config, core, self.replica.process_status, book.find, self._dial, now_us).run)
         nursery.start_soon(self._incoming.run, listeners)
         nursery.start_soon(self._tls.watch)
         nursery.start_soon(watch_certificates, self.replica.process_status, self._tls, self.http_tls)

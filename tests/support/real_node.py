@@ -48,13 +48,17 @@ def ask(port: int, path: str) -> tuple[int, Any]:
 class RealNode:
     """The process of one node."""
 
-    def __init__(self, home: Path, most_file_bytes: int | None, program: Path = Path(__file__).parents[2]) -> None:
-        """`program`: the folder with the packages `consensus` and `node`."""
+    def __init__(
+        self, home: Path, most_file_bytes: int | None, program: Path = Path(__file__).parents[2], most_files: int = 0
+    ) -> None:
+        """`program`: the folder with the packages `consensus` and `node`. `most_files`: how many it may open; 0: as usual."""
         self.log = home / "log"
         parent = os.getpid()
 
         def before() -> None:
             die_with(parent)
+            if most_files:
+                resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
             if most_file_bytes is not None:
                 resource.setrlimit(resource.RLIMIT_FSIZE, (most_file_bytes, most_file_bytes))
 
@@ -153,9 +157,9 @@ class RealCluster:
         """Returns a node's configuration, to run a `Node` in this process."""
         return config_file.load(self.home(name) / "config.toml")[0]
 
-    def start(self, name: str, most_file_bytes: int | None = None) -> RealNode:
-        """Start a node. `most_file_bytes`: no file may become larger, as on a full disk."""
-        node = RealNode(self.home(name), most_file_bytes)
+    def start(self, name: str, most_file_bytes: int | None = None, most_files: int = 0) -> RealNode:
+        """Start a node. `most_file_bytes`: no file may become larger, as on a full disk. `most_files`: see `RealNode`."""
+        node = RealNode(self.home(name), most_file_bytes, most_files=most_files)
         self._running.append(node)
         return node
 

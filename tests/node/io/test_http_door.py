@@ -50,3 +50,12 @@ async def test_connections_that_waited_since_before_the_server_started_are_no_si
                     with pytest.raises(ConnectionRefusedError):
                         socket.create_connection(place, timeout=5)
                 await trio.sleep(1)
+
+
+async def test_a_burst_that_was_used_up_grows_back_to_its_size_and_no_further(autojump_clock: trio.testing.MockClock) -> None:
+    burst = http_accept.Burst(100)
+    assert [burst.take(60), burst.take(60), burst.take(40), burst.take(1)] == [True, False, True, False]
+    await trio.sleep(http_accept.REFILL_S / 2)
+    assert [burst.take(51), burst.take(50)] == [False, True]
+    await trio.sleep(10 * http_accept.REFILL_S)
+    assert [burst.take(101), burst.take(100)] == [False, True]

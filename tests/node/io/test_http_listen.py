@@ -19,7 +19,7 @@ from http_front import INFER, exchange, get, in_thread, serving
 from http_world import FakeNode, ask_for
 from structlog.testing import capture_logs
 
-from node.io import certificates, http_listen
+from node.io import certificates, http_accept, http_listen
 from node.io.config import Address, ConfigError, TlsFiles
 from node.io.http import Limits, serve_http
 from node.io.metrics import Metrics
@@ -152,7 +152,7 @@ async def test_clients_that_only_connect_make_room_for_each_other_over_tls_too(
     monkeypatch.setattr(http_listen, "MOST_UNUSED", 2)
     monkeypatch.setattr(http_listen, "UNUSED_S", 0.0)
     metrics = Metrics(process=False)
-    async with serving(FakeNode(), tls=issue("ours")["node"], metrics=metrics) as address:
+    async with serving(FakeNode(), tls=issue("ours")["node"], metrics=metrics, limits=Limits(burst=0, drain_s=0.3)) as address:
         with contextlib.ExitStack() as clients:
             for _ in range(10):  # all at once: the server does not run meanwhile
                 clients.enter_context(socket.create_connection((address.host, address.port), timeout=5))
@@ -189,3 +189,37 @@ async def test_certificates_of_nodes_and_of_other_clusters_are_refused(issue: Ca
         status, body = await in_thread(lambda: ask(address, files["client"]))
         assert status == 403
         assert f"belongs to cluster {CLUSTER}" in body["error"]
+
+
+@pytest.mark.parametrize("late", [False, True])
+async def test_a_client_may_open_its_pool_first_and_send_afterwards(late: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """`late`: the server is slow to accept them, as it is during many TLS handshakes."""
+    monkeypatch.setattr(http_accept, "LATE_S", -1.0 if late else 60.0)
+    monkeypatch.setattr(http_listen, "UNUSED_S", 0.0)
+
+    def talk(address: Address) -> list[bytes]:
+        with contextlib.ExitStack() as stack:
+            pool = [stack.enter_context(socket.create_connection((address.host, address.port), 5)) for _ in range(200)]
+            answers = []
+            for one in reversed(pool):  # after the first answer, all have been accepted
+                one.sendall(b"GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n")
+                answers.append(one.recv(999)[:12])
+            return answers
+
+    async with serving(FakeNode(), limits=Limits(idle_s=20)) as address:
+        assert await in_thread(lambda: talk(address)) == [b"HTTP/1.1 200"] * 200
+
+
+@pytest.mark.parametrize(("limits", "kept"), [(Limits(burst=20), 32 + 20), (Limits(connections=80), 80 // 2)])
+async def test_a_flood_of_silent_connections_gets_no_more_than_a_burst_and_half_of_all_connections(
+    limits: Limits, kept: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(http_accept, "REFILL_S", 1e9)
+    monkeypatch.setattr(http_listen, "UNUSED_S", 0.0)
+    metrics = Metrics(process=False)
+    async with serving(FakeNode(), metrics=metrics, limits=limits) as address:
+        with contextlib.ExitStack() as clients:
+            for _ in range(120):
+                clients.enter_context(socket.create_connection((address.host, address.port), timeout=5))
+            await trio.testing.wait_all_tasks_blocked()
+            assert metrics.registry.get_sample_value("ridethrough_http_connections") == kept

@@ -14,7 +14,7 @@ import trio
 from http_front import INFER, exchange, get, in_thread, serving
 from http_world import FakeNode, ask_for
 
-from node.io import http_accept, http_listen
+from node.io import http_listen
 from node.io.config import Address
 from node.io.http import Limits
 from node.io.metrics import Metrics
@@ -75,15 +75,13 @@ async def test_at_the_limit_a_new_connection_replaces_the_one_that_was_silent_fo
         await in_thread(lambda: talk(address))
 
 
-async def test_if_too_many_connections_arrive_at_once_some_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(http_accept, "MOST_NEW", 2)
-
+async def test_if_too_many_connections_arrive_at_once_some_are_refused() -> None:
     def answer(sock: socket.socket) -> bytes:
         with sock, suppress(ConnectionError):
             return sock.recv(10_000)
         return b""
 
-    async with serving(FakeNode()) as address:
+    async with serving(FakeNode(), limits=Limits(new_connections=2, burst=0, drain_s=0.3)) as address:
         # Open all connections at once. The server runs in this thread, so it cannot accept one in between.
         waiting = [socket.create_connection((address.host, address.port), timeout=5) for _ in range(3)]
         for sock in waiting:
@@ -108,7 +106,7 @@ async def test_clients_that_send_nothing_keep_others_out_only_for_a_moment(monke
             for sock in silent:
                 sock.close()
 
-    async with serving(FakeNode()) as address:
+    async with serving(FakeNode(), limits=Limits(burst=0, drain_s=0.3)) as address:
         with trio.fail_after(5):
             assert json.loads(await in_thread(lambda: talk(address)))["live"]
 
