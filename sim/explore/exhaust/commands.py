@@ -132,7 +132,11 @@ def _words(found: Found) -> list[str]:
     visited = f"{found.states:,} states in {found.seconds:.0f} s"
     if found.violation:
         events = [f"{place:4}  {event}" for place, event in enumerate(found.events, 1)]
-        return [f"{found.scope}: VIOLATION after {visited}: {found.violation}", "a run that leads to it:", *events]
+        return [
+            f"{found.scope}: VIOLATION after {visited}: {found.violation}",
+            *(["a run that leads to it:"] if events else []),
+            *events,
+        ]
     if found.complete:
         return [f"{found.scope}: complete, no violation; {visited}"]
     return [f"{found.scope}: NOT COMPLETE, no violation so far; {visited}"]

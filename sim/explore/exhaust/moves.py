@@ -1,7 +1,7 @@
 """What a single node may do next, without the steps that nobody else notices.
 
-A step is *silent* if the node sends no message that was not sent before, wins no election, applies no new entry and raises no
-exception. Examples: it starts a write, restarts, or counts a vote that is not the last one that it needs. A *move* is any number
+A step is *silent* if the node sends no message that was not sent before, wins no election, applies no new entry, begins no
+read and violates no property. Examples: it starts a write, or counts a vote that is not the last one. A *move* is any number
 of silent steps of a node, followed by one that is not silent. The search tries only moves, so its states do not contain the
 silent steps.
 
@@ -18,19 +18,30 @@ from typing import Final
 
 from consensus.core import NodeId
 from sim.explore.exhaust.history import Histories, Violation
-from sim.explore.exhaust.node_table import CHANGE, INSTALL, PROPOSAL, RESTART, SILENCE, SYNC, TIMEOUT, NodeTable, bits
+from sim.explore.exhaust.node_table import (
+    CHANGE,
+    INSTALL,
+    PROPOSAL,
+    READ,
+    RESTART,
+    SILENCE,
+    SNAPSHOT,
+    SYNC,
+    TIMEOUT,
+    NodeTable,
+    bits,
+)
 
-Left = tuple[int, int, int, int, int]
-"""How often each of these inputs may still happen: TIMEOUT, SILENCE, RESTART, PROPOSAL, CHANGE (see `node_table`). SILENCE
-means that the node hears nothing for a long time."""
+Left = tuple[int, ...]
+"""How often each of the inputs in `_LIMITED` may still happen (see `node_table`)."""
 Inputs = tuple[str | int, ...]
 """What happens to a node, first to last. Each item is the number of a message or a constant of `node_table`. An item that begins
-with CHANGE also contains the names of the wanted members."""
+with CHANGE or SNAPSHOT also contains the wanted members or an index."""
 Situation = tuple[int, int, Left, int]
 """All that a node's next move depends on: (number of its state, the messages that were sent by it or to it, what may still
 happen, number of the history: who has led, and what was committed)."""
 
-_LIMITED: Final[dict[str | int, int]] = {TIMEOUT: 0, SILENCE: 1, RESTART: 2, PROPOSAL: 3, CHANGE: 4}
+_LIMITED: Final = {TIMEOUT: 0, SILENCE: 1, RESTART: 2, PROPOSAL: 3, CHANGE: 4, READ: 5, SNAPSHOT: 6}
 """Input -> its position in `Left`."""
 
 
@@ -119,7 +130,7 @@ class Moves:
 
     def _inputs(self, state: int, left: Left, inbox: Sequence[int]) -> Iterator[str | int]:
         """Yield everything that can happen to a node in this state."""
-        timeouts, silences, restarts, proposals, changes = left
+        timeouts, silences, restarts, proposals, changes, reads, snapshots = left
         facts = self._table.facts[state]
         if restarts:
             yield RESTART
@@ -136,11 +147,18 @@ class Moves:
             yield PROPOSAL
         if changes and facts.leads:
             yield from self._changes
+        if reads and facts.leads:  # each copy of a follower's request would start another round, without end
+            yield READ
+        if snapshots:
+            yield from (f"{SNAPSHOT}{index}" for index in facts.uncovered)
         if facts.fetches:
             yield INSTALL
 
 
 def _spend(left: Left, what: str | int) -> Left:
     """Return what may still happen after this input."""
-    place = _LIMITED.get(CHANGE if isinstance(what, str) and what.startswith(CHANGE) else what)
-    return left if place is None else (*left[:place], left[place] - 1, *left[place + 1 :])  # type: ignore[return-value]
+    if isinstance(what, str):
+        for begins, place in _LIMITED.items():
+            if what.startswith(begins):
+                return (*left[:place], left[place] - 1, *left[place + 1 :])
+    return left

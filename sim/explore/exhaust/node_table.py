@@ -6,8 +6,8 @@ each input in each state; after that, the search looks the result up. This makes
 from __future__ import annotations
 
 import pickle
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from consensus.core import Core, EntryKind, NodeId, Out, Record, SnapshotMeta, entry_position
@@ -31,6 +31,10 @@ CHANGE: Final = "a request for other members: "
 """An operator asks for other members. Their names follow."""
 INSTALL: Final = "a snapshot"
 """The node has fetched the snapshot that its core asked for, and it is durable."""
+READ: Final = "a read"
+"""A client asks for a linearizable read."""
+SNAPSHOT: Final = "a snapshot of its own, up to entry "
+"""The node takes a snapshot of entries that it has applied. The index follows."""
 
 Message = tuple[NodeId, NodeId, Any]
 """(sender, receiver, message)."""
@@ -49,6 +53,10 @@ class Step:
     error: str
     """The exception that the core raised, or an empty string. After a finished write, a new core reads the journal. If that
     fails, this is its exception."""
+    asked: int = 0
+    """The token of the read barrier that the node asks for, or 0."""
+    granted: tuple[tuple[int, int], ...] = ()
+    """(token, index) of each read barrier that the core reports as passed."""
 
 
 @dataclass(slots=True)
@@ -65,6 +73,8 @@ class Facts:
     """Whether a write is not finished."""
     fetches: bool
     """Whether its core waits for a snapshot."""
+    uncovered: range
+    """The indexes of the entries that it has applied, and that its snapshot does not cover."""
 
     def holds(self, index: int, entry: bytes) -> bool:
         """Whether the node has this entry, or a snapshot that covers its index."""
@@ -89,6 +99,8 @@ class _Node:
     fetching: SnapshotMeta | None = None
     journal: list[Record] = field(default_factory=list)
     """The records on disk. If nodes never restart, finished writes are not added, because nobody would read them."""
+    reads: int = 0
+    """How many reads clients have asked for, also before restarts. This is the token of the last one."""
 
 
 def bits(number: int) -> Iterator[int]:
@@ -103,11 +115,17 @@ class NodeTable:
     """All states of nodes that the search has met.
 
     `restarts`: whether nodes may restart, so that their journals matter. `slow_disks`: whether a node handles other inputs while
-    it writes. If not, only a restart can interrupt the write. If both are false, each write is finished immediately."""
+    it writes. If not, only a restart can interrupt the write. If both are false, each write is finished immediately.
+    `founders`, `witnesses`, `priorities`: as in `Scope`."""
 
-    def __init__(self, protocol: Explored, members: Sequence[NodeId], slow_disks: bool, restarts: bool) -> None:
+    def __init__(
+        self, protocol: Explored, members: Sequence[NodeId], slow_disks: bool, restarts: bool, founders: Sequence[str] = (),
+        witnesses: Collection[NodeId] = (), priorities: Mapping[NodeId, int] | None = None,
+    ) -> None:  # fmt: skip
         self.protocol = protocol
         self.members = (*members, protocol.byzantine.name) if protocol.byzantine else tuple(members)
+        self._founders = founders or self.members
+        self._witnesses, self._priorities = witnesses, priorities or {}
         self.facts: list[Facts] = []
         self.messages: list[Message] = []
         self.sent_to = [0] * len(self.members)
@@ -126,7 +144,7 @@ class NodeTable:
 
     def first(self, name: NodeId, journal: Sequence[Record], snapshot: SnapshotMeta | None) -> Step:
         """Start a node whose disk has this journal and this snapshot. Returns its first state and what it does."""
-        return self._start(_Node(self.protocol.make(name, self.members), snapshot=snapshot, journal=list(journal)))
+        return self._start(_Node(self.protocol.make(name, self._founders), snapshot=snapshot, journal=list(journal)))
 
     def step(self, state: int, what: str | int) -> Step:
         """Return what a node in state `state` does after an input. `what`: the number of a message, or one of the constants
@@ -135,6 +153,10 @@ class NodeTable:
         if known is None:
             known = self._steps[state, what] = self._run(pickle.loads(self._stored[state]), what)
         return known
+
+    def snapshot_request(self, sender: NodeId, receiver: NodeId) -> int:
+        """Return a request for any snapshot, as a bit."""
+        return 1 << self._message((sender, receiver, StateWanted(1)))
 
     def known(self) -> tuple[set[Any], set[Any]]:
         """Return all states of nodes and all messages that were met, for comparisons with another table."""
@@ -191,6 +213,12 @@ class NodeTable:
             raft: Any = core
             wanted = of_names(what.removeprefix(CHANGE).split(", "))
             return self._collect(node, lambda out: raft.change_members(wanted, NOW, out))
+        if what == READ:
+            node.reads += 1
+            return replace(self._collect(node, lambda out: core.read(node.reads, NOW, out)), asked=node.reads)
+        if what.startswith(SNAPSHOT):
+            taken = node.snapshot = self.protocol.snapshot(core, int(what.removeprefix(SNAPSHOT)))
+            return self._collect(node, lambda out: core.snapshot_taken(taken, NOW, out))
         if what == INSTALL:
             meta = node.fetching
             assert meta is not None
@@ -201,7 +229,8 @@ class NodeTable:
             return self._collect(node, lambda out: self._finish_write(node, out, sent), sent)
         assert what == RESTART
         name = core.node  # type: ignore[attr-defined]
-        return self._start(_Node(self.protocol.make(name, self.members), snapshot=node.snapshot, journal=node.journal))
+        fresh = self.protocol.make(name, self._founders)
+        return self._start(_Node(fresh, snapshot=node.snapshot, journal=node.journal, reads=node.reads))
 
     def _receive(self, node: _Node, sender: NodeId, message: Any) -> Step:
         """Handle a message. The core gets it, except a request for this node's snapshot and the answer, which is the description
@@ -221,6 +250,11 @@ class NodeTable:
         def start(out: Out) -> None:
             node.core.recover(node.journal, node.snapshot)
             node.core.start(NOW, out)
+            raft: Any = node.core
+            if raft.node in self._priorities:
+                raft.set_priority(self._priorities[raft.node])
+            if raft.node in self._witnesses:
+                node.core.resign(NOW, out)
 
         return self._collect(node, start)
 
@@ -233,16 +267,19 @@ class NodeTable:
         out.ticket = node.ticket
         sent = sent if sent is not None else []
         applied: list[tuple[int, bytes]] = []
+        granted: tuple[tuple[int, int], ...] = ()
         error = ""
         try:
             call(out)
+            granted = tuple(out.reads)
             self._carry_out(node, out, sent, applied)
             while node.writing and not self._slow_disks and not self._restarts:
                 self._finish_write(node, out, sent)
+                granted += tuple(out.reads)
                 self._carry_out(node, out, sent, applied)
             if self._restarts and node.finished:
                 # Two journals count as equal if a core reads the same state from them.
-                disk = self.protocol.make(node.core.node, self.members)  # type: ignore[attr-defined]
+                disk = self.protocol.make(node.core.node, self._founders)  # type: ignore[attr-defined]
                 disk.recover(node.journal, node.snapshot)
                 node.journal = [*disk.state_records()]
         except Exception as raised:
@@ -254,8 +291,9 @@ class NodeTable:
             sent = [(receiver, message) for receiver, message in seen if message is not None]
         numbers = 0
         for receiver, message in sent:
-            numbers |= 1 << self._message((name, receiver, message))
-        return Step(self._number(node), numbers, tuple(applied), error)
+            if receiver in self.members:  # the others are down
+                numbers |= 1 << self._message((name, receiver, message))
+        return Step(self._number(node), numbers, tuple(applied), error, granted=granted)
 
     def _carry_out(self, node: _Node, out: Out, sent: list[tuple[NodeId, Any]], applied: list[tuple[int, bytes]]) -> None:
         sent += out.now
@@ -300,7 +338,8 @@ class NodeTable:
             self._stored.append(pickle.dumps(node, pickle.HIGHEST_PROTOCOL))
             base, log = self.protocol.log(node.core)
             term, leads = self.protocol.term(node.core), self.protocol.leads(node.core)
-            self.facts.append(Facts(term, leads, base, tuple(log), bool(node.writing), node.fetching is not None))
+            uncovered = range(node.snapshot.index + 1 if node.snapshot else 1, self.protocol.applied(node.core) + 1)
+            self.facts.append(Facts(term, leads, base, tuple(log), bool(node.writing), node.fetching is not None, uncovered))
         return number
 
     def _message(self, message: Message) -> int:

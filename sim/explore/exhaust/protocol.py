@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from consensus.core import Core, NodeId
+from consensus.core import Core, NodeId, SnapshotMeta
 from consensus.raft import RaftCore, Timing
 from sim.explore.exhaust.canonical import NO_CHANCE
 
@@ -33,6 +33,10 @@ class Byzantine:
     """(receiver, message of an honest member) -> what this member needs of the message, or None if it needs nothing."""
 
 
+def _snapshot(core: RaftCore, index: int) -> SnapshotMeta:
+    return SnapshotMeta(index, core.state.log.term_at(index), b"chain", tuple(core.members_at(index)), b"root", 1)
+
+
 @dataclass(slots=True, frozen=True)
 class Explored:
     """A protocol whose runs can be explored."""
@@ -51,6 +55,10 @@ class Explored:
     term: Callable[[Any], int] = lambda core: core.observe().term
     """Returns the term of a core, or always 0 if a term may have several leaders."""
     byzantine: Byzantine | None = None
+    applied: Callable[[Any], int] = lambda core: 0
+    """Returns the highest index of which a node may take a snapshot; always 0 if it takes none."""
+    snapshot: Callable[[Any, int], SnapshotMeta] = _snapshot
+    """(core, index) -> the description of such a snapshot."""
 
 
 def _make(node: NodeId, members: Sequence[NodeId]) -> Core:
@@ -74,4 +82,6 @@ def _log(core: RaftCore) -> tuple[int, Sequence[bytes]]:
 
 
 _TIMING: Final = Timing(retain_bytes=0)
-RAFT: Final = Explored("raft", _make, _reset, lambda core: core.leading is not None, _log)
+RAFT: Final = Explored(
+    "raft", _make, _reset, lambda core: core.leading is not None, _log, applied=lambda core: core.state.delivered_index
+)

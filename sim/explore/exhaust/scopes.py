@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from consensus.core import EntryKind, NodeId, Record, SnapshotMeta, encode_entry
 from consensus.raft import records
+from consensus.raft.membership import read_texts
 from sim.explore.exhaust.bft_adversary import BFT, HONEST
 from sim.explore.exhaust.bft_member import Start
 from sim.explore.exhaust.protocol import RAFT, Explored
@@ -23,7 +24,8 @@ class Disk:
     """What a node's disk contains at the beginning. `log`: the term of each entry. `voted_for`: the node's vote in `term`.
     `snapshot`: the entries up to this index are only in a snapshot (0: there is none). `committed`: the node knows that the
     entries up to this index are committed. `lost`: (term, index) of the last entry that the log once had, if damage has destroyed
-    the entries after `log`."""
+    the entries after `log`. `members`: index of an entry that changes the members -> the members from then on, in the text form
+    of `consensus.raft.membership`. The snapshot must not cover such an entry."""
 
     term: int = 0
     log: tuple[int, ...] = ()
@@ -31,12 +33,15 @@ class Disk:
     snapshot: int = 0
     committed: int = 0
     lost: tuple[int, int] | None = None
+    members: Mapping[int, tuple[str, ...]] = field(default_factory=dict, hash=False)
 
     def journal(self) -> list[Record]:
         base = self.snapshot
         found = [records.hard_state(self.term, self.voted_for), records.base(base, self.log[base - 1] if base else 0)]
         for index, term in enumerate(self.log[base:], base + 1):
-            found.append((records.ENTRY, encode_entry(index, term, EntryKind.BLOCK, b"x")))
+            texts = self.members.get(index)
+            kind, payload = (EntryKind.MEMBERS, read_texts(texts).encode()) if texts else (EntryKind.BLOCK, b"x")
+            found.append((records.ENTRY, encode_entry(index, term, kind, payload)))
         if self.committed:
             found.append(records.commit(self.committed))
         if self.lost:
@@ -75,6 +80,22 @@ class Scope:
     """Whether a node handles messages, deadlines and commands while it writes to disk. If not, only a restart can interrupt the
     write."""
     protocol: Explored = field(default=RAFT)
+    reads: int = 0
+    """How many linearizable reads clients ask leaders for."""
+    snapshots: int = 0
+    """How many snapshots nodes take (Raft only)."""
+    snapshot_requests: tuple[tuple[NodeId, NodeId], ...] = ()
+    """(sender, receiver) of requests for a snapshot that are on their way at the beginning."""
+    founders: tuple[str, ...] = ()
+    """The members at the beginning of the log, such as `n1 voter*2` or `n4 learner` (Raft only). Those without a disk are down.
+    Empty: all nodes with a disk are voters."""
+    witnesses: tuple[NodeId, ...] = ()
+    """The nodes that vote, but never lead (Raft only)."""
+    priorities: Mapping[NodeId, int] = field(default_factory=dict)
+    """Node -> its priority as a leader, if that is not 1 (Raft only). With 0 it runs on battery power, and hands over at its
+    next time-out."""
+    electable: tuple[NodeId, ...] = ()
+    """Each of these nodes must be elected in at least one run. This finds clusters that stand still whatever happens."""
 
     @property
     def members(self) -> tuple[NodeId, ...]:
@@ -84,6 +105,9 @@ class Scope:
 def _alike(count: int, disk: Disk) -> dict[NodeId, Disk]:
     return {f"n{number}": disk for number in range(1, count + 1)}
 
+
+_REPLACEMENT: Final = {2: ("n1", "n3", "n4 new", "n2 old"), 3: ("n1", "n3", "n4 joining", "n2 leaving"), 4: ("n1", "n3", "n4")}
+"""The entries with which n4 replaces n2."""
 
 SCOPES: Final = {
     scope.name: scope
@@ -167,6 +191,67 @@ SCOPES: Final = {
             leader="n1",
             absent=("n3",),
             timeouts={"n1": 1, "n2": 1},
+        ),
+        Scope(
+            "partial-repair",
+            "a damaged disk has lost two committed entries, and a server that has only the first lends it and asks for votes",
+            {"n1": Disk(2, (1, 2, 2), "n1", committed=3), "n2": Disk(2, (1,), "n1", lost=(2, 3)), "n3": Disk(2, (1, 2), "n1")},
+            timeouts={"n2": 1, "n3": 1},
+        ),
+        Scope(
+            "reads",
+            "a client reads at a leader, while a new leader begins and another one replaces it",
+            _alike(3, Disk(1, (1,), "n1")),
+            leader="n1",
+            timeouts={"n2": 1},
+            reads=1,
+        ),
+        Scope(
+            "reads-and-learner",
+            "the same with a learner, and a voter that needs no other vote",
+            _alike(3, Disk(1, (1,), "n1")),
+            leader="n1",
+            timeouts={"n2": 1},
+            reads=1,
+            founders=("n1", "n2 voter*2", "n3 learner"),
+        ),
+        Scope(
+            "witness",
+            "only the leader and a witness have the last entry; the third server must be able to take over",
+            {"n1": Disk(2, (1, 2), "n1", committed=2), "n2": Disk(2, (1,), "n1"), "n3": Disk(2, (1, 2), "n1")},
+            timeouts={"n1": 1, "n2": 2, "n3": 1},
+            witnesses=("n3",),
+            electable=("n1", "n2"),
+        ),
+        Scope(
+            "witness-and-new-member",
+            "the leader is down; a witness is left, and a new member that has missed the entries that made it a voter",
+            {"n3": Disk(1, (1, 1, 1, 1), "n1", committed=3, members=_REPLACEMENT), "n4": Disk(1, (1, 1), members=_REPLACEMENT)},
+            timeouts={"n3": 2, "n4": 3},
+            restarts=1,
+            founders=("n1", "n2", "n3"),
+            witnesses=("n3",),
+            electable=("n4",),
+        ),
+        Scope(
+            "handover",
+            "a leader on battery power asks who could lead and hands over, while a client writes",
+            _alike(3, Disk(1, (1,), "n1")),
+            leader="n1",
+            timeouts={"n1": 1},
+            proposals=1,
+            priorities={"n1": 0, "n2": 2},
+            electable=("n2",),
+        ),
+        Scope(
+            "lent-snapshot",
+            "a server has asked for a snapshot to be elected, and was elected without it; the answer may come after its term",
+            {"n1": Disk(1, (1, 1), "n1"), "n2": Disk(1, (1,), "n1"), "n3": Disk(1, (1,), "n1")},
+            leader="n3",
+            absent=("n1",),
+            timeouts={"n1": 1},
+            snapshot_requests=(("n3", "n1"),),
+            snapshots=1,
         ),
         Scope(
             "equivocation",

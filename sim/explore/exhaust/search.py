@@ -34,9 +34,9 @@ from sim.explore.exhaust.scopes import Scope
 REPORT_EVERY: Final = 5_000
 """The progress is reported each time the search has met this many more states."""
 
-Limits = tuple[tuple[int, ...], tuple[int, int, int, int]]
+Limits = tuple[tuple[int, ...], tuple[int, ...]]
 """How many more times something may happen: (time-outs), (leaders that step down because they hear from nobody, restarts,
-commands, changes of the members). The time-outs are limited together, or for each node."""
+commands, changes of the members, reads, snapshots). The time-outs are limited together, or for each node."""
 State = tuple[tuple[int, ...], int, Limits, int]
 """(number of each node's state, the messages that were sent, the limits, number of the history). Messages are a set of
 numbers, as the bits of an integer."""
@@ -67,7 +67,9 @@ class Search:
 
     def __init__(self, scope: Scope, watch: Callable[[int], None] = lambda states: None) -> None:
         self.scope = scope
-        self.table = NodeTable(scope.protocol, scope.members, scope.slow_disks, scope.restarts > 0)
+        self.table = NodeTable(
+            scope.protocol, scope.members, scope.slow_disks, scope.restarts > 0, scope.founders, scope.witnesses, scope.priorities
+        )
         self.histories = Histories()
         self._watch = watch
         self._members = scope.members
@@ -117,7 +119,9 @@ class Search:
                 if time.monotonic() - began > seconds:
                     return found(False)
             frontier = following
-        return found(True)
+        elected = {leader for leaders, _, _ in self.histories.known for _, leader in leaders}
+        never = [name for name in self.scope.electable if name not in elected]
+        return found(True, f"{never[0]} is elected in no run, although nothing needs to go wrong" if never else "")
 
     def _is_new(self, state: State) -> bool:
         """Remember a state, unless one that was met before covers it. Returns whether it was remembered."""
@@ -137,7 +141,7 @@ class Search:
         Violation."""
         scope, nodes, messages, history = self.scope, list[int](), 0, BEGINNING
         for name, disk in scope.disks.items():
-            step = self.table.first(name, disk.journal(), disk.meta(self._members))
+            step = self.table.first(name, disk.journal(), disk.meta(scope.founders or self._members))
             if step.error:
                 raise ScopeError(f"scope {scope.name}: {name} cannot start: {step.error}")
             nodes.append(step.state)
@@ -147,11 +151,14 @@ class Search:
             history = self.histories.after(history, name, facts, step, facts)
         each = scope.timeouts
         timeouts = tuple(each.get(name, 0) for name in self._members) if isinstance(each, Mapping) else (each,)
-        limits = timeouts, (scope.silences, scope.restarts, scope.proposals, len(scope.changes))
+        limits = timeouts, (scope.silences, scope.restarts, scope.proposals, len(scope.changes), scope.reads, scope.snapshots)
         messages |= self.table.relayed(messages)[0]
-        if scope.leader is None:
-            return tuple(nodes), messages, limits, history
-        messages, history = self._elect(scope.leader, nodes, messages, history)
+        if scope.leader is not None:
+            messages, history = self._elect(scope.leader, nodes, messages, history)
+        for sender, receiver in scope.snapshot_requests:
+            if not {sender, receiver} <= {*self._members}:
+                raise ScopeError(f"scope {scope.name}: snapshot_requests: {sender} and {receiver} must both have a disk")
+            messages |= self.table.snapshot_request(sender, receiver)
         return tuple(nodes), messages, limits, history
 
     def _elect(self, leader: NodeId, nodes: list[int], messages: int, history: int) -> tuple[int, int]:

@@ -93,9 +93,9 @@ def make_sluggish(world: World, name: str, rng: Random) -> str:
     the description."""
     by, host = _running(world, name), world.hosts[name]
     if rng.random() < 0.5:
-        host.slowed_by, host.slowness = by, rng.choice((100, 300))
+        host.slowed_by, host.slowness = by, rng.choice((300, 700))
         return "has a slow disk"
-    delay = rng.choice((40_000, 80_000))
+    delay = rng.choice((60_000, 110_000))
     for link in world.network.peer_links():
         if name in (link.source, link.dest):
             link.lay(Condition("delay", by, rng, low=delay, high=delay + 1_000))

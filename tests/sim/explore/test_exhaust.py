@@ -23,7 +23,7 @@ from consensus.raft.records import hard_state
 from sim.explore.exhaust import commands
 from sim.explore.exhaust.bft_member import PAYLOADS
 from sim.explore.exhaust.canonical import LATER, NOW, canonical
-from sim.explore.exhaust.node_table import CHANGE, INSTALL, PROPOSAL, RESTART, SILENCE, SYNC, TIMEOUT, bits
+from sim.explore.exhaust.node_table import CHANGE, INSTALL, PROPOSAL, READ, RESTART, SILENCE, SNAPSHOT, SYNC, TIMEOUT, bits
 from sim.explore.exhaust.scopes import SCOPES, Disk, Scope
 from sim.explore.exhaust.search import Found, Limits, ScopeError, Search
 
@@ -57,25 +57,27 @@ def _visit_everything(scope: Scope) -> Search:
     search = Search(scope)
     table, histories, first = search.table, search.histories, search.first()
     met, todo = {first}, [first]
-    for nodes, messages, (timeouts, (silences, restarts, proposals, changes)), history in todo:  # grows while it is read
+    for nodes, messages, (timeouts, others), history in todo:  # grows while it is read
         for member, node in enumerate(nodes):
             facts, mine = table.facts[node], member % len(timeouts)
             fewer = (*timeouts[:mine], timeouts[mine] - 1, *timeouts[mine + 1 :])
-            same = timeouts, (silences, restarts, proposals, changes)
+            same = timeouts, others
             awake = scope.slow_disks or not facts.writes
+            limited = [
+                [SILENCE] if awake and facts.leads else [],
+                [RESTART],
+                [PROPOSAL] if awake and facts.leads else [],
+                [CHANGE + ", ".join(names) for names in scope.changes if awake and facts.leads],
+                [READ] if awake and facts.leads else [],
+                [f"{SNAPSHOT}{index}" for index in facts.uncovered if awake],
+            ]
             possible: list[tuple[object, str | int, Limits]] = [
-                (restarts, RESTART, (timeouts, (silences, restarts - 1, proposals, changes))),
                 (facts.writes, SYNC, same),
-                (awake and timeouts[mine], TIMEOUT, (fewer, same[1])),
-                (awake and facts.leads and silences, SILENCE, (timeouts, (silences - 1, restarts, proposals, changes))),
-                (awake and facts.leads and proposals, PROPOSAL, (timeouts, (silences, restarts, proposals - 1, changes))),
+                (awake and timeouts[mine], TIMEOUT, (fewer, others)),
                 *(
-                    (
-                        awake and facts.leads and changes,
-                        CHANGE + ", ".join(names),
-                        (timeouts, (silences, restarts, proposals, changes - 1)),
-                    )
-                    for names in scope.changes
+                    (others[place], what, (timeouts, (*others[:place], others[place] - 1, *others[place + 1 :])))
+                    for place, inputs in enumerate(limited)
+                    for what in inputs
                 ),
                 (awake and facts.fetches, INSTALL, same),
                 *((awake, message, same) for message in bits(messages & table.sent_to[member])),
@@ -110,6 +112,8 @@ LENT_SNAPSHOT = Scope(
         Scope("a change of members", "", TWO, leader="n1", changes=(("n1",),)),
         Scope("a snapshot", "", {"n1": Disk(2, (1, 2), "n1", 2), "n2": Disk(1, (1, 1), "n2")}, timeouts={"n1": 2}),
         LENT_SNAPSHOT,
+        Scope("a read", "", TWO, leader="n1", timeouts={"n2": 1}, reads=1),
+        Scope("a new snapshot", "", TWO, leader="n1", proposals=1, snapshots=1),
     ],
     ids=lambda scope: scope.name,
 )
@@ -123,7 +127,7 @@ def test_the_search_meets_every_state_of_a_node_every_message_and_every_history_
 def test_runs_in_which_a_server_is_elected_with_a_lent_snapshot_are_searched() -> None:
     search = Search(LENT_SNAPSHOT)
     assert search.run(60).complete
-    assert {leader for leaders, _ in search.histories.known for leader in leaders} == {(3, "n2")}
+    assert {leader for leaders, _, _ in search.histories.known for leader in leaders} == {(3, "n2")}
 
 
 @pytest.mark.slow
@@ -131,7 +135,7 @@ def test_each_of_the_two_blocks_of_a_byzantine_leader_is_committed_in_some_runs(
     search = Search(SCOPES["equivocation"])
     found = search.run(900)
     assert (found.complete, found.violation) == (True, "")
-    first = {committed[0][1] for _, committed in search.histories.known if committed}
+    first = {committed[0][1] for _, committed, _ in search.histories.known if committed}
     assert {entry_payload(entry) for entry in first} == {*PAYLOADS}
 
 
