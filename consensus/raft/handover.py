@@ -13,6 +13,7 @@ decide who leads, so a lost or late message does no harm.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import Final
 
 from consensus.core import NEVER, NodeId, Out
 from consensus.marks import sometimes
@@ -20,6 +21,10 @@ from consensus.raft.messages import Ping, Succeed
 from consensus.raft.persistent import PersistentState
 from consensus.raft.progress import Progress
 from consensus.raft.timing import Timing
+
+LONGEST_PAUSE: Final = 20
+"""The pause between attempts grows to this many times `Timing.stall`, or to `Timing.settle` if that is longer. A failed attempt
+can cost several election timeouts, and each server that is elected makes its own."""
 
 
 class Backoff:
@@ -39,7 +44,7 @@ class Backoff:
         """Note that an attempt begins. It counts as failed until `follows` says otherwise."""
         self._asked = successor
         self.until = now + self._timing.election + self._pause
-        self._pause = min(2 * self._pause, max(self._timing.stall, self._timing.settle))
+        self._pause = min(2 * self._pause, max(LONGEST_PAUSE * self._timing.stall, self._timing.settle))
 
     def follows(self, leader: NodeId) -> None:
         """Note that this server has a new leader."""

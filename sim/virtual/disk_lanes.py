@@ -124,6 +124,10 @@ class DiskLanes:
         if host.life == life and self._queues[lane] and not self._working[lane]:
             self._work(lane)
 
+    def is_idle(self) -> bool:
+        """Whether no job is being performed."""
+        return not any(self._working)
+
     def _sync_time(self, lane: int) -> int:
         draw, slowness = self._draw(), self._host.slowness
         if lane != JOURNAL:

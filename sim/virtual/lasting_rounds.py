@@ -97,6 +97,11 @@ class LastingRounds:
         if world.members_change():
             self._change_members(leader, healthy)
         self._demand_work()
+        # A sync that began on a slow disk can take seconds. Until it returns, the node must not count as healthy.
+        for host in world.hosts.values():
+            if host.slowness > 1:
+                host.slowness = 1
+                self._demand(host.lanes.is_idle, f"the disk of {host.name} has not finished its work", REST_PATIENCE)
 
     def _change_members(self, leader: CoreView, healthy: list[str]) -> None:
         """Ask for other members, of which the healthy nodes are a quorum, too. Voters keep their votes."""

@@ -219,9 +219,10 @@ SCOPES: Final = {
             "witness",
             "only the leader and a witness have the last entry; the third server must be able to take over",
             {"n1": Disk(2, (1, 2), "n1", committed=2), "n2": Disk(2, (1,), "n1"), "n3": Disk(2, (1, 2), "n1")},
-            timeouts={"n1": 1, "n2": 2, "n3": 1},
+            timeouts={"n2": 2, "n3": 1},
+            restarts=1,
             witnesses=("n3",),
-            electable=("n1", "n2"),
+            electable=("n2",),
         ),
         Scope(
             "witness-and-new-member",

@@ -40,7 +40,7 @@ def test_a_small_scope_is_searched_completely_and_twice_with_the_same_result() -
     assert first.states == second.states > 50
 
 
-LARGE = {"figure-8", "lost-entries", "snapshot-and-conflict", "equivocation"}
+LARGE = {"figure-8", "lost-entries", "snapshot-and-conflict", "handover", "equivocation"}
 """Scopes whose complete search takes too long here, except `equivocation`, which has a test of its own. `partition.py exhaust`
 searches them, too."""
 
@@ -218,6 +218,14 @@ BUGS = {
     "joint-quorum-without-the-new": ("removal-and-election", "without entry 5, which was committed by term 2"),
     "previous-term-ignored": ("snapshot-and-conflict", "applies another entry at index 4"),
     "old-leader-followed": ("snapshot-and-conflict", "would be truncated after 3, but is committed up to 4"),
+    "repaired-by-the-first-entry": ("partial-repair", "without entry 3, which was committed by term 2"),
+    "read-without-round": ("reads", "entry 3 was applied before it began"),
+    "read-before-first-commit": ("reads", "entry 2 was applied before it began"),
+    "learners-confirm-reads": ("reads-and-learner", "entry 3 was applied before it began"),
+    "nobody-lends": ("witness", "n2 is elected in no run"),
+    "new-member-asks-for-nothing": ("witness-and-new-member", "n4 is elected in no run"),
+    "leaders-on-battery-stay": ("handover", "n2 is elected in no run"),
+    "lent-snapshot-stops-old-leader": ("lent-snapshot", "n3 leads term 2 without committed entry 2"),
     "votes-twice-in-a-round": ("equivocation", "two blocks are certified in one round"),
     "votes-where-it-has-given-up": ("equivocation", "is certified and does not extend it"),
     "votes-below-the-highest-certificate": ("equivocation", "is certified and does not extend it"),

@@ -177,6 +177,11 @@ def test_an_invalid_catalogue_is_refused(text: str, words: str, tmp_path: Path, 
     assert CATALOGUE.is_dir()
 
 
+def test_a_mutant_of_the_user_need_not_name_a_bug(tmp_path: Path) -> None:
+    (tmp_path / "own.toml").write_text("[[mutant]]\nname = 'a'\nremoves = 'b'\nfile = 'c'\nold = 'd'\n")
+    assert [(mutant.removes, mutant.bug) for mutant in pick([str(tmp_path / "own.toml")])] == [("b", "")]
+
+
 def test_a_process_that_has_imported_the_module_cannot_become_the_mutant() -> None:
     import consensus.quorum  # noqa: F401
 

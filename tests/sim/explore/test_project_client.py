@@ -66,6 +66,12 @@ def test_a_client_that_presents_stale_reads_as_linearizable_is_caught(monkeypatc
     assert any(result.outcome == VIOLATION and "read" in result.oracle for result in results)
 
 
+def test_no_progress_is_demanded_after_the_loss_of_a_majority() -> None:
+    gone = tuple(Fault(number, "gone", 400_000, 600_000, {"node": f"n{number}"}) for number in (2, 3))
+    result, _ = play(REQUEST, Plan(5, nodes=3, clients=2, schedule=gone, duration=700_000, operations=0, over_budget=True))
+    assert (result.outcome, result.notes["runs that reported their loss"]) == (OK, 1)
+
+
 def test_faults_that_the_project_client_cannot_have_are_not_required() -> None:
     assert not {*UNSUITED, "members"} & {*Summary(REQUEST).never_bit()}
 

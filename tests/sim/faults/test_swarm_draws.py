@@ -59,6 +59,15 @@ def test_no_more_nodes_are_damaged_than_the_protocol_survives(nodes: int) -> Non
     assert most == budget(nodes) or nodes > 5
 
 
+def test_all_features_of_raft_occur_together_and_every_plan_demands_progress() -> None:
+    def features(plan: Plan) -> tuple[bool, ...]:
+        learners = any("learners" in fault.params for fault in plan.schedule)
+        return learners, plan.witnesses > 0, plan.votes > 1, "commit_domains" in plan.timing, bool(plan.priorities)
+
+    assert len({features(plan) for plan in many() if plan.rounds}) == 2**5
+    assert all(plan.quorum for plan in many())
+
+
 def test_members_can_change_although_most_nodes_are_damaged() -> None:
     for seed in range(200):
         plan = draw(seed, Options(over_budget=True, members=True))

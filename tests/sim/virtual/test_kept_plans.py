@@ -39,6 +39,8 @@ from sim.virtual.result import LIVENESS, OK, Result
 # state, so the client no longer ignored it, and the run failed although the nodes were correct.
 # a-full-disk-and-a-greedy-reservation: disks were almost full for good. The reservation for the next snapshot took all that was
 # free, so the journal had no space left, and two nodes never caught up.
+# a-short-settle-and-a-successor-with-slow-links: the pause after a failed handover grew only up to `settle`. Three nodes on
+# battery power took turns in asking a node that could not win, and the elections never ended.
 PLANS = sorted((Path(__file__).parent / "plans").glob("*.json"))
 
 
