@@ -302,7 +302,7 @@ class RaftLog(JournalOracle):
             self.violated(f"{host.name}'s log has lost the committed entry {start}", host.name)
         disks = [*self._durable.items(), *self._wiped]
         held = [name for name, shadow in disks if shadow.prefix(index) == prefix]
-        if not is_quorum(self._voters[prefix], held) and not any(is_quorum(v, held) for v in self._later_voters(index, prefix)):
+        if not is_quorum(self._voters[prefix], held) and not self._is_later_quorum(index, prefix, held):
             self.violated(
                 f"{host.name} treats index {index} as committed, but only {', '.join(held) or 'nobody'} "
                 f"{'has' if len(held) == 1 else 'have'} it on disk",
@@ -328,6 +328,9 @@ class RaftLog(JournalOracle):
                 "few power domains",
                 host.name,
             )
+
+    def _is_later_quorum(self, index: int, prefix: int, held: list[str]) -> bool:
+        return any(is_quorum(voters, held) for voters in self._later_voters(index, prefix))
 
     def _later_voters(self, index: int, prefix: int) -> set[Voters]:
         """Returns the voters after entry `index` in all logs that have it. The leader that committed the entry may have had a

@@ -126,7 +126,7 @@ class DiskLanes:
 
     def is_idle(self) -> bool:
         """Whether no job is being performed."""
-        return not any(self._working)
+        return not any(self._working.values())
 
     def _sync_time(self, lane: int) -> int:
         draw, slowness = self._draw(), self._host.slowness

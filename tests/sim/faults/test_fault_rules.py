@@ -34,8 +34,8 @@ HERE = terrain(Plan(1))
 WRITTEN_ONLY = {"full disk": {"stays"}}
 """Kind -> parameters that only hand-written schedules contain. With them, a run could not meet the requirements for runs with
 drawn faults."""
-ADDED_LATER = {kind: {"reboot"} for kind in ("write error", "sync error")}
-"""Kind -> parameters that `sim.explore.disk_variants` adds to a drawn schedule."""
+ADDED_LATER = {"write error": {"reboot"}, "sync error": {"reboot"}, "members": {"learners"}}
+"""Kind -> parameters that `sim.explore.disk_variants` or `sim.explore.swarm` adds to a drawn schedule."""
 
 
 @pytest.mark.parametrize("name", KINDS)
