@@ -343,6 +343,7 @@ def test_any_operations_leave_the_same_names_and_bytes_on_every_disk(
         shutil.rmtree(home)
 
 
+@pytest.mark.simulation
 @settings(max_examples=60, deadline=None, derandomize=True, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(steps=st.lists(OPERATIONS.filter(lambda op: op != "restart"), max_size=25), seed=st.integers(0, 1 << 30))
 def test_after_any_operations_synced_bytes_of_files_with_synced_names_survive_a_power_cut(

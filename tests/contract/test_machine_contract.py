@@ -144,6 +144,7 @@ def answer(machine: Machine, query: bytes) -> bytes | str:
         return str(error)
 
 
+@pytest.mark.simulation
 @settings(max_examples=35, deadline=None)
 @given(data=st.data())
 def test_the_state_does_not_depend_on_how_commands_are_grouped_or_on_reads_in_between(name: str, data: st.DataObject) -> None:
@@ -166,6 +167,7 @@ def test_the_state_does_not_depend_on_how_commands_are_grouped_or_on_reads_in_be
     assert view(apart, kind) == view(together, kind)
 
 
+@pytest.mark.simulation
 @settings(max_examples=35, deadline=None)
 @given(data=st.data())
 def test_apply_never_raises_an_exception_and_check_predicts_which_commands_are_malformed(name: str, data: st.DataObject) -> None:
@@ -186,6 +188,7 @@ def test_apply_never_raises_an_exception_and_check_predicts_which_commands_are_m
             assert kind.make().apply([command]) == [result], "what is malformed does not depend on the state"
 
 
+@pytest.mark.simulation
 @settings(max_examples=25, deadline=None)
 @given(data=st.data())
 def test_a_machine_restored_from_a_snapshot_behaves_like_the_original(name: str, data: st.DataObject) -> None:
@@ -232,6 +235,7 @@ def test_digests_are_equal_exactly_if_the_snapshots_are(name: str, data: st.Data
     assert len(one.digest()) == 32
 
 
+@pytest.mark.simulation
 @settings(max_examples=40, deadline=None)
 @given(data=st.data())
 def test_a_query_changes_nothing_and_a_malformed_one_raises_a_query_error(name: str, data: st.DataObject) -> None:

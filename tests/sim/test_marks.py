@@ -76,6 +76,7 @@ def test_marks_are_counted_until_they_are_cleared() -> None:
     assert marks.reached() == {}
 
 
+@pytest.mark.simulation
 def test_a_run_reaches_marks_and_is_the_same_without_them(monkeypatch: pytest.MonkeyPatch) -> None:
     marked = World(6)
     marked.run_story()

@@ -184,6 +184,7 @@ async def test_a_command_that_was_lost_without_a_lost_connection_is_sent_again(a
         assert 0.2 < trio.current_time() - start < 0.4
 
 
+@pytest.mark.simulation
 async def test_retries_stay_within_their_budget_during_an_outage(autojump_clock: MockClock, world: World) -> None:
     async with client_of(world) as client:
         await client.submit(b"x")
@@ -282,6 +283,7 @@ async def disturb(world: World, rng: random.Random) -> None:
             peer.reachable = rng.random() < 0.7
 
 
+@pytest.mark.simulation
 @pytest.mark.parametrize("seed", range(12))
 async def test_under_random_faults_every_command_has_one_correct_outcome(
     autojump_clock: MockClock, world: World, seed: int

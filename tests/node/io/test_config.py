@@ -234,6 +234,7 @@ scalars = st.one_of(st.booleans(), st.integers(-(1 << 62), 1 << 62), st.floats(a
 tables = st.dictionaries(st.text(max_size=8), scalars, max_size=4)
 
 
+@pytest.mark.simulation
 @given(
     st.dictionaries(
         st.text(max_size=8), st.one_of(scalars, tables, st.lists(scalars, max_size=3), st.lists(tables, min_size=1, max_size=3))

@@ -41,6 +41,7 @@ def bench(*arguments: str) -> Result:
     return CliRunner().invoke(command.main, [*arguments, "--json"])
 
 
+@pytest.mark.process
 def test_workers_simulate_the_same_runs_as_this_process(scheduler: str) -> None:
     there, here = bench(*WAN, "--engine", scheduler), bench(*WAN)
     assert there.exit_code == 0, there.output

@@ -23,6 +23,7 @@ def test_a_history_is_read_as_it_was_written(made, tmp_path: Path) -> None:
     assert read_history(path) == made.operations
 
 
+@pytest.mark.simulation
 @settings(max_examples=50)
 @given(
     st.builds(

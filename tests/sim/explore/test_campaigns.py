@@ -86,6 +86,7 @@ def told(summary: Summary) -> str:
     return json.dumps({key: value for key, value in found.items() if "second" not in key and "real" not in key})
 
 
+@pytest.mark.simulation
 @given(
     seeds=st.integers(1, 200), first=st.integers(0, 50), slots=st.integers(1, 7), failing=st.sets(st.integers(0, 250)),
     stop_after=st.integers(0, 4), newest_first=st.booleans(),
@@ -128,6 +129,7 @@ def summary_of(*results: Result, options: Options | None = None, complete: bool 
     return summary
 
 
+@pytest.mark.process
 def test_a_campaign_whose_worker_dies_exits_as_a_crash_and_reports_what_was_run() -> None:
     request = Request(Options(nodes=3, clients=2))
     with engines.processes(2, request) as engine:

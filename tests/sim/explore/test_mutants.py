@@ -41,6 +41,7 @@ CLIENTS = "sim/virtual/bft_subject.py"
 """This file determines how many equal replies the simulated clients need, which is a safeguard of the protocol."""
 
 
+@pytest.mark.simulation
 @pytest.mark.parametrize("name", list(MUTANTS))
 def test_a_mutant_applies_to_the_current_source_and_compiles(name: str) -> None:
     mutant = MUTANTS[name]

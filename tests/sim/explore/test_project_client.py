@@ -32,6 +32,7 @@ def _prepared() -> None:
     prepare(REQUEST)
 
 
+@pytest.mark.simulation
 @pytest.mark.parametrize("protocol", ["raft", "bft"])
 def test_a_seed_passes_with_enough_operations_and_gives_the_same_run_again(protocol: str) -> None:
     request = Request(Options(protocol=protocol, nodes=0), project_client=True)
@@ -70,6 +71,7 @@ def test_faults_that_the_project_client_cannot_have_are_not_required() -> None:
     assert not {*UNSUITED, "members"} & {*Summary(REQUEST).never_bit()}
 
 
+@pytest.mark.process
 def test_a_long_campaign_with_the_project_client_need_not_reach_everything(monkeypatch: pytest.MonkeyPatch) -> None:
     asked: list[Campaign] = []
 

@@ -45,6 +45,7 @@ def test_a_kind_knows_the_parameters_that_it_draws_and_no_others(name: str) -> N
     assert {key for key, rule in rules.items() if rule.needed} <= set.intersection(*drawn)
 
 
+@pytest.mark.simulation
 @pytest.mark.parametrize(
     "options",
     [

@@ -31,6 +31,7 @@ _faults = st.lists(
 )
 
 
+@pytest.mark.simulation
 @given(_faults)
 @settings(max_examples=60, derandomize=True, deadline=None)
 def test_a_schedule_comes_back_from_json_as_it_was(schedule: list[Fault]) -> None:

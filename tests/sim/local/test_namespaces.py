@@ -191,6 +191,7 @@ def test_without_root_the_error_says_that_root_is_needed(monkeypatch: pytest.Mon
         namespaces.require_tools()
 
 
+@pytest.mark.process
 def test_the_error_message_of_the_kernel_is_passed_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     refusing = tmp_path / "ip"
     refusing.write_text("#!/bin/sh\necho 'Operation not supported' >&2\nexit 2\n")

@@ -17,6 +17,7 @@ def without_pidfd(request, monkeypatch):
         monkeypatch.setattr(process, "_SYS_PIDFD_OPEN", 99_999)
 
 
+@pytest.mark.process
 def test_the_exit_code_of_a_node_is_returned(tmp_path):
     async def run():
         return await process.NodeProcess(["sh", "-c", "sleep 0.05; exit 7"], tmp_path / "log").wait()

@@ -161,11 +161,13 @@ def compiler(monkeypatch: pytest.MonkeyPatch) -> Compiler:
     return found
 
 
+@pytest.mark.process
 def test_a_long_campaign_compiles_first_and_then_runs_compiled(compiler: Compiler) -> None:
     assert native_choice.choose(["explore", "--seeds", "10000"]) == "native"
     assert compiler.asked == 1
 
 
+@pytest.mark.process
 @pytest.mark.parametrize(
     "words", ["--seeds 20", "--seeds 10000 --interpreted", "--seeds 10000 --no-such", "--seeds 10000 --fault no-such"]
 )

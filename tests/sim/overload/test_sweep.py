@@ -26,6 +26,7 @@ def shares(settings: Settings, users: Users) -> tuple[float, float]:
     return share(5, 15), share(30, 35)
 
 
+@pytest.mark.simulation
 def test_without_protections_a_short_outage_never_ends_and_with_them_the_cluster_recovers() -> None:
     assert play(70, 5, protected=False).share < 0.5
     assert play(70, 5, protected=True).share == 1.0
@@ -35,6 +36,7 @@ def test_if_the_other_nodes_can_answer_the_load_the_cluster_recovers_without_pro
     assert play(60, 10, protected=False).recovered
 
 
+@pytest.mark.simulation
 def test_the_same_seed_gives_the_same_run() -> None:
     assert play(70, 2, protected=False, seed=3) == play(70, 2, protected=False, seed=3)
 
@@ -50,6 +52,7 @@ def no_cheaper_answer(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(crowd._Model, "cheaper", lambda self, query: None)
 
 
+@pytest.mark.simulation
 def test_without_refusing_late_requests_a_cluster_does_not_recover(no_cheaper_answer: None) -> None:
     protected = settings_of(True)
     assert shares(protected, Users(250))[1] > 0.99
@@ -61,6 +64,7 @@ def test_without_a_retry_budget_fewer_are_served_while_nodes_are_dark(no_cheaper
     assert shares(protected, Users(250))[0] > 2 * shares(protected, Users(250, retry_ratio=UNLIMITED))[0]
 
 
+@pytest.mark.simulation
 def test_of_the_four_published_outages_only_the_second_never_ends_by_itself() -> None:
     ends = [line.rpartition(": ")[2] for line in pattern()]
     assert ends == ["recovers", "stays down", "recovers", "recovers"]

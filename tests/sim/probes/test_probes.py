@@ -34,6 +34,7 @@ def test_an_unknown_probe_is_refused_with_the_nearest_name() -> None:
         mutants_probe.attack("xyz", [])
 
 
+@pytest.mark.process
 def test_a_probe_detects_the_mutant_and_accepts_the_intact_node() -> None:
     from sim.explore.mutants_findings import Terms
 
@@ -52,6 +53,7 @@ def _probe(attack: Callable[[Target], Awaitable[str]], seconds: float = 30) -> P
     return Probe(attack, seconds=seconds)
 
 
+@pytest.mark.process
 async def test_a_probe_that_does_not_end_is_stopped_together_with_its_nodes() -> None:
     pids = []
 
@@ -65,6 +67,7 @@ async def test_a_probe_that_does_not_end_is_stopped_together_with_its_nodes() ->
     assert not any(map(is_alive, pids))
 
 
+@pytest.mark.process
 async def test_an_exception_in_a_probe_does_not_count_as_a_detection() -> None:
     seen: list[Path] = []
 
@@ -77,6 +80,7 @@ async def test_an_exception_in_a_probe_does_not_count_as_a_detection() -> None:
     assert not seen[0].exists()
 
 
+@pytest.mark.process
 async def test_a_node_that_does_not_start_does_not_count_as_a_detection() -> None:
     async def never_asked(target: Target) -> str:
         raise AssertionError
@@ -85,6 +89,7 @@ async def test_a_node_that_does_not_start_does_not_count_as_a_detection() -> Non
         await carry_out(_probe(never_asked), ["nobody"])
 
 
+@pytest.mark.process
 async def test_where_no_small_disk_can_be_mounted_a_probe_says_what_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
     async def never_asked(target: Target) -> str:
         raise AssertionError

@@ -206,6 +206,7 @@ def test_text_from_a_run_is_never_interpreted_as_html_or_control_characters() ->
     assert "�" not in json.dumps(run)
 
 
+@pytest.mark.simulation
 @pytest.mark.parametrize("note", ["n", "x" * 5_000])
 def test_thirty_thousand_moments_fit_in_five_megabytes_in_three_seconds(note: str) -> None:
     made = make(seconds=14)

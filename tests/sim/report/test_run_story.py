@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from itertools import pairwise
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -108,6 +109,7 @@ def test_packing_uses_no_more_rows_than_allowed_and_overlaps_only_when_it_must(s
             assert all(own[n][1] <= begin for n in range(place) if rows[n] == rows[place])
 
 
+@pytest.mark.simulation
 @settings(max_examples=100, derandomize=True)
 @given(text=st.text())
 def test_clean_text_is_one_printable_line_of_bounded_length(text: str) -> None:

@@ -25,6 +25,7 @@ def _run(protocol: str, variant: str, seed: int) -> World:
     return world
 
 
+@pytest.mark.simulation
 @pytest.mark.parametrize("protocol", PLANS)
 @pytest.mark.parametrize("variant", ATTACKS)
 def test_other_clients_lose_no_writes_and_still_get_answers(protocol: str, variant: str) -> None:

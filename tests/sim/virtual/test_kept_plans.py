@@ -57,6 +57,7 @@ def run_as_it_failed(name: str) -> Result:
         return run.__wrapped__(name)
 
 
+@pytest.mark.simulation
 @pytest.mark.parametrize("path", PLANS, ids=lambda path: path.stem)
 def test_a_plan_that_once_failed_passes(path: Path) -> None:
     result = run(path.stem)
@@ -111,6 +112,7 @@ def test_a_candidate_may_ask_for_votes_although_the_same_sync_has_truncated_its_
     assert result.marks["durable entries are dropped from the log"] >= 1
 
 
+@pytest.mark.simulation
 def test_without_three_fixes_a_member_would_wait_forever_for_batches_that_are_already_ordered(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -50,6 +51,7 @@ def test_the_lengths_that_appends_returned_must_match_the_order_that_reads_show(
     assert check_history([one, Op(APPEND, "x", 1, 0, 9, "b", length=1)]).outcome is Outcome.NOT
 
 
+@pytest.mark.simulation
 def test_a_hundred_thousand_operations_at_high_concurrency_take_seconds() -> None:
     ops = simulate(Shape(100, 50_000, values=0, mix=REGISTER), 5)
     began = time.process_time()

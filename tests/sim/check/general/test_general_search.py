@@ -40,6 +40,7 @@ def test_a_short_history_gets_the_same_verdict_as_from_trying_every_order(ops: l
     assert judged(ops) is expected
 
 
+@pytest.mark.simulation
 @SLOW
 @given(histories(texts=False, most=14) | histories(texts=True, most=14))
 def test_a_history_gets_the_same_verdict_as_from_a_simple_search(ops: list[Op]) -> None:
@@ -231,6 +232,7 @@ PUBLISHED = {
 }
 
 
+@pytest.mark.simulation
 @pytest.mark.parametrize("shape", PUBLISHED.values(), ids=PUBLISHED.keys())
 def test_histories_of_the_sizes_that_others_have_published_are_decided_quickly(shape: Shape) -> None:
     began = time.monotonic()
