@@ -64,6 +64,7 @@ def test_every_message_class_is_in_the_table_once() -> None:
     assert len(MESSAGES) > 20
 
 
+@pytest.mark.simulation
 @pytest.mark.parametrize("cls", MESSAGES, ids=lambda cls: cls.__name__)
 def test_a_decoded_message_equals_the_encoded_one(cls: type) -> None:
     @given(messages(cls))
@@ -75,6 +76,7 @@ def test_a_decoded_message_equals_the_encoded_one(cls: type) -> None:
     law()
 
 
+@pytest.mark.simulation
 @given(st.data())
 @settings(max_examples=200, deadline=None)
 def test_the_compiled_decoder_accepts_exactly_what_the_checks_of_the_fields_accept(data: Any) -> None:
@@ -94,6 +96,7 @@ def test_random_bytes_are_a_message_or_a_wire_error(body: bytes) -> None:
         assert type(decode(body)) in MESSAGES
 
 
+@pytest.mark.simulation
 @given(st.lists(st.sampled_from(sorted(wire.kinds())) | plain, max_size=9))
 @settings(max_examples=150, deadline=None)
 def test_an_array_of_anything_is_a_message_or_a_wire_error(fields: list[Any]) -> None:
@@ -102,6 +105,7 @@ def test_an_array_of_anything_is_a_message_or_a_wire_error(fields: list[Any]) ->
         assert decode(encode(message)) == message
 
 
+@pytest.mark.simulation
 @given(st.sampled_from(MESSAGES).flatmap(messages), st.data())
 @settings(max_examples=100, deadline=None)
 def test_a_damaged_message_is_another_message_or_a_wire_error(message: Any, data: Any) -> None:
@@ -124,6 +128,7 @@ def test_deep_nesting_is_a_wire_error_and_not_a_crash(depth: int) -> None:
 EVERY_KIND = frozenset(wire.kinds())
 
 
+@pytest.mark.simulation
 @given(st.sampled_from(MESSAGES).flatmap(messages), st.data())
 @settings(max_examples=200, deadline=None)
 def test_messages_of_untrusted_senders_are_decoded_like_those_of_trusted_ones(message: Any, data: Any) -> None:

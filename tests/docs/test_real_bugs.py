@@ -39,6 +39,7 @@ def words_of(step: Step) -> list[str]:
     return words
 
 
+@pytest.mark.slow
 @every_page
 def test_a_bug_fails_as_its_page_shows(page: Path) -> None:
     printed = ""

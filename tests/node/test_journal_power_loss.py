@@ -150,6 +150,7 @@ def act(node: Node, step: tuple) -> None:  # type: ignore[type-arg]
         getattr(node, kind)(*rest)
 
 
+@pytest.mark.simulation
 @settings(max_examples=300, deadline=None)
 @given(archive=st.booleans(), steps=STEPS)
 def test_no_durable_record_is_lost_or_reordered_and_no_dropped_record_returns(archive: bool, steps: list[tuple]) -> None:  # type: ignore[type-arg]

@@ -265,6 +265,7 @@ def _used_journal() -> tuple[MemoryDisk, list[Record]]:
     return disk, [(1, b"state" * 9), *((7, data) for data in (b"one", b"two", b"three", b"four" * 8, b"five"))]
 
 
+@pytest.mark.simulation
 def test_every_changed_byte_below_the_last_mark_is_reported_as_corruption() -> None:
     disk, records = _used_journal()
     data = files_of(disk)[SECOND]

@@ -217,6 +217,7 @@ _group = st.one_of(
 )
 
 
+@pytest.mark.simulation
 @given(st.lists(_group, max_size=8))
 def test_a_block_reads_back_as_it_was_written(groups: list) -> None:
     assert [tuple(group) for group in decode_block(encode_block(groups))] == groups
@@ -303,6 +304,7 @@ def test_the_digest_depends_only_on_the_table_and_not_on_earlier_digests(steps: 
         assert fresh.digest() != table.digest()
 
 
+@pytest.mark.simulation
 @settings(max_examples=300, deadline=None)
 @given(
     st.lists(st.tuples(st.sampled_from(["remember", "settle", "look"]), st.sets(st.integers(1, 12), min_size=1), st.booleans()))

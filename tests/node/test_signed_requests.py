@@ -271,6 +271,7 @@ _value = st.recursive(
 )  # fmt: skip
 
 
+@pytest.mark.simulation
 @settings(max_examples=300, deadline=None, derandomize=True)
 @given(st.one_of(st.binary(max_size=60), _value.map(msgpack.packb), st.lists(_value, max_size=3).map(msgpack.packb)))
 def test_random_bytes_are_refused_without_an_exception(payload: bytes) -> None:

@@ -12,6 +12,7 @@ choose = runpy.run_path(str(Path(__file__).parents[2] / "scripts/fastest_python.
 SAME = f"echo '{sys.version_info[:2]}'"
 
 
+@pytest.mark.process
 @pytest.mark.parametrize(
     ("configured_with", "system_does", "taken"),
     [

@@ -155,6 +155,7 @@ values = st.recursive(
 )
 
 
+@pytest.mark.simulation
 @given(st.data())
 @settings(max_examples=300, derandomize=True, deadline=None)
 def test_random_bytes_raise_only_block_error_or_are_the_encoding_of_the_decoded_block(data: st.DataObject) -> None:

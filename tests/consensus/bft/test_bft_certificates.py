@@ -215,6 +215,7 @@ def tampered(value: Any, data: st.DataObject) -> Any:
     return data.draw(values)
 
 
+@pytest.mark.simulation
 @pytest.mark.parametrize(("decode", "good"), DECODERS, ids=["qc", "tc", "checkpoint", "body"])
 @given(st.data())
 @settings(max_examples=150, derandomize=True, deadline=None)

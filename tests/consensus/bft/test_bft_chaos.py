@@ -10,6 +10,7 @@ from bft_world import QUICK, BftWorld
 from consensus.bft.committee import Committee
 
 
+@pytest.mark.simulation
 @pytest.mark.parametrize("seed", range(12))
 def test_despite_random_faults_logs_agree_no_node_votes_twice_and_the_log_grows(seed: int) -> None:
     world = BftWorld(seed)
@@ -128,6 +129,7 @@ def test_a_node_that_has_missed_one_checkpoint_fetches_blocks_but_no_snapshot(se
     assert not world.stats["installed"]
 
 
+@pytest.mark.simulation
 def test_memory_and_journal_stay_small_in_a_long_run() -> None:
     world = BftWorld(6)
     sizes = []

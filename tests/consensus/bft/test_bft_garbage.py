@@ -99,6 +99,7 @@ def message() -> st.SearchStrategy[Any]:
     return st.one_of(*made) | st.sampled_from(REAL)
 
 
+@pytest.mark.simulation
 @settings(max_examples=100, derandomize=True, deadline=None)
 @given(st.lists(st.tuples(st.sampled_from([*FOUR, "n9"]), message()), max_size=16), st.sampled_from(FOUR))
 def test_no_messages_make_a_core_raise_an_exception_or_vote_twice(heard: list[tuple[str, Any]], node: str) -> None:

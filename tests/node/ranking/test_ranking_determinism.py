@@ -181,6 +181,7 @@ def test_the_uncompiled_loops_give_the_same_bits_and_never_overflow(extreme: boo
     assert json.loads(done.stdout) == fingerprint(extreme)
 
 
+@pytest.mark.simulation
 def test_the_compiled_loop_equals_its_own_python_form_on_the_same_arrays() -> None:
     rng = np.random.default_rng(3)
     rule = np.array([3277, 1600, 1600, 1 << 20, 6, 9, 5], np.int64)

@@ -68,6 +68,7 @@ def test_the_general_checker_refuses_most_histories_with_a_changed_answer() -> N
     assert refused >= 30
 
 
+@pytest.mark.slow
 @pytest.mark.simulation
 @pytest.mark.parametrize("corrupt", bench.CORRUPTIONS)
 def test_the_check_by_index_finds_every_corruption_of_the_benchmark(corrupt: bench.Corruption) -> None:
