@@ -30,6 +30,7 @@ MOVED: Final = {
     "node.io.certificates:check_files": "node.io.tls_files:check_files",
     "node.io.config:dump": "node.io.toml_table:dump",
     "node.io.config:load": "node.io.config_file:load",
+    "sim.faults.themes": "sim.virtual.faults.themes",
     "sim.local.platter": "sim.local.power_loss",
     "sim.virtual.judge": "sim.virtual.final_checks",
     "sim.virtual.judge:judge": "sim.virtual.final_checks:check_run",

@@ -123,7 +123,8 @@ def control_socket(folder: Path) -> Iterator[tuple[socket.socket, Path]]:
     """Open a listening Unix socket in `folder`. If the path of the socket would be too long there, use a new temporary folder."""
     path, extra = folder / "control.sock", None
     if len(os.fsencode(path)) > LONGEST_SOCKET_PATH:
-        extra = Path(tempfile.mkdtemp(prefix="ridethrough-"))
+        short = len(os.fsencode(tempfile.gettempdir())) <= LONGEST_SOCKET_PATH // 2  # TMPDIR may be too long, too
+        extra = Path(tempfile.mkdtemp(prefix="ridethrough-", dir=None if short else "/tmp"))
         path = extra / "control.sock"
     path.unlink(missing_ok=True)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)

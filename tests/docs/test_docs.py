@@ -90,11 +90,11 @@ def test_the_scenario_page_tells_the_bounds_of_every_number() -> None:
         assert {key: (float(low), float(high)) for key, low, high in told} == bounds, name
 
 
-def test_the_first_commands_of_the_readme_are_targets_of_the_makefile() -> None:
+def test_the_readme_begins_with_install_run_and_test_and_names_only_targets_of_the_makefile() -> None:
     readme = (ROOT / "README.md").read_text(encoding="utf-8")
     makefile = (ROOT / "Makefile").read_text(encoding="utf-8")
     blocks = [body.strip() for kind, body in FENCE.findall(readme) if kind == "shell"]
-    assert blocks[0] == "make drill"
-    assert "make test" in blocks
+    assert [line.rpartition("# ")[2].split(":")[0] for line in blocks[0].splitlines()] == ["install", "run", "test"]
+    assert blocks[1] == "make drill"
     for target in re.findall(r"`?make ([a-z-]+)`?\b", "\n".join([*blocks, *re.findall(r"`make [a-z-]+`", readme)])):
         assert re.search(rf"^{target}:", makefile, re.M), target

@@ -174,7 +174,9 @@ def _parse_module(module: str, arguments: Sequence[str]) -> None:
 
     with patch.object(argparse.ArgumentParser, "parse_args", parse_args), patch.object(sys, "argv", [module, *arguments]):
         try:
-            runpy.run_module(module, run_name="__main__")
+            # Not `run_module`: pytest loads the modules of packages that bring a plugin, and its loader cannot run one.
+            path = ROOT / module.replace(".", "/")
+            runpy.run_path(str(path / "__main__.py" if path.is_dir() else path.with_suffix(".py")), run_name="__main__")
         except _Accepted:
             return
     raise AssertionError(f"python -m {module} does not parse its arguments with argparse")
