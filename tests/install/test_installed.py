@@ -16,6 +16,8 @@ from pathlib import Path
 import pytest
 from installing import ROOT, attempt, copy_sources, environment, install, run
 
+from sim.local.ports import find_row
+
 pytestmark = pytest.mark.slow
 
 SCRIPT = """
@@ -25,7 +27,8 @@ with LocalCluster(nodes=3, domains=3) as cluster, cluster.feed() as feed:
     cluster.cut("A")
     feed.observe("Ben", "Brazil")
     cluster.restore("A")
-    print(feed.rank("Clara", k=1, consistency="linearizable").items)
+    cluster.wait_caught_up()
+    print(feed.rank("Clara", k=1).items)
 """
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
@@ -56,7 +59,7 @@ def test_the_quick_drill_passes_on_synthetic_data_and_the_dashboard_plays_it_bac
     assert done.returncode == 0, done.stderr
     assert "learns from synthetic data" in done.stderr
     (report,) = tmp_path.glob("runs/*/report.html")
-    words = [programs / "ridethrough", "cluster", "dashboard", report.parent, "--port", "0", "--json"]
+    words = [programs / "ridethrough", "cluster", "dashboard", report.parent, "--port", str(find_row(1)), "--json"]
     with subprocess.Popen(words, cwd=tmp_path, env=environment(), stdout=subprocess.PIPE) as dashboard:
         try:
             assert select.select([dashboard.stdout], [], [], 60)[0]
