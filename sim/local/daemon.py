@@ -137,7 +137,8 @@ def control_socket(folder: Path, anchor: Path) -> Iterator[tuple[socket.socket, 
     `anchor`: the folder as `anchored` provides it."""
     path, extra = folder / SOCKET_FILE, None
     if len(os.fsencode(path)) > LONGEST_SOCKET_PATH:
-        extra = Path(tempfile.mkdtemp(prefix="ridethrough-"))
+        short = len(os.fsencode(tempfile.gettempdir())) <= LONGEST_SOCKET_PATH // 2  # TMPDIR may be too long, too
+        extra = Path(tempfile.mkdtemp(prefix="ridethrough-", dir=None if short else "/tmp"))
         path = extra / SOCKET_FILE
     (anchor / SOCKET_FILE).unlink(missing_ok=True)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
