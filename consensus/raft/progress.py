@@ -168,13 +168,15 @@ def keep_for_fetchers(
     carry the log at all carries a snapshot before the log has grown by the same size.
 
     The files of `meta`, of `previous` (the snapshot before it) and of the snapshots `in_transfer` stay. A peer that was told to
-    fetch another one is offered `meta` instead."""
+    fetch another one is offered `meta` instead. So is one whose snapshot is more than twice as large as `meta`."""
     limit = keep
     for progress in peers:
         fetching = progress.snapshot
         if fetching is not None:
             if previous is not None and fetching.index < previous.index and fetching.index not in in_transfer:
                 sometimes("a peer is told of a newer snapshot than the one it fetches")
+                fetching = progress.snapshot = meta
+            elif 2 * meta.size < fetching.size:
                 fetching = progress.snapshot = meta
             needed_after, size = max(fetching.index, log.base_index), fetching.size
         elif progress.fetched is not None and log.base_index <= progress.match_index < limit:

@@ -111,3 +111,11 @@ def test_an_old_snapshot_stays_on_offer_as_long_as_its_file_stays(in_transfer: t
 def test_a_peer_that_has_fetched_a_snapshot_gets_time_to_catch_up_and_more_after_a_large_one(size: int, dropped: int) -> None:
     peer = Progress(6, 0, 5, REPLICATE, fetched=replace(snapshot(4, 1), size=size))
     assert keep_for_fetchers([peer], log_of(10), 8, snapshot(9, 1), None, 0) == dropped
+
+
+@pytest.mark.parametrize(("size", "offered"), [(200, 6), (201, 9)])
+def test_a_much_smaller_snapshot_replaces_the_one_on_offer(size: int, offered: int) -> None:
+    old, new = replace(snapshot(6, 1), size=size), replace(snapshot(9, 1), size=100)
+    peer = Progress(1, 0, mode=SNAPSHOT, snapshot=old)
+    keep_for_fetchers([peer], log_of(10), 8, new, old, 1000, (6,))
+    assert peer.snapshot.index == offered
