@@ -164,7 +164,7 @@ class LastingRounds:
         line.run(line.now + OUTAGE)
         grown = sum(map(len, (committed(world) or [])[before:]))
         disks = [other.disk for other in world.hosts.values()]
-        size = max([len(disk.contents(name)) for disk in disks for name in disk.listing() if "snapshot" in name], default=0)
+        size = max([len(disk.contents(name)) for disk in disks for name in disk.listing() if name.endswith(".snap")], default=0)
         world.bulk = 1024 * min(OUTAGE // (1 + grown * 5 // 4), LONGEST_TRANSFER // (1 + size))
         host.boot()
         self._begin(f"{host.name} is back, and a KiB of a snapshot takes {world.bulk} us", [])
