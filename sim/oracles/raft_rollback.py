@@ -60,7 +60,8 @@ class RollbackAlarms(Oracle):
 
     def _look(self, rollback: _Rollback) -> None:
         host, leader = rollback.host, rollback.leader
-        view = leader.view
+        # `Host.view` would not show that the leader has forgotten a removed member, and with it its acknowledgements.
+        view = leader.replica.core.observe() if leader.replica is not None else None
         if rollback.noticed or self._rollbacks.get(host.name) is not rollback:
             return
         if view is None or view.role != "leader" or view.term != rollback.term or host.name not in view.match_index:

@@ -282,6 +282,7 @@ class NodeTable:
                 disk = self.protocol.make(node.core.node, self._founders)  # type: ignore[attr-defined]
                 disk.recover(node.journal, node.snapshot)
                 node.journal = [*disk.state_records()]
+            error = self.protocol.alarm(node.core)
         except Exception as raised:
             error = f"{type(raised).__name__}: {raised}"
         name = node.core.node  # type: ignore[attr-defined]

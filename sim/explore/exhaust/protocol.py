@@ -59,6 +59,8 @@ class Explored:
     """Returns the highest index of which a node may take a snapshot; always 0 if it takes none."""
     snapshot: Callable[[Any, int], SnapshotMeta] = _snapshot
     """(core, index) -> the description of such a snapshot."""
+    alarm: Callable[[Any], str] = lambda core: ""
+    """Returns the alarm that a core raises although no disk is ever rolled back in a search, or an empty string."""
 
 
 def _make(node: NodeId, members: Sequence[NodeId]) -> Core:
@@ -76,6 +78,12 @@ def _reset(core: RaftCore, ticket: int) -> None:
     core.reach.answered.clear()
 
 
+def _alarm(core: RaftCore) -> str:
+    if core.state.conflict_index:
+        return f"an alarm: a leader contradicts the committed entry {core.state.conflict_index}"
+    return f"an alarm: its disk has forgotten entry {core.state.rolled_back_from}" if core.state.rolled_back_from else ""
+
+
 def _log(core: RaftCore) -> tuple[int, Sequence[bytes]]:
     log = core.state.log
     return log.base_index, log.slice(log.base_index + 1, log.last_index)
@@ -83,5 +91,11 @@ def _log(core: RaftCore) -> tuple[int, Sequence[bytes]]:
 
 _TIMING: Final = Timing(retain_bytes=0)
 RAFT: Final = Explored(
-    "raft", _make, _reset, lambda core: core.leading is not None, _log, applied=lambda core: core.state.delivered_index
+    "raft",
+    _make,
+    _reset,
+    lambda core: core.leading is not None,
+    _log,
+    applied=lambda core: core.state.delivered_index,
+    alarm=_alarm,
 )

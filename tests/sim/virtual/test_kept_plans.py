@@ -41,6 +41,8 @@ from sim.virtual.result import LIVENESS, OK, Result
 # free, so the journal had no space left, and two nodes never caught up.
 # a-short-settle-and-a-successor-with-slow-links: the pause after a failed handover grew only up to `settle`. Three nodes on
 # battery power took turns in asking a node that could not win, and the elections never ended.
+# an-older-disk-of-a-member-that-is-added-again: the leader had forgotten a removed member and its acknowledgements. The oracle
+# still expected an alarm.
 PLANS = sorted((Path(__file__).parent / "plans").glob("*.json"))
 
 
