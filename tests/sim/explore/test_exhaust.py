@@ -209,7 +209,7 @@ BUGS = {
     "append-reply-does-not-wait": ("slow-disk", "without entry 2, which was committed by term 2"),
     "old-entries-committed-by-counting": ("figure-8", "without entry 2, which was committed by term 5"),
     "commit-beyond-the-message": ("figure-8", "applies another entry at index 2"),
-    "borrows-any-log": ("lent-entries", "would be truncated after 1, but is committed up to 3"),
+    "borrows-any-log": ("lent-entries", "an alarm: its disk has forgotten entry 3"),
     "votes-as-if-nothing-was-lost": ("lost-entries", "without entry 2, which was committed by term 2"),
     "leads-without-lost-entries": ("lost-entries", "without entry 2, which was committed by term 2"),
     "earlier-damage-forgotten": ("restart-after-damage", "without entry 2, which was committed by term 2"),
