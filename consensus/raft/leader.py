@@ -39,6 +39,7 @@ class LeaderState:
         "_members",
         "_node",
         "_placement",
+        "_quiet_since",
         "_state",
         "_timing",
         "deadline",
@@ -76,6 +77,7 @@ class LeaderState:
         """Index of the first entry that this leader appends."""
         self._committed = state.commit_index
         self._committed_at = now  # when the commit index last changed, or when nothing was left to commit
+        self._quiet_since = now  # when `tick` last found a new commit index
         self._check_at = now + timing.heartbeat
         self._heartbeat_at = now + timing.heartbeat
         self.deadline = now + timing.heartbeat
@@ -162,9 +164,12 @@ class LeaderState:
         if self._state.full and self._successor_is_ready(now):
             sometimes("a leader steps down: its disk is full, and others have space")
             return False
-        if self._state.commit_index == self._committed:
+        if self._state.commit_index != self._committed:
+            self._quiet_since = now
+        elif now - self._quiet_since > self._timing.heartbeat:
             # No further write has carried the commit index to the disk. After a restart, it is this server's only evidence of a
-            # leader that lacks committed entries (`consensus.raft.rollback`).
+            # leader that lacks committed entries (`consensus.raft.rollback`). Writing it sooner would cost a sync for each
+            # update.
             self._state.record_commit(now, out)
         heard = {self._node: now}
         for peer, progress in self.progress.items():

@@ -100,7 +100,7 @@ def test_a_late_reminder_raises_no_alarm(reminder: Confirmed) -> None:
 
 def test_an_idle_leader_writes_its_commit_index_down() -> None:
     solo = leader_of_three_entries()
-    solo.later(2 * solo.core.timing.heartbeat)
+    solo.later(3 * solo.core.timing.heartbeat)
     assert solo.restart().core.state.commit_index == 3
 
 
