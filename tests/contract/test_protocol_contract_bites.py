@@ -171,7 +171,7 @@ def run_tests(kind: Any) -> None:
         (HandlesTimeoutsEarly, "before its deadline"),
         (RefusesAndAppends, "refuses entries but appends them"),
         (UsesGlobalRandomNumbers, "another output when it is repeated"),
-        (SendsBeforeSyncing, "both lead term|differs from the one|rule 3|is committed before|no progress"),
+        (SendsBeforeSyncing, "both lead term|differs from the one|rule [23]|is committed before|no progress"),
         (OmitsVoteFromStateRecords, "cannot recover"),
         (RecordsNoVote, "a restart after sending"),
         (RecordsNoSignedMessages, "a restart after sending|the ticket must grow exactly"),

@@ -152,6 +152,8 @@ class Bench:
         assert view.term >= before.term, f"{what}: the term falls from {before.term} to {view.term}"
         assert view.commit_index >= before.commit_index, f"{what}: the commit index falls"
         assert view.durable_index <= view.last_index, f"{what}: durable {view.durable_index}, last {view.last_index}"
+        # No disk is set back here. The core would repair this, but it has acknowledged an entry that was not durable.
+        assert not view.rolled_back_from, f"{what}: rule 2: it has forgotten entry {view.rolled_back_from}"
         if view.role == "leader":
             assert not node.resigned, f"{what}: it leads although it has resigned"
             other = self.leaders.setdefault(view.term, node.name)
