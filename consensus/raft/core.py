@@ -441,11 +441,13 @@ class RaftCore:
     def _on_append_entries_reply(self, sender: NodeId, message: AppendEntriesReply, now: int, out: Out) -> None:
         term = self.state.term
         if message.term == term and self.leading is not None:
+            if message.lost:
+                self.acknowledgements.keep(self.leading.progress)  # the leader is about to forget them
             self.leading.on_reply(sender, message, now, out)  # first: its own reminder names a later entry
             if message.success:
                 if message.index < self.state.log.base_index:  # the answer to an offered snapshot, which shows no log
                     self.acknowledgements.remind_if_beyond(sender, message.index, out)
-            elif not message.lost:
+            else:
                 self.acknowledgements.remind(sender, (message.hint_term, message.hint_index), out)
         elif message.term > term:
             sometimes("a leader steps down: a peer knows a later term")

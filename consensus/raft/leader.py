@@ -243,15 +243,16 @@ class LeaderState:
                 self._advance_reads(now, out)
         log = self._state.log
         if not message.success:
-            if message.lost and message.index <= progress.match_index:
-                sometimes("a peer has lost entries that it had acknowledged, and gets them again")
-                progress.match_index = 0
-            elif message.index <= progress.match_index and progress.match_index >= log.base_index:
-                # The reply is late, or the peer runs on an older copy of its disk. Only the peer can tell.
+            if message.index <= progress.match_index and progress.match_index >= log.base_index:
+                # The reply is late, or the peer runs on an older copy of its disk. Only the peer can tell. If that copy is also
+                # damaged, the peer has lost more than it knows.
                 index = progress.match_index
                 out.now.append(
                     (sender, Confirmed(self._state.term, index, log.term_at(index), index <= self._state.commit_index))
                 )
+            if message.lost and message.index <= progress.match_index:
+                sometimes("a peer has lost entries that it had acknowledged, and gets them again")
+                progress.match_index = 0
             if progress.mismatched(log, message.index, message.hint_index, message.hint_term):
                 self._send(sender, progress, out, heartbeat=True)
             return

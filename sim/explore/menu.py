@@ -62,6 +62,7 @@ OWN_MARKS: Final[dict[str, tuple[str, ...]]] = {
         "a request is refused: it must be signed and is not, or the other way round",
         "a session is opened again that is open, or under an old nonce",
         "a peer denies a snapshot that a quorum has",
+        "a new file of the journal begins when a quorum has signed the snapshot",
     ),
 }
 """Protocol -> marks that only this protocol can reach, in files that all protocols use."""

@@ -13,6 +13,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
 from consensus import wire
+from node.protocol import Chunk
 from sim.faults.running import Running
 from sim.virtual.streams import between
 
@@ -254,6 +255,13 @@ class Link:
                 return False
             if kind == "loss":
                 self._drop(message, number, "lost", by, "lost")
+                return False
+            if kind == "corrupt" and type(message) is Chunk and message.data:
+                # As if the bit had flipped before TLS protected it. The snapshot's own hashes must reject the piece.
+                data = bytearray(message.data)
+                data[condition.rng.randrange(len(data))] ^= 1 << condition.rng.randrange(8)
+                by.bite("corrupted")
+                self._carry(Chunk(message.index, message.piece, message.pieces, bytes(data)), number, late, bulk)
                 return False
             if kind == "corrupt":
                 self._corrupt(message, number, condition)

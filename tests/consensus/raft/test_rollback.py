@@ -51,6 +51,13 @@ def test_a_leader_reminds_a_peer_of_an_entry_that_is_only_in_its_snapshot_by_now
     assert solo.said(Confirmed) == [("n2", Confirmed(1, 3, 1, True))]
 
 
+def test_a_peer_that_knows_of_damage_is_reminded_too_and_again_until_it_has_caught_up() -> None:
+    solo = leader_of_three_entries()
+    for index in (3, 1):
+        solo.give("n2", AppendEntriesReply(1, False, index, 0, 0, 0, lost=True))
+        assert ("n2", Confirmed(1, 3, 1, True)) in solo.said(Confirmed)
+
+
 def test_a_former_leader_reminds_a_candidate_that_is_behind_and_everybody_when_it_campaigns() -> None:
     solo = leader_of_three_entries()
     solo.later(300_000)

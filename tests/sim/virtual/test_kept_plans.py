@@ -43,6 +43,8 @@ from sim.virtual.result import LIVENESS, OK, Result
 # battery power took turns in asking a node that could not win, and the elections never ended.
 # an-older-disk-of-a-member-that-is-added-again: the leader had forgotten a removed member and its acknowledgements. The oracle
 # still expected an alarm.
+# an-older-disk-that-is-also-damaged: the node knew that it had lost entries, so the leader did not remind it. But it had
+# acknowledged more than its older journal said, and would have voted for a candidate without them.
 PLANS = sorted((Path(__file__).parent / "plans").glob("*.json"))
 
 
