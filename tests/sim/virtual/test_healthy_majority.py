@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from consensus import marks
+from sim.faults.fault import Fault
 from sim.virtual.client import Load
 from sim.virtual.faults.members import Operator
 from sim.virtual.network import LinkProperties
@@ -62,3 +63,15 @@ def test_a_snapshot_arrives_although_several_newer_ones_are_taken_meanwhile() ->
     assert line.run_until(12_000_000, caught_up)
     assert len(newer) >= 3
     assert "a half fetched snapshot is given up for a newer one" not in marks.reached()
+
+
+def test_a_corrupted_piece_of_a_snapshot_is_rejected_and_fetched_again() -> None:
+    faults = (
+        Fault(0, "kill", 500_000, 3_000_000, {"node": 0, "times": 1, "rest": 2_500_000}),
+        Fault(1, "corrupt", 2_500_000, 8_000_000, {"rate": 0.3}),
+    )
+    settings = {"timing": {"retain_bytes": 300}, "settings": {"snapshot_bytes": 2_000}}
+    result = observed(Plan(1, nodes=3, clients=2, schedule=faults, duration=8_000_000, **settings)).run()
+    assert result.outcome == "ok", result.text
+    assert result.marks["a piece of a snapshot is not what was announced"]
+    assert result.notes["installed"]
