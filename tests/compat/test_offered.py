@@ -97,7 +97,7 @@ def test_a_patch_through_an_old_module_path_changes_the_nodes(tmp_path):
     (tmp_path / "my_bug.py").write_text(
         "from consensus.raft.electing import Electing\nElecting._log_is_current = lambda self, last_index, last_term: True\n"
     )
-    assert script(tmp_path, "partition.py explore --seeds 200 --jobs 1 --plugin my_bug --stop-after 1", code=1)["failures"]
+    assert script(tmp_path, "partition.py explore --seeds 200 --jobs 1 --plugin my_bug --stop-after 1", code=1)["violations"]
 
 
 def test_a_simulated_disk_says_how_long_operations_take():

@@ -59,6 +59,7 @@ def test_the_members_change_under_faults_without_harm(seed: int) -> None:
     chaos(seed)
 
 
+@pytest.mark.simulation  # it counts what the runs above have done
 def test_changes_were_begun_and_refused() -> None:
     if not seen:
         chaos(1)

@@ -63,6 +63,7 @@ def test_an_even_number_of_nodes_stays_safe_and_recovers(seed: int) -> None:
     chaos(seed, 4)
 
 
+@pytest.mark.simulation  # it counts what the runs above have done
 def test_every_fault_had_an_effect() -> None:
     """Uses the counts of the tests above. If this test runs alone, it first runs some simulations."""
     if not seen:
