@@ -67,7 +67,8 @@ def main() -> None:
 
     resource.setrlimit(resource.RLIMIT_AS, (MEMORY, MEMORY))
     activate(*filter(None, sys.argv[1:2]))
-    sys.exit(pytest.main(sys.argv[2:]))
+    # This project brings a plugin, so pytest would load its modules by itself to rewrite their asserts, without the mutant.
+    sys.exit(pytest.main(["--assert=plain", *sys.argv[2:]]))
 
 
 if __name__ == "__main__":

@@ -67,7 +67,8 @@ def run(changes: Sequence[Change], tests: Sequence[str], budget: float, jobs: in
     with contextlib.chdir(ROOT), tempfile.TemporaryDirectory() as folder, open(os.devnull, "w", encoding="utf-8") as nowhere:
         os.environ["PYTEST_DEBUG_TEMPROOT"] = folder  # the forked processes do not clean up
         with contextlib.redirect_stdout(nowhere):
-            code = pytest.main([*quiet, *tests], plugins=[runner])
+            # The changes need the code as Python compiles it. pytest rewrites the asserts of a project that brings a plugin.
+            code = pytest.main(["--assert=plain", *quiet, *tests], plugins=[runner])
     if code == pytest.ExitCode.INTERRUPTED:
         raise KeyboardInterrupt
     if runner.error or code != pytest.ExitCode.OK:
