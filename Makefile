@@ -95,7 +95,7 @@ docs: $(DOCS) ## build the documentation as a site with search in build/docs; fa
 clean: ## remove what set-up and runs have left; clusters that are up are ended first
 	@find clusters runs -name supervisor.json 2>/dev/null | while read -r state; do \
 	  pid=$$(sed -n 's/.*"pid": \([0-9]*\).*/\1/p' "$$state"); \
-	  up() { grep -qs sim.local.daemon "/proc/$$pid/cmdline"; }; \
+	  up() { grep -qs 'sim.local.*daemon' "/proc/$$pid/cmdline"; }; \
 	  if up; then echo "ending the cluster in $${state%/*}"; kill "$$pid"; fi; \
 	  while up; do sleep 0.1; done; \
 	done

@@ -20,8 +20,8 @@ Ordering rules. Comments, tests and documents refer to them by number.
    durable yet.
 3. A node counts itself towards a quorum only after `Core.persisted` has reported its own records as durable. A core hands out
    committed entries only once they are durable on this node.
-4. The code that delays the messages in `Out.wait` is part of `node.replica.Replica`, which does no I/O either. The I/O layer only
-   writes, syncs and sends. So the simulator tests the code that runs on real nodes.
+4. The code that delays the messages in `Out.wait` is part of `node.replica.replica.Replica`, which does no I/O either. The I/O
+   layer only writes, syncs and sends. So the simulator tests the code that runs on real nodes.
 5. Entries stay in memory until a snapshot covers them. A peer that needs older ones gets a snapshot. The queues between a core
    and its peers are bounded and may drop, duplicate or reorder messages, so protocols must resend.
 """
@@ -56,8 +56,8 @@ class EntryKind(IntEnum):
     NOOP = 0
     """No payload. A leader's first entry in its term is of this kind."""
     BLOCK = 1
-    """Client commands, grouped by client session (`node.blocks`). Not a block of the BFT protocol, which can contain several such
-    entries."""
+    """Client commands, grouped by client session (`node.state.blocks`). Not a block of the BFT protocol, which can contain
+    several such entries."""
     DIGEST = 2
     """No payload. At this entry, the replicas compare hashes (digests) of their states."""
     CHECKPOINT = 3
@@ -201,8 +201,8 @@ class CoreView:
 
 
 class Out:
-    """What a core asks the node to do. The object is reused: `node.core_driver` and `node.replica`, which run the core, empty
-    each field after they have processed it.
+    """What a core asks the node to do. The object is reused: `node.replica.core_driver` and `node.replica`, which run the core,
+    empty each field after they have processed it.
 
     records, ticket  records to persist, in this order. `ticket` is the number that the core gave the latest of them. The replica
                      calls `Core.persisted(ticket)` once they and all earlier records are durable.

@@ -1,10 +1,8 @@
 """A replicated node: a protocol core together with a journal, snapshots, client sessions and a state machine.
 
-Start with `replica.py`. In each pass of the main loop, a `Replica` handles all that has arrived, and returns what to write and
-send.
-
-This package may import `consensus`, but not `sim`. Only `node.io` uses trio, sockets, threads and clocks. The other modules do
-not import it, so that the simulator can run them on virtual time.
+Start with `replica/`. The modules at this level are the contracts between the parts: `machine.py`, `disk.py`, `protocol.py` and
+`effects.py`. Only `io/` and `admin/` use trio, sockets, threads and clocks, so that the simulator can run all the rest on virtual
+time.
 """
 
 from consensus import moved as _moved

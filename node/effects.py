@@ -1,7 +1,7 @@
 """The output of a replica: what the I/O code must send and write.
 
-The I/O code around the pure replica is called the *shell*. It is `node/io/server.py`, or the simulator. The shell calls the
-replica in *turns* (`node.replica.Replica.turn`), and each turn returns an `Effects` object."""
+The I/O code around the pure replica is called the *shell*. It is `node/io/server/server.py`, or the simulator. The shell calls
+the replica in *turns* (`node.replica.replica.Replica.turn`), and each turn returns an `Effects` object."""
 
 from __future__ import annotations
 

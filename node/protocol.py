@@ -4,8 +4,8 @@ between clients and nodes.
 Three terms are used throughout:
 
 - The *chain value* at an index is a hash over the whole log up to there (`node.state`).
-- A *read barrier* asks a quorum how far the log is committed (`node.queries`).
-- A client numbers the commands of its *session*, so that a retried command is not applied twice (`node.sessions`). A number
+- A *read barrier* asks a quorum how far the log is committed (`node.requests.queries`).
+- A client numbers the commands of its *session*, so that a retried command is not applied twice (`node.state.sessions`). A number
   is *settled* when the client has its outcome and will not retry it."""
 
 from __future__ import annotations
@@ -114,7 +114,7 @@ class Goodbye:
 @dataclass(slots=True)
 class Agreed:
     """Settings that must be equal on all members, as `key=value`. Members exchange them right after `Hello`. `contact`: where the
-    sender can be reached (`node.io.addresses.contact`)."""
+    sender can be reached (`node.io.config.addresses.contact`)."""
 
     settings: list[str]
     contact: str = ""
@@ -158,8 +158,8 @@ class Chunk:
 @register(48)
 @dataclass(slots=True)
 class StateWanted:
-    """Request for a snapshot at `index` or later (`node.snapshot_search`). A replica that has replaced a wrong state sends this
-    message with `index` 0, which only asks for a new comparison of all states."""
+    """Request for a snapshot at `index` or later (`node.replica.snapshot_search`). A replica that has replaced a wrong state
+    sends this message with `index` 0, which only asks for a new comparison of all states."""
 
     index: int
 
@@ -205,8 +205,8 @@ class Submit:
 class Query:
     """A read-only query. `max_age` (microseconds) is only used with `Consistency.BOUNDED`. The node answers or refuses within
     `patience` microseconds. If `entry` is not 0, the node waits a moment and answers from the state right after that log entry
-    (`node.pinned_queries`). If its state is already past the entry, or does not reach it in time, it answers from the current
-    state. The answer comes from a state that contains log entry `min_index`, or the query is refused."""
+    (`node.requests.pinned_queries`). If its state is already past the entry, or does not reach it in time, it answers from the
+    current state. The answer comes from a state that contains log entry `min_index`, or the query is refused."""
 
     request: int
     consistency: int
@@ -238,9 +238,9 @@ class Introduce:
 @register(65)
 @dataclass(slots=True)
 class SignedOpen:
-    """Open a session that belongs to the public key `key`, through the log. `signature` is over `node.requests.open_statement`. A
-    new session needs a higher `nonce` than the last one of this key. A retry with the same nonce returns the same session. In the
-    answer, `request` is the nonce."""
+    """Open a session that belongs to the public key `key`, through the log. `signature` is over
+    `node.state.signed_requests.open_statement`. A new session needs a higher `nonce` than the last one of this key. A retry with
+    the same nonce returns the same session. In the answer, `request` is the nonce."""
 
     key: bytes
     nonce: int
@@ -250,7 +250,7 @@ class SignedOpen:
 @register(66)
 @dataclass(slots=True)
 class SignedSubmit:
-    """Commands of a session of `key`, as in `Submit`, with one signature over `node.requests.submit_statement`."""
+    """Commands of a session of `key`, as in `Submit`, with one signature over `node.state.signed_requests.submit_statement`."""
 
     session: int
     low: int

@@ -21,7 +21,7 @@ class Settings:
     """Limits and intervals of a replica. Times are in microseconds."""
 
     barrier: int = 250_000
-    """Interval of the read barriers that a node requests to find out how old its state is (`node.queries`)."""
+    """Interval of the read barriers that a node requests to find out how old its state is (`node.requests.queries`)."""
     fresh: int = 1_000_000
     """Answers from a state up to this age are marked `fresh`."""
     digest: int = 1_000_000

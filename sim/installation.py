@@ -36,7 +36,7 @@ def module_command(module: str) -> list[str]:
     """Returns the command line that runs a module of this project in a new process.
 
     `python -m` searches the current folder first, where a user's `node.py`, `sim.py` or `random.py` would take the place of ours
-    or of Python's. `-P` prevents that. Plugins are still found there (`node.io.plugins.load`).
+    or of Python's. `-P` prevents that. Plugins are still found there (`node.io.config.plugins.load`).
     """
     # The current folder may be the only reason why this process has found the project.
     in_root = os.path.samefile(".", ROOT)

@@ -111,7 +111,7 @@ class Checkpoint:
     chain: bytes
     """Hash of all log entries up to `index`."""
     digest: bytes
-    """Hash of the replicated state after `index` (`node.state.ReplicatedState.digest`)."""
+    """Hash of the replicated state after `index` (`node.state.state.ReplicatedState.digest`)."""
     root: bytes
     """Hash that identifies the snapshot taken at `index` (`SnapshotMeta.root`)."""
     size: int

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import rule
 
 from docs.examples.bank import ACCOUNTS, EACH, TOTAL
-from sim.strategies import WorldMachine, plans, run
+from sim.explore.strategies import WorldMachine, plans, run
 from sim.virtual.plan import Plan
 
 BANK = Plan(

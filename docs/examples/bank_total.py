@@ -4,7 +4,7 @@ node is still the initial total."""
 from typing import TYPE_CHECKING
 
 from docs.examples.bank import ACCOUNTS, EACH, TOTAL
-from sim.oracles.oracle import Oracle
+from sim.virtual.oracles.oracle import Oracle
 
 if TYPE_CHECKING:
     from sim.virtual.host import Host

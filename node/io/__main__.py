@@ -1,4 +1,4 @@
-"""`python -m node.io --config FILE`: run one node. See `node.io.command`."""
+"""`python -m node.io --config FILE`: run one node. See `node.io.server.command`."""
 
 import gc
 import os
@@ -6,10 +6,10 @@ import signal
 
 if __name__ == "__main__":
     # Imports create some hundred thousand objects and no garbage. Collecting garbage meanwhile would take an eighth of the
-    # start-up time. `node.io.command.settle` enables it again.
+    # start-up time. `node.io.server.command.settle` enables it again.
     gc.disable()
     # Until the node serves clients, it has acknowledged nothing since its start. So it may exit at once when it gets a signal.
-    # `node.io.command` replaces these handlers.
+    # `node.io.server.command` replaces these handlers.
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: os._exit(0))
     for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
@@ -18,6 +18,6 @@ if __name__ == "__main__":
     # By default, numpy starts a thread per core for matrix products. A node computes none.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
 
-    from node.io.command import main
+    from node.io.server.command import main
 
     main(prog_name="python -m node.io")

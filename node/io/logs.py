@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable
 from typing import IO, Any, Final
 
-from node.io.config import Log
+from node.io.config.config import Log
 
 
 def _import_structlog() -> Any:

@@ -22,17 +22,17 @@ from typing import Any, Final
 
 from consensus.core import EntryKind, encode_entry
 from node import kv
-from node.blocks import commands_group, encode_block, open_group
 from node.kv import KvMachine
+from node.state.blocks import commands_group, encode_block, open_group
 from sim import native
 from sim.bench.apply import environment
-from sim.check.acknowledged_writes import collector_paused, replay_history
 from sim.check.formats import convert
 from sim.check.general import Outcome, check_history
 from sim.check.general.simulate import KV, Shape, mutate, simulate
 from sim.check.history import Operation
-from sim.check.linear import Finding, check_chains_agree, check_real_time, check_unique_places
-from sim.check.replicated import NodeState
+from sim.check.run.acknowledged_writes import collector_paused, replay_history
+from sim.check.run.linear import Finding, check_chains_agree, check_real_time, check_unique_places
+from sim.check.run.replicated import NodeState
 
 COMMANDS: Final = 16
 """Commands per log entry."""

@@ -20,23 +20,25 @@ from typing import Any, Final
 import trio
 
 from consensus.hashing import BLAKE3
-from node.io import certificates, config, keys, toml_table
-from node.io.client import Client, open_client
-from node.io.client_bft_writes import BftWrites
-from node.io.client_pending import Pending
-from node.io.client_types import ClientError, Settings, Signing
-from node.io.config import BFT
-from node.io.disk import FileDisk
-from node.io.reactor import run_hosted
-from node.journal import Identity, Journal
+from node.io import toml_table
+from node.io.client.bft_writes import BftWrites
+from node.io.client.client import Client, open_client
+from node.io.client.pending import Pending
+from node.io.client.types import ClientError, Settings, Signing
+from node.io.config import config
+from node.io.config.config import BFT
+from node.io.disk.file_disk import FileDisk
+from node.io.net.reactor import run_hosted
+from node.io.security import certificates, keys
 from node.kv import get, put
 from node.protocol import Consistency
+from node.storage.journal import Identity, Journal
 from sim.bench.loads import READ, Load, Recorder
 from sim.bench.processor import Meter, timer
 from sim.bench.reads import drive_reads
 from sim.bench.systems import DRAIN_S, READ_KEYS, START_S, BenchError, Measured, Servers, key, keys_for, killed
-from sim.local.ports import HOST, find_row
-from sim.local.process import NodeProcess
+from sim.local.folder.ports import HOST, find_row
+from sim.local.supervisor.process import NodeProcess
 from sim.native import node_program
 
 PATIENCE_MS: Final = 10_000

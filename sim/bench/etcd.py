@@ -36,7 +36,7 @@ from sim.bench.systems import (
     keys_for,
     killed,
 )
-from sim.local.ports import HOST, find_row
+from sim.local.folder.ports import HOST, find_row
 
 PUT: Final = "/etcdserverpb.KV/Put"
 RANGE: Final = "/etcdserverpb.KV/Range"

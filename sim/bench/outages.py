@@ -14,8 +14,8 @@ from typing import Final
 import msgpack
 import trio
 
-from node.io.client import Client, Consistency, Pending, QueryFailed, Settings
-from node.io.config import BFT
+from node.io.client.client import Client, Consistency, Pending, QueryFailed, Settings
+from node.io.config.config import BFT
 from node.kv import get, put
 from sim.bench import cluster
 from sim.bench.loads import Load

@@ -15,12 +15,12 @@ from typing import Any, Final
 import trio
 
 from consensus import wire
-from node.io.config import Member, TlsFiles
-from node.io.credentials import Credentials
-from node.io.frames import FrameError, FrameStream, HandshakeError, connect
-from node.io.listen import listen
-from node.io.outbox import Outbox
-from node.io.reactor import HOST
+from node.io.config.config import Member, TlsFiles
+from node.io.net.frames import FrameError, FrameStream, HandshakeError, connect
+from node.io.net.listen import listen
+from node.io.net.outbox import Outbox
+from node.io.net.reactor import HOST
+from node.io.security.credentials import Credentials
 from node.protocol import Answer, Consistency, Hello, Ping, Pong, Query, QueryRefused
 from sim.bench.loads import Recorder
 from sim.bench.systems import DRAIN_S, BenchError
@@ -33,7 +33,7 @@ _OVER: Final = "the load is over"
 
 async def drive_reads(leader: Member, tls: TlsFiles, cluster: str, recorder: Recorder, queries: Sequence[bytes]) -> None:
     """Put a closed loop of reads on the leader: each answer starts the next read. `queries` are used in turn. Must run within
-    `node.io.reactor.run_hosted`. Raises BenchError if the connection is lost."""
+    `node.io.net.reactor.run_hosted`. Raises BenchError if the connection is lost."""
     failure = None
     try:
         frames = await connect(leader.address.host, leader.address.port, Credentials(tls), cluster=cluster, expect_node=leader.id)

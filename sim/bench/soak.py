@@ -17,17 +17,18 @@ from typing import Any, Final
 
 import trio
 
-from node.io.client import Client, open_client
-from node.io.client_types import ClientError, Settings
+from node.io.client.client import Client, open_client
+from node.io.client.types import ClientError, Settings
 from node.kv import put
 from sim.bench.cluster import drive
 from sim.bench.loads import Load, Recorder
 from sim.bench.plots import COLOURS, STYLE, save
 from sim.bench.systems import START_S, BenchError, key, keys_for
 from sim.exception_groups import first
-from sim.local import control, layout
-from sim.local.control import Control
-from sim.local.process import ended
+from sim.local.folder import layout
+from sim.local.supervisor import control
+from sim.local.supervisor.control import Control
+from sim.local.supervisor.process import ended
 
 FULL_LOAD: Final = 1000
 """Updates in flight."""

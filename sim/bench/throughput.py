@@ -23,9 +23,9 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any, Final
 
-from node.io import keys
-from node.io.config import BFT, RAFT
-from node.io.frequent_keys import FREQUENT, Verifier
+from node.io.config.config import BFT, RAFT
+from node.io.security import keys
+from node.io.security.frequent_keys import FREQUENT, Verifier
 from sim.bench import cluster, etcd, pysyncobj
 from sim.bench.apply import environment
 from sim.bench.loads import Load

@@ -8,7 +8,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from node.io.config import RAFT, Timing
+from node.io.config.config import RAFT, Timing
 from sim.bench import cluster
 from sim.bench.loads import Load
 from sim.bench.plots import STYLE, save

@@ -1,5 +1,4 @@
 """Checks of a finished run. They use the clients' history (all operations with their outcomes) and the nodes' data folders.
 
-Start with `all_checks.py`, which runs all of them. `verdict.py` combines their results. Of the other packages of `sim`, this one
-may import only `faults` and `byzantine`.
+Start with `all_checks.py`, which runs all of them. `verdict.py` combines their results.
 """

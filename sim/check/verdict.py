@@ -15,11 +15,11 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from sim.check.acknowledged_writes import Replay
-from sim.check.audit import AuditReport, NodeLog
-from sim.check.availability import Availability, Outage
+from sim.check.audit.audit import AuditReport, NodeLog
 from sim.check.history import Operation
-from sim.check.linear import Finding
+from sim.check.run.acknowledged_writes import Replay
+from sim.check.run.availability import Availability, Outage
+from sim.check.run.linear import Finding
 
 PASSED: Final = 0
 FAILED: Final = 1
@@ -52,7 +52,7 @@ class Cut:
     """True if the leader's process was in the domain that lost power."""
     between_write_and_fsync: bool
     """True if the cut is known to have hit a node between a write to its journal and the fsync. On real nodes, this is known only
-    if the drill made the node wait there (`sim.scenario.PowerCut.trap`)."""
+    if the drill made the node wait there (`sim.scenario.scenario.PowerCut.trap`)."""
     unsynced_bytes_dropped: int
     torn: int = 0
     """Number of files that kept only part of their unsynced bytes."""

@@ -24,10 +24,10 @@ class Tool(NamedTuple):
 
 
 TOOLS: Final = {
-    "cluster": Tool("sim.cli.cluster", "Run a cluster on this machine, cut its power, feed and query its model."),
-    "drill": Tool("sim.cli.drill", "Cut power and links of a cluster under load, and check the result."),
-    "partition": Tool("sim.explore.command", "Test protocols in thousands of simulated runs with faults."),
-    "bench": Tool("sim.bench.command", "Measure throughput, latency and recovery."),
+    "cluster": Tool("sim.cli.cluster.command", "Run a cluster on this machine, cut its power, feed and query its model."),
+    "drill": Tool("sim.cli.drill.command", "Cut power and links of a cluster under load, and check the result."),
+    "partition": Tool("sim.cli.partition.command", "Test protocols in thousands of simulated runs with faults."),
+    "bench": Tool("sim.cli.bench.command", "Measure throughput, latency and recovery."),
     "check-history": Tool("sim.cli.check_history", "Check whether a recorded history is linearizable."),
 }
 COMPLETE: Final = "_RIDETHROUGH_COMPLETE"
@@ -88,7 +88,7 @@ def launch(tool: str) -> None:
 def _load(tool: str, words: list[str]) -> ModuleType:
     """Import a tool. Compiled modules must be chosen before any of them is imported."""
     if tool == "partition":
-        from sim.explore.native_choice import choose
+        from sim.cli.partition.native_choice import choose
 
         choose(words)
     elif tool == "bench":

@@ -13,9 +13,9 @@ from typing import Final
 
 import trio
 
-from node.io.client import Client
-from node.io.client_types import NodeUnavailable
-from sim.check.samples import sample
+from node.io.client.client import Client
+from node.io.client.types import NodeUnavailable
+from sim.check.run.samples import sample
 from sim.dashboard.board import KINDS, STEP_US, Board
 from sim.dashboard.feed import Feed
 from sim.dashboard.http_latency import watch_http
@@ -24,13 +24,13 @@ from sim.dashboard.load import send_load
 from sim.dashboard.recording import Follower, nodes_of
 from sim.dashboard.request_counts import RequestCounts
 from sim.json_lines import NewLines
-from sim.local import layout
-from sim.local.control import Control
-from sim.local.daemon import EVENTS_FILE
-from sim.local.drill_marker import running_drill
-from sim.local.layout import FAILED, NOT_RUNNING, RELAY, Cluster, ClusterError, Place
-from sim.local.links import now_us
+from sim.local.folder import layout
+from sim.local.folder.drill_marker import running_drill
+from sim.local.folder.layout import FAILED, NOT_RUNNING, RELAY, Cluster, ClusterError, Place
+from sim.local.network.links import now_us
 from sim.local.operate import connected
+from sim.local.supervisor.control import Control
+from sim.local.supervisor.daemon import EVENTS_FILE
 
 STEP_S: Final = STEP_US / 1e6
 POLL_S: Final = 0.5

@@ -7,8 +7,8 @@ from typing import Final
 
 import trio
 
-from node.io.client import Client
-from node.io.client_types import ClientError
+from node.io.client.client import Client
+from node.io.client.types import ClientError
 from node.protocol import Consistency
 from node.ranking import commands, queries
 from sim.dashboard.board import Board

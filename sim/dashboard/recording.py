@@ -11,7 +11,7 @@ from typing import Any, Final
 from sim.dashboard.board import KINDS, STEP_US, Board, time_of
 from sim.dashboard.feed import Feed
 from sim.json_lines import NewLines
-from sim.local.layout import ClusterError
+from sim.local.folder.layout import ClusterError
 from sim.report.run_folder import RunFolderError, check_format
 
 SAMPLES, HISTORY = "metrics.jsonl", "history.jsonl"

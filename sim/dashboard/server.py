@@ -17,15 +17,15 @@ import jinja2
 import structlog
 import trio
 
-from node.io.config import Address
-from node.io.http_calls import HttpError, Limits, Request, bad_request, check_text, json_response, read_json_object
-from node.io.http_listen import HttpServer
-from node.io.http_origin import Foreign, Origins
-from node.io.http_wire import Response
+from node.io.config.config import Address
+from node.io.http.calls import HttpError, Limits, Request, bad_request, check_text, json_response, read_json_object
+from node.io.http.listen import HttpServer
+from node.io.http.origin import Foreign, Origins
+from node.io.http.wire import Response
 from sim import report
 from sim.dashboard.feed import Feed
-from sim.local.layout import HOST, ClusterError
-from sim.local.links import now_us
+from sim.local.folder.layout import HOST, ClusterError
+from sim.local.network.links import now_us
 
 _PAGE: Final = Path(__file__).parent / "page"
 _FILES: Final = {
@@ -53,7 +53,7 @@ Switch = Callable[[str, str], Awaitable[None]]
 
 @dataclass(slots=True)
 class _Service:
-    """Implements `node.io.http_listen.Service`."""
+    """Implements `node.io.http.listen.Service`."""
 
     cluster: str = ""
     limits: Limits = field(default_factory=lambda: Limits(body_bytes=4096, connections=64))

@@ -3,8 +3,6 @@
 The same program runs with real processes and in a simulation (on virtual time). Start with `run.py` (from a scenario to the
 results of all checks), then read `program.py` (the run itself). `cluster.py` defines the interface that `sim.local.cluster` and
 `sim.virtual.cluster` implement.
-
-This package may import `report` and the packages that `report` may import.
 """
 
 from typing import TYPE_CHECKING
@@ -13,8 +11,8 @@ from sim.lazy_exports import export_lazily
 
 if TYPE_CHECKING:
     from sim.drill.launch import DrillResult, run_drill
-    from sim.scenario import ScenarioError
+    from sim.scenario.scenario import ScenarioError
 
 __all__ = ["DrillResult", "ScenarioError", "run_drill"]
 
-export_lazily(__name__, {"sim.drill.launch": "DrillResult run_drill", "sim.scenario": "ScenarioError"})
+export_lazily(__name__, {"sim.drill.launch": "DrillResult run_drill", "sim.scenario.scenario": "ScenarioError"})

@@ -7,8 +7,8 @@ from collections.abc import AsyncIterable, Awaitable, Callable, Mapping, Sequenc
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol
 
-from node.io.client import Client
-from node.io.client_types import EventHook
+from node.io.client.client import Client
+from node.io.client.types import EventHook
 from sim.check.history import Operation
 
 
@@ -25,15 +25,15 @@ class Member(Protocol):
 
     @property
     def lies(self) -> str:
-        """How a Byzantine node misbehaves (a strategy of `sim.byzantine`); empty for an honest one."""
+        """How a Byzantine node misbehaves (a strategy of `sim.faults.byzantine`); empty for an honest one."""
 
 
 class Cluster(Protocol):
     """A running cluster with its power and its network. All times are microseconds on the clock of `now`."""
 
     links: str
-    """How the nodes are connected: `relay` (through `sim.local.relay`), `namespaces` (network namespaces of Linux) or `virtual`
-    (simulated)."""
+    """How the nodes are connected: `relay` (through `sim.local.network.relay`), `namespaces` (network namespaces of Linux) or
+    `virtual` (simulated)."""
     begin_us: int
     """When the run began."""
 
@@ -66,8 +66,8 @@ class Cluster(Protocol):
           returns the effects so far.
         - Additional programs: `attack` starts a hostile client, `burn` a program that uses processor time. `relent` ends either.
 
-        `sim.local.supervisor.Supervisor` and `sim.local.attackers.Attackers` describe the arguments and results. Raises
-        ClusterError if an operation fails, and sim.targets.Undrawable if it has no possible target.
+        `sim.local.supervisor.supervisor.Supervisor` and `sim.local.attackers.Attackers` describe the arguments and results.
+        Raises ClusterError if an operation fails, and sim.scenario.targets.Undrawable if it has no possible target.
         """
 
     def memory(self) -> Mapping[str, tuple[int, int, int]]:

@@ -11,17 +11,17 @@ from typing import Any, Final
 import trio
 
 from consensus.raft.membership import read_texts
-from node.io.client import Client
-from node.io.client_types import ClientError, NodeUnavailable
-from node.io.plugins import ProtocolDescription
-from sim import targets
+from node.io.client.client import Client
+from node.io.client.types import ClientError, NodeUnavailable
+from node.io.config.plugins import ProtocolDescription
 from sim.drill.cluster import Cluster
 from sim.drill.live import Live
 from sim.drill.outages import leader_of
 from sim.faults.shapes import Pair, reach
-from sim.local.layout import ClusterError
-from sim.planned_faults import BY_CLIENTS, MEMBERS, ON_LINKS, FaultPlan
-from sim.scenario_plugins import stopped_by_partition
+from sim.local.folder.layout import ClusterError
+from sim.scenario import targets
+from sim.scenario.planned_faults import BY_CLIENTS, MEMBERS, ON_LINKS, FaultPlan
+from sim.scenario.plugins import stopped_by_partition
 from sim.workload.hostile import idle_ways
 
 THROTTLE_S: Final = 0.04

@@ -10,7 +10,7 @@ from typing import Final
 import trio
 
 from sim.check.history import Operation
-from sim.scenario import Scenario, Served
+from sim.scenario.scenario import Scenario, Served
 
 CHECK_S: Final = 0.1
 """Interval of the checks."""

@@ -12,26 +12,26 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any, Final
 
-from node.io import keys
-from node.io.config import EPOCH
-from node.io.recovery import make_machine
-from sim.check import alarms
-from sim.check.all_checks import Checked, check_everything
-from sim.check.availability import rank_availability, write_outages, write_service
-from sim.check.bft_promises import check_evidence, check_signed_messages
-from sim.check.goodput import Goodput, as_json, check_goodput, goodput
-from sim.check.healing import acknowledgements, longest_gap
-from sim.check.replicated import NodeState
-from sim.check.signatures import Signatures
-from sim.check.sources import source_of
+from node.io.config.config import EPOCH
+from node.io.security import keys
+from node.io.server.recovery import make_machine
+from sim.check.audit.bft_promises import check_evidence, check_signed_messages
+from sim.check.audit.signatures import Signatures
+from sim.check.audit.sources import source_of
+from sim.check.run import alarms
+from sim.check.run.all_checks import Checked, check_everything
+from sim.check.run.availability import rank_availability, write_outages, write_service
+from sim.check.run.goodput import Goodput, as_json, check_goodput, goodput
+from sim.check.run.healing import acknowledgements, longest_gap
+from sim.check.run.replicated import NodeState
 from sim.check.verdict import Check, Quality, RunFacts, assemble, write_verdict
 from sim.drill.ranking_quality import measure_quality
 from sim.drill.recorded_run import RecordedRun, read_run
 from sim.drill.run_checks import check_reads, check_record, check_without_log, reasons_for_void, stopping_cuts
-from sim.local.folder import load as load_cluster
-from sim.planned_faults import MEMBERS, ON_DISKS
-from sim.scenario import Scenario
-from sim.scenario_plugins import plugin_of
+from sim.local.folder.folder import load as load_cluster
+from sim.scenario.planned_faults import MEMBERS, ON_DISKS
+from sim.scenario.plugins import plugin_of
+from sim.scenario.scenario import Scenario
 from sim.workload.stream import Stream
 
 ROUNDING_S: Final = 0.01

@@ -9,12 +9,12 @@ from typing import Any, Final
 
 import trio
 
-from node.io.client import Client
-from node.io.client_types import EventHook
+from node.io.client.client import Client
+from node.io.client.types import EventHook
 from sim.check.history import Operation
 from sim.drill.cluster import Cluster
 from sim.drill.recorder import Recorder
-from sim.scenario import Scenario, Workload
+from sim.scenario.scenario import Scenario, Workload
 from sim.virtual import subjects
 from sim.workload import client_operations
 from sim.workload.kv import Ask, KvMix, draw_consistency

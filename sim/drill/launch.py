@@ -11,16 +11,16 @@ from pathlib import Path
 from typing import Any, Final, Literal
 
 from sim import invocation
-from sim import scenario as scenarios
 from sim.check.verdict import PASSED, Check, exit_code, sentence
 from sim.drill import run as drills
 from sim.drill.live import Live, Watcher
-from sim.local import namespaces
-from sim.local.folder import load as load_cluster
-from sim.local.layout import NAMESPACES, NETWORKS, RELAY
+from sim.local.folder.folder import load as load_cluster
+from sim.local.folder.layout import NAMESPACES, NETWORKS, RELAY
+from sim.local.network import namespaces
 from sim.report.html import render
-from sim.scenario import Scenario, ScenarioError
-from sim.scenario_plugins import with_machine
+from sim.scenario import scenario as scenarios
+from sim.scenario.plugins import with_machine
+from sim.scenario.scenario import Scenario, ScenarioError
 from sim.workload import movielens
 from sim.workload.stream import Stream
 from sim.workload.synthetic import synthetic
@@ -96,7 +96,7 @@ class PreparedDrill:
     warnings: tuple[str, ...]
 
     def run(self, watcher: Watcher = lambda live: None, say: Callable[[str], None] = lambda words: None) -> DrillResult:
-        """Run it, check it and write the report. For arguments and exceptions, see `sim.drill.run.run`."""
+        """Run it, check it and write the report. For arguments and exceptions, see `sim.drill.run`."""
         options = self.options
         verdict = drills.run(
             self.scenario, self.seed, self.folder, world=options.world, links=options.links, against=options.against,

@@ -15,14 +15,14 @@ from typing import Any, Final, Protocol
 
 import trio
 
-from node.io.client import Client
-from node.io.client_pending import Pending
-from node.io.client_types import NotDone
+from node.io.client.client import Client
+from node.io.client.pending import Pending
+from node.io.client.types import NotDone
 from node.protocol import Consistency
 from node.ranking import commands, queries
 from sim.check.history import Operation
 from sim.drill.recorder import Recorder
-from sim.scenario import Ranking, Scenario, Writing
+from sim.scenario.scenario import Ranking, Scenario, Writing
 from sim.workload import client_operations
 from sim.workload.patience import RETRY_RATIO, UNLIMITED, Budget
 from sim.workload.record import ranking_answered, write_settled

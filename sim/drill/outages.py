@@ -11,14 +11,14 @@ from typing import Any, Final
 
 import trio
 
-from node.io.client import Client
-from node.io.client_bft_writes import BftWrites
-from node.io.client_types import NodeUnavailable
-from sim import targets
+from node.io.client.bft_writes import BftWrites
+from node.io.client.client import Client
+from node.io.client.types import NodeUnavailable
 from sim.drill.cluster import Cluster
 from sim.drill.live import Live
-from sim.scenario import PowerCut
-from sim.targets import ALL, Undrawable
+from sim.scenario import targets
+from sim.scenario.scenario import PowerCut
+from sim.scenario.targets import ALL, Undrawable
 
 RECOVERY_S: Final = 20.0
 """Longest wait for the nodes to catch up before the next cut."""

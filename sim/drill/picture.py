@@ -10,7 +10,7 @@ from typing import Final
 from consensus import marks
 from sim.report import lanes
 from sim.report.facts import RunFacts, Violation
-from sim.scenario import Scenario
+from sim.scenario.scenario import Scenario
 from sim.virtual.cluster import VirtualCluster
 from sim.virtual.result import OK, VIOLATION
 

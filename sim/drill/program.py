@@ -14,12 +14,12 @@ from typing import Any, Final, TextIO
 import trio
 
 from consensus.raft.membership import read_texts
-from node.io import plugins
-from node.io.alarms import Watch
-from node.io.client import Client
-from node.io.client_types import Event, NodeUnavailable
+from node.io.client.client import Client
+from node.io.client.types import Event, NodeUnavailable
+from node.io.config import plugins
+from node.io.monitoring.alarms import Watch
 from sim.check.history import HistoryWriter
-from sim.check.samples import sample
+from sim.check.run.samples import sample
 from sim.drill.cluster import Cluster, Member
 from sim.drill.faults import Faults
 from sim.drill.guard import Guard
@@ -28,10 +28,10 @@ from sim.drill.live import Live, Watcher
 from sim.drill.load import Load, RankingLoad
 from sim.drill.outages import Outages
 from sim.drill.recorder import Recorder
-from sim.planned_faults import MEMBERS
 from sim.report import run_folder
-from sim.scenario import Scenario
-from sim.scenario_plugins import plugin_of
+from sim.scenario.planned_faults import MEMBERS
+from sim.scenario.plugins import plugin_of
+from sim.scenario.scenario import Scenario
 from sim.workload.stream import Stream
 
 SAMPLE_S: Final = 0.25

@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from typing import Final
 
 from node.ranking import RankingMachine, RankingSettings, commands
-from node.state import ReplicatedState
-from sim.check.audit import ArchivedLog
+from node.state.state import ReplicatedState
+from sim.check.audit.audit import ArchivedLog
 from sim.check.verdict import Quality
-from sim.scenario import Scenario
+from sim.scenario.scenario import Scenario
 from sim.workload.quality import Questions, evaluate, prequential
 from sim.workload.stream import Pair, Stream
 

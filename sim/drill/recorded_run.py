@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from sim.byzantine.lie_counts import LIES_FILE, read_lies
 from sim.check.history import Operation, read_history
 from sim.check.verdict import Cut
+from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
 from sim.report.run_folder import read_facts
 
 
@@ -24,7 +24,7 @@ class RecordedRun:
     """Node -> its data folder. Leaves out Byzantine nodes, and nodes whose disk the run has damaged. Their data is not
     checked."""
     byzantine: dict[str, str]
-    """Byzantine node -> how it was to misbehave (a strategy of `sim.byzantine`)."""
+    """Byzantine node -> how it was to misbehave (a strategy of `sim.faults.byzantine`)."""
     lies: dict[str, dict[str, int]]
     """Byzantine node -> kind of message -> how many it sent that an honest node would not have sent."""
 

@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any, Final
 
-from node.io.client_types import ClientError
+from node.io.client.types import ClientError
 from sim import invocation
 from sim.drill.cluster import Cluster
 from sim.drill.judge import judge
@@ -17,10 +17,10 @@ from sim.drill.picture import draw
 from sim.drill.program import Drill
 from sim.exception_groups import leaves
 from sim.local.cluster import attached, started
-from sim.local.layout import RELAY, ClusterError
-from sim.local.links import LinksError
-from sim.scenario import Scenario, ScenarioError
-from sim.targets import Undrawable
+from sim.local.folder.layout import RELAY, ClusterError
+from sim.local.network.links import LinksError
+from sim.scenario.scenario import Scenario, ScenarioError
+from sim.scenario.targets import Undrawable
 from sim.virtual.cluster import VirtualCluster
 from sim.workload.stream import Stream
 
@@ -48,9 +48,9 @@ def run(
 
     `against`: folder of a local cluster that is already running, or None to start a new one. `before`: a checkout of another
     version, which the real nodes run until a fault of kind `upgrade`. `stream`: training data; required for the ranking model,
-    otherwise None. `links`: how real processes are connected, `relay` (through `sim.local.relay`) or `namespaces` (network
-    namespaces of Linux). `command`: the command line that reproduces the run. `watcher` receives the progress of the run, `say`
-    that of the checks.
+    otherwise None. `links`: how real processes are connected, `relay` (through `sim.local.network.relay`) or `namespaces`
+    (network namespaces of Linux). `command`: the command line that reproduces the run. `watcher` receives the progress of the
+    run, `say` that of the checks.
 
     Raises ScenarioError if this kind of cluster cannot run the scenario, ClusterError if the run failed, OSError if its files
     cannot be read or its results cannot be written, and HistoryError if the recorded requests and answers cannot be read back.

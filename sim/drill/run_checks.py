@@ -7,16 +7,16 @@ import math
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from node.io.plugins import ProtocolDescription
+from node.io.config.plugins import ProtocolDescription
 from sim.check.formats import convert
 from sim.check.general import Outcome, check_history, describe
-from sim.check.healing import Window, check_progress_after, check_progress_during
 from sim.check.history import Operation
-from sim.check.under_attack import check_under_attack
+from sim.check.run.healing import Window, check_progress_after, check_progress_during
+from sim.check.run.under_attack import check_under_attack
 from sim.check.verdict import Check, Requirements
 from sim.drill.recorded_run import RecordedRun
-from sim.planned_faults import MEMBERS, ON_NODES
-from sim.scenario import Scenario, Served
+from sim.scenario.planned_faults import MEMBERS, ON_NODES
+from sim.scenario.scenario import Scenario, Served
 
 GENERAL_S: Final = 20.0
 """Time limit in seconds for the general linearizability checker, which searches for a valid order of the operations. A few

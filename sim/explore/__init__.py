@@ -1,8 +1,7 @@
 """Runs simulations with random faults: campaigns (runs of many seeds), replay of single runs, and shrinking. A plan describes one
 run (cluster, load and faults) and is drawn from a seed; shrinking simplifies a plan that fails.
 
-Start with `campaign.py` and `worker.py`. `swarm.py` draws the plan of a seed. This package may import all packages of `sim`
-except `strategies`.
+Start with `campaign.py` and `worker.py`. `swarm.py` draws the plan of a seed.
 """
 
 from typing import TYPE_CHECKING

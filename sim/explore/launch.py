@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from node.io import plugins
+from node.io.config import plugins
 from sim.explore import campaign as campaigns
 from sim.explore import engine as engines
 from sim.explore.campaign import Progress

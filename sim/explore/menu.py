@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import cache
 from typing import Final
 
-from sim import coverage_marks
+from sim.explore import coverage_marks
 from sim.explore.swarm import Options, drawable
 from sim.faults.fault import Fault
 from sim.faults.running import label
@@ -37,7 +37,7 @@ def menu(options: Options) -> list[str]:
 
 OWN_PLACES: Final[dict[str, tuple[str, ...]]] = {
     "raft": ("consensus/raft/",),
-    "bft": ("consensus/bft/", "node/pinned_queries.py:", "node/requests.py:", "node/signed.py:"),
+    "bft": ("consensus/bft/", "node/requests/pinned_queries.py:", "node/state/signed_requests.py:", "node/requests/signed.py:"),
 }
 """Protocol -> files whose marks only this protocol can reach."""
 OWN_MARKS: Final[dict[str, tuple[str, ...]]] = {
@@ -53,7 +53,7 @@ OWN_MARKS: Final[dict[str, tuple[str, ...]]] = {
         "a command is refused: it is malformed or too long",
         "a session is opened and its asker is gone",
         "a snapshot is gone while it is fetched",
-        "a digest is ignored: its mark was compared long ago",  # see node.digests.ByzantineDigestWatch
+        "a digest is ignored: its mark was compared long ago",  # see node.replica.digests.ByzantineDigestWatch
     ),
     "bft": (
         "a checkpoint's snapshot is replaced by the next one before it is written",

@@ -17,11 +17,11 @@ from types import ModuleType
 
 import click
 
-from node.io import plugins
-from node.io.plugins import PluginError
+from node.io.config import plugins
+from node.io.config.plugins import PluginError
 from sim.faults.kind import Kind
-from sim.oracles.oracle import Oracle
 from sim.virtual.faults.themes import Theme
+from sim.virtual.oracles.oracle import Oracle
 
 
 @dataclass(slots=True, frozen=True)

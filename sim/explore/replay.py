@@ -13,11 +13,11 @@ from typing import Any
 from sim import invocation
 from sim.check.history import encode_operation
 from sim.explore.descriptions import plan_in_words
-from sim.explore.mutants import SEEDS_FOLDER
 from sim.explore.request import Request, options_of_mutants
 from sim.explore.worker import run_plan
 from sim.report import lanes, perfetto, terminal
 from sim.report.facts import RunFacts, Violation
+from sim.selfcheck.mutants.catalogue import SEEDS_FOLDER
 from sim.virtual import plan as plans
 from sim.virtual.plan import Plan
 from sim.virtual.result import OK, Result

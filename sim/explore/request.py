@@ -11,7 +11,7 @@ import traceback
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from node.io import plugins
+from node.io.config import plugins
 from sim.explore.swarm import Options, draw, drawable, usual_nodes
 from sim.faults.kind import FaultError, Kind
 from sim.virtual import subjects
@@ -42,7 +42,7 @@ class Request:
     on_crash: str = "stop"
     """If a node raises an exception: `stop` ends the run, `go_on` ends only that node's process."""
     project_client: bool = False
-    """Use the project's real client instead of a lightweight one: see `sim.virtual.project_clients`."""
+    """Use the project's real client instead of a lightweight one: see `sim.virtual.clients.project_clients`."""
 
     @property
     def unsuited(self) -> tuple[str, ...]:
@@ -50,8 +50,8 @@ class Request:
         if not self.project_client:
             return ()
         # Imported only here: it inherits from the simulator's classes, which is impossible if they are compiled
-        # (`sim.explore.native_choice`).
-        from sim.virtual.project_clients import UNSUITED
+        # (`sim.cli.partition.native_choice`).
+        from sim.virtual.clients.project_clients import UNSUITED
 
         return UNSUITED
 
@@ -68,7 +68,7 @@ class Request:
         """Returns the plan, with links that suit the project's client if this is to be used."""
         if not self.project_client:
             return plan
-        from sim.virtual.project_clients import suited
+        from sim.virtual.clients.project_clients import suited
 
         return suited(plan)
 
@@ -177,7 +177,7 @@ def create_world(request: Request, plan: Plan, trace: Trace | None = None, timel
     `timeline`: see `World`. Raises SubjectError and FaultError if the plan cannot be run."""
     prepare(request)
     if request.project_client:
-        from sim.virtual.project_clients import ProjectClientsWorld
+        from sim.virtual.clients.project_clients import ProjectClientsWorld
 
         return ProjectClientsWorld(plan, oracles_of(plan), trace, request.on_crash, timeline)
     return observed(plan, trace, request.on_crash, timeline)
@@ -208,6 +208,6 @@ def harness_failed(plan: Plan, error: Exception, world: World | None) -> Result:
 
 
 def options_of_mutants() -> list[str]:
-    """Returns the options for the mutants that this process runs (changes of the source, see `sim.explore.mutants`). Without
-    them, a failing run would be repeated with the unchanged code and pass."""
+    """Returns the options for the mutants that this process runs (changes of the source, see `sim.selfcheck.mutants.catalogue`).
+    Without them, a failing run would be repeated with the unchanged code and pass."""
     return [word for finder in sys.meta_path for name in getattr(finder, "mutants", ()) for word in ("--mutant", name)]

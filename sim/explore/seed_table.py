@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from node.admin.table_files import TableError, TableWriter
 from sim.explore.menu import without_direction
-from sim.report.table_files import TableError, TableWriter
 from sim.virtual.result import Result
 
 NAME: Final = "seeds"

@@ -16,15 +16,15 @@ from consensus.quorum import most_witnesses
 from sim.explore.disk_variants import with_older_disk, with_process_restarts
 from sim.faults.fault import Fault
 from sim.faults.kind import FaultError, Terrain
-from sim.oracles.raft_quorums import can_commit, voters_of
 from sim.typed_table import suggest
 from sim.virtual import subjects
-from sim.virtual.client import Load
+from sim.virtual.clients.client import Load
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.faults.members import MEMBERS, is_sound
 from sim.virtual.faults.older_disk import OLDER_DISK
 from sim.virtual.faults.themes import THEMES, Themes
 from sim.virtual.network import LinkProperties
+from sim.virtual.oracles.raft_quorums import can_commit, voters_of
 from sim.virtual.plan import Plan
 from sim.virtual.power import PowerTree
 from sim.virtual.streams import Streams

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from random import Random
 from typing import Final
 
-from node.segment import BATCH_HEADER_SIZE, parse_segment
+from node.storage.segment import BATCH_HEADER_SIZE, parse_segment
 
 _SEGMENT: Final = re.compile(r"journal-(\d{16})\.seg")
 _AFTER: Final = 4

@@ -2,6 +2,5 @@
 times with the same load: with all nodes on one power feed or on separate feeds, and with or without protections against overload.
 
 `library/` contains the incidents. Start with `incident.py`, which turns them into scenarios. `compare.py` runs the four
-configurations, and `report.py` writes the comparison and a post-mortem. This package may import `drill` and the packages
-that `drill` may import.
+configurations, and `report.py` writes the comparison and a post-mortem.
 """

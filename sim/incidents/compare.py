@@ -60,9 +60,9 @@ class Outcome:
     dark: tuple[tuple[str, float, float], ...]
     """(node, from, until) of each power cut, in seconds after the load began."""
     goodput: dict[str, Any]
-    """Share of requests answered in time, per second and in total, as returned by `sim.check.goodput.as_json`."""
+    """Share of requests answered in time, per second and in total, as returned by `sim.check.run.goodput.as_json`."""
     alarms: dict[str, Any]
-    """Which alarms were raised and when, as returned by `sim.check.alarms.as_json`."""
+    """Which alarms were raised and when, as returned by `sim.check.run.alarms.as_json`."""
     begin_us: int
     """When the load began, on the same clock as the times in `alarms`."""
     folder: str
@@ -104,7 +104,7 @@ def run_one(
 ) -> Outcome:
     """Run an incident in one configuration. `world`: `local` (real processes) or `virtual` (simulated). `after_s`: seconds of
     load after the last return of power. `watcher` is called with the state of the run, several times a second. `off`: protections
-    to switch off. All files of the run go to `folder`. Raises the exceptions of `sim.drill.run.run`."""
+    to switch off. All files of the run go to `folder`. Raises the exceptions of `sim.drill.run`."""
     scenario = scenario_of(incident, configuration, after_s, off)
     folder.mkdir(parents=True, exist_ok=True)
     stream = training_data(incident, seed, after_s)

@@ -1,6 +1,6 @@
-"""Checks a placement study with simulated clusters. The study (`sim.power.placement`) says which parts of the power supply stop
-writes or reads if they fail together. This module cuts the power of the affected nodes, and looks whether writes or reads
-really stop."""
+"""Checks a placement study with simulated clusters. The study (`sim.incidents.power.placement`) says which parts of the power
+supply stop writes or reads if they fail together. This module cuts the power of the affected nodes, and looks whether writes or
+reads really stop."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from typing import Final
 
-from sim import scenario
 from sim.check.history import read_history
 from sim.drill import run as drills
-from sim.power.grid import Grid
-from sim.power.placement import CutSet, Study
-from sim.scenario import PowerCut, Scenario
-from sim.targets import deal
+from sim.incidents.power.grid import Grid
+from sim.incidents.power.placement import CutSet, Study
+from sim.scenario import scenario
+from sim.scenario.scenario import PowerCut, Scenario
+from sim.scenario.targets import deal
 
 CUT_S: Final = 1.0
 """When the power fails, in seconds after the load began."""

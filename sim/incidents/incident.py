@@ -16,10 +16,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from sim.check.verdict import Requirements
-from sim.power.grid import FOREVER, Failure, Grid, GridError, Part, darkness
-from sim.power.site import read_parts
-from sim.scenario import ClusterShape, PowerCut, Protections, Ranking, Scenario, Workload, Writing
-from sim.scenario_bounds import check_words, name_of
+from sim.incidents.power.grid import FOREVER, Failure, Grid, GridError, Part, darkness
+from sim.incidents.power.site import read_parts
+from sim.scenario.bounds import check_words, name_of
+from sim.scenario.scenario import ClusterShape, PowerCut, Protections, Ranking, Scenario, Workload, Writing
 from sim.typed_table import Bounds, ScenarioError, read_table, read_toml, shown, suggest
 
 FOLDER: Final = Path(__file__).parent / "library"

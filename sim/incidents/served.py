@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from node.ranking import queries
 from sim.check.history import Operation
-from sim.scenario import Scenario
+from sim.scenario.scenario import Scenario
 from sim.workload.quality import DEPTH
 from sim.workload.stream import Stream
 

@@ -2,8 +2,7 @@
 the supervisor that starts processes and simulates power cuts.
 
 Programs use `LocalCluster` (`local_cluster.py`); `commands/` puts it on the command line. To see how it works, start with
-`supervisor.py`, then read `relay.py`. This package may import `sim.native` and the packages that `sim.native` may import, but not
-`sim.report`, `sim.drill` or `sim.explore`.
+`supervisor.py`, then read `relay.py`.
 """
 
 from typing import TYPE_CHECKING
@@ -11,7 +10,7 @@ from typing import TYPE_CHECKING
 from sim.lazy_exports import export_lazily
 
 if TYPE_CHECKING:
-    from sim.local.folder import ClusterError
+    from sim.local.folder.folder import ClusterError
     from sim.local.local_cluster import LocalCluster, WaitTimeout
     from sim.local.results import ClusterStatus
 
@@ -20,7 +19,7 @@ __all__ = ["ClusterError", "ClusterStatus", "LocalCluster", "WaitTimeout"]
 export_lazily(
     __name__,
     {
-        "sim.local.folder": "ClusterError",
+        "sim.local.folder.folder": "ClusterError",
         "sim.local.local_cluster": "LocalCluster WaitTimeout",
         "sim.local.results": "ClusterStatus",
     },

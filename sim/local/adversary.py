@@ -1,4 +1,4 @@
-"""Runs a Byzantine node as a process: a normal node whose messages are changed by a strategy of `sim.byzantine`.
+"""Runs a Byzantine node as a process: a normal node whose messages are changed by a strategy of `sim.faults.byzantine`.
 
     python -m sim.local.adversary --config FILE --strategy NAME [--seed N]
 
@@ -20,22 +20,22 @@ from typing import Any, Final
 import click
 
 # This must be imported before all other modules that use structlog, because it makes their import faster (`node.io.logs`).
-from node.io.command import fail, run  # isort: skip
+from node.io.server.command import fail, run  # isort: skip
 
 import structlog
 import trio
 
 from consensus.bft.core import BftCore
 from node.effects import Effects
-from node.io import keys
-from node.io.config import BFT, NodeConfig
-from node.io.keys import SigningKeyError
-from node.io.recovery import NodeFailed
-from node.io.server import Node, now_us
-from sim.byzantine.client_lies import STRATEGIES
-from sim.byzantine.lie_counts import LIES_FILE, Lies
-from sim.byzantine.naming import LiarsError, strategy_name
-from sim.byzantine.strategy import Own, Send, Strategy
+from node.io.config.config import BFT, NodeConfig
+from node.io.security import keys
+from node.io.security.keys import SigningKeyError
+from node.io.server.recovery import NodeFailed
+from node.io.server.server import Node, now_us
+from sim.faults.byzantine.client_lies import STRATEGIES
+from sim.faults.byzantine.lie_counts import LIES_FILE, Lies
+from sim.faults.byzantine.naming import LiarsError, strategy_name
+from sim.faults.byzantine.strategy import Own, Send, Strategy
 
 WRITE_S: Final = 0.25
 """Seconds between two writes of the counts to `lies.json`. A power cut loses what was counted since the last write."""
@@ -154,5 +154,5 @@ def main(path: Path, strategy: str, seed: int | None) -> None:
 
 
 if __name__ == "__main__":
-    gc.disable()  # the start creates no garbage; `node.io.command.settle` enables it again
+    gc.disable()  # the start creates no garbage; `node.io.server.command.settle` enables it again
     main(prog_name="python -m sim.local.adversary")

@@ -15,13 +15,13 @@ from typing import Any, Final
 import trio
 
 from node import kv
-from node.io import certificates
-from node.io.config import Member, TlsFiles
-from node.io.credentials import Credentials
-from node.io.frames import FrameStream, connect
+from node.io.config.config import Member, TlsFiles
+from node.io.net.frames import FrameStream, connect
+from node.io.security import certificates
+from node.io.security.credentials import Credentials
 from node.ranking import commands, queries
 from sim.installation import module_command
-from sim.local.folder import Cluster, load
+from sim.local.folder.folder import Cluster, load
 from sim.workload.hostile import Attacker
 
 NAME: Final = "mallory"

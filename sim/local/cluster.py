@@ -11,18 +11,20 @@ from typing import Any, Final
 import trio
 
 from consensus.hashing import SHA256
-from node.io import config
-from node.io.client import Client, open_client
-from node.io.client_types import EventHook
-from sim.byzantine.naming import strategy_name
+from node.io.client.client import Client, open_client
+from node.io.client.types import EventHook
+from node.io.config import config
 from sim.check.history import Operation
-from sim.local import control, layout, namespaces, other_program
+from sim.faults.byzantine.naming import strategy_name
 from sim.local.attackers import Attackers
-from sim.local.control import Control
-from sim.local.drill_marker import marked, running_drill
-from sim.local.links import OUTSIDE, now_us
-from sim.local.process import gone
-from sim.scenario import Scenario, serving_of
+from sim.local.folder import layout, other_program
+from sim.local.folder.drill_marker import marked, running_drill
+from sim.local.network import namespaces
+from sim.local.network.links import OUTSIDE, now_us
+from sim.local.supervisor import control
+from sim.local.supervisor.control import Control
+from sim.local.supervisor.process import gone
+from sim.scenario.scenario import Scenario, serving_of
 
 TURN_BYTES: Final = 64 << 20
 """Bytes of memory that a node may use in addition to its limit for connections, while it encodes, encrypts and sends long

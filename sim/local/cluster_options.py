@@ -8,12 +8,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from node.io import plugins
-from node.io.config import BFT, RAFT
-from sim.byzantine import naming
-from sim.local import layout
-from sim.local.folder import SETTINGS
-from sim.local.layout import Cluster, ClusterError
+from node.io.config import plugins
+from node.io.config.config import BFT, RAFT
+from sim.faults.byzantine import naming
+from sim.local.folder import layout
+from sim.local.folder.folder import SETTINGS
+from sim.local.folder.layout import Cluster, ClusterError
 
 
 def shape_of(nodes: int | None, domains: int | None, protocol: str) -> tuple[int, int]:

@@ -1,8 +1,8 @@
 """Backups of a local cluster, and recovery after nodes are lost for good: `ridethrough cluster backup` and `ridethrough cluster
 recover`.
 
-Both rebuild the state from the nodes' disks (`node.salvage`). A recovery creates a new cluster with this state. Raft only: a new
-BFT committee would have to trust a state that no quorum of the old one has signed."""
+Both rebuild the state from the nodes' disks (`node.replica.salvage`). A recovery creates a new cluster with this state. Raft
+only: a new BFT committee would have to trust a state that no quorum of the old one has signed."""
 
 from __future__ import annotations
 
@@ -18,22 +18,24 @@ from typing import Any, Final
 from consensus.hashing import SHA256
 from consensus.quorum import is_quorum
 from consensus.raft.membership import LEARNER, Membership, read_texts
-from node import salvage, snapshot
 from node.disk import DiskError
 from node.io import toml_table
-from node.io.config import RAFT
-from node.io.disk import FileDisk
-from node.io.recovery import make_machine
-from node.journal import JournalError
+from node.io.config.config import RAFT
+from node.io.disk.file_disk import FileDisk
+from node.io.server.recovery import make_machine
 from node.machine import ApplyFailed
-from node.segment import Identity
-from node.snapshot import SnapshotError
-from node.state import ReplicatedState
-from sim.check.folders import ReadOnlyDisk
-from sim.local import layout, operate
-from sim.local.control import Control
-from sim.local.folder import DEFAULT_CLIENT, RELAY, SETTINGS, Cluster, Origin
-from sim.local.layout import FAILED, ClusterError
+from node.replica import salvage
+from node.state.state import ReplicatedState
+from node.storage import snapshot
+from node.storage.journal import JournalError
+from node.storage.segment import Identity
+from node.storage.snapshot import SnapshotError
+from sim.check.audit.folders import ReadOnlyDisk
+from sim.local import operate
+from sim.local.folder import layout
+from sim.local.folder.folder import DEFAULT_CLIENT, RELAY, SETTINGS, Cluster, Origin
+from sim.local.folder.layout import FAILED, ClusterError
+from sim.local.supervisor.control import Control
 from sim.typed_table import parse_toml, read_text
 
 BACKUP_FILE: Final = "backup.toml"

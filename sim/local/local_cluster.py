@@ -16,23 +16,24 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from consensus.raft.membership import MOST_VOTES
-from node.io.client import Client, open_client
-from node.io.client_file import CLIENT_FILE, ClusterAddress
-from node.io.client_sync import SyncClient
-from node.io.client_types import Settings
-from node.io.feed import Feed, SyncFeed, open_feed
-from sim.local import blocking, janitor, layout, members, operate, results
+from node.io.client.client import Client, open_client
+from node.io.client.feed import Feed, SyncFeed, open_feed
+from node.io.client.file import CLIENT_FILE, ClusterAddress
+from node.io.client.sync import SyncClient
+from node.io.client.types import Settings
+from sim.local import blocking, janitor, members, operate, results
 from sim.local.cluster_options import ClusterOptions, plugin_folders, require_count, require_seconds
-from sim.local.control import CALL_SECONDS, Control
-from sim.local.daemon import LOCK_FILE
-from sim.local.layout import FAILED, NOT_RUNNING, Cluster, ClusterError
+from sim.local.folder import layout
+from sim.local.folder.layout import FAILED, NOT_RUNNING, Cluster, ClusterError
 from sim.local.members import WAIT_SECONDS as CHANGE_SECONDS
 from sim.local.members import Progress
 from sim.local.results import ClusterStatus
-from sim.virtual.unsynced_bytes import PowerLoss
+from sim.local.supervisor.control import CALL_SECONDS, Control
+from sim.local.supervisor.daemon import LOCK_FILE
+from sim.virtual.disk.unsynced_bytes import PowerLoss
 
 if TYPE_CHECKING:
-    from sim.check.audit import AuditReport
+    from sim.check.audit.audit import AuditReport
 
 START_SECONDS: Final = 10.0
 """How long `restore` and `start` wait by default until nodes serve."""
@@ -164,7 +165,7 @@ class LocalCluster:
         stopped again. Nodes that cannot start although the others have a leader are named in the result.
 
         The cluster ends with this program, or instead with the process `parent`. With `detach`, it runs until `down`. In both of
-        these cases `close` leaves it running. `node_command`: see `sim.local.control.start`."""
+        these cases `close` leaves it running. `node_command`: see `sim.local.supervisor.control.start`."""
         require_seconds("wait", wait)
         require_count("parent", parent)
         if detach and parent is not None:

@@ -1,5 +1,5 @@
 """Changes the members of a running cluster: adds, removes and replaces nodes. The cluster is a local one, or one on several
-machines (`sim.local.deployment`)."""
+machines (`node.admin.deployment`)."""
 
 from __future__ import annotations
 
@@ -15,14 +15,17 @@ import trio
 
 from consensus.quorum import is_quorum, spare
 from consensus.raft.membership import LEARNER, LEAVING, OLD, VOTER, Member, Membership, read_texts
-from node.io import client_file, config_file
-from node.io.addresses import contact
-from node.io.client import Client
-from node.io.client_types import ClientError, NodeUnavailable
-from node.io.config import RAFT
-from sim.local import blocking, deployment, kubernetes, layout, operate, renewing, systemd
-from sim.local.control import Control
-from sim.local.layout import FAILED, RELAY, Cluster, ClusterError
+from node.admin import deployment, kubernetes, systemd
+from node.io.client import file as client_file
+from node.io.client.client import Client
+from node.io.client.types import ClientError, NodeUnavailable
+from node.io.config import file as config_file
+from node.io.config.addresses import contact
+from node.io.config.config import RAFT
+from sim.local import blocking, operate
+from sim.local.folder import layout, renewing
+from sim.local.folder.layout import FAILED, RELAY, Cluster, ClusterError
+from sim.local.supervisor.control import Control
 
 WAIT_SECONDS: Final = 60.0
 """Default time that a change may take."""

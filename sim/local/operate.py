@@ -16,27 +16,32 @@ import trio
 
 from consensus.quorum import has_majority, is_quorum
 from consensus.raft.membership import read_texts
-from node import finality, ranking
-from node.finality import Proven
+from node import ranking
 from node.formats import NewerFormat
-from node.io import host_names, keys, plugins
-from node.io.certificates import CertificateError
-from node.io.client import Client, open_client
-from node.io.client_file import ClusterAddress
-from node.io.client_types import BadCommand, BadQuery, ClientError, NodeUnavailable
-from node.io.config import BFT, RAFT
-from node.journal_reader import JournalVersion
+from node.io.client.client import Client, open_client
+from node.io.client.file import ClusterAddress
+from node.io.client.types import BadCommand, BadQuery, ClientError, NodeUnavailable
+from node.io.config import plugins
+from node.io.config.config import BFT, RAFT
+from node.io.net import host_names
+from node.io.security import keys
+from node.io.security.certificates import CertificateError
 from node.protocol import Consistency
 from node.ranking import commands, queries
 from node.ranking.batches import observe_batches
 from node.ranking.ids import LARGEST_ID, Id
-from sim.byzantine.lie_counts import LIES_FILE, read_lies
-from sim.local import blocking, control, layout, process
-from sim.local.control import Control
-from sim.local.layout import FAILED, NOT_RUNNING, USAGE, Cluster, ClusterError
+from node.replica import finality
+from node.replica.finality import Proven
+from node.storage.journal_reader import JournalVersion
+from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
+from sim.local import blocking
+from sim.local.folder import layout
+from sim.local.folder.layout import FAILED, NOT_RUNNING, USAGE, Cluster, ClusterError
+from sim.local.supervisor import control, process
+from sim.local.supervisor.control import Control
 
 if TYPE_CHECKING:
-    from sim.check.audit import AuditReport
+    from sim.check.audit.audit import AuditReport
 
 UP_SECONDS: Final = 30.0
 """How long `up` waits for a leader by default."""
@@ -391,8 +396,8 @@ def verify(folder: Path, live: bool = False) -> AuditReport:
     `live`: check a copy while the cluster runs; the last entries of a node may then be incomplete. Without `live`, the cluster
     must be stopped.
     """
-    from sim.check.audit import audit_folders  # imports numpy, which the other commands do not need
-    from sim.check.sources import source_of
+    from sim.check.audit.audit import audit_folders  # imports numpy, which the other commands do not need
+    from sim.check.audit.sources import source_of
 
     cluster = layout.load(folder)
     supervisor = Control(cluster.folder)

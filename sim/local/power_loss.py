@@ -1,8 +1,8 @@
 """Simulates a power loss on a real folder: removes data that was not covered by an fsync.
 
 Runs after the processes that wrote the folder have ended. A node records in its platter folder which data is synced; these
-records are called marks (`node.io.durability_marks`). `sim.virtual.unsynced_bytes` defines what can happen to unsynced data. The
-trap makes a node wait between a write and its fsync, so that the power can be cut exactly there.
+records are called marks (`node.io.disk.durability_marks`). `sim.virtual.disk.unsynced_bytes` defines what can happen to unsynced
+data. The trap makes a node wait between a write and its fsync, so that the power can be cut exactly there.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from pathlib import Path
 from random import Random
 from typing import Any, BinaryIO, Final, Protocol
 
-from node.io.durability_marks import (
+from node.io.disk.durability_marks import (
     NAME,
     TRAP,
     TRAP_ARMED,
@@ -29,7 +29,7 @@ from node.io.durability_marks import (
     write_marks,
 )
 from sim.faults.journal_damage import place_to_damage
-from sim.virtual.unsynced_bytes import FATES, LOST, PowerLoss, lose, overlay, undone
+from sim.virtual.disk.unsynced_bytes import FATES, LOST, PowerLoss, lose, overlay, undone
 
 _ZEROS: Final = bytes(1 << 18)
 

@@ -93,7 +93,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
 def _describe(folder: Path) -> str:
     """Say where a cluster's logs are, and show their last lines."""
     from sim.local import operate
-    from sim.local.folder import ClusterError
+    from sim.local.folder.folder import ClusterError
 
     lines = [f"logs kept in {folder}", "(nodes/*/log.jsonl, events.jsonl, supervisor.log)"]
     with contextlib.suppress(ClusterError, OSError):  # the test may have damaged the folder

@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Any, Literal, Self
 
 from consensus.raft.membership import read_texts
-from sim.local.phases import Phase
-from sim.local.process import ended
-from sim.virtual.unsynced_bytes import PowerLoss
+from sim.local.supervisor.phases import Phase
+from sim.local.supervisor.process import ended
+from sim.virtual.disk.unsynced_bytes import PowerLoss
 
 Power = Literal["lit", "dark"]
 
@@ -256,7 +256,7 @@ class MemberReplaced(MemberAdded):
 
 @dataclass(frozen=True)
 class ReplicaStatus(Result):
-    """What a node says about itself. `node.status.status` explains the fields."""
+    """What a node says about itself. `node.replica.status` explains the fields."""
 
     role: str
     term: int
@@ -361,7 +361,7 @@ class ClusterStatus(Result):
     leader: str | None
     """See `LocalCluster.leader`. None if there is none now."""
     links: list[dict[str, str | int]] | None = None
-    """On request: the counts of each link (`sim.local.flow.LinkCounts`)."""
+    """On request: the counts of each link (`sim.local.network.flow.LinkCounts`)."""
 
     @classmethod
     def read(cls, values: Mapping[str, Any]) -> Self:

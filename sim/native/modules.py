@@ -20,36 +20,41 @@ USUAL_LEVEL: Final = "2"
 
 _PACKAGES: Final = {
     "consensus": "core hashing marks quorum wire",
-    "consensus.raft": (
-        "core election follower handover leader lending log member_change membership messages persistent progress reach reads "
-        "records rollback timing"
-    ),
     "consensus.bft": (
         "batching block certificates certifying chain checkpointing checkpoints committee committing core messages pacemaker "
         "payload persistent placing proposing reading reads receiving recorder records recovery rounds rules serving signing "
         "state_transfer sync tree votes voting"
     ),
-    "node": (
-        "answers blocks clients compaction core_driver digest_marks digests disk durability_gate effects installing "
-        "hash_tree journal journal_reader limits machine pinned_queries protocol queries query_refusals repair replica "
-        "requests segment session sessions settings shares signed snapshot snapshot_schedule snapshot_search space state "
-        "unapplied waiting writes"
+    "consensus.raft": (
+        "core election follower handover leader lending log member_change membership messages persistent progress reach reads "
+        "records rollback timing"
     ),
+    "node": "disk effects hash_tree limits machine protocol settings shares",
+    "node.io.client": "bft_writes bundles commands link pending sender writes",
+    "node.io.disk": "file_disk",
+    "node.io.net": "client_connection frames intake listen memory mistakes outbox reactor timers",
+    "node.io.security": "direct",
+    "node.io.server": "lanes peers server turn_times",
     "node.kv": "machine",
-    "node.io": (
-        "client_bft_writes client_bundles client_commands client_connection client_link client_pending client_sender "
-        "client_writes direct disk frames intake lanes listen memory mistakes outbox peers reactor server timers turn_times"
+    "node.replica": (
+        "answers clients core_driver digest_marks digests installing repair replica snapshot_schedule snapshot_search unapplied"
     ),
-    "sim.byzantine": "keys",
-    "sim.check": "acknowledged_writes claims history linear replicated",
+    "node.requests": "pinned_queries queries query_refusals signed waiting writes",
+    "node.state": "blocks session sessions signed_requests state",
+    "node.storage": "compaction durability_gate journal journal_reader segment snapshot space",
+    "sim.check": "history",
+    "sim.check.run": "acknowledged_writes claims linear replicated",
     "sim.faults": "running",
-    "sim.oracles": (
-        "bft bft_reader bft_reads bft_rules bft_promises committed divergence leader_stability needless_work oracle raft_members "
-        "raft_quorums raft_reads raft_rollback raft_rules raft standard"
-    ),
+    "sim.faults.byzantine": "keys",
     "sim.virtual": (
-        "bft_client client clock connection disk disk_file disk_lanes disk_rot healing host network power "
-        "observers lasting_attack recovery result streams timeline trace turn_schedule instrumented watched_sender world"
+        "clock healing host instrumented network observers power recovery result streams timeline trace turn_schedule "
+        "watched_sender world"
+    ),
+    "sim.virtual.clients": "bft_client client connection lasting_attack",
+    "sim.virtual.disk": "file lanes memory_disk rot",
+    "sim.virtual.oracles": (
+        "bft bft_promises bft_reader bft_reads bft_rules committed divergence leader_stability needless_work oracle raft "
+        "raft_members raft_quorums raft_reads raft_rollback raft_rules standard"
     ),
 }
 MODULES: Final = tuple(f"{package}.{name}" for package, names in _PACKAGES.items() for name in names.split())
@@ -59,12 +64,9 @@ tuple, nor use a slice object stored in a variable: mypyc preserves neither. The
 weakly. If an attribute was just compared with None and a method may have changed it since, compare it again in another method:
 mypyc relies on the first comparison."""
 
-WATCHED: Final = (
-    *("consensus", "consensus/raft", "consensus/bft", "node", "node/io", "node/kv"),
-    *("sim/byzantine", "sim/check", "sim/faults", "sim/native", "sim/oracles", "sim/virtual", "sim/virtual/faults"),
-)
-"""Folders whose modules determine the key. Modules that are not compiled count, too: the compiler copies constants from them and
-reads their types."""
+WATCHED: Final = ("consensus", "node", "sim/check", "sim/faults", "sim/native", "sim/virtual")
+"""Folders whose modules, at any depth, determine the key. Modules that are not compiled count, too: the compiler copies constants
+from them and reads their types."""
 
 TOOLS: Final = ("mypy", "setuptools")
 
@@ -99,6 +101,6 @@ def key(root: Path = ROOT) -> str:
     `TOOLS`."""
     digest = hashlib.sha256(_toolchain())
     for folder in WATCHED:
-        for path in sorted((root / folder).glob("*.py")):
-            digest.update(f"{folder}/{path.name}\0".encode() + path.read_bytes() + b"\0")
+        for path in sorted((root / folder).rglob("*.py")):
+            digest.update(f"{path.relative_to(root)}\0".encode() + path.read_bytes() + b"\0")
     return digest.hexdigest()[:24]

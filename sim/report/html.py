@@ -14,7 +14,7 @@ from typing import Any, Final
 import jinja2
 from markupsafe import Markup
 
-from sim.check.availability import rates
+from sim.check.run.availability import rates
 from sim.check.verdict import sentence
 from sim.report.data import Run, load_run
 from sim.report.svg import duration

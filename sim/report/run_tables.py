@@ -11,10 +11,10 @@ from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import Any, Final
 
+from node.admin.table_files import TableWriter, check_formats
 from sim.check.history import Operation, iterate_history
 from sim.report.figures import RunFigures, figures_of
 from sim.report.run_folder import RunFolderError, iterate_metrics, read_facts, read_verdict
-from sim.report.table_files import TableWriter, check_formats
 
 REPORT_EVERY: Final = 50_000
 """The progress of a table is reported after this many rows."""

@@ -10,8 +10,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from sim.check.availability import RANK_LIMIT_US, failure, rates
 from sim.check.history import Operation
+from sim.check.run.availability import RANK_LIMIT_US, failure, rates
 from sim.report.data import Run, Samples
 from sim.report.svg import HATCH, Scale, compact, crosses, decades, dots, duration, line, number, path, rect, text, ticks
 

@@ -1,6 +1,5 @@
 """A simulated cluster: virtual time, network, disks, power and clients. Its nodes run the code of real nodes, except for the
 parts that use sockets, files or threads.
 
-Start with `world.py`, then read `host.py`, a simulated machine with its node. This package may import `oracles` (checks that
-watch a run), `workload`, `check`, `faults` and `byzantine`, but not the packages that use it, such as `drill` and `explore`.
+Start with `world.py`, then read `host.py`, a simulated machine with its node.
 """

@@ -13,14 +13,14 @@ from consensus.bft.core import BftCore
 from consensus.bft.timing import Timing
 from consensus.core import Core, NodeId
 from consensus.hashing import SHA256
-from node.requests import RequestCheck
-from sim.byzantine.client_lies import STRATEGIES
-from sim.byzantine.committee import CLUSTER, EPOCH, budget, committee, liars, notary, quorum
-from sim.byzantine.strategy import Own, Statement, Strategy
-from sim.oracles.bft import BFT_ORACLES
+from node.state.signed_requests import RequestCheck
+from sim.faults.byzantine.client_lies import STRATEGIES
+from sim.faults.byzantine.committee import CLUSTER, EPOCH, budget, committee, liars, notary, quorum
+from sim.faults.byzantine.strategy import Own, Statement, Strategy
 from sim.virtual import subjects
-from sim.virtual.bft_client import BftClient
+from sim.virtual.clients.bft_client import BftClient
 from sim.virtual.faults.bft_themes import BFT_THEMES
+from sim.virtual.oracles.bft import BFT_ORACLES
 from sim.virtual.plan import Plan
 from sim.virtual.subjects import ProtocolSubject, SubjectError
 

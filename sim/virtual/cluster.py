@@ -21,23 +21,23 @@ import trio
 
 from consensus import marks
 from consensus.core import CoreView
-from node.io import plugins
-from node.io.applied_log import AppliedLog
-from node.io.client import Client
-from node.io.client_types import EventHook
-from sim import targets
-from sim.byzantine.committee import CLUSTER, EPOCH, notary
-from sim.byzantine.lie_counts import LIES_FILE
-from sim.byzantine.naming import strategy_name
+from node.io.client.client import Client
+from node.io.client.types import EventHook
+from node.io.config import plugins
+from node.io.server.applied_log import AppliedLog
+from sim.check.audit.signatures import Signatures
 from sim.check.history import Operation
-from sim.check.signatures import Signatures
+from sim.faults.byzantine.committee import CLUSTER, EPOCH, notary
+from sim.faults.byzantine.lie_counts import LIES_FILE
+from sim.faults.byzantine.naming import strategy_name
 from sim.faults.running import Running
-from sim.oracles.leader_stability import LeaderStability
-from sim.scenario import Scenario, ScenarioError
+from sim.scenario import targets
+from sim.scenario.scenario import Scenario, ScenarioError
+from sim.virtual.clients.dialling import Dialler
 from sim.virtual.cluster_control import ClusterControl
-from sim.virtual.dialling import Dialler
 from sim.virtual.host import Host
 from sim.virtual.observed import oracles_of
+from sim.virtual.oracles.leader_stability import LeaderStability
 from sim.virtual.scenario_plan import plan_of, seconds_of
 from sim.virtual.subjects import SubjectError
 from sim.virtual.trace import Trace
@@ -88,7 +88,7 @@ class VirtualCluster:
             raise ScenarioError(f"[cluster]: {error}") from None
         self._applied: list[tuple[str, bytes]] = []
         """(node, encoded entry) for each entry that a node has applied. Only recorded if the protocol is a plugin. Real nodes
-        write this record themselves (`node.io.applied_log`)."""
+        write this record themselves (`node.io.server.applied_log`)."""
         if plugins.is_plugin(plan.protocol):
             world.observers.entered.append(lambda host, entry: self._applied.append((host.name, entry)))
         self._clock = WorldClock(world.timeline, world.verdicts)

@@ -1,5 +1,5 @@
 """The operations that a drill, a rehearsal of failures, performs on a simulated cluster: on its power, processes, network links
-and clients. They have the same names and results as those of `sim.local.supervisor.Supervisor` for real processes.
+and clients. They have the same names and results as those of `sim.local.supervisor.supervisor.Supervisor` for real processes.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from consensus.core import NEVER
 from sim.faults.fault import Fault
 from sim.faults.journal_damage import place_to_damage
 from sim.faults.running import Running
-from sim.planned_faults import OUTSIDE
-from sim.targets import ALL, Undrawable
-from sim.virtual.dialling import Dialler
-from sim.virtual.disk_faults import overwrite
+from sim.scenario.planned_faults import OUTSIDE
+from sim.scenario.targets import ALL, Undrawable
+from sim.virtual.clients.dialling import Dialler
+from sim.virtual.disk.faults import overwrite
+from sim.virtual.disk.unsynced_bytes import FATES, LOST
 from sim.virtual.host import CLUSTER, Host
 from sim.virtual.network import Condition, Link
 from sim.virtual.trio_clock import WorldClock
-from sim.virtual.unsynced_bytes import FATES, LOST
 from sim.virtual.world import World
 from sim.workload.hostile import Attacker
 

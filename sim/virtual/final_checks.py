@@ -7,13 +7,13 @@ from __future__ import annotations
 import dataclasses
 from typing import TYPE_CHECKING, Final
 
-from sim.check.acknowledged_writes import replay_history
-from sim.check.all_checks import check_answers
 from sim.check.formats import convert
 from sim.check.general import Outcome, check_history
-from sim.check.replicated import NodeState
-from sim.oracles.oracle import Violation
+from sim.check.run.acknowledged_writes import replay_history
+from sim.check.run.all_checks import check_answers
+from sim.check.run.replicated import NodeState
 from sim.virtual.clock import MILLION
+from sim.virtual.oracles.oracle import Violation
 
 if TYPE_CHECKING:
     from sim.check.history import Operation

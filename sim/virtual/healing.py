@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Final
 from consensus.raft import RaftCore
 from node.protocol import Consistency
 from sim.check.history import Operation
-from sim.oracles.oracle import Violation
-from sim.oracles.raft_quorums import can_work, is_quorum, voters_of
+from sim.virtual.clients.lasting_attack import LastingAttack
 from sim.virtual.faults.lasting import add_permanent_fault, stay_byzantine
 from sim.virtual.faults.members import Operator
 from sim.virtual.host import TURN
-from sim.virtual.lasting_attack import LastingAttack
+from sim.virtual.oracles.oracle import Violation
+from sim.virtual.oracles.raft_quorums import can_work, is_quorum, voters_of
 
 if TYPE_CHECKING:
     from sim.virtual.world import World

@@ -16,22 +16,22 @@ from typing import TYPE_CHECKING, Any, Final
 from consensus import marks
 from consensus.core import CoreView
 from node.disk import DiskError
-from node.journal import Journal, JournalError
-from node.replica import Replica
-from node.segment import Identity
-from node.snapshot import SnapshotError
+from node.replica.replica import Replica
+from node.storage.journal import Journal, JournalError
+from node.storage.segment import Identity
+from node.storage.snapshot import SnapshotError
 from sim.virtual.clock import Clock
-from sim.virtual.disk import Image, MemoryDisk
-from sim.virtual.disk_lanes import DiskLanes
+from sim.virtual.disk.lanes import DiskLanes
+from sim.virtual.disk.memory_disk import Image, MemoryDisk
+from sim.virtual.disk.unsynced_bytes import PowerLoss
 from sim.virtual.lying_host import Lies
 from sim.virtual.recovery import RESERVE, recover
 from sim.virtual.turn_schedule import Input, TurnSchedule
-from sim.virtual.unsynced_bytes import PowerLoss
 from sim.virtual.watched_sender import WatchedSender
 
 if TYPE_CHECKING:
     from sim.faults.running import Running
-    from sim.oracles.oracle import Forgotten
+    from sim.virtual.oracles.oracle import Forgotten
     from sim.virtual.trace import Trace
     from sim.virtual.world import World
 
@@ -201,9 +201,9 @@ class Host:
             hook(self)
 
     def cut_power(self, by: Running | None = None) -> PowerLoss:
-        """Cut the power. Memory is lost. Unsynced bytes and file names may be lost or damaged (`sim.virtual.unsynced_bytes`),
-        even if the process was killed before. Returns what was lost. `by`: the fault that cuts the power, if any. The effects are
-        counted for this fault."""
+        """Cut the power. Memory is lost. Unsynced bytes and file names may be lost or damaged
+        (`sim.virtual.disk.unsynced_bytes`), even if the process was killed before. Returns what was lost. `by`: the fault that
+        cuts the power, if any. The effects are counted for this fault."""
         loss = self.disk.cut(self._power_rng)
         if by is not None:
             if self.replica is not None:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from consensus.core import Record
 from node.disk import Op
-from node.journal import Journal
+from node.storage.journal import Journal
 
 if TYPE_CHECKING:
     from sim.virtual.host import Host

@@ -7,7 +7,7 @@ There are three kinds of rounds:
 - Single links are cut, but some node that may lead still reaches a quorum.
 - A node returns from an outage over a link that is hardly faster than the log grows, and must catch up.
 
-Whether a quorum is possible follows from the members and the faults alone (`sim.oracles.raft_quorums`).
+Whether a quorum is possible follows from the members and the faults alone (`sim.virtual.oracles.raft_quorums`).
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from itertools import combinations
 from typing import TYPE_CHECKING, Final
 
 from consensus.core import CoreView
-from sim.oracles.oracle import Violation
-from sim.oracles.raft_quorums import Voters, can_commit, can_work, is_quorum, names_of, voters_of
 from sim.virtual.faults.lasting import add_permanent_fault, cut_links, make_sluggish
 from sim.virtual.faults.members import Operator, is_sound, with_learners
 from sim.virtual.final_checks import committed
 from sim.virtual.healing import MEMBERS_AGAIN, Healing, Stuck
+from sim.virtual.oracles.oracle import Violation
+from sim.virtual.oracles.raft_quorums import Voters, can_commit, can_work, is_quorum, names_of, voters_of
 
 if TYPE_CHECKING:
     from sim.virtual.world import World

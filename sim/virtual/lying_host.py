@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
-    from sim.byzantine.strategy import Strategy
+    from sim.faults.byzantine.strategy import Strategy
     from sim.faults.running import Running
     from sim.virtual.host import Host
 

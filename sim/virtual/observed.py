@@ -3,10 +3,10 @@ wrong."""
 
 from __future__ import annotations
 
-from sim.oracles.committed import CommittedLog
-from sim.oracles.oracle import Oracle
-from sim.oracles.standard import STANDARD
 from sim.virtual import subjects
+from sim.virtual.oracles.committed import CommittedLog
+from sim.virtual.oracles.oracle import Oracle
+from sim.virtual.oracles.standard import STANDARD
 from sim.virtual.plan import Plan
 from sim.virtual.timeline import Timeline
 from sim.virtual.trace import Trace

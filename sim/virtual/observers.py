@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from sim.oracles.oracle import Oracle, hooks
+from sim.virtual.oracles.oracle import Oracle, hooks
 
 
 class Observers:
     """For each kind of event, the methods of oracles to call. A *hook* is a method that an oracle may override to be told of an
-    event; `sim.oracles.oracle.Oracle` describes all hooks. The attribute with the name of a hook lists the methods that override
-    it. So an event that no oracle needs costs nothing."""
+    event; `sim.virtual.oracles.oracle.Oracle` describes all hooks. The attribute with the name of a hook lists the methods that
+    override it. So an event that no oracle needs costs nothing."""
 
     def __init__(self, oracles: Sequence[Oracle]) -> None:
         self.oracles = oracles

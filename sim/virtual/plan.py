@@ -15,7 +15,7 @@ from sim.faults import fault
 from sim.faults.fault import MOST_NUMBER, Fault, ScheduleError
 from sim.faults.rules import MOST_US
 from sim.json_checks import shown, whole
-from sim.virtual.client import Load
+from sim.virtual.clients.client import Load
 from sim.virtual.network import LinkProperties
 from sim.virtual.plan_rules import objection
 

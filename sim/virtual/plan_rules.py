@@ -12,7 +12,7 @@ from consensus.hashing import BLOCK_KINDS
 from consensus.quorum import most_witnesses
 from consensus.raft import Timing as RaftTiming
 from consensus.raft.membership import MOST_VOTES
-from node.replica import Settings
+from node.replica.replica import Settings
 from sim.faults.rules import LEAST_PACE, MOST_US
 from sim.json_checks import SHARE, Check, flag, one_of, pair, shown, texts, whole, word
 from sim.typed_table import suggest
@@ -95,7 +95,7 @@ LOAD: Final[Mapping[str, Check]] = {
     "hang_ups": SHARE,
     "sleep": SHARE,
 }
-"""Fields of `sim.virtual.client.Load`."""
+"""Fields of `sim.virtual.clients.client.Load`."""
 SETTINGS: Final[Mapping[str, Check]] = {
     "barrier": _SPAN,
     "fresh": _TIME,

@@ -6,9 +6,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from consensus.core import Record
-from node.disk_contents import read_disk
-from node.replica import Replica
-from node.state import ReplicatedState, WatchedState
+from node.replica.replica import Replica
+from node.state.state import ReplicatedState, WatchedState
+from node.storage.disk_contents import read_disk
 from sim.virtual.instrumented import WatchedJournal
 
 if TYPE_CHECKING:

@@ -8,9 +8,9 @@ from typing import Any
 
 from consensus.hashing import BLAKE3
 from consensus.raft import Timing
-from node.io import config, plugins
-from node.io.protocols import bft_times
-from sim.scenario import Scenario, ScenarioError, serving_of
+from node.io.config import config, plugins
+from node.io.server.protocols import bft_times
+from sim.scenario.scenario import Scenario, ScenarioError, serving_of
 from sim.virtual.plan import Plan
 
 
@@ -72,7 +72,7 @@ def _core_times(scenario: Scenario, timing: dict[str, int], storage: dict[str, i
 
 
 def _raft_times(timing: dict[str, int], storage: dict[str, int]) -> dict[str, int]:
-    """Returns the fields of Raft's `Timing`, computed as `node.io.protocols` does for a real node."""
+    """Returns the fields of Raft's `Timing`, computed as `node.io.server.protocols` does for a real node."""
     return {
         "heartbeat": timing["heartbeat_ms"] * 1000,
         "election": timing["election_ms"] * 1000,
@@ -84,7 +84,7 @@ def _raft_times(timing: dict[str, int], storage: dict[str, int]) -> dict[str, in
 
 
 def _bft_times(timing: dict[str, int], storage: dict[str, int]) -> dict[str, int]:
-    """Returns the fields of the BFT protocol's `Timing`, computed as `node.io.protocols` does for a real node."""
+    """Returns the fields of the BFT protocol's `Timing`, computed as `node.io.server.protocols` does for a real node."""
     return {
         **bft_times(timing["round_ms"], timing["idle_ms"]),
         "snapshot_bytes": storage["snapshot_bytes"],

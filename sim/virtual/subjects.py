@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from consensus.core import Core, NodeId
 from consensus.raft import RaftCore, Timing
 from consensus.raft.records import ENTRY
-from node.io import plugins
-from node.io.plugins import MachineDescription, PluginError, ProtocolDescription
+from node.io.config import plugins
+from node.io.config.plugins import MachineDescription, PluginError, ProtocolDescription
 from node.kv import KvMachine, append, cas, get, put
-from node.requests import RequestCheck
-from sim.oracles.oracle import Oracle
+from node.state.signed_requests import RequestCheck
+from sim.virtual.oracles.oracle import Oracle
 from sim.virtual.streams import below
 
 if TYPE_CHECKING:
@@ -61,8 +61,8 @@ def raft_draws(rng: Random) -> dict[str, int]:
 
 @dataclass(slots=True, frozen=True)
 class ProtocolSubject(ProtocolDescription):
-    """A protocol under test. The first fields are those that every node needs, see `node.io.plugins.ProtocolDescription`. The
-    others are only for the simulator. `oracles`: the oracles for this protocol, which know its records and messages."""
+    """A protocol under test. The first fields are those that every node needs, see `node.io.config.plugins.ProtocolDescription`.
+    The others are only for the simulator. `oracles`: the oracles for this protocol, which know its records and messages."""
 
     oracles: tuple[type[Oracle], ...] = ()
     planned: Callable[[NodeId, Sequence[NodeId], Random, Plan], Core] | None = None
@@ -86,7 +86,7 @@ class ProtocolSubject(ProtocolDescription):
     """World -> its current leader. Without this function, the leader is the node whose `CoreView.role` is `leader`."""
     liar: Callable[[Any, NodeId, str, Random], Any] | None = None
     """(world, node, name of a strategy, random number generator) -> the strategy, which changes what a Byzantine node sends
-    (`sim.byzantine.strategy.Strategy`). None: nodes cannot be Byzantine."""
+    (`sim.faults.byzantine.strategy.Strategy`). None: nodes cannot be Byzantine."""
     takes_part: Callable[[Core, int], bool] | None = None
     """(core, term) -> whether this node has taken part in the protocol since that term. After a run, every node is checked,
     because the cluster makes progress even if a single node takes no part. None: not checked."""
@@ -172,16 +172,16 @@ def _raft(node: NodeId, members: Sequence[NodeId], rng: Random, plan: Plan) -> C
 
 
 def protocol(spec: str) -> ProtocolSubject:
-    """Returns the protocol named by `spec`: `raft`, `bft`, or a plugin (`node.io.plugins.protocol`). A plugin may also be a
-    `ProtocolSubject`. Raises SubjectError."""
+    """Returns the protocol named by `spec`: `raft`, `bft`, or a plugin (`node.io.config.plugins.protocol`). A plugin may also be
+    a `ProtocolSubject`. Raises SubjectError."""
     if spec == "raft":
-        from sim.oracles.divergence import DivergenceIsFound
-        from sim.oracles.leader_stability import LeaderStability
-        from sim.oracles.raft import RaftLog
-        from sim.oracles.raft_members import LatestMembers, RemovedServers
-        from sim.oracles.raft_reads import PromptReads
-        from sim.oracles.raft_rollback import RollbackAlarms
-        from sim.oracles.raft_rules import RULES
+        from sim.virtual.oracles.divergence import DivergenceIsFound
+        from sim.virtual.oracles.leader_stability import LeaderStability
+        from sim.virtual.oracles.raft import RaftLog
+        from sim.virtual.oracles.raft_members import LatestMembers, RemovedServers
+        from sim.virtual.oracles.raft_reads import PromptReads
+        from sim.virtual.oracles.raft_rollback import RollbackAlarms
+        from sim.virtual.oracles.raft_rules import RULES
 
         oracles: tuple[type[Oracle], ...] = (
             RaftLog,
@@ -201,8 +201,8 @@ def protocol(spec: str) -> ProtocolSubject:
 
 
 def machine(spec: str) -> MachineSubject:
-    """Returns the state machine named by `spec`: `kv`, `ranking`, or a plugin (`node.io.plugins.machine`) with a static method
-    `workload(client, rng)`. A plugin may also be a `MachineSubject`. Raises SubjectError."""
+    """Returns the state machine named by `spec`: `kv`, `ranking`, or a plugin (`node.io.config.plugins.machine`) with a static
+    method `workload(client, rng)`. A plugin may also be a `MachineSubject`. Raises SubjectError."""
     if spec == "kv":
         return MachineSubject("kv", KvMachine, KvWorkload)
     found = plugins.machine(STOCK.get(spec, spec))
@@ -214,7 +214,7 @@ def oracle(spec: str) -> type[Oracle]:
     found = plugins.load(spec, "oracle")
     if not isinstance(found, type) or not issubclass(found, Oracle):
         raise SubjectError(
-            f"oracle {spec!r}: it must be a class derived from sim.oracles.oracle.Oracle, not a {type(found).__name__}"
+            f"oracle {spec!r}: it must be a class derived from sim.virtual.oracles.oracle.Oracle, not a {type(found).__name__}"
             + (f" {found.__name__}" if isinstance(found, type) else "")
         )
     return found

@@ -20,14 +20,13 @@ from typing import Any
 
 from consensus import marks
 from consensus.core import Core
-from node.replica import Settings
+from node.replica.replica import Settings
 from sim.check.history import Operation
 from sim.faults.fault import Fault
 from sim.faults.kind import UNTIL_THE_END, Terrain
 from sim.faults.running import Running
-from sim.oracles.oracle import Oracle, Violation
 from sim.virtual import subjects
-from sim.virtual.client import Client
+from sim.virtual.clients.client import Client
 from sim.virtual.clock import Clock
 from sim.virtual.explain import explain
 from sim.virtual.faults import catalogue
@@ -38,6 +37,7 @@ from sim.virtual.host import Host
 from sim.virtual.lasting_rounds import LastingRounds
 from sim.virtual.network import Network
 from sim.virtual.observers import Observers
+from sim.virtual.oracles.oracle import Oracle, Violation
 from sim.virtual.overrides import Overrides
 from sim.virtual.plan import Plan
 from sim.virtual.power import PowerTree

@@ -1,6 +1,5 @@
 """Workloads for the two state machines that nodes can run, a ranking model and a key-value store, and measures of ranking
 quality.
 
-Start with `stream.py`, which defines the interactions that the model learns from, or with `kv.py`. Of the other packages of
-`sim`, this one may import only `check`, `faults` and `byzantine`.
+Start with `stream.py`, which defines the interactions that the model learns from, or with `kv.py`.
 """

@@ -7,8 +7,8 @@ import contextlib
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from node.io.client import Client
-from node.io.client_types import ClientError, NotDone, QueryFailed, QueryResult
+from node.io.client.client import Client
+from node.io.client.types import ClientError, NotDone, QueryFailed, QueryResult
 from node.protocol import Consistency
 from sim.check.history import Operation
 from sim.workload.record import query_answered, query_failed, query_of, write_settled

@@ -11,11 +11,11 @@ from typing import Any, Final
 import trio
 
 from consensus import wire
-from node.blocks import PLACES
-from node.io.client_link import Dial
-from node.io.config import Member
-from node.io.frames import FrameError, Frames, HandshakeError
+from node.io.client.link import Dial
+from node.io.config.config import Member
+from node.io.net.frames import FrameError, Frames, HandshakeError
 from node.protocol import Consistency, Hello, OpenSession, Query, Status, StatusRequest, Submit
+from node.state.blocks import PLACES
 
 CLOSED: Final = (OSError, HandshakeError, FrameError, trio.BrokenResourceError, trio.ClosedResourceError)
 """Errors that are raised when a node refuses or closes a connection."""

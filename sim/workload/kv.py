@@ -13,7 +13,7 @@ import msgpack
 
 from node.kv import append, cas, get, put
 from node.protocol import Consistency
-from sim.scenario import Workload
+from sim.scenario.scenario import Workload
 
 
 @dataclass(slots=True)

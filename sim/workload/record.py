@@ -5,13 +5,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from node.io.client_types import ClientError, OutcomeUnknown, QueryResult
+from node.io.client.types import ClientError, OutcomeUnknown, QueryResult
 from node.protocol import Consistency
 from node.ranking import queries
 from sim.check.history import Operation
 
 if TYPE_CHECKING:
-    from node.io.client_pending import Pending
+    from node.io.client.pending import Pending
 
 NAMES: Final = {Consistency.ANY: "any", Consistency.BOUNDED: "bounded", Consistency.LINEARIZABLE: "linearizable"}
 

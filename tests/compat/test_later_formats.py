@@ -14,20 +14,26 @@ from release_samples import RELEASES, make_usable, unpack
 from script_inside import ROOT, run_inside
 
 from consensus import wire
-from node import finality, segment, snapshot, state
 from node.formats import NewerFormat, check_version
-from node.io import applied_log, client_file, config_file, durability_marks
-from node.io.config import ConfigError
-from node.io.disk import FileDisk
-from node.journal import Identity
+from node.io.client import file as client_file
+from node.io.config import file as config_file
+from node.io.config.config import ConfigError
+from node.io.disk import durability_marks
+from node.io.disk.file_disk import FileDisk
+from node.io.server import applied_log
 from node.kv import snapshots as kv_snapshots
 from node.ranking import commands
 from node.ranking import snapshots as ranking_snapshots
-from sim import scenario
+from node.replica import finality
+from node.state import state
+from node.storage import segment, snapshot
+from node.storage.journal import Identity
 from sim.bench import results
-from sim.check.folders import ReadOnlyDisk
-from sim.local import disaster, folder, layout
+from sim.check.audit.folders import ReadOnlyDisk
+from sim.local import disaster
+from sim.local.folder import folder, layout
 from sim.report import run_folder
+from sim.scenario import scenario
 from sim.virtual import plan
 
 LATER = r"version 99; this program reads"

@@ -28,6 +28,10 @@ def python(program, *arguments):
 
 def test_every_old_path_gives_the_same_object_as_the_new_one():
     for old, new in moved.MOVED.items():
+        if old.endswith(":*"):
+            defined = [name for name, value in vars(find(new)).items() if getattr(value, "__module__", None) == new]
+            assert all(find(old.replace("*", name)) is find(f"{new}:{name}") for name in defined), old
+            continue
         assert find(old) is find(new), old
         if ":" not in old:
             assert find(old).__name__ == find(old).__spec__.name == moved.current(new)

@@ -14,13 +14,13 @@ import release_surface
 from release_samples import RELEASES, recorded, unpack
 
 from node.disk import Append, Sync
-from node.io import metrics
+from node.io.monitoring import metrics
 from node.kv import KvMachine, put
 from node.protocol import Code, Submit
-from node.state import ReplicatedState
-from node.writes import WriteDesk
-from sim.virtual.disk import MemoryDisk
-from sim.virtual.disk_faults import FOREVER, Latency, SlowDisk, Stall
+from node.requests.writes import WriteDesk
+from node.state.state import ReplicatedState
+from sim.virtual.disk.faults import FOREVER, Latency, SlowDisk, Stall
+from sim.virtual.disk.memory_disk import MemoryDisk
 
 ROOT = Path(__file__).parents[2]
 NEVER_OFFERED = {("consensus.raft.electing.Electing", "members"), ("consensus.core.CoreView", "vouched_snapshot")}

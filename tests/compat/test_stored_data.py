@@ -11,16 +11,16 @@ from release_samples import RELEASES, WRITERS, files, make_usable, recorded, unp
 from release_surface import answer, lost, shape
 from script_inside import run_inside
 
-from node import segment, snapshot
-from node.io import config_file
-from node.io.durability_marks import Cut, Extent, MarkState, read_marks
-from node.journal import Identity
+from node.io.config import file as config_file
+from node.io.disk.durability_marks import Cut, Extent, MarkState, read_marks
 from node.kv import KvMachine
-from node.state import ReplicatedState
-from sim import scenario
-from sim.check.folders import ReadOnlyDisk
+from node.state.state import ReplicatedState
+from node.storage import segment, snapshot
+from node.storage.journal import Identity
+from sim.check.audit.folders import ReadOnlyDisk
 from sim.dashboard.recording import play_back
-from sim.local import layout
+from sim.local.folder import layout
+from sim.scenario import scenario
 from sim.virtual import plan
 
 CLUSTERS = ("raft", "kv", "bft")

@@ -20,7 +20,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from node.disk import Append, Create, DiskError, Op, Reload, Remove, Rename, Sync, SyncDirectory, Truncate
-from sim.virtual.unsynced_bytes import PowerLoss
+from sim.virtual.disk.unsynced_bytes import PowerLoss
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

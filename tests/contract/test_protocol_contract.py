@@ -20,8 +20,8 @@ from consensus import wire
 from consensus.bft.core import BftCore
 from consensus.bft.timing import Timing
 from consensus.core import Core, Out
-from sim.byzantine.committee import committee, notary
 from sim.explore.swarm import Options, draw
+from sim.faults.byzantine.committee import committee, notary
 from sim.virtual import subjects
 from sim.virtual.observed import observed
 from sim.virtual.plan import Plan

@@ -17,8 +17,8 @@ from consensus.bft.timing import Timing as BftTiming
 from consensus.core import CoreView, Out, Record, Refusal, encode_entry
 from consensus.raft import RaftCore, Timing, records
 from docs.examples.fixed_leader import Append, FixedLeader
-from sim.byzantine.committee import committee, notary
-from sim.explore.mutants import ROOT
+from sim.faults.byzantine.committee import committee, notary
+from sim.selfcheck.mutants.catalogue import ROOT
 
 pytestmark = pytest.mark.simulation
 

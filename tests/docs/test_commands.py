@@ -16,9 +16,9 @@ from typing import Final
 import pytest
 from documented_commands import PAGES, ROOT, Sandbox, Step, is_shown, parse, saved_files, steps
 
-from sim.explore.real_disk.device import Unsupported, mke2fs
-from sim.local import namespaces
-from sim.local.links import LinksError
+from sim.local.network import namespaces
+from sim.local.network.links import LinksError
+from sim.local.recorded_disk.device import Unsupported, mke2fs
 
 STEPS: Final = {page: list(steps(page)) for page in PAGES}
 COMMANDS: Final = {page: [command for step in STEPS[page] for command in step.commands] for page in PAGES if STEPS[page]}
@@ -27,12 +27,12 @@ COMMANDS: Final = {page: [command for step in STEPS[page] for command in step.co
 
 NOT_RUN: Final = {
     r"^scp |/opt/ridethrough|/etc/systemd|--cacert ca\.pem|--folder clusters/production|^cd clusters/production": (
-        "needs other machines; tests/scripts/test_several_hosts.py has network namespaces in their place"
+        "needs other machines; tests/sim/cli/test_several_hosts.py has network namespaces in their place"
     ),
     r"--engine tcp://": "needs a Dask scheduler on another machine; test_engines.py and test_bench_engine.py start their own",
     r"^(kubectl|docker) |^cd clusters/pods": "needs a container registry and Kubernetes",
     r"pip install|jupyter lab": "needs a package index; test_notebook.py runs the notebook",
-    r"simple_http_infer_client\.py": "is a file in Triton's repository; tests/node/io/test_standard_client.py uses that client",
+    r"simple_http_infer_client\.py": "is a file in Triton's repository; test_standard_client.py uses that client",
     r"^make test": "would run this test again",
 }
 """Commands that are not run -> why."""

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from sim.check.verdict import Requirements
-from sim.planned_faults import FaultPlan
-from sim.scenario import ByzantineNode, ClusterShape, PowerCut, Protections, Ranking, Scenario, Served, Workload, Writing
-from sim.scenario_bounds import TABLES, TOP
+from sim.scenario.bounds import TABLES, TOP
+from sim.scenario.planned_faults import FaultPlan
+from sim.scenario.scenario import ByzantineNode, ClusterShape, PowerCut, Protections, Ranking, Scenario, Served, Workload, Writing
 
 ROOT = Path(__file__).parents[2]
 PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])

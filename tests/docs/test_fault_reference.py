@@ -9,9 +9,9 @@ from random import Random
 
 import pytest
 
+from sim.explore.strategies.draws import terrain
 from sim.faults import shapes
 from sim.faults.fault import decode
-from sim.strategies.draws import terrain
 from sim.virtual.faults.catalogue import KINDS
 
 PAGE = (Path(__file__).parents[2] / "docs/reference/faults.md").read_text(encoding="utf-8")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from sim.explore.mutants import load
+from sim.selfcheck.mutants.catalogue import load
 
 ROOT = Path(__file__).parents[2]
 ROWS = [

@@ -13,10 +13,10 @@ import pytest
 from click.testing import CliRunner
 from documented_commands import ROOT, Step, is_shown, steps
 
-from sim.explore.exhaust.commands import exhaust
-from sim.explore.lockstep.commands import twins
-from sim.explore.mutants_import import without_mutants
-from sim.explore.single_run import replay_
+from sim.cli.partition.exhaust import exhaust
+from sim.cli.partition.lockstep import twins
+from sim.cli.partition.single_run import replay_
+from sim.selfcheck.mutants.import_hook import without_mutants
 
 pytestmark = pytest.mark.process
 

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
+from node.admin.table_files import columns
 from sim.bench.results import Run
 from sim.bench.wan.results import WanRun
-from sim.explore.mutants_table import MutantRow
 from sim.explore.seed_table import SeedRow
 from sim.report.run_tables import TABLES
-from sim.report.table_files import columns
+from sim.selfcheck.mutants.table import MutantRow
 
 PAGE = (Path(__file__).parents[2] / "docs/reference/tables.md").read_text(encoding="utf-8")
 SECTIONS = dict(re.findall(r"^## (.*?)\n(.*?)(?=^## |\Z)", PAGE, re.M | re.S))

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 from installing import ROOT, attempt, copy_sources, environment, install, run
 
-from sim.local.ports import find_row
+from sim.local.folder.ports import find_row
 
 pytestmark = pytest.mark.slow
 

@@ -11,7 +11,7 @@ from consensus.bft.committee import Committee
 from consensus.bft.messages import CheckpointVote
 from consensus.bft.signing import checkpoint_statement, vote_statement
 from consensus.bft.timing import Timing
-from sim.byzantine.keys import Notary
+from sim.faults.byzantine.keys import Notary
 
 NAMES = tuple("abcdefghij")
 

@@ -15,7 +15,7 @@ from consensus.bft.messages import Batch, Proposal, Timeout, Vote
 from consensus.bft.signing import Keyring, proposal_statement, timeout_statement, vote_statement
 from consensus.bft.timing import Timing
 from consensus.core import EntryKind, Out, Record, Refusal, SnapshotMeta
-from sim.byzantine.keys import Notary
+from sim.faults.byzantine.keys import Notary
 
 T = TypeVar("T")
 FOUR = ("n1", "n2", "n3", "n4")

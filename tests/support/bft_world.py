@@ -25,7 +25,7 @@ from consensus.bft.core import BftCore
 from consensus.bft.messages import Proposal, Timeout, Vote
 from consensus.bft.timing import Timing
 from consensus.core import EntryKind, Out, Record, Refusal, SnapshotMeta, entry_payload, entry_position
-from sim.byzantine.keys import Notary
+from sim.faults.byzantine.keys import Notary
 
 Filter = Callable[[str, str, Any], bool]
 """(sender, receiver, message) -> whether the message arrives."""

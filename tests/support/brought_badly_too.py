@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from sim.oracles.oracle import Oracle
+from sim.virtual.oracles.oracle import Oracle
 
 
 class Unmade(Oracle):

@@ -14,9 +14,9 @@ import trio
 import trio.testing
 
 from consensus import wire
-from node.io.client import Client, ClientError, Event, Pending, Settings, Signing, open_client
-from node.io.config import Address, Member
-from node.io.frames import FrameStream, HandshakeError
+from node.io.client.client import Client, ClientError, Event, Pending, Settings, Signing, open_client
+from node.io.config.config import Address, Member
+from node.io.net.frames import FrameStream, HandshakeError
 from node.protocol import (
     Answer,
     Code,

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from sim.cli import cluster
+from sim.cli.cluster import command
 
 ROOT = Path(__file__).parents[2]
 STANDIN = json.dumps([sys.executable, str(ROOT / "tests" / "sim" / "local" / "standin.py"), "{config}"])
@@ -48,7 +48,7 @@ class Cli:
             patch.setattr(sys, "argv", [self.program, *args])
             patch.setenv("RIDETHROUGH_CLUSTER", str(self.folder))
             with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err), pytest.raises(SystemExit) as end:
-                cluster.start()
+                command.start()
         done = subprocess.CompletedProcess(args, int(end.value.code or 0), out.getvalue(), err.getvalue())
         assert done.returncode == code, (args, done.returncode, done.stdout, done.stderr)
         return done

@@ -25,7 +25,7 @@ def load(spec: str, option: str) -> Any:
     """Returns the object that `module:Class` names. Raises pytest.UsageError with the reason."""
     module_name, colon, name = spec.partition(":")
     if not colon or not module_name or not name:
-        raise pytest.UsageError(f"--{option} {spec!r}: expected module:Class, as in sim.virtual.disk:MemoryDisk")
+        raise pytest.UsageError(f"--{option} {spec!r}: expected module:Class, as in sim.virtual.disk.memory_disk:MemoryDisk")
     try:
         module = importlib.import_module(module_name)
     except ImportError as error:

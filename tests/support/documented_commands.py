@@ -28,8 +28,8 @@ import click
 
 from sim.cli.launch import TOOLS, ridethrough
 from sim.command_line import HELP
-from sim.local.control import Control
-from sim.local.folder import load
+from sim.local.folder.folder import load
+from sim.local.supervisor.control import Control
 
 ROOT: Final = Path(__file__).parents[2]
 PAGES: Final = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]

@@ -12,9 +12,9 @@ from typing import Any
 import trio
 from http_world import FakeNode
 
-from node.io.config import Address, TlsFiles
-from node.io.http import Limits, serve_http
-from node.io.metrics import Metrics
+from node.io.config.config import Address, TlsFiles
+from node.io.http.api import Limits, serve_http
+from node.io.monitoring.metrics import Metrics
 
 INFER = "/v2/models/feed/infer"
 QUICK = Limits(drain_s=0.3, idle_s=1)

@@ -10,14 +10,14 @@ from typing import Any
 import msgpack
 import trio
 
-from node.finality import NoProof
-from node.io.client_types import Result
-from node.io.http import App
-from node.io.http_calls import Request
-from node.io.http_wire import Head
+from node.io.client.types import Result
+from node.io.http.api import App
+from node.io.http.calls import Request
+from node.io.http.wire import Head
 from node.protocol import Answer, Consistency, QueryRefused
 from node.ranking import queries
 from node.ranking.commands import Status, encode_result
+from node.replica.finality import NoProof
 
 
 @dataclass

@@ -10,14 +10,14 @@ import trio
 import trio.testing
 
 from consensus import wire
-from node.io import incoming as module
-from node.io.certificates import Identity
-from node.io.config import Address, Limits, Member, NodeConfig, TlsFiles
-from node.io.frames import FrameStream, HandshakeError
-from node.io.incoming import IncomingConnections
-from node.io.intake import Pace
-from node.io.memory import Memory
-from node.io.reactor import Reactor
+from node.io.config.config import Address, Limits, Member, NodeConfig, TlsFiles
+from node.io.net.frames import FrameStream, HandshakeError
+from node.io.net.intake import Pace
+from node.io.net.memory import Memory
+from node.io.net.reactor import Reactor
+from node.io.security.certificates import Identity
+from node.io.server import incoming as module
+from node.io.server.incoming import IncomingConnections
 from node.protocol import Goodbye, Hello
 
 CLUSTER = "3f2a9c01"

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from sim.faults.kind import UNTIL_THE_END, Kind
 from sim.faults.running import Course, Running
-from sim.oracles.oracle import Oracle
 from sim.virtual.host import Host
+from sim.virtual.oracles.oracle import Oracle
 from sim.virtual.world import World
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from node.protocol import Consistency, Query
-from node.queries import QueryDesk
+from node.requests.queries import QueryDesk
 
 PACE, FRESH = 100_000, 1_000_000
 """In microseconds: the interval at which the desk asks a quorum how far the log is committed (a *read barrier*), and the age of

@@ -14,11 +14,15 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from node.io import certificates, config, config_file, frames, keys, toml_table
-from node.io.disk import FileDisk
-from node.journal import Identity, Journal
-from sim.local.layout import HOST, find_ports
-from sim.local.process import die_with
+from node.io import toml_table
+from node.io.config import config
+from node.io.config import file as config_file
+from node.io.disk.file_disk import FileDisk
+from node.io.net import frames
+from node.io.security import certificates, keys
+from node.storage.journal import Identity, Journal
+from sim.local.folder.layout import HOST, find_ports
+from sim.local.supervisor.process import die_with
 
 PATIENCE_S = 20.0
 

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 
 import trio
 
-from sim.local.relay import OUTSIDE, Link, Relay
+from sim.local.network.relay import OUTSIDE, Link, Relay
 
 
 def free_ports(count: int) -> list[int]:

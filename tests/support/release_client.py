@@ -7,8 +7,9 @@ import json
 import sys
 from pathlib import Path
 
-from node import kv
 from node.io.client_sync import SyncClient
+
+from node import kv
 from node.protocol import Consistency
 from node.ranking import commands, queries
 from sim.local import layout

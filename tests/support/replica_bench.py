@@ -9,19 +9,19 @@ from typing import Any
 
 from consensus.core import NEVER, CoreView, EntryKind, NodeId, Out, Record, Refusal, SnapshotMeta, Token, encode_entry
 from consensus.raft import RaftCore, Timing
-from node import snapshot
-from node.blocks import Group, encode_block
 from node.disk import JOURNAL, Job, Op
-from node.journal import Journal
 from node.kv import KvMachine
 from node.limits import Limits
 from node.machine import Machine
 from node.protocol import OpenSession, SessionOpened, Submit
-from node.replica import Effects, Replica, Settings
-from node.requests import RequestCheck
-from node.segment import Identity
-from node.state import ReplicatedState
-from sim.virtual.disk import MemoryDisk
+from node.replica.replica import Effects, Replica, Settings
+from node.state.blocks import Group, encode_block
+from node.state.signed_requests import RequestCheck
+from node.state.state import ReplicatedState
+from node.storage import snapshot
+from node.storage.journal import Journal
+from node.storage.segment import Identity
+from sim.virtual.disk.memory_disk import MemoryDisk
 
 MEMBERS = ("n1", "n2", "n3")
 

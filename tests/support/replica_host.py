@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Any
 
 from consensus.raft import RaftCore
 from consensus.raft.messages import AppendEntriesReply, RequestVote, RequestVoteReply
-from node import snapshot
 from node.disk import JOURNAL, SNAPSHOT, Job, Op, Sync, SyncDirectory
-from node.journal import Journal, merge
-from node.replica import Replica
-from node.segment import Identity
-from node.state import ReplicatedState
-from sim.virtual.disk import MemoryDisk
+from node.replica.replica import Replica
+from node.state.state import ReplicatedState
+from node.storage import snapshot
+from node.storage.journal import Journal, merge
+from node.storage.segment import Identity
+from sim.virtual.disk.memory_disk import MemoryDisk
 
 if TYPE_CHECKING:
     from replica_world import World

@@ -7,9 +7,9 @@ from typing import Any
 from replica_bench import Bench
 
 from consensus.core import EntryKind
-from node.blocks import PLACES, decode_block, open_group
 from node.kv import append
 from node.protocol import Submit
+from node.state.blocks import PLACES, decode_block, open_group
 
 SESSION = PLACES
 """The session that the first entry of the log opens."""

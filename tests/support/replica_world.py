@@ -22,16 +22,16 @@ from replica_host import Host
 
 from consensus import wire
 from consensus.raft import Timing
-from node.journal_reader import read_segments
 from node.kv import KvMachine, get
 from node.machine import Machine
 from node.protocol import Chunk, ChunkRequest, DigestReport, Outcome
-from node.replica import Replica, Settings
-from node.snapshot import SnapshotError
-from sim.check.all_checks import Checked, check_everything
-from sim.check.folders import Damage, Item
+from node.replica.replica import Replica, Settings
+from node.storage.journal_reader import read_segments
+from node.storage.snapshot import SnapshotError
+from sim.check.audit.folders import Damage, Item
 from sim.check.history import Operation
-from sim.check.replicated import NodeState
+from sim.check.run.all_checks import Checked, check_everything
+from sim.check.run.replicated import NodeState
 
 TIMING = Timing(heartbeat=25_000, election=120_000, stall=2_000_000, retain_bytes=800)
 SETTINGS = Settings(

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from node.blocks import commands_group
 from node.protocol import Outcome, Refused
-from node.sessions import Sessions
+from node.state.blocks import commands_group
+from node.state.sessions import Sessions
 
 CHAIN = b"c" * 32
 

@@ -11,11 +11,11 @@ import client_peer
 from client_peer import CHAIN, CLUSTER, Peer, World
 
 from consensus import wire
-from node.blocks import SIGNED_COMMANDS, SIGNED_OPEN
-from node.io import keys
-from node.io.client import Client, Event, Signing
+from node.io.client.client import Client, Event, Signing
+from node.io.security import keys
 from node.protocol import Answer, Code, Hello, Introduce, Leader, Outcome, Query, Refused, SessionOpened, SignedOpen, SignedSubmit
-from node.requests import RequestCheck
+from node.state.blocks import SIGNED_COMMANDS, SIGNED_OPEN
+from node.state.signed_requests import RequestCheck
 
 KEY = keys.SigningKey()
 

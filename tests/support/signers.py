@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from hashlib import blake2b, sha256
 
-from node.blocks import Group, signed_commands_group, signed_open_group
 from node.protocol import SignedOpen, SignedSubmit
-from node.requests import open_statement, submit_statement
+from node.state.blocks import Group, signed_commands_group, signed_open_group
+from node.state.signed_requests import open_statement, submit_statement
 
 
 class Ring:

@@ -9,10 +9,11 @@ from pathlib import Path
 
 import trio
 
-from sim.local import daemon, layout
-from sim.local.daemon import PlatterDisks
-from sim.local.layout import HOST, Cluster
-from sim.local.supervisor import Supervisor
+from sim.local.folder import layout
+from sim.local.folder.layout import HOST, Cluster
+from sim.local.supervisor import daemon
+from sim.local.supervisor.daemon import PlatterDisks
+from sim.local.supervisor.supervisor import Supervisor
 
 STANDIN = [sys.executable, str(Path(__file__).parents[1] / "sim" / "local" / "standin.py"), "{config}"]
 SMALL = {"storage": {"reserve_bytes": 0}}

@@ -40,7 +40,7 @@ from consensus.bft.timing import Timing as BftTiming
 from consensus.core import Core, EntryKind, Out, Record, SnapshotMeta, entry_payload, entry_position
 from consensus.raft import RaftCore, Timing
 from consensus.raft.messages import RequestVote
-from sim.byzantine.keys import Notary
+from sim.faults.byzantine.keys import Notary
 
 Sent = tuple[str, str, Any]
 STEPS = 100

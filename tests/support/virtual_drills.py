@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from sim import scenario
 from sim.drill import run as drill
+from sim.scenario import scenario
 
 
 def made(folder: Path, text: str) -> scenario.Scenario:

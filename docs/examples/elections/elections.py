@@ -4,9 +4,9 @@ from random import Random
 
 from consensus.core import CoreView
 from sim.faults.kind import Terrain
-from sim.oracles.oracle import Oracle
 from sim.virtual.faults.themes import Theme
 from sim.virtual.host import Host
+from sim.virtual.oracles.oracle import Oracle
 from sim.virtual.world import World
 
 MOST_TERMS = 5

@@ -26,7 +26,7 @@ from consensus.core import EntryKind, NodeId, entry_position
 from sim.bench.reproduce.cluster import Cluster
 from sim.bench.reproduce.comparison import Comparison, near
 from sim.bench.reproduce.geography import Latency
-from sim.byzantine.keys import Notary
+from sim.faults.byzantine.keys import Notary
 
 NAME: Final = "regions"
 STEP_US: Final = 1_000

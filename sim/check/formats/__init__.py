@@ -1,6 +1,6 @@
 """Reads histories written by other tools for the general checker (`sim.check.general`).
 
-Start with `load` in `readers.py`. This package may import what `sim.check` may import.
+Start with `load` in `readers.py`.
 """
 
 from sim.check.formats.events import MODELS, Event, FormatError, Loaded, pair

@@ -1,7 +1,6 @@
 """A general linearizability checker for histories whose replies carry no log positions.
 
-Start with `check_history` in `check.py`; the search itself is in `search.py`. This package may import what `sim.check` may
-import.
+Start with `check_history` in `check.py`; the search itself is in `search.py`.
 """
 
 from sim.check.general.check import check_cell, check_history

@@ -1,6 +1,5 @@
 """Runs BFT cores (the protocol state machines of the nodes) in numbered steps instead of simulated time. This is fast, and a test
 can be repeated from its number alone.
 
-Start with `lockstep.py`. Two published test methods are built on it: `twins.py` and `byzzfuzz.py`. This package may import what
-`sim.explore` may import.
+Start with `lockstep.py`. Two published test methods are built on it: `twins.py` and `byzzfuzz.py`.
 """

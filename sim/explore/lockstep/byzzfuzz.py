@@ -14,14 +14,14 @@ from typing import Final
 
 from consensus.bft.committee import Committee
 from consensus.core import NodeId
-from sim.byzantine.keys import Notary
-from sim.byzantine.strategy import Own
 from sim.explore.lockstep.forced import Build, Schedule, build
 from sim.explore.lockstep.fuzz import SCOPES, SMALL, Fuzz, Lie
 from sim.explore.lockstep.links import partitioned
 from sim.explore.lockstep.lockstep import PACE, Instance, Lockstep, Played, run_script
 from sim.explore.lockstep.scenarios import ScenarioError
 from sim.explore.lockstep.twins import node_names, settle_rounds
+from sim.faults.byzantine.keys import Notary
+from sim.faults.byzantine.strategy import Own
 
 MOST_LIES: Final = 3
 """The maximum number of rounds with changed messages."""

@@ -22,8 +22,8 @@ from consensus.bft.chain import extend
 from consensus.bft.messages import Batch, Blocks, Certificates, Proposal, ReadReply, Timeout, Vote
 from consensus.bft.signing import timeout_statement, vote_statement
 from consensus.core import NodeId
-from sim.byzantine import forging
-from sim.byzantine.strategy import Own, Send, Strategy
+from sim.faults.byzantine import forging
+from sim.faults.byzantine.strategy import Own, Send, Strategy
 
 SMALL, ANY = "small", "any"
 SCOPES: Final = (SMALL, ANY)

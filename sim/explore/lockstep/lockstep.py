@@ -35,8 +35,8 @@ from consensus.bft.certificates import CertificateError, decode_qc
 from consensus.bft.messages import Proposal, Timeout, Vote
 from consensus.bft.timing import Timing
 from consensus.core import NEVER, Core, EntryKind, NodeId, Out, entry_payload, entry_position
-from sim.byzantine.strategy import Strategy
 from sim.explore.lockstep.links import Links, all_arrive
+from sim.faults.byzantine.strategy import Strategy
 
 MOST_TIMEOUTS: Final = 8
 """How many deadlines of a core may pass in one step. Not each of them makes the core give up its round."""

@@ -12,11 +12,11 @@ from dataclasses import dataclass
 
 from consensus.bft.committee import Committee
 from consensus.core import NodeId
-from sim.byzantine.keys import Notary
 from sim.explore.lockstep.forced import Build, Schedule, build
 from sim.explore.lockstep.links import partitioned
 from sim.explore.lockstep.lockstep import PACE, Instance, Lockstep, Played, run_script
 from sim.explore.lockstep.scenarios import RoundPlan, Space
+from sim.faults.byzantine.keys import Notary
 
 
 @dataclass(slots=True, frozen=True)

@@ -2,5 +2,5 @@
 
 Start with `catalogue.py`, which collects them by name, and `links.py` as an example. Most faults are generator functions, called
 *courses* (`sim.faults.running.Course`): they inject the fault, yield how many microseconds to wait, and undo everything at the
-end. This package may import what `sim.virtual` may import.
+end.
 """

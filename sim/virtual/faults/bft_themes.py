@@ -12,7 +12,7 @@ from sim.faults.kind import Terrain
 from sim.virtual.faults.themes import Theme, Themes, crowd, hard_starts
 
 _BUSY: Final = {"pause": (130_000, 400_000), "beat": 0, "batch": 5, "window": 12, "sleep": 0.0}
-"""Fields of `sim.virtual.client.Load` for clients that write often."""
+"""Fields of `sim.virtual.clients.client.Load` for clients that write often."""
 
 
 def _add_byzantine(theme: Theme, rng: Random, terrain: Terrain, begins: list[int], variants: tuple[str, ...]) -> str:

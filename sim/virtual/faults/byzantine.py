@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from sim.byzantine.client_lies import STRATEGIES
+from sim.faults.byzantine.client_lies import STRATEGIES
 from sim.faults.kind import UNTIL_THE_END, FaultError, Kind, Params, Terrain
 from sim.faults.rules import NAME, one_of
 from sim.faults.running import Course, Running

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Final
 from sim.faults.kind import UNTIL_THE_END, Kind, Params, Terrain
 from sim.faults.rules import FLAG, NODE, PACE, SHARE, WAIT, one_of, optional, whole
 from sim.faults.running import Course, Running
-from sim.virtual.disk import UNLIMITED_SPACE
-from sim.virtual.disk_faults import DiskFault, FullDisk, MisdirectedWrite, ReadError, SyncError, WriteError, overwrite
-from sim.virtual.disk_rot import PARTS, in_window, places
+from sim.virtual.disk.faults import DiskFault, FullDisk, MisdirectedWrite, ReadError, SyncError, WriteError, overwrite
+from sim.virtual.disk.memory_disk import UNLIMITED_SPACE
+from sim.virtual.disk.rot import PARTS, in_window, places
 from sim.virtual.faults.power import draw_node, victim
 
 if TYPE_CHECKING:
@@ -163,7 +163,7 @@ def _draw_full(rng: Random, terrain: Terrain) -> Params:
 
 
 def _rot(world: World, running: Running) -> Course:
-    """A bit flips in synced data, in the part of the files named by `variant` (`sim.virtual.disk_rot.PARTS`). The node is
+    """A bit flips in synced data, in the part of the files named by `variant` (`sim.virtual.disk.rot.PARTS`). The node is
     restarted and must detect the damage. A Raft node can often get the damaged data from its peers again; otherwise it must not
     start. Damage that a single node cannot distinguish from a torn write (docs/explanation/durability.md) is avoided."""
     host = victim(world, running)

@@ -14,7 +14,7 @@ from sim.faults.running import Course, Running
 from sim.virtual.network import Condition
 
 if TYPE_CHECKING:
-    from sim.virtual.client import Client
+    from sim.virtual.clients.client import Client
     from sim.virtual.network import Link
     from sim.virtual.world import World
 
@@ -25,7 +25,7 @@ OPENING: Final = 30_000
 VICTIM_STAYS: Final = 1_000_000
 """After this time, such a client leaves again. If the nodes allow few sessions, there is room for only one additional client."""
 BUSY: Final[dict[str, Any]] = {"pause": (40_000, 150_000), "beat": 0, "sleep": 0.0, "hang_ups": 0.0}
-"""Overrides of `sim.virtual.client.Load` for a client that sends requests without long pauses."""
+"""Overrides of `sim.virtual.clients.client.Load` for a client that sends requests without long pauses."""
 
 
 def _greedy(world: World, running: Running, client: Client) -> None:

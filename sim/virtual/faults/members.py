@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from consensus.quorum import most_witnesses
 from node.protocol import ChangeMembers, MembersAnswer
-from node.replica import Replica
+from node.replica.replica import Replica
 from sim.faults.kind import Kind, Params, Terrain
 from sim.faults.rules import PACE, SHARE, optional, plain
 from sim.faults.running import Course, Running
 from sim.json_checks import texts
-from sim.oracles.raft_quorums import can_work, names_of, voters_of
+from sim.virtual.oracles.raft_quorums import can_work, names_of, voters_of
 
 if TYPE_CHECKING:
     from sim.virtual.host import Host

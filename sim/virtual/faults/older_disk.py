@@ -24,8 +24,8 @@ from consensus.raft.records import Position
 from sim.faults.kind import Kind, Params, Terrain
 from sim.faults.rules import NAME, WAIT
 from sim.faults.running import Course, Running
-from sim.oracles.raft_quorums import is_quorum, voters_of
-from sim.virtual.disk import Image
+from sim.virtual.disk.memory_disk import Image
+from sim.virtual.oracles.raft_quorums import is_quorum, voters_of
 
 if TYPE_CHECKING:
     from sim.virtual.host import Host

@@ -14,8 +14,8 @@ from node.disk import Append, Create, Remove, Rename, Reserve, Sync, SyncDirecto
 from sim.faults.kind import UNTIL_THE_END, Kind, Params, Terrain
 from sim.faults.rules import FLAG, NAME, NUMBER_OR_LEADER, PACE, PLACE, WAIT, one_of, optional, whole
 from sim.faults.running import Course, Running
-from sim.virtual.disk import Handler, MemoryDisk
-from sim.virtual.disk_faults import DiskFault
+from sim.virtual.disk.faults import DiskFault
+from sim.virtual.disk.memory_disk import Handler, MemoryDisk
 from sim.virtual.host import AMID_THE_START, TRAPS
 
 if TYPE_CHECKING:

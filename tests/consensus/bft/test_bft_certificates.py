@@ -26,7 +26,7 @@ from consensus.bft.certificates import (
 )
 from consensus.bft.committee import MOST_MEMBERS, Committee
 from consensus.bft.timing import Timing
-from sim.byzantine.keys import Notary
+from sim.faults.byzantine.keys import Notary
 
 FOUR = committee_of(4)
 OTHERS = [committee_of(4, cluster="other"), committee_of(4, epoch=2), committee_of(4, cluster="d"), committee_of(4, cluster="")]

@@ -17,7 +17,7 @@ from consensus.bft.state_transfer import StateTransfer
 from consensus.bft.sync import PendingBlock, Sync
 from consensus.bft.tree import Tree
 from consensus.core import EntryKind, Out
-from sim.byzantine.keys import Notary
+from sim.faults.byzantine.keys import Notary
 
 PEERS = ("b", "c", "d")
 RESEND = 1000

@@ -20,7 +20,7 @@ from consensus.bft.messages import CheckpointVote
 from consensus.bft.state_transfer import StateTransfer
 from consensus.bft.timing import Timing
 from consensus.core import EntryKind, SnapshotMeta
-from sim.byzantine.keys import Notary
+from sim.faults.byzantine.keys import Notary
 
 FOUR = committee_of(4)
 STATE = b"s" * 32

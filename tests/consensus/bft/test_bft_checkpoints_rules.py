@@ -9,7 +9,7 @@ from bft_chain import checkpoint_at
 from bft_checkpoints import FOUR, ONE, STATE, THREE, TWO, certificate_of, meta_of, vote_of
 
 from consensus.bft.checkpoints import Checkpoints
-from sim.byzantine.keys import Notary
+from sim.faults.byzantine.keys import Notary
 
 OTHER_STATE = b"x" * 32
 

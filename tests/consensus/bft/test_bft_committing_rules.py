@@ -18,7 +18,7 @@ from consensus.bft.sync import PendingBlock, Sync
 from consensus.bft.timing import SafetyViolation, Timing
 from consensus.bft.tree import Placed, Tree
 from consensus.core import EntryKind, Out, SnapshotMeta, entry_position
-from sim.byzantine.keys import Notary
+from sim.faults.byzantine.keys import Notary
 
 FOUR = committee_of(4)
 TIMING = Timing(snapshot_bytes=100)

@@ -27,7 +27,7 @@ from consensus.bft.tree import Tree
 from consensus.bft.votes import CachingKeyring, CertificateVerifier
 from consensus.bft.voting import Voting
 from consensus.core import EntryKind, Out
-from sim.byzantine.keys import Notary
+from sim.faults.byzantine.keys import Notary
 
 FOUR = committee_of(4)
 GENESIS = genesis(FOUR)

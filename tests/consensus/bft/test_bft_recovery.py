@@ -18,7 +18,7 @@ from consensus.bft.core import BftCore
 from consensus.bft.messages import Blocks, Certificates, Proposal, Timeout, Vote
 from consensus.bft.tree import Tree
 from consensus.core import EntryKind, SnapshotMeta, entry_payload
-from sim.byzantine.keys import Notary
+from sim.faults.byzantine.keys import Notary
 
 MARKS = dataclasses.replace(NO_MARKS, mark_heights=1, snapshot_bytes=200)
 

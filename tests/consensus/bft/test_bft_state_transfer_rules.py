@@ -12,7 +12,7 @@ from consensus.bft.state_transfer import StateTransfer
 from consensus.bft.timing import Timing
 from consensus.bft.tree import Tree
 from consensus.core import NEVER, Out
-from sim.byzantine.keys import Notary
+from sim.faults.byzantine.keys import Notary
 
 RESEND = 1000
 

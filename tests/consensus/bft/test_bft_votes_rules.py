@@ -18,7 +18,7 @@ from consensus.bft.votes import (
     Timeouts,
     Votes,
 )
-from sim.byzantine.keys import Notary
+from sim.faults.byzantine.keys import Notary
 
 A, B = b"a" * 32, b"b" * 32
 FORGED = bytes(64)

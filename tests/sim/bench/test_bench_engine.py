@@ -13,8 +13,9 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-from sim.bench import command, measurement, workers
+from sim.bench import workers
 from sim.bench.throughput import Results
+from sim.cli.bench import command, measurement
 
 pytestmark = pytest.mark.filterwarnings("default")
 WAN = ("wan", "--client", "us-east-1", "--seconds", "1", "--rate", "4", "--repeat", "3")

@@ -18,13 +18,14 @@ import pytest
 
 from consensus import wire
 from node.disk import Append, Sync
-from node.io import config_file, keys
-from node.io.disk import FileDisk
-from node.io.frequent_keys import Verifier
-from node.io.recovery import recover
+from node.io.config import file as config_file
+from node.io.disk.file_disk import FileDisk
+from node.io.security import keys
+from node.io.security.frequent_keys import Verifier
+from node.io.server.recovery import recover
 from node.kv import get, put
 from node.protocol import Answer, Consistency, OpenSession, Outcome, Query, SessionOpened, SignedOpen, SignedSubmit, Submit
-from node.requests import open_statement, submit_statement
+from node.state.signed_requests import open_statement, submit_statement
 from sim.bench import cluster
 from sim.bench.loads import Load
 

@@ -11,10 +11,10 @@ import pytest
 from click.testing import CliRunner
 
 from sim.bench.reproduce import curves, elections, geography, partitions, regions
-from sim.bench.reproduce.command import reproduce
 from sim.bench.reproduce.comparison import Comparison, Tolerance, near
 from sim.bench.reproduce.elections import Published, Setup, run_trial, run_trials
 from sim.bench.reproduce.regions import Spread
+from sim.cli.bench.reproduce import reproduce
 
 PAIR = Spread(("us-east-1",) * 3 + ("eu-west-1",) * 2, 156)
 

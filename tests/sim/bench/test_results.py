@@ -12,7 +12,8 @@ import pytest
 from click.testing import CliRunner
 from pyarrow import parquet
 
-from sim.bench import command, page
+from node.admin.table_files import write_table
+from sim.bench import page
 from sim.bench.compare import compare
 from sim.bench.loads import Load, Recorder, Usage
 from sim.bench.plots import plot
@@ -20,7 +21,7 @@ from sim.bench.results import Run, Setting, figures, parse_runs, summarise
 from sim.bench.statistics import mean_interval, paired_ratio, percentile, ratio
 from sim.bench.systems import BenchError, Measured
 from sim.bench.targets import ALONE, MANY_UPDATES, TARGETS, Target
-from sim.report.table_files import write_table
+from sim.cli.bench import command
 
 SETTING = Setting("raft", "0.1.0", 3, 256, 2, 1)
 USAGE = Usage(0.2, (0.5, 0.3, 0.3), 0.6)

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import trio.testing
 
-from node.io.client import ClientError
+from node.io.client.client import ClientError
 from sim.bench import soak
 from sim.bench.loads import Load, Recorder
 from sim.bench.systems import BenchError

@@ -12,11 +12,11 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from sim.bench import command
 from sim.bench.reproduce import geography, regions
 from sim.bench.wan.network import Conditions, Network
 from sim.bench.wan.round_trips import ROUND_TRIPS_MS
 from sim.bench.wan.simulation import Setup, Simulation
+from sim.cli.bench import command
 
 STEADY = ("--jitter", "0", "--outliers", "0", "--seconds", "2", "--rate", "4")
 PAIR = {"a": "a", "b": "b"}

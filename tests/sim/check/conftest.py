@@ -9,12 +9,12 @@ import pytest
 
 from consensus.core import EntryKind, Record, encode_entry
 from consensus.raft import records as raft
-from node.blocks import commands_group, encode_block, open_group
 from node.disk import Append, Create, Op, Remove, Rename, Truncate
-from node.journal import Identity, Journal
-from sim.check.acknowledged_writes import ReplayState
+from node.state.blocks import commands_group, encode_block, open_group
+from node.storage.journal import Identity, Journal
 from sim.check.history import Operation
-from sim.check.replicated import NodeState
+from sim.check.run.acknowledged_writes import ReplayState
+from sim.check.run.replicated import NodeState
 
 
 class Tally:

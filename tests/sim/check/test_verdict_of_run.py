@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from consensus.raft import records as raft
-from sim.check.all_checks import check_everything
-from sim.check.availability import rank_availability, write_outages
+from sim.check.run.all_checks import check_everything
+from sim.check.run.availability import rank_availability, write_outages
 from sim.check.verdict import (
     FAILED,
     PASSED,

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from sim.check.samples import sample
+from sim.check.run.samples import sample
 from sim.dashboard.board import Board, rates
 
 DOMAINS = {"n1": "A", "n2": "A", "n3": "B"}

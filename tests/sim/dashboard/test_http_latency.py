@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 import trio
 
-from node.io import http_commands, http_infer
-from node.io.metrics import Metrics
+from node.io.http import commands as http_commands
+from node.io.http import infer as http_infer
+from node.io.monitoring.metrics import Metrics
 from sim.dashboard.http_latency import PATHS, totals, watch_http
-from sim.local.layout import HOST
+from sim.local.folder.layout import HOST
 
 RANK = "/v2/models/{name}/infer"
 

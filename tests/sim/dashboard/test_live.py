@@ -12,14 +12,14 @@ import trio
 from sim.dashboard import live
 from sim.dashboard.feed import Feed
 from sim.dashboard.live import LiveCluster
-from sim.local import layout
-from sim.local.daemon import EVENTS_FILE
-from sim.local.drill_marker import marked
-from sim.local.layout import ClusterError
+from sim.local.folder import layout
+from sim.local.folder.drill_marker import marked
+from sim.local.folder.layout import ClusterError
+from sim.local.supervisor.daemon import EVENTS_FILE
 
 
 class FakeSupervisor:
-    """Takes the place of `sim.local.control.Control` and records the calls."""
+    """Takes the place of `sim.local.supervisor.control.Control` and records the calls."""
 
     def __init__(self, folder: Path) -> None:
         self.calls: list[tuple[str, dict[str, Any]]] = []

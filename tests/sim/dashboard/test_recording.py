@@ -11,7 +11,7 @@ from invented_run import InventedRun, invent
 
 from sim.dashboard import recording
 from sim.dashboard.recording import Follower, play_back
-from sim.local.layout import ClusterError
+from sim.local.folder.layout import ClusterError
 
 SECONDS = 24
 

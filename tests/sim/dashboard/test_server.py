@@ -16,7 +16,7 @@ import trio
 from sim.dashboard import server
 from sim.dashboard.feed import Feed
 from sim.dashboard.server import Dashboard, listen, serve
-from sim.local.layout import HOST, ClusterError
+from sim.local.folder.layout import HOST, ClusterError
 
 
 class Client:

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from virtual_drills import explained, run
 
-from sim import scenario
 from sim.check.verdict import PASSED, exit_code
+from sim.scenario import scenario
 from sim.workload.synthetic import synthetic
 
 pytestmark = pytest.mark.simulation

@@ -16,9 +16,9 @@ from virtual_drills import made as scenario
 from sim.drill.faults import Faults, change_members
 from sim.drill.live import Live
 from sim.drill.run_checks import check_reads, faults_without_effect, inactive_byzantine_nodes
-from sim.local.layout import ClusterError
-from sim.planned_faults import FaultPlan
-from sim.targets import Undrawable, deal, directions
+from sim.local.folder.layout import ClusterError
+from sim.scenario.planned_faults import FaultPlan
+from sim.scenario.targets import Undrawable, deal, directions
 from sim.virtual.cluster import Machine
 
 

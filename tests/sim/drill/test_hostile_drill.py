@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 
-from node.sessions import Sessions
-from node.writes import WriteDesk
-from sim import scenario
+from node.requests.writes import WriteDesk
+from node.state.sessions import Sessions
 from sim.check.history import Operation
-from sim.check.under_attack import check_under_attack
+from sim.check.run.under_attack import check_under_attack
 from sim.check.verdict import FAILED, PASSED, exit_code
 from sim.drill import run as drill
-from sim.scenario import ScenarioError
+from sim.scenario import scenario
+from sim.scenario.scenario import ScenarioError
 from sim.workload.hostile import WAYS, idle_ways
 
 pytestmark = [pytest.mark.simulation, pytest.mark.usefixtures("without_trace")]

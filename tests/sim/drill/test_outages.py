@@ -12,8 +12,8 @@ import trio.testing
 from sim.drill import outages
 from sim.drill.live import Live
 from sim.drill.outages import Outages
-from sim.scenario import PowerCut
-from sim.targets import Undrawable
+from sim.scenario.scenario import PowerCut
+from sim.scenario.targets import Undrawable
 from sim.virtual.cluster import Machine
 
 

@@ -11,11 +11,11 @@ from virtual_drills import explained, failed, made, run
 
 from consensus.core import Out
 from docs.examples.fixed_leader import FixedLeader
-from node.io.plugins import ProtocolDescription
+from node.io.config.plugins import ProtocolDescription
 from sim.check.verdict import PASSED, Cut, exit_code
 from sim.drill.recorded_run import RecordedRun
 from sim.drill.run_checks import stopping_cuts
-from sim.scenario_plugins import stopped_by_partition, with_machine
+from sim.scenario.plugins import stopped_by_partition, with_machine
 from sim.typed_table import ScenarioError
 
 pytestmark = pytest.mark.simulation

@@ -13,11 +13,11 @@ import pytest
 from virtual_drills import KV, explained, failed, made, run
 
 from consensus import quorum
-from sim import scenario
 from sim.check.verdict import FAILED, PASSED, VOID, exit_code, sentence
 from sim.drill.picture import LANES
 from sim.report.html import render
-from sim.scenario import ScenarioError
+from sim.scenario import scenario
+from sim.scenario.scenario import ScenarioError
 from sim.virtual import cluster
 from sim.virtual.network import Link
 from sim.workload.synthetic import synthetic

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from virtual_drills import KV, explained, made, run
 
-from sim import scenario
 from sim.check.verdict import PASSED, exit_code
+from sim.scenario import scenario
 
 pytestmark = pytest.mark.simulation
 

@@ -20,8 +20,8 @@ from installing import ROOT, attempt, copy_sources, environment, run
 from real_node import wait_until
 
 from sim.engine import WorkerDied, connected
-from sim.local.layout import find_ports
-from sim.local.process import tie_to_this_process
+from sim.local.folder.layout import find_ports
+from sim.local.supervisor.process import tie_to_this_process
 
 distributed = pytest.importorskip("distributed", reason="the optional extra `cluster` is not installed")
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("default")]
@@ -31,7 +31,7 @@ EXPLORE = ("partition", "explore", "--seeds", "2", "--nodes", "3", "--clients", 
 WAN = ("bench", "wan", "--client", "us-east-1", "--seconds", "1", "--rate", "4", "--repeat", "2")
 THROUGHPUT = ("bench", "throughput", "--nodes", "1", "--in-flight", "1", "--seconds", "0.5", "--repeat", "1")
 ORACLE = """
-from sim.oracles.oracle import Oracle
+from sim.virtual.oracles.oracle import Oracle
 
 class Own(Oracle):
     name = "own"

@@ -14,13 +14,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from sim.cli.partition.show import ending, window
 from sim.explore import campaign as campaigns
 from sim.explore import engine as engines
 from sim.explore import summary as summaries
 from sim.explore.campaign import Campaign, Progress
 from sim.explore.engine import Engine
 from sim.explore.request import Request
-from sim.explore.show import ending, window
 from sim.explore.summary import EXIT_CRASH, Summary
 from sim.explore.swarm import Options
 from sim.explore.worker import Batch

@@ -25,7 +25,7 @@ CAMPAIGN = Campaign(Request(Options(nodes=3, clients=2)), 6, first=200)
 ENDLESS = """
 import time
 from sim.explore import worker
-from sim.oracles.oracle import Oracle
+from sim.virtual.oracles.oracle import Oracle
 
 worker.LIMIT_S = 0.5
 

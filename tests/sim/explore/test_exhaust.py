@@ -20,7 +20,7 @@ from consensus.core import NodeId, Out, entry_payload
 from consensus.raft import RaftCore
 from consensus.raft.messages import RequestVoteReply
 from consensus.raft.records import hard_state
-from sim.explore.exhaust import commands
+from sim.cli.partition import exhaust
 from sim.explore.exhaust.bft_member import PAYLOADS
 from sim.explore.exhaust.canonical import LATER, NOW, canonical
 from sim.explore.exhaust.node_table import CHANGE, INSTALL, PROPOSAL, READ, RESTART, SILENCE, SNAPSHOT, SYNC, TIMEOUT, bits
@@ -236,7 +236,7 @@ BUGS = {
 
 FIND = """
 import json, os, sys
-from sim.explore.mutants_import import activate
+from sim.selfcheck.mutants.import_hook import activate
 
 for mutant, scope in json.loads(sys.argv[1]).items():
     if os.fork():  # each mutant needs a process of its own that has not imported the protocol yet
@@ -274,8 +274,8 @@ def test_after_an_interruption_searches_end_at_once(monkeypatch: pytest.MonkeyPa
         raise KeyboardInterrupt
 
     monkeypatch.setattr(Search, "run", search)
-    monkeypatch.setattr(commands, "as_completed", interrupted)
-    CliRunner().invoke(commands.exhaust, ["elections", "figure-8", "--jobs", "2"])
+    monkeypatch.setattr(exhaust, "as_completed", interrupted)
+    CliRunner().invoke(exhaust.exhaust, ["elections", "figure-8", "--jobs", "2"])
     assert [worker.exitcode for worker in workers] == [-signal.SIGKILL] * 2
 
 
@@ -291,7 +291,7 @@ def test_a_scope_that_cannot_be_searched_does_not_hide_the_others(
         raise ScopeError("n1 cannot be elected")
 
     monkeypatch.setattr(Search, "run", search)
-    done = CliRunner().invoke(commands.exhaust, ["elections", "figure-8", "--jobs", "1", "--json"])
+    done = CliRunner().invoke(exhaust.exhaust, ["elections", "figure-8", "--jobs", "1", "--json"])
     assert [found["scope"] for found in json.loads(done.stdout)] == ["elections"]
     assert done.exit_code == code
     assert said in done.stderr

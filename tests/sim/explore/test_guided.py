@@ -23,13 +23,13 @@ from sim.explore.engine import Engine
 from sim.explore.guided import changes, corpus, starters
 from sim.explore.guided.busy import LENGTHS, BusyPlans, traits
 from sim.explore.guided.search import Guide
-from sim.explore.mutants_comparison import compare, save_plans, summary
-from sim.explore.mutants_findings import Terms
 from sim.explore.request import Request, play
 from sim.explore.swarm import Options, budget
 from sim.explore.worker import Batch
 from sim.faults.fault import Fault, ScheduleError
 from sim.faults.kind import Terrain
+from sim.selfcheck.mutants.comparison import compare, save_plans, summary
+from sim.selfcheck.mutants.findings import Terms
 from sim.virtual.faults import catalogue
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.network import LinkProperties
@@ -174,7 +174,7 @@ def test_a_corpus_file_cannot_make_the_campaign_load_code(tmp_path: Path) -> Non
 
 def test_a_failure_of_a_guided_campaign_can_be_replayed_without_its_corpus(tmp_path: Path) -> None:
     (tmp_path / "never_leads.py").write_text(
-        "from sim.oracles.oracle import Oracle\n"
+        "from sim.virtual.oracles.oracle import Oracle\n"
         "class NeverLeads(Oracle):\n"
         "    name = 'never leads'\n"
         "    def changed(self, host, view):\n"

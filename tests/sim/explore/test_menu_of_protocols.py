@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from sim import coverage_marks
+from sim.explore import coverage_marks
 from sim.explore.menu import OWN_MARKS, OWN_PLACES, mark_places, menu
 from sim.explore.request import Request
 from sim.explore.summary import Summary

@@ -12,15 +12,15 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from sim.explore import mutants_seeds
-from sim.explore.command import main
-from sim.explore.mutants import Mutant, MutantError, pick
-from sim.explore.mutants_findings import CRASHES, Table, Terms
-from sim.explore.mutants_seeds import run_mutant
-from sim.explore.mutants_table import rows, summary
-from sim.explore.mutants_worker import HANGS
+from sim.cli.partition.command import main
 from sim.explore.own_folder import read_folder
 from sim.installation import ROOT
+from sim.selfcheck.mutants import seeds
+from sim.selfcheck.mutants.catalogue import Mutant, MutantError, pick
+from sim.selfcheck.mutants.findings import CRASHES, Table, Terms
+from sim.selfcheck.mutants.seeds import run_mutant
+from sim.selfcheck.mutants.table import rows, summary
+from sim.selfcheck.mutants.worker import HANGS
 from sim.virtual.faults import catalogue
 
 pytestmark = pytest.mark.process
@@ -37,7 +37,7 @@ new = "return {new}"
 CODE = """
 from random import Random
 from sim.faults.kind import Kind, Terrain
-from sim.oracles.oracle import Oracle
+from sim.virtual.oracles.oracle import Oracle
 from sim.virtual.faults.themes import Theme
 
 class FirstTermOnly(Oracle):
@@ -115,7 +115,7 @@ def test_a_crash_is_a_finding_although_no_check_has_failed(tmp_path: Path) -> No
 
 
 def test_a_mutant_that_hangs_is_stopped_after_few_seeds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(mutants_seeds, "PATIENCE", 0.5)
+    monkeypatch.setattr(seeds, "PATIENCE", 0.5)
     finding = run_mutant(own_mutant(tmp_path, "next(number for number in iter(int, 1) if number)"), Terms(seeds=100))
     assert (finding.verdict, finding.hangs, finding.seeds) == (HANGS, 2, 2)
     assert not finding.truncated

@@ -9,19 +9,19 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from node.io.client import Client
+from node.io.client.client import Client
 from node.protocol import Consistency
-from sim.explore import command
+from sim.cli.partition import command
+from sim.cli.partition.single_run import load_plan
 from sim.explore.campaign import COMPLETE_FROM, Campaign
 from sim.explore.request import Request, play, prepare
-from sim.explore.single_run import load_plan
 from sim.explore.summary import Summary
 from sim.explore.swarm import Options
 from sim.faults.fault import Fault, ScheduleError
 from sim.virtual import plan as plans
+from sim.virtual.clients.project_clients import UNSUITED
 from sim.virtual.network import LinkProperties
 from sim.virtual.plan import Plan
-from sim.virtual.project_clients import UNSUITED
 from sim.virtual.result import OK, VIOLATION
 
 REQUEST = Request(project_client=True)

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from node.admin.table_files import CSV, TableError, TableWriter
 from sim.explore.seed_table import seed_table
 from sim.faults.fault import Fault
-from sim.report.table_files import CSV, TableError, TableWriter
 from sim.virtual.plan import Plan
 from sim.virtual.result import OK, Result
 

@@ -12,7 +12,7 @@ import pytest
 from sim.faults.fault import Fault, decode, encode
 from sim.faults.kind import FaultError, Kind, Terrain
 from sim.faults.running import Running, label
-from sim.virtual.client import Load
+from sim.virtual.clients.client import Load
 from sim.virtual.faults import catalogue
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.observed import observed

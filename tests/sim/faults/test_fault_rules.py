@@ -11,11 +11,11 @@ import pytest
 
 from docs.examples.brown_out import BROWN_OUT
 from sim.explore import simplify
-from sim.explore.mutants import EXPLORE, PROTOCOLS, focuses, instrument_of
-from sim.explore.mutants_worker import plan_of
 from sim.explore.swarm import Options, draw
 from sim.faults.fault import Fault
 from sim.faults.kind import FaultError, Terrain
+from sim.selfcheck.mutants.catalogue import EXPLORE, PROTOCOLS, focuses, instrument_of
+from sim.selfcheck.mutants.worker import plan_of
 from sim.virtual.faults import catalogue
 from sim.virtual.faults.catalogue import KINDS, fitted
 from sim.virtual.plan import Plan, dumps, loads

@@ -7,8 +7,8 @@ import dataclasses
 import pytest
 
 from sim.incidents.confirm import Trial, refuted, try_out
-from sim.power.grid import Grid, Part
-from sim.power.placement import CutSet, study
+from sim.incidents.power.grid import Grid, Part
+from sim.incidents.power.placement import CutSet, study
 
 NODES = {"n1": "A", "n2": "B", "n3": "C"}
 GRID = Grid([Part("board 1"), Part("board 2"), Part("n1", ("board 1",)), Part("n2", ("board 1",)), Part("n3", ("board 2",))])

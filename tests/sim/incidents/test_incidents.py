@@ -8,12 +8,13 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from sim.incidents import command, compare
+from sim.cli.drill import incidents as command
+from sim.incidents import compare
 from sim.incidents import incident as incidents
 from sim.incidents.compare import Outcome, run_one, training_data
 from sim.incidents.incident import AFTER_S, CONFIGURATIONS, ONE_FEED, SEPARATE, Configuration, Incident, scenario_of
 from sim.incidents.report import write_page, write_post_mortem
-from sim.scenario import Protections
+from sim.scenario.scenario import Protections
 from sim.typed_table import ScenarioError
 
 pytestmark = pytest.mark.slow

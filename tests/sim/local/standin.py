@@ -46,7 +46,7 @@ if mode in ("family", "orphans"):
         os._exit(7)
 if mode == "unsynced":
     from node.disk import Append, Create, Sync, SyncDirectory
-    from node.io.disk import FileDisk
+    from node.io.disk.file_disk import FileDisk
 
     disk = FileDisk(config_path.parent / config["data"], config_path.parent / config["storage"]["platter"])
     disk.perform([Create("extra.seg"), Append("extra.seg", b"s" * 4096), Sync("extra.seg"), SyncDirectory()])

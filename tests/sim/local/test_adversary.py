@@ -15,18 +15,21 @@ import trio
 from consensus.bft.core import BftCore
 from consensus.bft.messages import Batch, Vote
 from node.effects import Effects
-from node.io import config_file
-from node.io.client import Client, open_client
-from node.io.recovery import NodeFailed
-from node.io.server import Node
+from node.io.client.client import Client, open_client
+from node.io.config import file as config_file
+from node.io.server.recovery import NodeFailed
+from node.io.server.server import Node
 from node.kv import get, put
 from node.protocol import Consistency
-from sim.byzantine.lie_counts import LIES_FILE, Lies, read_lies
-from sim.byzantine.strategy import Own, Send, Strategy
-from sim.local import LocalCluster, adversary, control, layout, operate, tables
+from sim.cli.cluster import tables
+from sim.faults.byzantine.lie_counts import LIES_FILE, Lies, read_lies
+from sim.faults.byzantine.strategy import Own, Send, Strategy
+from sim.local import LocalCluster, adversary, operate
 from sim.local.adversary import LyingNode, make_strategy
-from sim.local.control import Control
-from sim.local.layout import Cluster, ClusterError
+from sim.local.folder import layout
+from sim.local.folder.layout import Cluster, ClusterError
+from sim.local.supervisor import control
+from sim.local.supervisor.control import Control
 
 SETTINGS = {"storage": {"reserve_bytes": 0}, "timing": {"round_ms": 100, "idle_ms": 50}}
 

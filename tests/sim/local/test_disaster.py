@@ -12,13 +12,15 @@ from script_inside import run_inside
 from consensus.core import EntryKind, encode_entry
 from consensus.raft import records
 from consensus.raft.membership import read_texts
-from node import repair
-from node.io import config_file, toml_table
-from node.io.disk import FileDisk
-from node.journal import Journal
-from node.segment import Identity
-from sim.local import disaster, layout
-from sim.local.layout import Cluster, ClusterError
+from node.io import toml_table
+from node.io.config import file as config_file
+from node.io.disk.file_disk import FileDisk
+from node.replica import repair
+from node.storage.journal import Journal
+from node.storage.segment import Identity
+from sim.local import disaster
+from sim.local.folder import layout
+from sim.local.folder.layout import Cluster, ClusterError
 
 
 def stopped_cluster(folder: Path, **terms: list[int]) -> Cluster:

@@ -20,10 +20,11 @@ import trio
 from standin_cluster import SMALL, STANDIN
 
 from node import kv
-from sim.local import ClusterError, LocalCluster, WaitTimeout, blocking, layout, operate
+from sim.local import ClusterError, LocalCluster, WaitTimeout, blocking, operate
 from sim.local.cluster import attached
-from sim.local.control import Control
-from sim.local.process import is_alive, wait_gone
+from sim.local.folder import layout
+from sim.local.supervisor.control import Control
+from sim.local.supervisor.process import is_alive, wait_gone
 
 ROOT = Path(__file__).parents[3]
 ENVIRONMENT = {**os.environ, "PYTHONPATH": str(ROOT)}
@@ -291,9 +292,8 @@ def test_the_reason_of_a_supervisor_that_cannot_start_is_shown(tmp_path, monkeyp
 
 @pytest.mark.process
 def test_the_reason_of_a_supervisor_that_fails_later_is_shown_by_calls_and_at_the_end(tmp_path, monkeypatch):
-    broken = (
-        "from sim.local.process import NodeProcess\nasync def fail(_): raise LookupError('a bug')\nNodeProcess.kill_group = fail"
-    )
+    broken = "from sim.local.supervisor.process import NodeProcess\n"
+    broken += "async def fail(_): raise LookupError('a bug')\nNodeProcess.kill_group = fail"
     supervisor_with(broken, tmp_path, monkeypatch)
     cluster = standin(tmp_path / "c")
     for call in (lambda: cluster.kill("n1"), cluster.status, cluster.members, cluster.feed, cluster.close):

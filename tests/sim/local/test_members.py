@@ -11,9 +11,11 @@ import pytest
 import trio
 import trio.testing
 
-from sim.local import blocking, deployment, layout, members
-from sim.local.layout import ClusterError
-from sim.local.systemd import Systemd
+from node.admin import deployment
+from node.admin.systemd import Systemd
+from sim.local import blocking, members
+from sim.local.folder import layout
+from sim.local.folder.layout import ClusterError
 
 
 class Interrupted:

@@ -10,7 +10,8 @@ import pytest
 
 from node.kv import get, put
 from node.protocol import Consistency
-from sim.local import LocalCluster, tables
+from sim.cli.cluster import tables
+from sim.local import LocalCluster
 
 pytestmark = pytest.mark.slow
 

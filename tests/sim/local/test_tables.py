@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from sim.local import tables
+from sim.cli.cluster import tables
 
 
 def status(nodes: int = 5, **said: Any) -> dict[str, Any]:

@@ -13,20 +13,20 @@ from pathlib import Path
 
 import pytest
 
-from sim.explore import native_choice
-from sim.explore.mutants_import import Finder
+from sim.cli.partition import native_choice
 from sim.installation import ROOT
-from sim.local.process import is_alive, wait_gone
+from sim.local.supervisor.process import is_alive, wait_gone
 from sim.native import build as building
 from sim.native import console
 from sim.native import finder as finders
 from sim.native.build import CannotCompile
 from sim.native.finder import NativeFinder, use
 from sim.native.modules import MODULES, WATCHED, home, key, source
-from sim.oracles.committed import CommittedLog
-from sim.oracles.standard import STANDARD
+from sim.selfcheck.mutants.import_hook import Finder
 from sim.virtual import subjects
-from sim.virtual.client import Client
+from sim.virtual.clients.client import Client
+from sim.virtual.oracles.committed import CommittedLog
+from sim.virtual.oracles.standard import STANDARD
 
 
 @pytest.fixture
@@ -64,7 +64,7 @@ def test_the_key_covers_every_module_that_a_compiled_module_imports() -> None:
                 named = [node.module, *(f"{node.module}.{alias.name}" for alias in node.names)]
                 for name in named:
                     path = ROOT / source(name)
-                    if path.is_file() and path.parent.relative_to(ROOT).as_posix() not in WATCHED:
+                    if path.is_file() and not source(name).startswith(WATCHED):
                         outside.append(f"{module} imports {name}")
     assert outside == []
     assert all((ROOT / source(module)).is_file() for module in MODULES)

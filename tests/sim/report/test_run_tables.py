@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 from pyarrow import parquet
 
+from node.admin import table_files
+from node.admin.table_files import CSV, FORMATS, PARQUET, TableError, TableWriter, check_formats
 from sim.check.history import HistoryError, read_history
-from sim.report import table_files
 from sim.report.run_folder import RunFolderError
 from sim.report.run_tables import TABLES, export
-from sim.report.table_files import CSV, FORMATS, PARQUET, TableError, TableWriter, check_formats
 
 Invent = Callable[..., Path]
 """Type of the fixture `invented_run`, a function that creates the folder of an invented run."""

@@ -17,14 +17,14 @@ from consensus.bft import rules
 from consensus.bft.certificates import QuorumCertificate
 from consensus.bft.proposing import Proposing
 from consensus.bft.voting import Voting
-from node.blocks import PLACES
 from node.protocol import Introduce, Outcome, Refused, SessionOpened, SignedSubmit
-from sim.byzantine.client_lies import STRATEGIES
-from sim.byzantine.committee import budget, committee, liars, quorum
+from node.state.blocks import PLACES
+from sim.faults.byzantine.client_lies import STRATEGIES
+from sim.faults.byzantine.committee import budget, committee, liars, quorum
 from sim.faults.fault import Fault
 from sim.faults.kind import FaultError
-from sim.virtual.bft_client import BftClient
-from sim.virtual.client import Load
+from sim.virtual.clients.bft_client import BftClient
+from sim.virtual.clients.client import Load
 from sim.virtual.observed import observed
 from sim.virtual.plan import Plan, dumps
 from sim.virtual.result import Result

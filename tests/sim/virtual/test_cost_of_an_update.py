@@ -14,9 +14,9 @@ from consensus import wire
 from consensus.bft import messages as bft
 from consensus.raft import messages as raft
 from sim.explore.swarm import draw
-from sim.oracles.oracle import Oracle
-from sim.virtual.client import Load
+from sim.virtual.clients.client import Load
 from sim.virtual.observed import observed
+from sim.virtual.oracles.oracle import Oracle
 from sim.virtual.plan import Plan
 from sim.virtual.result import OK
 

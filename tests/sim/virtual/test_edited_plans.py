@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from node.replica import Settings
+from node.replica.replica import Settings
 from sim.explore.swarm import Options, draw
 from sim.faults.fault import ScheduleError
-from sim.virtual.client import Load
+from sim.virtual.clients.client import Load
 from sim.virtual.network import LinkProperties
 from sim.virtual.plan import Plan, dumps, loads
 from sim.virtual.plan_rules import LOAD, PLAN, SETTINGS, TIMINGS, WEATHER

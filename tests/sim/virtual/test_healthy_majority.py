@@ -8,7 +8,7 @@ import pytest
 
 from consensus import marks
 from sim.faults.fault import Fault
-from sim.virtual.client import Load
+from sim.virtual.clients.client import Load
 from sim.virtual.faults.members import Operator
 from sim.virtual.network import LinkProperties
 from sim.virtual.observed import observed

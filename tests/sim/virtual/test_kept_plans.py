@@ -22,29 +22,25 @@ from sim.virtual.observed import observed
 from sim.virtual.result import LIVENESS, OK, Result
 
 # bft-snapshots-that-nobody-else-has-signed: nodes kept only their two newest snapshots, and no node had the one that a quorum had
-# signed. tests/node/test_replica_snapshots.py tests that it is kept. Since clients ask for one entry at a time, this plan passes
-# even if that snapshot is not kept.
-# half-cut-leader-with-a-dead-voter: a leader that could commit nothing kept its place. A test below sets up the same situation.
-# a-short-session-*: sessions live for 1.2 s, clients act once a second, and two of five nodes are dark. A client opened a new
-# session only in its next turn and wrote in the turn after that. If it had asked a dark node first, the session had expired by
-# then. Any change of the messages can hide this; tests/sim/virtual/test_virtual_world.py tests the cause.
-# candidacy-and-the-end-of-its-log-in-one-sync: clients now open sessions with more patience, so this plan passes even without the
-# oracle's rule for which it was kept. No seed that needs the rule is known yet.
+# signed. tests/node/replica/test_replica_snapshots.py tests that it is kept. Since clients ask for one entry at a time, this plan
+# passes even if that snapshot is not kept. half-cut-leader-with-a-dead-voter: a leader that could commit nothing kept its place.
+# A test below sets up the same situation. a-short-session-*: sessions live for 1.2 s, clients act once a second, and two of five
+# nodes are dark. A client opened a new session only in its next turn and wrote in the turn after that. If it had asked a dark
+# node first, the session had expired by then. Any change of the messages can hide this; tests/sim/virtual/test_world.py tests the
+# cause. candidacy-and-the-end-of-its-log-in-one-sync: clients now open sessions with more patience, so this plan passes even
+# without the oracle's rule for which it was kept. No seed that needs the rule is known yet.
 # a-diverged-node-leads-after-the-repair: a node whose memory had failed became the leader when all faults were over. Clients
 # ignore its answers. It had written over the wrong values, so the nodes found no difference. The simulator took that for a
-# standstill.
-# a-damaged-snapshot-and-an-idle-cluster: n2 needed the leader's snapshot, which was damaged. The leader took the next one only
-# when its log had grown enough, which never happened without new writes.
-# a-late-reply-of-a-node-with-wrong-memory: n5 replied while its state was wrong. The reply was delayed until n5 had repaired its
-# state, so the client no longer ignored it, and the run failed although the nodes were correct.
-# a-full-disk-and-a-greedy-reservation: disks were almost full for good. The reservation for the next snapshot took all that was
-# free, so the journal had no space left, and two nodes never caught up.
+# standstill. a-damaged-snapshot-and-an-idle-cluster: n2 needed the leader's snapshot, which was damaged. The leader took the next
+# one only when its log had grown enough, which never happened without new writes. a-late-reply-of-a-node-with-wrong-memory: n5
+# replied while its state was wrong. The reply was delayed until n5 had repaired its state, so the client no longer ignored it,
+# and the run failed although the nodes were correct. a-full-disk-and-a-greedy-reservation: disks were almost full for good. The
+# reservation for the next snapshot took all that was free, so the journal had no space left, and two nodes never caught up.
 # a-short-settle-and-a-successor-with-slow-links: the pause after a failed handover grew only up to `settle`. Three nodes on
 # battery power took turns in asking a node that could not win, and the elections never ended.
 # an-older-disk-of-a-member-that-is-added-again: the leader had forgotten a removed member and its acknowledgements. The oracle
-# still expected an alarm.
-# an-older-disk-that-is-also-damaged: the node knew that it had lost entries, so the leader did not remind it. But it had
-# acknowledged more than its older journal said, and would have voted for a candidate without them.
+# still expected an alarm. an-older-disk-that-is-also-damaged: the node knew that it had lost entries, so the leader did not
+# remind it. But it had acknowledged more than its older journal said, and would have voted for a candidate without them.
 PLANS = sorted((Path(__file__).parent / "plans").glob("*.json"))
 
 

@@ -10,9 +10,9 @@ from dataclasses import replace
 import pytest
 
 from sim.faults.fault import Fault, ScheduleError
-from sim.oracles.raft_quorums import can_work, voters_of
 from sim.virtual.faults.members import is_sound
 from sim.virtual.observed import observed
+from sim.virtual.oracles.raft_quorums import can_work, voters_of
 from sim.virtual.plan import Plan, loads
 from sim.virtual.result import OK
 
@@ -69,7 +69,7 @@ def test_impossible_priorities_and_rounds_are_refused(values) -> None:
 
 FIND = """
 import sys
-from sim.explore.mutants_import import activate
+from sim.selfcheck.mutants.import_hook import activate
 
 activate(sys.argv[1])
 from sim.explore.swarm import draw

@@ -7,10 +7,10 @@ import pytest
 from consensus.raft import core as raft_core
 from sim.explore.swarm import Options, draw
 from sim.faults.fault import Fault
-from sim.oracles.oracle import Violation
-from sim.virtual.client import Load
+from sim.virtual.clients.client import Load
 from sim.virtual.faults.older_disk import OLDER_DISK
 from sim.virtual.observed import observed
+from sim.virtual.oracles.oracle import Violation
 from sim.virtual.plan import Plan
 
 pytestmark = pytest.mark.simulation

@@ -9,7 +9,7 @@ from consensus import marks
 from node.protocol import Consistency
 from sim.faults.fault import Fault
 from sim.faults.running import Running
-from sim.virtual.client import Load
+from sim.virtual.clients.client import Load
 from sim.virtual.observed import observed
 from sim.virtual.plan import Plan
 from sim.virtual.world import World

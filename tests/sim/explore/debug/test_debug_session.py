@@ -14,14 +14,14 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-from sim.explore.command import main
+from sim.cli.partition.command import main
 from sim.explore.debug.language import CommandError, parse
 from sim.explore.debug.paused_run import PausedRun
 from sim.explore.debug.session import Answer, Session
 from sim.explore.request import Request, play
 from sim.explore.swarm import Options
 from sim.faults.fault import Fault
-from sim.virtual.client import Load
+from sim.virtual.clients.client import Load
 from sim.virtual.plan import Plan
 
 pytestmark = pytest.mark.simulation
@@ -192,7 +192,7 @@ def test_a_second_ctrl_c_ends_an_event_that_never_ends() -> None:
 @pytest.mark.process
 def test_other_commands_do_not_import_the_timeline_that_stops() -> None:
     """It inherits from a class that these commands may use compiled, which Python refuses."""
-    code = "import sys, sim.explore.command; sys.exit('sim.explore.debug.paused_run' in sys.modules)"
+    code = "import sys, sim.cli.partition.command; sys.exit('sim.explore.debug.paused_run' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0
 
 

@@ -16,9 +16,9 @@ import pytest
 from click.testing import CliRunner, Result
 
 from consensus.bft import chain
+from sim.cli.partition.lockstep import byzzfuzz, twins
 from sim.explore.lockstep import campaign
 from sim.explore.lockstep.campaign import Tally
-from sim.explore.lockstep.commands import byzzfuzz, twins
 from sim.explore.lockstep.lockstep import CRASH, TERMINATION, Counts, Played
 
 pytestmark = pytest.mark.simulation

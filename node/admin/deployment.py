@@ -1,0 +1,297 @@
+"""Creates the files of a new Raft cluster that runs on several machines, for `ridethrough cluster deploy`.
+
+The folder has these parts:
+
+- `ca/`: the certificate authority. It stays with the operator.
+- `nodes/n1/` and so on: all that belongs to one node. `config.toml`, `ca.pem`, `revoked.txt`, `cert.pem`, `key.pem`, and `data/`
+  with an empty journal
+- `clients/default/`: all that a client needs. `client.toml`, `ca.pem`, `cert.pem`, `key.pem`
+- `clients/operator/`: the same, for the only client that may change the members. It stays with the operator.
+- `README.txt`, and the files of the platform (`node.admin.systemd`, `node.admin.kubernetes`)
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import ipaddress
+import secrets
+import shutil
+import tempfile
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from importlib import import_module, metadata
+from pathlib import Path
+from typing import Any, Final, Protocol
+
+from consensus.hashing import BLAKE3, SHA256
+from node.disk import DiskError
+from node.io import toml_table
+from node.io.client import file as client_file
+from node.io.client.file import CLIENT_FILE
+from node.io.config import file as config_file
+from node.io.config.config import Address, ConfigError, Member, parse_address
+from node.io.disk.file_disk import FileDisk
+from node.io.durable_file import replace
+from node.io.security import certificates
+from node.io.security.certificates import AUTHORITY, CERTIFICATE, KEY, CertificateError
+from node.io.security.revocation import REVOKED, write_revoked
+from node.storage.journal import Journal
+from node.storage.segment import Identity
+from sim.local.folder.folder import DEFAULT_CLIENT, FAILED, ClusterError
+
+OPERATOR: Final = "operator"
+"""Name of the client that may change the members."""
+README: Final = "README.txt"
+CONFIG: Final = "config.toml"
+PACKAGES: Final = (
+    "blake3", "click", "cryptography", "llvmlite", "msgpack", "numba", "numpy", "prometheus_client", "pynacl", "structlog",
+    "trio", "zlib_ng",
+)  # fmt: skip
+"""The packages that a node imports."""
+CREDENTIALS: Final = (AUTHORITY, REVOKED, CERTIFICATE, KEY)
+"""The files in a node's folder with which nodes and clients recognise each other."""
+_TLS: Final = {"ca": AUTHORITY, "certificate": CERTIFICATE, "key": KEY}
+
+
+@dataclass(frozen=True, slots=True)
+class Deployment:
+    """A cluster on several machines. `folder`: its files on the operator's machine."""
+
+    folder: Path
+    cluster: str
+    members: tuple[Member, ...]
+    """The nodes, with the addresses at which others reach them."""
+    machine: str
+    http_port: int
+    founders: tuple[str, ...]
+    """Names of the members with which the cluster began."""
+    hash: str = BLAKE3
+    """The setting `storage.hash` of all nodes."""
+
+    def node_folder(self, name: str) -> Path:
+        """Return the folder with the files of one node."""
+        return self.folder / "nodes" / name
+
+    def client_folder(self, name: str) -> Path:
+        """Return the folder with the files of a client."""
+        return self.folder / "clients" / name
+
+
+class Platform(Protocol):
+    """What runs the nodes on their machines: systemd or Kubernetes."""
+
+    def hosts(self, member: Member) -> Sequence[str]:
+        """Return the names and addresses that HTTP clients use for a node. They are part of its certificate."""
+
+    def settings(self, member: Member) -> Mapping[str, Any]:
+        """Return the settings that the platform adds to a node's configuration, or changes there."""
+
+    def add_node_files(self, deployment: Deployment, member: Member) -> None:
+        """Write what the platform needs in the folder of a node. All other files are there already."""
+
+    def add_files(self, deployment: Deployment) -> None:
+        """Write or overwrite the platform's files that list all nodes."""
+
+
+def create(
+    folder: Path, members: Sequence[Member], platform: Platform, *, machine: str, http_port: int
+) -> tuple[Deployment, list[str]]:
+    """Create the folder of a new cluster, completely or not at all. Returns the cluster, and warnings for the operator. Raises
+    ClusterError if the folder is not empty, or if a node would reject its configuration."""
+    if folder.exists() and (not folder.is_dir() or any(folder.iterdir())):
+        raise ClusterError(f"{folder}: not an empty folder; give another one, or empty it first")
+    folder.parent.mkdir(parents=True, exist_ok=True)
+    unfinished = Path(tempfile.mkdtemp(prefix=f".{folder.name}.", dir=folder.parent))
+    names = tuple(member.id for member in members)
+    made = Deployment(unfinished, certificates.new_cluster_id(), tuple(members), machine, http_port, founders=names)
+    authority, count = unfinished / "ca", len(members) + 2
+    warnings: list[str] = []
+    try:
+        certificates.create_authority(authority, made.cluster)
+        write_revoked(authority / REVOKED, {})
+        for number, member in enumerate(members):
+            warnings = _create_node(made, member, platform, certificates.days_of(number, count))
+        for number, client in enumerate((DEFAULT_CLIENT, OPERATOR), len(members)):
+            days = certificates.days_of(number, count)
+            certificates.issue_client(authority, made.client_folder(client), made.cluster, client, days=days)
+            shutil.copy(authority / AUTHORITY, made.client_folder(client))
+        _describe(made, platform)
+        unfinished.rename(folder)
+    except (CertificateError, DiskError) as error:
+        raise ClusterError(str(error), FAILED) from None
+    finally:
+        shutil.rmtree(unfinished, ignore_errors=True)
+    return dataclasses.replace(made, folder=folder), warnings
+
+
+def load(folder: Path) -> Deployment | None:
+    """Return the cluster on several machines whose files are in this folder, or None. Raises ClusterError if they are damaged."""
+    client = folder / "clients" / OPERATOR / CLIENT_FILE
+    configs = sorted((folder / "nodes").glob(f"*/{CONFIG}"))
+    if not client.exists() or not configs:
+        return None
+    try:
+        where, (config, _) = client_file.load(client), config_file.load(configs[0], check_files=False)
+    except ConfigError as error:
+        raise ClusterError(str(error)) from None
+    assert config.http is not None
+    return Deployment(
+        folder, where.cluster, where.members, config.machine, config.http.port, config.founders, config.storage.hash
+    )
+
+
+def add_node(made: Deployment, host: str, platform: Platform, replaced: str | None = None) -> Member:
+    """Write the files of a new node on `host` (ADDRESS=DOMAIN), and add it to the files that list all nodes. Returns the node.
+    Raises ClusterError.
+
+    `replaced`: the member whose place the new node will take. If both have the same host, the files list only the new node from
+    now on. Otherwise, they also list the old member until `drop_node`, because it votes until then.
+
+    The new node gets a name that no earlier node had: a node without data must not act under a name that has voted before."""
+    [new] = read_hosts([host], made.members[0].address.port)
+    if new.address in (member.address for member in made.members if member.id != replaced):
+        raise ClusterError(f"--host {host}: that host has a node already")
+    number = max(int(path.name[1:]) for path in (made.folder / "nodes").iterdir() if path.name[1:].isdigit()) + 1
+    new = dataclasses.replace(new, id=f"n{number}")
+    changed = dataclasses.replace(made, members=(*(one for one in made.members if one.address != new.address), new))
+    try:
+        _create_node(changed, new, platform, certificates.LONGEST_DAYS)
+        _describe(changed, platform)
+    except BaseException as error:
+        undo_add(made, new.id, platform)
+        if isinstance(error, CertificateError | DiskError):
+            raise ClusterError(str(error), FAILED) from None
+        raise
+    return new
+
+
+def undo_add(before: Deployment, name: str, platform: Platform) -> None:
+    """Undo `add_node`. `before`: the cluster as it was."""
+    shutil.rmtree(before.node_folder(name), ignore_errors=True)
+    _describe(before, platform)
+
+
+def drop_node(made: Deployment, name: str, platform: Platform) -> None:
+    """Remove a node from the files that list all nodes. The node's folder stays."""
+    _describe(dataclasses.replace(made, members=tuple(one for one in made.members if one.id != name)), platform)
+
+
+def distribute(folder: Path) -> None:
+    """Update the copies of the authority's certificate and of the list of revoked certificates in all node and client folders."""
+    for home in [*(folder / "nodes").iterdir(), *(folder / "clients").iterdir()]:
+        for name in (AUTHORITY, REVOKED):
+            if (home / name).exists():
+                replace(home / name, (folder / "ca" / name).read_bytes(), 0o644)
+
+
+def _create_node(made: Deployment, member: Member, platform: Platform, days: float) -> list[str]:
+    """Create the folder of a node. Returns warnings about its configuration."""
+    home, authority = made.node_folder(member.id), made.folder / "ca"
+    certificates.issue_node(authority, home, made.cluster, member.id, platform.hosts(member), days=days)
+    for name in (AUTHORITY, REVOKED):
+        shutil.copy(authority / name, home)
+    (home / CONFIG).write_text(toml_table.dump({**_node_config(made, member), **platform.settings(member)}), encoding="utf-8")
+    try:
+        _, warnings = config_file.load(home / CONFIG)
+    except ConfigError as error:
+        raise ClusterError("; ".join(error.problems)) from None
+    disk = FileDisk(home / "data")
+    try:
+        # Reserve no disk space yet, so that the journal is small to copy. The node reserves space when it starts.
+        disk.perform(Journal.create_ops(Identity(made.cluster, member.id), 0, secrets.randbits(32)))
+    finally:
+        disk.close()
+    platform.add_node_files(made, member)
+    return warnings
+
+
+def _node_config(made: Deployment, member: Member) -> dict[str, Any]:
+    host = every_address(member.address.host)
+    return {
+        "cluster": made.cluster,
+        "node": member.id,
+        "listen": str(Address(host, member.address.port)),
+        "http": str(Address(host, made.http_port)),
+        "data": "data",
+        "machine": made.machine,
+        # Needed once the members have changed. It must then be the same at all nodes, so it is there from the beginning.
+        "founders": list(made.founders),
+        "operator": OPERATOR,
+        "tls": _TLS,
+        "http_tls": _TLS,
+        "members": _members(made),
+        **({} if made.hash == SHA256 else {"storage": {"hash": made.hash}}),  # older versions do not know the key
+    }
+
+
+def _members(made: Deployment) -> list[dict[str, str]]:
+    return [{"id": one.id, "domain": one.domain, "address": str(one.address)} for one in made.members]
+
+
+def _describe(made: Deployment, platform: Platform) -> None:
+    """Write or overwrite the files that list all nodes."""
+    text = toml_table.dump({"cluster": made.cluster, "tls": _TLS, "members": _members(made)})
+    for client in (DEFAULT_CLIENT, OPERATOR):
+        (made.client_folder(client) / CLIENT_FILE).write_text(text, encoding="utf-8")
+    platform.add_files(made)
+
+
+# Addresses
+
+
+def read_hosts(texts: Sequence[str], port: int) -> tuple[Member, ...]:
+    """Return the nodes n1, n2 and so on, one for each text of the form ADDRESS=DOMAIN. Raises ClusterError."""
+    members: list[Member] = []
+    for number, text in enumerate(texts, 1):
+        host, equals, domain = text.rpartition("=")
+        if not equals or not certificates.is_name(domain):
+            raise ClusterError(
+                f"--host {text}: write ADDRESS=DOMAIN, such as 10.0.0.1=A. Hosts that lose power together have the same domain"
+            )
+        try:
+            address = parse_address(f"[{host.strip('[]')}]:{port}" if ":" in host else f"{host}:{port}")
+        except ValueError:
+            raise ClusterError(f"--host {text}: {host!r} is not an IP address or host name; leave out the port") from None
+        if address in (member.address for member in members):
+            raise ClusterError(f"--host {host} is given twice; a host has one node of a cluster")
+        members.append(Member(f"n{number}", domain, address))
+    return tuple(members)
+
+
+def every_address(host: str) -> str:
+    """Return the address on which a node accepts connections, if others reach it at `host`.
+
+    A loopback address always exists, so it is returned unchanged. For any other IPv6 address, the node listens on all of the
+    machine's IPv6 addresses; otherwise, on all of its IPv4 addresses. It does not listen on `host` alone: after a power failure,
+    a node may start before the network, and it cannot listen on an address that does not exist yet."""
+    if Address(host, 1).is_loopback:
+        return host
+    try:
+        return "::" if ipaddress.ip_address(host).version == 6 else "0.0.0.0"
+    except ValueError:  # a name
+        return "0.0.0.0"
+
+
+# Files
+
+
+def copy_program(target: Path) -> None:
+    """Copy the code that a node runs, and write `requirements.txt` with the packages that it needs, in the versions used here."""
+    for name in ("consensus", "node"):
+        source = import_module(name).__file__
+        assert source is not None
+        shutil.copytree(Path(source).parent, target / name, ignore=_all_but_sources)
+    lines = [f"{name}=={metadata.version(name)}\n" for name in PACKAGES]
+    (target / "requirements.txt").write_text("".join(lines), encoding="utf-8")
+
+
+def _all_but_sources(folder: str, names: list[str]) -> list[str]:
+    return [name for name in names if name == "__pycache__" or not (name.endswith(".py") or (Path(folder) / name).is_dir())]
+
+
+def fill(template: str, **values: Any) -> str:
+    """Return a file of the folder `templates`, with the values in their places."""
+    from jinja2 import Environment, StrictUndefined  # other commands do not need it
+
+    text = (Path(__file__).parent / "templates" / template).read_text(encoding="utf-8")
+    return Environment(undefined=StrictUndefined, keep_trailing_newline=True).from_string(text).render(values)

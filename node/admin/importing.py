@@ -1,0 +1,177 @@
+"""Imports interactions into the ranking model, each exactly once.
+
+The rows are sent as IMPORT commands (`node.ranking.commands`). A *source* is the sequence of rows in a file, identified by its
+hash. The replicated state counts how many rows it has of each source, and a command records its rows only if they are the next
+ones. So the importer may send rows again whenever it does not know what became of them: after a power cut, after a session was
+lost, or in a new process.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import msgpack
+import trio
+
+from node.admin.interactions import Interaction
+from node.io.client.client import Client
+from node.io.client.feed import Declined, Feed
+from node.io.client.pending import Pending
+from node.io.client.types import BadCommand, BadQuery, ClientError, QueryFailed
+from node.protocol import Consistency
+from node.ranking import commands, queries
+from node.ranking.batches import batches
+from node.ranking.ids import Id
+
+WINDOW: Final = 64
+"""More rows are sent only while at most this many commands are in flight."""
+DEADLINE_S: Final = 10.0
+"""After this time without an outcome, the importer asks the cluster how many rows it has."""
+PATIENCE_S: Final = 300.0
+"""The import stops after this time without progress."""
+PAUSE_S: Final = 0.2
+"""Wait between two attempts while the cluster does not answer."""
+
+
+class ImportStopped(Exception):
+    """The import cannot continue now. It can be repeated later, and then continues where it stopped."""
+
+
+@dataclass(slots=True)
+class _Sent:
+    """A command in flight."""
+
+    first: int
+    """Number of its first row within the source, from 0."""
+    rows: Sequence[Interaction]
+    pending: Pending
+
+
+class Importer:
+    """Imports one source."""
+
+    def __init__(self, client: Client, source: str) -> None:
+        self.recorded = 0
+        """Number of rows that the state is known to have."""
+        self.index = 0
+        """Index of a log entry after which the state has the `recorded` rows."""
+        self.watch: Callable[[int, str], None] = lambda recorded, problem: None
+        """Called often, with `recorded` and with the latest problem if the cluster does not answer."""
+        self._client = client
+        self._source = source
+        self._sent: deque[_Sent] = deque()
+        self._progress_at = trio.current_time()
+
+    async def begin(self) -> int:
+        """Return how many rows of the source are recorded already. `add` then does not send them again. Raises ImportStopped."""
+        self.recorded = await self._ask("")
+        return self.recorded
+
+    async def set_titles(self, titles: Mapping[Id, str]) -> None:
+        """Set the titles of items. Raises ImportStopped."""
+        while True:
+            try:
+                await Feed(self._client).set_titles(titles)
+                return
+            except (Declined, BadCommand) as error:
+                raise ImportStopped(f"the model refused titles: {error}") from None
+            except ClientError as error:
+                await self._wait(str(error))
+
+    async def add(self, chunks: Iterator[Sequence[Interaction]]) -> None:
+        """Import all rows of the source, except those that are recorded already. Returns when a majority has them on disk. Raises
+        ImportStopped, and whatever `chunks` raises."""
+        self._progress_at = trio.current_time()
+        position = 0
+        # Chunks are read in another thread, so that the client's connections stay served meanwhile.
+        while chunk := await trio.to_thread.run_sync(next, chunks, ()):
+            self._send(position, chunk)
+            position += len(chunk)
+            while len(self._sent) > WINDOW:
+                await self._confirm()
+        while self._sent:
+            await self._confirm()
+
+    def _send(self, first: int, rows: Sequence[Interaction]) -> None:
+        """Send rows, without those that are recorded already."""
+        known = max(0, self.recorded - first)
+        first, rows = first + known, rows[known:]
+
+        def encode(start: int, stop: int) -> bytes:
+            users, items, values = zip(*rows[start:stop], strict=True)
+            return commands.import_rows(self._source, first + start, users, items, values)
+
+        start = 0
+        for stop, command in batches(len(rows), encode):
+            pending = self._client.begin(command, deadline_s=DEADLINE_S)
+            self._sent.append(_Sent(first + start, rows[start:stop], pending))
+            start = stop
+
+    async def _confirm(self) -> None:
+        """Wait for the outcome of the oldest command in flight."""
+        sent = self._sent[0]
+        try:
+            outcome = await sent.pending.wait()
+        except BadCommand as error:
+            raise ImportStopped(f"a node refused the rows from number {sent.first + 1} on: {error}") from None
+        except ClientError as error:
+            await self._send_again(str(error))
+            return
+        result = commands.decode_result(outcome.result)
+        if not result.ok:
+            raise ImportStopped(f"the model refused the rows from number {sent.first + 1} on: {result.text}")
+        self.index = max(self.index, outcome.index)
+        rows_in_state = result.fields[1]
+        if rows_in_state < sent.first + len(sent.rows):
+            await self._send_again("an earlier command was lost")
+            return
+        self._sent.popleft()
+        self._reached(sent.first + len(sent.rows))
+
+    async def _send_again(self, problem: str) -> None:
+        """Wait until nothing is in flight, ask how many rows are recorded, and send the others again."""
+        first, rows = self._sent[0].first, [row for sent in self._sent for row in sent.rows]
+        for sent in self._sent:
+            with contextlib.suppress(ClientError):
+                await sent.pending.wait()
+        self._sent.clear()
+        recorded = await self._ask(problem)
+        if recorded < first:
+            raise ImportStopped(f"the cluster has {recorded:,} rows, but had confirmed {first:,}; was its data replaced?")
+        if recorded <= self.recorded:
+            await self._wait(problem)
+        self._reached(recorded)
+        self._send(first, rows)
+
+    async def _ask(self, problem: str) -> int:
+        """Return how many rows of the source are recorded. `problem`: why this is asked again, for the progress display; may be
+        empty."""
+        while True:
+            try:
+                answer = await self._client.query(queries.imported(self._source), Consistency.LINEARIZABLE, patience_ms=2000)
+            except BadQuery as error:
+                raise ImportStopped(str(error)) from None
+            except QueryFailed as error:
+                await self._wait(problem or str(error))
+            else:
+                self.index = max(self.index, answer.index)
+                rows: int = msgpack.unpackb(answer.result)
+                return rows
+
+    def _reached(self, recorded: int) -> None:
+        if recorded > self.recorded:
+            self.recorded = recorded
+            self._progress_at = trio.current_time()
+        self.watch(self.recorded, "")
+
+    async def _wait(self, problem: str) -> None:
+        """Wait a moment before the next attempt. `problem`: the reason, for the progress display. Raises ImportStopped if there
+        was no progress for too long."""
+        self.watch(self.recorded, problem)
+        if trio.current_time() - self._progress_at > PATIENCE_S:
+            raise ImportStopped(f"no progress for {PATIENCE_S:g} s: {problem}")
+        await trio.sleep(PAUSE_S)

@@ -1,0 +1,171 @@
+"""Adds manifests for Kubernetes, and the files of a container image, to the files of a cluster on several machines."""
+
+from __future__ import annotations
+
+import base64
+import json
+import re
+import shutil
+import sys
+from collections.abc import Mapping, Sequence
+from importlib import import_module
+from pathlib import Path
+from typing import Any, Final
+
+from consensus.quorum import majority
+from node.admin.deployment import CONFIG, CREDENTIALS, README, Deployment, copy_program, fill
+from node.io.config.config import Address, Member
+from node.io.durable_file import replace
+from node.io.security import certificates
+from node.io.security.certificates import CERTIFICATE, KEY
+from node.storage.journal_reader import segment_name
+from sim.local.folder.folder import ClusterError
+
+NAME: Final = "ridethrough"
+"""Name of the StatefulSet and of the service that gives each pod a host name."""
+PROBE: Final = "probe"
+"""Name of the client that asks whether a node is ready."""
+SECRETS, FIRST_START, MANIFESTS = "secrets.json", "first-start.json", "ridethrough.yaml"
+DATA: Final = "/var/lib/ridethrough"
+NAMESPACE, CLUSTER_DOMAIN = "default", "cluster.local"
+"""What Kubernetes uses unless it is told otherwise."""
+_LABEL: Final = r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
+_USER: Final = 10001
+"""User and group of the process in a pod."""
+_NODE_FILES: Final = (CONFIG, *CREDENTIALS, "probe.pem", "probe-key.pem")
+
+
+def members(count: int, port: int) -> tuple[Member, ...]:
+    """Return the nodes of a cluster. Each has the name of its pod. Kubernetes chooses a pod's zone later, and puts all pods into
+    different zones if there are enough. So each node gets a power domain of its own."""
+    names = [f"{NAME}-{number}" for number in range(count)]
+    return tuple(Member(name, name, Address(f"{name}.{NAME}", port)) for name in names)
+
+
+def dns_names(pod: str, namespace: str | None, domain: str | None, had: Sequence[str] = ()) -> list[str]:
+    """Return all forms of the pod's name and of the name of the service for HTTP. A certificate must list each, because a
+    wildcard cannot stand for the namespace. `namespace`, `domain`: if None, the latest among the names that the pod `had`, or
+    else the default. Raises ClusterError."""
+    known = [found.groups() for name in had if (found := re.fullmatch(rf"{NAME}-http\.([^.]+)\.svc\.(.+)", name))]
+    usual_namespace, usual_domain = known[-1] if known else (NAMESPACE, CLUSTER_DOMAIN)
+    namespace = usual_namespace if namespace is None else namespace
+    domain = usual_domain if domain is None else domain.removesuffix(".")
+    if not re.fullmatch(_LABEL, namespace):
+        raise ClusterError(f"--namespace {namespace!r}: give at most 63 lower-case letters, digits and inner dashes")
+    if not re.fullmatch(rf"{_LABEL}(\.{_LABEL})*", domain):
+        raise ClusterError(f"--cluster-domain {domain!r}: give a DNS name in lower case, such as {CLUSTER_DOMAIN}")
+    endings = ("", f".{namespace}", f".{namespace}.svc", f".{namespace}.svc.{domain}")
+    return [name + ending for name in (f"{pod}.{NAME}", f"{NAME}-http") for ending in endings]
+
+
+class Kubernetes:
+    """The nodes are the pods of a StatefulSet. `image`: name of the container image, which the operator builds. `namespace`,
+    `domain`: where the pods will run, and the DNS domain of that Kubernetes cluster; None: the default."""
+
+    def __init__(self, image: str, namespace: str | None = None, domain: str | None = None) -> None:
+        self.image, self.namespace, self.domain = image, namespace, domain
+
+    def hosts(self, member: Member) -> Sequence[str]:
+        """Return the names by which HTTP clients reach the pod: its own name, that of the service for HTTP, and local ones."""
+        return (*dns_names(member.id, self.namespace, self.domain), "localhost", "127.0.0.1")
+
+    def settings(self, member: Member) -> Mapping[str, Any]:
+        """Return the setting `data`: the folder for the node's data. It is not the root of the pod's volume, because some file
+        systems have files of their own there."""
+        return {"data": f"{DATA}/data"}
+
+    def add_node_files(self, deployment: Deployment, member: Member) -> None:
+        """Write nothing: a pod gets its files from the manifests."""
+
+    def add_files(self, deployment: Deployment) -> None:
+        """Write the manifests, the folder of the image, and a README.txt."""
+        certificates.issue_client(deployment.folder / "ca", deployment.client_folder(PROBE), deployment.cluster, PROBE)
+        folder, image = deployment.folder, deployment.folder / "image"
+        copy_program(image)
+        probe = import_module("node.admin.pod_probe").__file__
+        assert probe is not None
+        shutil.copy(probe, image / "probe.py")
+        (image / "Dockerfile").write_text(_dockerfile(), encoding="utf-8")
+        write_secrets(folder, [member.id for member in deployment.members])
+        (folder / FIRST_START).write_text(json.dumps(first_start(deployment), indent=1), encoding="utf-8")
+        (folder / MANIFESTS).write_text(manifests(deployment, self.image), encoding="utf-8")
+        (folder / README).write_text(_readme(deployment, self.image, self.namespace), encoding="utf-8")
+
+
+def write_secrets(folder: Path, nodes: Sequence[str]) -> None:
+    """Write or overwrite the Secret with the files of all nodes. Its keys have the form POD.FILE."""
+    probe = folder / "clients" / PROBE
+    values: dict[str, str] = {}
+    for node in nodes:
+        files = {name: folder / "nodes" / node / name for name in (CONFIG, *CREDENTIALS)}
+        files |= {"probe.pem": probe / CERTIFICATE, "probe-key.pem": probe / KEY}
+        values |= {f"{node}.{name}": files[name].read_text(encoding="utf-8") for name in _NODE_FILES}
+    secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": f"{NAME}-nodes"}, "stringData": values}
+    replace(folder / SECRETS, json.dumps(secret, indent=1).encode(), 0o600)
+
+
+def first_start(deployment: Deployment) -> dict[str, Any]:
+    """Return the ConfigMap with an empty journal for each node. As long as it exists, a node without data starts with its empty
+    journal."""
+    journals = {member.id: deployment.node_folder(member.id) / "data" / segment_name(1) for member in deployment.members}
+    return {
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": f"{NAME}-first-start"},
+        "binaryData": {name: base64.b64encode(path.read_bytes()).decode() for name, path in journals.items()},
+    }
+
+
+def manifests(deployment: Deployment, image: str) -> str:
+    """Return the StatefulSet, its services and its disruption budget as YAML, with comments for people who change them."""
+    names = [member.id for member in deployment.members]
+    return fill(
+        MANIFESTS, names=names, files=_NODE_FILES, image=image, user=_USER, port=deployment.members[0].address.port,
+        http=deployment.http_port, zones=min(3, len(names)), majority=majority(names), segment=segment_name(1),
+    )  # fmt: skip
+
+
+def _dockerfile() -> str:
+    return f"""\
+FROM python:{sys.version_info.major}.{sys.version_info.minor}-slim
+WORKDIR /opt/ridethrough
+COPY requirements.txt .
+RUN pip install --no-cache-dir -r requirements.txt
+COPY . .
+RUN chmod -R a+rX . && python -m compileall -q .
+USER {_USER}
+"""
+
+
+def _readme(deployment: Deployment, image: str, namespace: str | None) -> str:
+    kubectl = f"kubectl -n {namespace}" if namespace else "kubectl"
+    return f"""\
+The cluster {deployment.cluster}.
+
+Build the image, and make it available to Kubernetes:
+
+    docker build -t {image} image && docker push {image}
+
+Then start the cluster:
+
+    {kubectl} apply -f {SECRETS} -f {FIRST_START} -f {MANIFESTS}
+    {kubectl} rollout status statefulset/{NAME}
+    {kubectl} delete configmap {NAME}-first-start
+
+The last command is important. Without it, a node whose volume is lost would start with an empty journal. It has forgotten its
+votes, so the cluster could lose acknowledged writes.
+
+HTTP clients use https://{NAME}-http.{namespace or NAMESPACE}.svc:{deployment.http_port}.
+If the pods run in another namespace, add its names to the certificates: renew them as below, with --namespace.
+Clients of the binary protocol must run in the pods' namespace.
+
+Certificates expire after two years. `ridethrough cluster certificates renew --folder` with this folder renews them. Then run:
+
+    {kubectl} apply -f {SECRETS} && {kubectl} rollout restart statefulset/{NAME}
+
+{MANIFESTS}   has no secrets, and may be changed and kept in a repository.
+{SECRETS}       has the keys of all nodes.
+clients/default/   for programs that use the cluster
+clients/operator/  for changes of the members, which are not possible in Kubernetes yet
+ca/                makes certificates for this cluster. Keep ca-key.pem secret, and never copy it to Kubernetes.
+"""

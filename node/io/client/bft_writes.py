@@ -1,0 +1,450 @@
+"""The write path of a client of a BFT cluster: signs commands in bundles (one signature for many), and waits until enough nodes
+give equal replies.
+
+At most `lie` nodes are Byzantine. If `lie + 1` nodes report the same result or refusal of a command, at least one of them is
+honest, and the command is settled. Reports from fewer nodes can only make the client try another node.
+
+While a session exists, any node that has seen a bundle can submit it to the log again. So a command that was sent may still be
+applied much later. If the client gives up on it, the error is OutcomeUnknown, not NotDone. The command never gets a second
+sequence number.
+
+This module does no I/O: it puts messages into the queues of connections, and reads time from a clock that is passed in.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from node.io.client.bft_session import SessionOpening
+from node.io.client.bundles import Bundle, Bundles, confirmed, split
+from node.io.client.commands import Commands
+from node.io.client.link import Channel
+from node.io.client.pending import Pending
+from node.io.client.types import (
+    BadCommand,
+    Event,
+    EventHook,
+    NoDiskSpace,
+    NotDone,
+    OutcomeUnknown,
+    ProtocolViolation,
+    SessionLost,
+    Settings,
+    Signing,
+    code_name,
+)
+from node.protocol import Code, Introduce, Leader, Outcome, Refused, SessionOpened
+
+_SWITCH_AT_ONCE: Final = (Code.STOPPING, Code.QUARANTINED)
+"""After one such refusal by the preferred node, to which new commands go, the client prefers another node."""
+_CHECK_INTERVAL_S: Final = 0.02
+"""How often to look for bundles without an answer, and for a preferred node that is silent."""
+_MOST_REFUSALS: Final = 3
+_SWITCH_INTERVAL_S: Final = 1.0
+"""After `_MOST_REFUSALS` other refusals by the preferred node, the client prefers another node. It does so at most once in this
+many seconds, because each switch sends all unsettled commands again."""
+
+
+class BftWrites(Commands):
+    """All commands of one client.
+
+    The client sends new bundles to one node, the preferred node (`leader`). Other nodes get them if that node does not answer.
+    The connections (`client_link.Link`) call the methods named `on_...`. Tasks of the client call `flush` and `tick`."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        signing: Signing,
+        cluster: str,
+        rng: random.Random,
+        clock: Callable[[], float],
+        channels: Callable[[], list[Channel]],
+        wake: Callable[[], None],
+        events: EventHook,
+    ) -> None:
+        super().__init__(settings, clock, wake)
+        self._key = signing.key
+        self._need = signing.lie + 1
+        self._rng = rng
+        self._channels = channels
+        self._events = events
+        self.opening = SessionOpening(signing, cluster, settings, rng)
+        self.bundles = Bundles(signing, cluster)
+        self._no_space: dict[str, None] = {}
+        """Nodes whose latest refusal was for lack of disk space."""
+        self._session_unknown: dict[str, None] = {}
+        """Nodes that report that the session does not exist any more."""
+        self._refusals = 0
+        """Refusals by the preferred node since it became the preferred one."""
+        self._next_switch_at = 0.0
+        self._next_check_at = 0.0
+
+    # ------------------------------------------------------------------------------------------------ sending
+
+    def flush(self) -> None:
+        """Sign and send new commands. Without a session, send a request for one instead."""
+        if not self._fresh:
+            return
+        now = self._clock()
+        if self.session is None:
+            if not self.opening.in_progress and now >= self.opening.ask_after:
+                self._ask_for_session(now, 1)
+            return
+        preferred = self._preferred(now)
+        if preferred is None:
+            return
+        fresh, open_ = self._fresh, self._open
+        room = min(len(fresh), self._settings.window - len(open_))
+        batch: list[Pending] = []
+        for _ in range(room):
+            pending = fresh.popleft()
+            pending.seq = self._next_seq
+            pending.session = self.session
+            open_[pending.seq] = pending
+            self._next_seq += 1
+            batch.append(pending)
+        self.budget.earn(room)
+        for part in split(batch, self._settings.bundle):
+            self._send(self._sign(part), preferred, now)
+
+    def _sign(self, part: list[Pending]) -> Bundle:
+        assert self.session is not None
+        return self.bundles.sign(self.session, next(iter(self._open)) - 1, part)
+
+    def _sign_again(self, bundle: Bundle) -> Bundle:
+        """Replace a bundle by a new one with its unsettled commands, and return the new one.
+
+        Used when the replicated state had no room for the results. The log accepts the same bytes only once, so the commands need
+        a new signature. The new bundle also states which outcomes have arrived. The nodes then forget those, which frees room."""
+        replacement = self._sign(self._take_apart(bundle))
+        replacement.full, replacement.attempts = True, bundle.attempts
+        return replacement
+
+    def _take_apart(self, bundle: Bundle) -> list[Pending]:
+        """Remove a bundle, and return its unsettled commands."""
+        self.bundles.remove(bundle)
+        return [self._open[seq] for seq in bundle.message.seqs if seq in self._open]
+
+    def _send(self, bundle: Bundle, channel: Channel, now: float) -> bool:
+        """Send a bundle to a node. Returns False if too much is waiting to be sent to it; the bundle is then sent later."""
+        sent = channel.put(bundle.message)
+        open_ = self._open
+        for seq in bundle.message.seqs:
+            pending = open_.get(seq)
+            if pending is None:
+                continue
+            if sent:
+                pending.attempts += 1
+                pending.sent_at = now
+            else:
+                pending.last_problem = f"too much is waiting to be sent to {channel.node}"
+        bundle.sent_to[channel.node] = channel
+        bundle.sent_at = now
+        if sent:
+            bundle.attempts += 1
+            bundle.retry_at = None
+        else:
+            self._send_later(bundle, now)
+        return sent
+
+    def _send_later(self, bundle: Bundle, now: float) -> None:
+        settings = self._settings
+        doublings = min(len(bundle.sent_to) + bundle.attempts, 16)
+        ceiling = min(settings.resend_max_ms, settings.resend_min_ms << doublings) / 1000
+        bundle.retry_at = now + self._rng.uniform(0, ceiling)
+
+    def _send_again(self, bundle: Bundle, channels: Iterable[Channel], why: str, now: float) -> None:
+        for channel in channels:
+            if self._send(bundle, channel, now):
+                self._events(Event(now, "resend", channel.node, why, bundle.unsettled))
+
+    def _next_channels(self, sent_to: dict[str, Channel], now: float) -> list[Channel]:
+        """Returns the connections over which a message can be sent next, those to responsive nodes first. `sent_to`: the
+        connections already used for it; they are left out. If all were used, clears `sent_to` and returns all connections."""
+        channels = self._channels()
+        left = [channel for channel in channels if sent_to.get(channel.node) is not channel]
+        if not left:
+            sent_to.clear()
+            left = channels
+        start = self._rng.randrange(len(left)) if left else 0
+        left = left[start:] + left[:start]
+        return sorted(left, key=lambda channel: channel.link.suspect(now))
+
+    # ---------------------------------------------------------------------------------------- the preferred node
+
+    def _preferred(self, now: float) -> Channel | None:
+        """Returns the connection to the preferred node. If that node is not connected, another one becomes the preferred node.
+        Returns None if no node is connected. The preferred node only changes for a reason, so that commands are usually applied
+        in order."""
+        for channel in self._channels():
+            if channel.node == self.leader:
+                return channel
+        return self._switch(now, "")
+
+    def _switch(self, now: float, why: str) -> Channel | None:
+        """Make another node the preferred one, and send to it all bundles that have not been sent to it yet. Returns the
+        connection to it, or None if no other node is connected. `why`: the reason, for events."""
+        old = self.leader
+        others = [channel for channel in self._channels() if channel.node != old]
+        if not others:
+            return None
+        responsive = [channel for channel in others if not channel.link.suspect(now)]
+        channel = self._rng.choice(responsive or others)
+        self.leader = channel.node
+        self._refusals = 0
+        self._events(Event(now, "leader", channel.node, why or "chosen at random"))
+        if old is not None:
+            self.budget.take(1, now)
+            for bundle in self.bundles:
+                if bundle.sent_to.get(channel.node) is not channel:  # it may have been sent on an earlier connection
+                    self._send_again(bundle, [channel], why, now)
+        self._wake()
+        return channel
+
+    # -------------------------------------------------------------------------------------- messages from nodes
+
+    def on_leader(self, channel: Channel, message: Leader) -> None:
+        """Ignored. In a BFT cluster, every node accepts requests, not only the leader."""
+
+    def on_up(self, channel: Channel) -> None:
+        """A connection was opened. Send this client's public key. The node then reports the outcomes of all requests that are
+        signed with it."""
+        channel.put(Introduce(self._key.public))
+        if self.leader is None:
+            self._preferred(self._clock())
+        if len(self._channels()) < 2 * self._need and self.budget.take(1, self._clock()):
+            # Nodes report an outcome once, to those who are connected then. So this client may lack reports of honest nodes.
+            for bundle in self.bundles:
+                self._send_again(bundle, [channel], "connected again", self._clock())
+        self._wake()
+
+    def on_down(self, channel: Channel, reason: str) -> None:
+        """A connection was lost. If it was the one to the preferred node, prefer another node."""
+        for bundle in self.bundles:
+            if bundle.sent_to.get(channel.node) is channel:
+                for seq in bundle.message.seqs:
+                    pending = self._open.get(seq)
+                    if pending is not None:
+                        pending.last_problem = f"{channel.node}: {reason}"
+        if channel.node == self.leader:
+            self._switch(self._clock(), f"the connection to {channel.node} was lost")
+
+    def on_opened(self, channel: Channel, message: SessionOpened) -> None:
+        """A node reports that the session is open. The session is used once enough nodes report the same number."""
+        if self.session is not None or not self.opening.on_opened(channel.node, message):
+            return
+        self.session = message.session
+        self._next_seq = 1
+        self._session_unknown.clear()
+        detail = f"session {message.session} at {message.index}"
+        self._events(Event(self._clock(), "session", channel.node, detail))
+        self._wake()
+
+    def on_outcome(self, channel: Channel, message: Outcome) -> None:
+        """A node reports results. A command is settled once enough nodes report the same result. Raises ProtocolViolation if
+        the lists in the message differ in length."""
+        if message.session != self.session:
+            return
+        seqs, places, results = message.seqs, message.places, message.results
+        if not len(seqs) == len(places) == len(results):
+            raise ProtocolViolation(f"an Outcome with {len(seqs)} numbers, {len(places)} places and {len(results)} results")
+        node, need = channel.node, self._need
+        index, chain = message.index, message.chain
+        for seq, place, result in zip(seqs, places, results, strict=True):
+            pending = self._open.get(seq)
+            if pending is None:
+                continue  # already settled
+            report = (index, place, result, chain)
+            if need > 1 and not confirmed(pending, node, report, need):
+                continue
+            del self._open[seq]
+            self.bundles.settle(seq)
+            pending.index = index
+            pending.place = place
+            pending.chain = chain
+            pending.result = result
+            pending.reports = None
+            pending.settle()
+        if self._fresh:
+            self._wake()
+
+    def on_refused(self, channel: Channel, message: Refused) -> None:
+        """A node refuses commands or a request for a session. It does so when they arrive, or when their log entry is
+        applied."""
+        now = self._clock()
+        if message.code == Code.NO_SPACE:
+            self._no_space[channel.node] = None
+        else:
+            self._no_space.pop(channel.node, None)
+        if not message.seqs:
+            self._opening_refused(channel, message, now)
+            return
+        if message.session != self.session:
+            return
+        code, node = message.code, channel.node
+        problem = f"{node}: {code_name(code)}: {message.reason}"
+        bundles: dict[Bundle, None] = {}
+        for seq in message.seqs:
+            bundle = self.bundles.find(seq)
+            if bundle is not None:
+                bundles[bundle] = None
+                self._open[seq].last_problem = problem
+        if not bundles:
+            return
+        if code == Code.UNKNOWN_SESSION:
+            self._session_unknown[node] = None
+            if len(self._session_unknown) >= self._need:
+                self._end_session(message.reason, node, now)
+                return
+        if code in (Code.BAD_COMMAND, Code.FORGOTTEN):
+            for bundle in bundles:
+                self._rejected(bundle, message, node, now)
+        if node == self.leader:
+            self._refusals += 1
+            if code in _SWITCH_AT_ONCE or (self._refusals >= _MOST_REFUSALS and now >= self._next_switch_at):
+                # The node may only be overloaded. But it may also be Byzantine, and refuse forever.
+                self._next_switch_at = now + _SWITCH_INTERVAL_S
+                self._switch(now, problem)
+        for bundle in bundles:
+            bundle.full = bundle.full or code == Code.FULL
+            if bundle in self.bundles and bundle.retry_at is None:
+                self._send_later(bundle, now)
+
+    def _rejected(self, bundle: Bundle, message: Refused, node: str, now: float) -> None:
+        """A node rejects commands of a bundle as malformed, or because the session does not accept their sequence numbers any
+        more. Once enough nodes have done so, at least one of them is honest, and the commands fail. A malformed bundle with
+        several commands is halved first, because perhaps only one of them is malformed. A malformed command can never take
+        effect, because all members apply the same check to the same bytes."""
+        if message.code == Code.BAD_COMMAND and message.seqs != bundle.message.seqs:
+            return  # a late refusal of an earlier, larger bundle; the malformed command may be in the other half
+        refused = set(message.seqs)
+        unsettled = [self._open[seq] for seq in bundle.message.seqs if seq in refused and seq in self._open]
+        rejected = [pending for pending in unsettled if confirmed(pending, node, message.code, self._need)]
+        if not rejected:
+            return
+        if message.code == Code.FORGOTTEN or len(bundle.message.seqs) == 1:
+            for pending in rejected:
+                del self._open[pending.seq]
+                self.bundles.settle(pending.seq)
+                if message.code == Code.BAD_COMMAND:
+                    pending.fail(BadCommand(message.reason))
+                else:
+                    pending.fail(OutcomeUnknown(f"the session does not accept number {pending.seq}: {message.reason}"))
+            return
+        # One malformed command makes the whole bundle invalid. Halving the bundle repeatedly isolates that command.
+        rest = self._take_apart(bundle)
+        preferred = self._preferred(now)
+        for half in filter(None, (rest[: len(rest) // 2], rest[len(rest) // 2 :])):
+            for pending in half:
+                pending.reports = None
+            smaller = self._sign(half)
+            if preferred is None:
+                self._send_later(smaller, now)
+            else:
+                self._send(smaller, preferred, now)
+
+    # --------------------------------------------------------------------------------------------- the session
+
+    def _ask_for_session(self, now: float, nodes: int) -> None:
+        """Send the request for a session. `nodes`: to how many nodes. The preferred node is always one of them."""
+        preferred = self._preferred(now)
+        if preferred is None:
+            return
+        others = [channel for channel in self._next_channels({}, now) if channel is not preferred]
+        asked = [preferred, *others][:nodes]
+        message = self.opening.request([channel.node for channel in asked], now)
+        for channel in asked:
+            channel.put(message)
+
+    def _opening_refused(self, channel: Channel, message: Refused, now: float) -> None:
+        if self.session is not None or not self.opening.on_refused(channel.node, message, now):
+            return
+        if not self.opening.in_progress:
+            self._wake()
+        elif message.code in _SWITCH_AT_ONCE and channel.node == self.leader:
+            self._switch(now, f"{channel.node}: {code_name(message.code)}: {message.reason}")
+
+    def _end_session(self, reason: str, node: str, now: float) -> None:
+        """The session does not exist any more. Commands that were sent fail with SessionLost, because nobody remembers their
+        outcomes. The others are sent in the next session."""
+        self._events(Event(now, "session_lost", node, reason, len(self._open)))
+        lost, self._open = self._open, {}
+        self.bundles.clear()
+        self.opening.on_lost()
+        session, self.session = self.session, None
+        again: list[Pending] = []
+        for pending in lost.values():
+            if pending.attempts:
+                pending.fail(SessionLost(f"session {session} does not exist any more ({reason})"))
+            else:
+                pending.seq, pending.session = 0, None
+                again.append(pending)
+        self._fresh.extendleft(reversed(again))
+        self._wake()
+
+    # ------------------------------------------------------------------------------------------------- time
+
+    def tick(self) -> None:
+        """Handle deadlines, bundles without an answer, and a preferred node that is silent. Called about every 10 ms."""
+        now = self._clock()
+        if now >= self._earliest:
+            self._expire(now)
+        if self.session is None:
+            if self._fresh and now >= self.opening.ask_after:
+                if self.opening.in_progress:  # the preferred node may be Byzantine, or cut off from the others
+                    self._ask_for_session(now, 1 + self._need * self.opening.attempts)
+                else:
+                    self._wake()
+            return
+        if now < self._next_check_at:
+            return
+        attentive = now < self._next_check_at + _CHECK_INTERVAL_S  # else this process was busy, and answers may be unread
+        self._next_check_at = now + _CHECK_INTERVAL_S
+        preferred = self._preferred(now)
+        if preferred is None:
+            return
+        if attentive and self.busy and preferred.link.suspect(now):
+            preferred = self._switch(now, f"{preferred.node} is silent") or preferred
+        self._retry_bundles(preferred, now)
+
+    def _retry_bundles(self, preferred: Channel, now: float) -> None:
+        """Resend bundles that were refused or have been unanswered for too long, as far as the limit on retries allows."""
+        patience = self._settings.answer_ms / 1000
+        for bundle in self.bundles:
+            if bundle.retry_at is not None:
+                if bundle.retry_at > now:
+                    continue
+                why = "after a refusal"
+            elif now - bundle.sent_at > patience * (1 << min(max(0, bundle.attempts - 1), 5)):
+                why = "no answer"
+            else:
+                continue
+            if not self.budget.take(1, now):
+                bundle.retry_at = now + self._rng.uniform(0, self._settings.resend_max_ms / 1000)
+                continue
+            if bundle.full:
+                bundle = self._sign_again(bundle)
+            self._send_again(bundle, self._next_channels(bundle.sent_to, now)[: self._need], why, now)
+            if why == "no answer" and self.leader == preferred.node:
+                # The network may be at fault, or the node does not pass requests on to the other members.
+                self._switch(now, f"commands sent to {preferred.node} have no outcome")
+
+    # ---------------------------------------------------------------------------------------------- settling
+
+    def _give_up(self, pending: Pending, why: str) -> None:
+        problem = f"; latest problem: {pending.last_problem}" if pending.last_problem else ""
+        if pending.session is not None:
+            self.bundles.settle(pending.seq)
+        if pending.attempts:
+            reports = f"; {len(pending.reports)} nodes reported on it, {self._need} must agree" if pending.reports else ""
+            pending.fail(OutcomeUnknown(f"{why}, {pending.attempts} copies sent{reports}{problem}"))
+            return
+        where = ""
+        if self.leader is None:
+            where = "; no node is connected"
+        elif self.session is None and self.opening.in_progress:
+            where = f"; {self._need} nodes must confirm that the session is open, {self.opening.confirmations} did"
+        no_space = len(self._no_space) >= self._need
+        pending.fail((NoDiskSpace if no_space else NotDone)(f"{why}{where}{problem}"))

@@ -1,0 +1,448 @@
+"""The client of a cluster. It sends commands to the leader and queries to any node. Each command is applied at most once.
+
+    async with open_client(members, tls, cluster="3f2a9c01") as client:
+        result = await client.submit(command)
+        answer = await client.query(query, Consistency.LINEARIZABLE)
+
+For a BFT cluster, pass `signing=Signing(lie=1)`, where `lie` is the number of Byzantine nodes to tolerate. Requests are then
+signed, and a reply counts only if `lie + 1` nodes send the same one. The methods stay the same.
+
+The client's background tasks end with the `async with` block. `node.io.client.sync.SyncClient` has blocking methods, for scripts
+and notebooks.
+"""
+
+from __future__ import annotations
+
+import itertools
+import random
+import ssl
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from typing import Any, Final
+
+import trio
+
+from node.io.client.bft_writes import BftWrites
+from node.io.client.link import Channel, Dial, Link
+from node.io.client.members import Links
+from node.io.client.pending import Pending
+from node.io.client.queries import Queries
+from node.io.client.query_types import QueryOptions
+from node.io.client.sender import Sender
+from node.io.client.types import (
+    BadCommand,
+    BadQuery,
+    ClientError,
+    Event,
+    EventHook,
+    NodeUnavailable,
+    NoDiskSpace,
+    NotDone,
+    OutcomeUnknown,
+    Overloaded,
+    ProtocolViolation,
+    QueryFailed,
+    QueryResult,
+    Result,
+    SessionLost,
+    Settings,
+    Signing,
+)
+from node.io.client.writes import Writes
+from node.io.config.config import Member, TlsFiles
+from node.io.net.frames import FrameStream, connect
+from node.io.net.reactor import run_timer
+from node.io.security.credentials import Credentials
+from node.protocol import (
+    SPEAKS_FOR,
+    Answer,
+    ChangeMembers,
+    Consistency,
+    Leader,
+    MembersAnswer,
+    Missed,
+    Outcome,
+    QueryRefused,
+    Refused,
+    SessionOpened,
+    Status,
+    StatusRequest,
+)
+
+__all__ = [
+    "BadCommand",
+    "BadQuery",
+    "Client",
+    "ClientError",
+    "Consistency",
+    "Event",
+    "Member",
+    "NoDiskSpace",
+    "NodeUnavailable",
+    "NotDone",
+    "OutcomeUnknown",
+    "Overloaded",
+    "Pending",
+    "QueryFailed",
+    "QueryResult",
+    "Result",
+    "SessionLost",
+    "Settings",
+    "Signing",
+    "open_client",
+]
+
+REPORT_S: Final = 1.0
+"""A member that was unreachable in two consecutive checks, this many seconds apart, is reported to the other nodes."""
+
+
+class Client:
+    """A client of one cluster; created by `open_client`. Call its methods only from the thread that runs trio."""
+
+    def __init__(
+        self,
+        members: Sequence[Member],
+        dial: Dial,
+        cluster: str,
+        name: str,
+        settings: Settings,
+        seed: int | None,
+        events: EventHook | None,
+        signing: Signing | None = None,
+        role: str = "client",
+    ) -> None:
+        self.name = name
+        self.events: EventHook | None = events
+        self._numbers = itertools.count(1)
+        self._statuses: dict[int, tuple[Channel, trio.Event, list[Any]]] = {}
+        """Request number -> (connection, event, list with the answer). The event is set when the answer has arrived or the
+        connection was lost. The list is empty until the answer has arrived."""
+        self._changed = trio.Event()
+        """Set, and replaced by a new event, when a connection or the leader changes."""
+        self._sender = Sender(lambda: self.writes.flush())
+        self._idle: trio.Event | None = None
+        """The event with which `_wake` tells `_tick` that there are commands again. None while `_tick` does not wait for it."""
+        base = seed if seed is not None else random.SystemRandom().getrandbits(64)
+
+        def rng(of: str) -> random.Random:
+            return random.Random(f"{base}/{name}/{of}")
+
+        handlers: dict[type, Callable[[Channel, Any], None]] = {}
+
+        def link(member: Member) -> Link:
+            return Link(
+                member, dial, cluster, settings, rng(f"link/{member.id}"), handlers,
+                up=self._on_up, down=self._on_down, events=self._emit, sender=self._sender,
+                role=role,
+            )  # fmt: skip
+
+        self._links = Links(link, members)
+        self.links = self._links.all
+        clock, number = self._sender.now, self._numbers.__next__
+        self.writes: Writes | BftWrites
+        self._signs = signing is not None
+        """Whether requests are signed, as in a BFT cluster."""
+        if signing is None:
+            self.writes = Writes(
+                settings, rng("writes"), clock, number, self._channel_of, self._channels, self._wake,
+                self._sender.flush, self._emit,
+            )  # fmt: skip
+        else:
+            self.writes = BftWrites(settings, signing, cluster, rng("writes"), clock, self._channels, self._wake, self._emit)
+        need = None if signing is None else signing.lie + 1  # how many nodes must give the same answer
+        self.queries = Queries(settings, rng("queries"), number, self.links, self._emit, need)
+        handlers[Outcome] = self.writes.on_outcome
+        handlers[Refused] = self.writes.on_refused
+        handlers[Leader] = self._on_leader
+        handlers[SessionOpened] = self.writes.on_opened
+        handlers[Answer] = self.queries.on_answer
+        handlers[QueryRefused] = self.queries.on_answer
+        handlers[Status] = self._on_answer
+        handlers[MembersAnswer] = self._on_answer
+
+    # ------------------------------------------------------------------------------------------------ commands
+
+    def begin(self, command: bytes, *, deadline_s: float = 30.0, callback: Callable[[Pending], None] | None = None) -> Pending:
+        """Start a command and return at once; for load generators.
+
+        `callback`, if given, is called once, with the returned `Pending`, when the command has an outcome. The client does
+        nothing else while the callback runs, so it must return quickly and must not raise an exception. Commands that are started
+        without an `await` in between are sent together, or in a few parts if there are many. Raises Overloaded if too many
+        commands wait already, BadCommand if the command is too long, and NotDone if the client was closed."""
+        return self.writes.begin(command, deadline_s, callback)
+
+    async def submit(self, command: bytes, *, deadline_s: float = 30.0) -> Result:
+        """Submit a command, wait until it is applied, and return its result. Many tasks may call this at the same time.
+
+        The command is applied exactly once if this method returns, and at most once if it raises an error. Raises NotDone if the
+        command was not applied and never will be; BadCommand, NoDiskSpace and Overloaded are special cases. Raises
+        OutcomeUnknown (or its special case SessionLost) if it may have been applied, or may be applied later. Without an outcome,
+        one of these errors is raised after `deadline_s`. Cancelling the call does not cancel the command."""
+        return await self.writes.begin(command, deadline_s).wait()
+
+    async def submit_many(self, commands: Sequence[bytes], *, deadline_s: float = 30.0) -> list[Result]:
+        """Submit commands in order, without waiting between them. Waits until all have an outcome, and returns their results. If
+        any command failed, raises the error of the first one that did. Raises Overloaded at once if too many commands wait
+        already, and BadCommand if a command is too long; only the commands before that one are sent."""
+        pendings = [self.writes.begin(command, deadline_s) for command in commands]
+        for pending in pendings:
+            if not pending.done:
+                try:
+                    await pending.wait()
+                except ClientError:
+                    continue
+        return [pending.outcome() for pending in pendings]
+
+    # ------------------------------------------------------------------------------------------------- queries
+
+    async def query(
+        self,
+        query: bytes,
+        consistency: Consistency = Consistency.ANY,
+        *,
+        max_age_ms: int = 0,
+        patience_ms: int = 500,
+        hedge_ms: int | None = 50,
+        prefer: str | None = None,
+        fallback: Consistency | None = None,
+        fallback_after_ms: int = 200,
+        min_index: int = 0,
+    ) -> QueryResult:
+        """Ask one node, and others if it refuses, disconnects or does not answer. Returns the first answer. In a BFT cluster,
+        several nodes must give the same answer.
+
+        `max_age_ms`: the oldest acceptable state, for `Consistency.BOUNDED` only. `hedge_ms` (at least 1): after this time
+        without an answer, also ask another node, if possible one in another power domain. With None, a Raft client asks no second
+        node for this reason, and a BFT client asks one after 250 ms. `prefer`: name of a node or domain to ask first. `fallback`:
+        a weaker consistency to accept if there is no answer within `fallback_after_ms`; without it, answers are never weaker than
+        requested. `min_index`: the answer must come from a state that contains this log entry; with the `index` of a write's
+        result, you read your own write at any node.
+
+        Raises BadQuery if the query is malformed, and QueryFailed, with a reason for each node, if there is no answer within
+        `patience_ms`."""
+        options = QueryOptions(query, consistency, max_age_ms, patience_ms, hedge_ms, fallback, fallback_after_ms, min_index)
+        return await self.queries.query(options, prefer)
+
+    async def status(self, node: str, *, timeout_s: float = 1.0) -> dict[str, Any]:
+        """Returns the status that a node reports about itself. Raises NodeUnavailable if it does not answer, or is not a member
+        (any more)."""
+        answer: Status = await self._request(node, StatusRequest, timeout_s)
+        return answer.status
+
+    async def change_members(self, members: Sequence[str], seen: Sequence[str], *, timeout_s: float = 5.0) -> None:
+        """Begin to change the members of a Raft cluster; the status of the leader shows how far the change is. `members`: the
+        voters and learners that the cluster will have. `seen`: the members that it has now, as in the status. Both are in the
+        text form of `consensus.raft.membership`. Only the operator's certificate may do this.
+
+        Raises NotDone if the cluster refuses, and NodeUnavailable if the leader is not known or does not answer. After
+        NodeUnavailable, the change may have begun."""
+        await self.wait_connected(1, leader=True, timeout_s=timeout_s)
+        answer: MembersAnswer = await self._request(
+            self.leader or "", lambda number: ChangeMembers(number, list(members), list(seen)), timeout_s
+        )
+        if answer.code:
+            raise NotDone(answer.reason)
+
+    async def _request(self, node: str, message: Callable[[int], Any], timeout_s: float) -> Any:
+        """Send a request to one node and return the answer. `message` makes the request from its number."""
+        link = self._links.by_name.get(node)
+        if link is None:
+            raise NodeUnavailable(f"{node} is not a member of the cluster")
+        with trio.move_on_after(timeout_s) as scope:
+            while link.channel is None:
+                await self._changed.wait()
+            channel = link.channel
+            request = next(self._numbers)
+            event, answer = trio.Event(), list[Any]()
+            self._statuses[request] = (channel, event, answer)
+            try:
+                if not channel.put(message(request)):
+                    raise NodeUnavailable(f"the request was not sent: too much is waiting to be sent to {node}")
+                await event.wait()
+            finally:
+                del self._statuses[request]
+            if answer:
+                return answer[0]
+        if link.channel is None:
+            raise NodeUnavailable(f"{node} is not connected: {link.last_error}")
+        late = f"within {timeout_s:g} s" if scope.cancelled_caught else "before the connection was lost"
+        raise NodeUnavailable(f"{node} did not answer {late}")
+
+    # -------------------------------------------------------------------------------------------------- state
+
+    @property
+    def leader(self) -> str | None:
+        """The current leader as far as this client knows, or None. In a BFT cluster: the node that this client sends commands
+        to first."""
+        return self.writes.leader
+
+    @property
+    def members(self) -> tuple[str, ...]:
+        """The members of the cluster, as far as this client knows."""
+        return tuple(self._links.by_name)
+
+    @property
+    def connected(self) -> tuple[str, ...]:
+        """The nodes that this client is connected to."""
+        return tuple(link.member.id for link in self.links if link.channel is not None)
+
+    async def wait_connected(self, count: int | None = None, *, leader: bool = False, timeout_s: float = 10.0) -> None:
+        """Wait until this client is connected to `count` nodes (default: all), and with `leader` also to the leader.
+
+        Raises NodeUnavailable after `timeout_s`, with the last error of each node that is not connected."""
+
+        def missing_count() -> int:
+            return (len(self.links) if count is None else count) - len(self.connected)
+
+        with trio.move_on_after(timeout_s):
+            while missing_count() > 0 or (leader and self._channel_of(self.leader or "") is None):
+                await self._changed.wait()
+            return
+        missing = "; ".join(f"{link.member.id}: {link.last_error}" for link in self.links if link.channel is None)
+        if missing_count() > 0:
+            wanted = len(self.connected) + missing_count()
+            raise NodeUnavailable(f"connected to {len(self.connected)} of {wanted} nodes within {timeout_s:g} s ({missing})")
+        if self.leader is None:
+            raise NodeUnavailable(f"no leader is known after {timeout_s:g} s")
+        raise NodeUnavailable(f"not connected to the leader {self.leader} after {timeout_s:g} s ({missing})")
+
+    # ----------------------------------------------------------------------------------------------- internals
+
+    def _channel_of(self, node: str) -> Channel | None:
+        link = self._links.by_name.get(node)
+        return None if link is None else link.channel
+
+    def _channels(self) -> list[Channel]:
+        return [link.channel for link in self.links if link.channel is not None]
+
+    def _emit(self, event: Event) -> None:
+        if self.events is not None:
+            self.events(event)
+
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed = trio.Event()
+
+    def _on_up(self, channel: Channel) -> None:
+        self.writes.on_up(channel)
+        self.queries.on_up(channel)
+        self._notify()
+
+    def _on_down(self, channel: Channel, reason: str) -> None:
+        self.writes.on_down(channel, reason)
+        self.queries.on_down(channel, reason)
+        for asked, event, _ in self._statuses.values():
+            if asked is channel:
+                event.set()
+        self._notify()
+
+    def _on_leader(self, channel: Channel, message: Leader) -> None:
+        self.writes.on_leader(channel, message)
+        # The members of a BFT cluster never change, and a Byzantine node might leave out all others.
+        if message.members and not self._signs:
+            try:
+                self._links.update(message.members, message.term, from_leader=message.leader == channel.node)
+            except ValueError as error:
+                raise ProtocolViolation(f"members that cannot be read: {error}") from None
+        self._notify()
+
+    def _on_answer(self, channel: Channel, message: Status | MembersAnswer) -> None:
+        waiting = self._statuses.get(message.request)
+        if waiting is not None and waiting[0] is channel:
+            waiting[2].append(message)
+            waiting[1].set()
+
+    def _wake(self) -> None:
+        if self._idle is not None:
+            self._idle.set()
+            self._idle = None
+        self._sender.wake()
+
+    async def _report(self) -> None:
+        """Tell all connected nodes which members this client cannot reach. The nodes may still reach those members, and would
+        not notice the problem otherwise."""
+        before: set[str] = set()
+        while True:
+            await trio.sleep(REPORT_S)
+            now = trio.current_time()
+            unreachable = {link.member.id for link in self.links if link.suspect(now) and not link.slow}
+            twice = sorted(unreachable & before)
+            before = unreachable
+            if twice:
+                for channel in self._channels():
+                    channel.put(Missed(twice))
+
+    async def _tick(self) -> None:
+        """Call `writes.tick` regularly while any command is unsettled. `_wake` ends the wait for the next command."""
+        while True:
+            if not self.writes.busy:
+                self._idle = event = trio.Event()
+                await event.wait()
+            await run_timer(self.writes.ticks())
+
+
+@asynccontextmanager
+async def open_client(
+    members: Sequence[Member],
+    tls: Credentials | ssl.SSLContext | TlsFiles | None = None,
+    *,
+    cluster: str,
+    name: str = "client",
+    settings: Settings | None = None,
+    seed: int | None = None,
+    events: EventHook | None = None,
+    dial: Dial | None = None,
+    signing: Signing | None = None,
+    speaks_for: str = "",
+) -> AsyncIterator[Client]:
+    """Open a client for the duration of the `async with` block. It connects to all members in the background, and reconnects
+    after a connection was lost.
+
+    `tls`: files, which are read again when they change; or credentials, whose `watch` method the caller runs; or a fixed SSL
+    context. `signing`: required if the cluster has `protocol = "bft"`. `speaks_for`: the `role/name` on whose behalf requests
+    are sent; used by nodes that forward HTTP requests. `seed` and `name` determine the random delays. `dial` replaces TCP and
+    TLS, for tests and simulated networks.
+
+    When the block ends, unsettled commands fail with NotDone or OutcomeUnknown. Raises CertificateError if the files cannot be
+    used, and ValueError if `members` is empty or has duplicate ids, or if neither `tls` nor `dial` is given."""
+    names = [member.id for member in members]
+    if not names or len({*names}) != len(names):
+        raise ValueError(f"`members` must have at least one node, and different ids; got {names}")
+    settings = settings or Settings()
+    watched: Credentials | None = None
+    if dial is None:
+        if tls is None:
+            raise ValueError("open_client needs `tls` (files or a context), or `dial`")
+        if isinstance(tls, TlsFiles):
+            tls = watched = Credentials(tls)
+        dial = _dial_with(tls, cluster, settings.dial_ms / 1000)
+    role = f"{SPEAKS_FOR}{speaks_for}" if speaks_for else "client"
+    client = Client(members, dial, cluster, name, settings, seed, events, signing, role)
+    failure: BaseException | None = None
+    async with trio.open_nursery() as nursery:
+        if watched is not None:
+            nursery.start_soon(watched.watch)
+        client._links.run(nursery)
+        nursery.start_soon(client._sender.run)
+        nursery.start_soon(client._tick)
+        nursery.start_soon(client._report)
+        try:
+            yield client
+        except (Exception, KeyboardInterrupt, SystemExit) as error:
+            # Raised again after the nursery has ended, because the nursery would wrap it in an exception group.
+            failure = error
+        finally:
+            client.writes.close("the client was closed")
+            nursery.cancel_scope.cancel()
+    if failure is not None:
+        raise failure
+
+
+def _dial_with(tls: Credentials | ssl.SSLContext, cluster: str, timeout_s: float) -> Dial:
+    async def dial(member: Member) -> FrameStream:
+        return await connect(
+            member.address.host, member.address.port, tls,
+            cluster=cluster, expect_node=member.id, timeout_s=timeout_s,
+        )  # fmt: skip
+
+    return dial

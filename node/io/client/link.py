@@ -1,0 +1,219 @@
+"""Keeps a client connected to one node: connects, reconnects, sends heartbeats, and passes messages to their handlers."""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from typing import Any
+
+import trio
+
+from consensus import wire
+from node.io.client.sender import Sender
+from node.io.client.types import Event, EventHook, ProtocolViolation, Settings
+from node.io.config.config import Member
+from node.io.net.frames import FrameError, Frames, FrameStream, HandshakeError
+from node.io.net.listen import listen
+from node.io.net.outbox import Outbox
+from node.io.net.reactor import HOST, run_timer
+from node.protocol import Goodbye, Hello, Leader, Ping, Pong
+
+Dial = Callable[[Member], Awaitable[Frames]]
+"""Opens a connection to a member. Raises HandshakeError or OSError."""
+
+Handlers = Mapping[type, Callable[["Channel", Any], None]]
+"""Type of a message -> function that handles it."""
+
+
+class Channel:
+    """One connection to a node. After a reconnection there is a new `Channel`."""
+
+    __slots__ = ("end_reason", "link", "node", "outbox")
+
+    def __init__(self, link: Link, outbox: Outbox) -> None:
+        self.link = link
+        self.node = link.member.id
+        self.outbox = outbox
+        self.end_reason = ""
+        """Why the connection has ended or is about to end; empty if this is not known."""
+
+    def put(self, message: Any) -> bool:
+        """Queue a message. Returns False if it was dropped, because too much is waiting to be sent or the connection is
+        closed."""
+        return self.outbox.put(wire.encode(message))
+
+
+class Link:
+    """Keeps a connection to one node. `channel` is None while the node is not connected.
+
+    `up` is called after a connection was opened, `down` after it was lost, with the reason."""
+
+    def __init__(
+        self,
+        member: Member,
+        dial: Dial,
+        cluster: str,
+        settings: Settings,
+        rng: random.Random,
+        handlers: Handlers,
+        *,
+        up: Callable[[Channel], None],
+        down: Callable[[Channel, str], None],
+        events: EventHook,
+        sender: Sender,
+        role: str = "client",
+    ) -> None:
+        self.member = member
+        self.channel: Channel | None = None
+        self.heard = -1e9
+        """When something last arrived from this node, in seconds by trio's clock. An incomplete message is noticed only at
+        the next heartbeat."""
+        self.slow = False
+        """Whether a long message is on its way to this node, so that heartbeats and their answers wait behind it."""
+        self.latency = 0.0
+        """Recent round-trip time in seconds, smoothed."""
+        self.last_error = "not connected yet"
+        self._dial = dial
+        self._cluster = cluster
+        self._settings = settings
+        self._rng = rng
+        self._handlers = handlers
+        self._up = up
+        self._down = down
+        self._events = events
+        self._sender = sender
+        self._role = role
+        self._version = wire.VERSION
+        """The version of the wire format for the next connection. If the node states another one in its `Hello`, that is used."""
+
+    def suspect(self, now: float) -> bool:
+        """Whether the node is not connected or has not answered the last heartbeat. The client then prefers other nodes. It keeps
+        the connection until `Settings.silence_ms` has passed."""
+        return self.channel is None or now - self.heard > self._settings.ping_ms * 1.6e-3
+
+    def note_latency(self, seconds: float) -> None:
+        """Add a measured round-trip time to the average."""
+        self.latency = seconds if self.latency == 0.0 else self.latency + 0.2 * (seconds - self.latency)
+
+    async def run(self) -> None:
+        """Connect, and use the connection until it ends. Then wait and connect again. The wait is random, and its upper limit
+        doubles with each failure. Runs until cancelled."""
+        attempt = 0
+        while True:
+            try:
+                with trio.fail_after(self._settings.dial_ms / 1000):
+                    frames = await self._dial(self.member)
+            except trio.TooSlowError:
+                self._note("dial_failed", f"no connection within {self._settings.dial_ms} ms")
+            except (HandshakeError, OSError) as error:
+                self._note("dial_failed", str(error))
+            else:
+                if await self._serve(frames):
+                    attempt = 0
+            ceiling = min(self._settings.reconnect_max_ms, self._settings.reconnect_min_ms << min(attempt, 16))
+            attempt += 1
+            await trio.sleep(self._rng.uniform(0, ceiling / 1000))
+
+    def _note(self, kind: str, detail: str) -> None:
+        self.last_error = detail
+        self._events(Event(trio.current_time(), kind, self.member.id, detail))
+
+    async def _serve(self, frames: Frames) -> bool:
+        """Use one connection until it ends. Returns whether the node has sent a valid `Hello` and no invalid message after it. If
+        so, the wait before the next connection is short."""
+        outbox = Outbox(frames, self._settings.outbox_bytes, flush_soon=self._sender.flush_soon)
+        channel = Channel(self, outbox)
+        channel.put(Hello(self._version, self._cluster, self._role))
+        self.heard = trio.current_time()
+        valid = True
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(outbox.run)
+                nursery.start_soon(run_timer, self._heartbeat(channel, frames, nursery.cancel_scope))
+                try:
+                    await self._read(channel, frames)
+                    channel.end_reason = channel.end_reason or frames.ended or ""
+                except (FrameError, ProtocolViolation) as error:
+                    channel.end_reason = f"sent an invalid message: {error}"
+                    valid = False
+                nursery.cancel_scope.cancel()
+        finally:
+            self.slow = False
+            reason = channel.end_reason or "closed"
+            greeted = self.channel is channel
+            if greeted:
+                self.channel = None
+                self._down(channel, reason)
+            self._note("disconnected", reason)
+            await frames.aclose()
+        return valid and greeted
+
+    async def _read(self, channel: Channel, frames: Frames) -> None:
+        """Handle the node's messages until the connection has ended. Raises FrameError, ProtocolViolation."""
+        reactor = HOST.get()
+        if reactor is not None and isinstance(frames, FrameStream):
+            await listen(frames, reactor, lambda messages: self._handle_all(channel, messages), math.inf)
+        else:
+            while messages := await frames.receive():
+                self._handle_all(channel, messages)
+
+    def _handle_all(self, channel: Channel, messages: list[Any]) -> str | None:
+        """Handle messages that have arrived together, then send what they have caused. Returns None, which tells `listen` to go
+        on."""
+        self.heard = self._sender.begin_handling()
+        try:
+            for message in messages:
+                self._handle(channel, message)
+        finally:
+            self._sender.end_handling()
+        return None
+
+    def _handle(self, channel: Channel, message: Any) -> None:
+        kind = type(message)
+        handler = self._handlers.get(kind)
+        if handler is not None and self.channel is channel:
+            handler(channel, message)
+        elif kind is Pong:
+            self.note_latency(max(1e-6, trio.current_time() - message.stamp / 1e6))
+        elif kind is Ping:
+            channel.put(Pong(message.stamp))
+        elif kind is Goodbye:
+            channel.end_reason = f"closed by the node: {message.reason}"
+        elif kind is Hello and self.channel is None:
+            if not wire.speaks(message.version):
+                raise ProtocolViolation(f"the node uses version {message.version} of the wire format, not {wire.VERSION}")
+            if message.cluster != self._cluster:
+                raise ProtocolViolation(f"the node belongs to cluster {message.cluster}, not to {self._cluster}")
+            if message.version != self._version:
+                self._version = message.version  # an older node closes this connection, and accepts the next one
+                return
+            self.channel = channel
+            self._events(Event(trio.current_time(), "connected", self.member.id, ""))
+            self._up(channel)
+        elif kind is not Leader or self.channel is not None:
+            # A `Leader` message that arrives before the node's `Hello` is ignored. The node sends another one after its `Hello`.
+            raise ProtocolViolation(f"unexpected {kind.__name__}")
+
+    def _heartbeat(self, channel: Channel, frames: Frames, scope: trio.CancelScope) -> Iterator[float]:
+        """Send heartbeats. Yields when to continue (`run_timer`). If nothing arrives for `Settings.silence_ms`, although the link
+        is not `slow`, cancel `scope`, which ends the connection."""
+        ping, silence = self._settings.ping_ms / 1000, self._settings.silence_ms / 1000
+        alive = self.heard
+        while True:
+            now = trio.current_time()
+            channel.put(Ping(int(now * 1e6)))
+            wake = min(now + ping, max(alive + silence, now + 0.001))
+            yield wake
+            if trio.current_time() - wake > silence / 4:
+                # This process did not run for a while, so messages from the node may be waiting unread. And the node may
+                # have had nothing to answer.
+                channel.put(Ping(int(trio.current_time() * 1e6)))
+                yield trio.current_time() + silence / 4
+            self.heard = max(self.heard, frames.read_at)
+            self.slow = frames.is_slow()
+            alive = trio.current_time() if self.slow else max(alive, self.heard)
+            if trio.current_time() - alive >= silence:
+                channel.end_reason = f"silent for {silence * 1000:.0f} ms"
+                scope.cancel()
+                return

@@ -1,0 +1,254 @@
+"""Sends a client's queries: chooses the nodes to ask, and passes their replies to the state machine of the query.
+
+The state machine (`node.io.client.query_state` for Raft, `node.io.client.bft_query_state` for BFT) decides how many nodes are
+asked, when they are asked, and which answer is accepted.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from collections import Counter
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+import trio
+
+from node.io.client.bft_query_state import BftQuery
+from node.io.client.link import Channel, Link
+from node.io.client.query_state import RaftQuery
+from node.io.client.query_types import Ask, Fail, QueryOptions, Step
+from node.io.client.types import Budget, EventHook, QueryFailed, QueryResult, Settings
+from node.protocol import Answer, Code, Consistency, QueryRefused
+from node.requests.pinned_queries import Lead
+
+_LATENCY_MARGIN_S: Final = 0.01
+"""Added to the latency of every node when they are compared, so that small differences do not matter and nodes take turns."""
+_UNRESPONSIVE_AFTER: Final = 2
+_UNRESPONSIVE_S: Final = 1.0
+"""In a BFT cluster, a node that has left `_UNRESPONSIVE_AFTER` requests in a row unanswered counts as silent for this many
+seconds: it is asked last, and the client does not wait for it. Heartbeats cannot show this, because a Byzantine node can answer
+every heartbeat and no query."""
+_CANNOT_ANSWER: Final = (Code.QUARANTINED, Code.WITNESS)
+"""With any protocol, a node that refuses a query with one of these codes also counts as silent for `_UNRESPONSIVE_S`, because it
+would refuse the next query, too."""
+
+
+@dataclass(slots=True)
+class SentRequest:
+    """A request in flight."""
+
+    channel: Channel
+    at: float
+    """When it was sent."""
+
+
+class RunningQuery:
+    """A query in progress: its state machine, its requests in flight (`sent`), and the replies that are not processed yet."""
+
+    __slots__ = ("event", "prefer", "replies", "sent", "state")
+
+    def __init__(self, state: RaftQuery | BftQuery, prefer: str | None) -> None:
+        self.state = state
+        self.prefer = prefer
+        self.sent: dict[int, SentRequest] = {}
+        self.replies: list[tuple[int, Any]] = []
+        self.event = trio.Event()
+
+    def add_reply(self, request: int, message: Any) -> None:
+        """Add the reply to a request, and wake the task that runs the query. If the connection was lost, `message` is the
+        reason."""
+        self.replies.append((request, message))
+        self.event.set()
+
+
+class Queries:
+    """All queries of one client."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        rng: random.Random,
+        next_request: Callable[[], int],
+        links: Sequence[Link],
+        events: EventHook,
+        need: int | None,
+    ) -> None:
+        """`next_request` returns an unused request number. `links`: one for each node. `need`: in a BFT cluster, how many nodes
+        must give the same answer; None in a Raft cluster."""
+        self._rng = rng
+        self._next_request = next_request
+        self._links = links
+        self._events = events
+        self._need = need
+        self._running: dict[RunningQuery, None] = {}
+        """All queries in progress. (A dict used as an ordered set.)"""
+        self._by_request: dict[int, RunningQuery] = {}
+        """Number of a request in flight -> its query."""
+        self._in_flight: Counter[str] = Counter()
+        """Node -> number of requests in flight to it, of all queries in progress."""
+        self._turn = 0
+        """Increases with each choice of a node, so that equal nodes take turns."""
+        self._unanswered: dict[str, tuple[int, float]] = {}
+        """Node -> (number of requests in a row that it left unanswered, time until which it counts as silent)."""
+        self._leads = {level: Lead() for level in Consistency}
+        """For a BFT cluster; see the parameter `leads` of `BftQuery`."""
+        self.hedged = 0
+        """Requests sent because the answer to another one was late."""
+        self.budget = Budget(settings.hedge_ratio, settings.hedge_floor_per_s, cap=50.0)
+        self.budget.start(trio.current_time())
+
+    # -------------------------------------------------------------------------------------- messages from nodes
+
+    def on_answer(self, channel: Channel, message: Answer | QueryRefused) -> None:
+        """Pass an answer or refusal to its query. Ignored if the request is not in flight any more, or was sent to another
+        node."""
+        query = self._by_request.get(message.request)
+        sent = None if query is None else query.sent.get(message.request)
+        if query is not None and sent is not None and sent.channel is channel:
+            query.add_reply(message.request, message)
+
+    def on_up(self, channel: Channel) -> None:
+        """A connection was opened: wake all queries, because they may be waiting for a node that they can ask."""
+        for query in self._running:
+            query.event.set()
+
+    def on_down(self, channel: Channel, reason: str) -> None:
+        """A connection was lost: tell the queries that have sent requests over it."""
+        for request, query in self._by_request.items():
+            sent = query.sent.get(request)
+            if sent is not None and sent.channel is channel:
+                query.add_reply(request, reason)
+
+    # ------------------------------------------------------------------------------------------------ running queries
+
+    async def query(self, options: QueryOptions, prefer: str | None) -> QueryResult:
+        """See `Client.query`."""
+        state = self._start(options, trio.current_time())
+        query = RunningQuery(state, prefer)
+        self._running[query] = None
+        self.budget.earn(1)
+        try:
+            while True:
+                now = trio.current_time()
+                while query.replies:
+                    result = self._report(query, *query.replies.pop(0), now)
+                    if result is not None:
+                        return result
+                step = state.on_time(now, self._silent_nodes(now))
+                while isinstance(step, Ask):
+                    step = self._ask(step, query, now)
+                if isinstance(step, Fail):
+                    raise self._failure(query, step.reasons, options.patience_ms, now)
+                query.event = trio.Event()
+                with trio.move_on_at(step.until):
+                    await query.event.wait()
+        finally:
+            del self._running[query]
+            for request, sent in query.sent.items():
+                del self._by_request[request]
+                self._in_flight[sent.channel.node] -= 1
+            if isinstance(state, BftQuery):
+                self._count_unanswered(state, trio.current_time())
+
+    def _start(self, options: QueryOptions, now: float) -> RaftQuery | BftQuery:
+        if self._need is None:
+            return RaftQuery(options, now, self.budget, self._rng, self._events)
+        return BftQuery(self._need, options, now, self.budget, self._rng, self._events, self._leads)
+
+    def _report(self, query: RunningQuery, request: int, message: Any, now: float) -> QueryResult | None:
+        """Pass a reply or a lost connection to the query's state machine. Returns the result of the query once there is one, else
+        None. Raises BadQuery if the query is malformed."""
+        sent = query.sent.pop(request, None)
+        if sent is None:
+            return None  # The node has replied to this request before.
+        del self._by_request[request]
+        self._in_flight[sent.channel.node] -= 1
+        if type(message) is Answer or type(message) is QueryRefused:
+            self._unanswered.pop(sent.channel.node, None)
+        if type(message) is Answer:
+            sent.channel.link.note_latency(now - sent.at)
+            return query.state.on_answer(request, message)
+        if type(message) is QueryRefused:
+            if message.code in _CANNOT_ANSWER:
+                self._unanswered[sent.channel.node] = (_UNRESPONSIVE_AFTER, now + _UNRESPONSIVE_S)
+            query.state.on_refusal(request, message)
+        else:
+            query.state.on_lost(request, message)
+        return None
+
+    def _ask(self, ask: Ask, query: RunningQuery, now: float) -> Step:
+        """Send a request to the best node, and report this to the query's state machine. Returns the next step."""
+        state = query.state
+        channel = self._pick(ask.tried, query, now)
+        if channel is None:
+            return state.on_all_tried(now, self._silent_nodes(now))
+        request = ask.message.request = self._next_request()
+        if not channel.put(ask.message):
+            return state.on_full(channel.node, now)
+        query.sent[request] = SentRequest(channel, now)
+        self._by_request[request] = query
+        self._in_flight[channel.node] += 1
+        self.hedged += ask.hedge
+        return state.on_sent(request, channel.node, now)
+
+    def _failure(self, query: RunningQuery, reasons: dict[str, str], patience_ms: int, now: float) -> QueryFailed:
+        """Returns the error for a query without an answer, with a reason for each node."""
+        for sent in query.sent.values():
+            reasons[sent.channel.node] = f"no answer within {(now - sent.at) * 1000:.0f} ms"
+        for link in self._links:
+            if link.channel is None:
+                reasons.setdefault(link.member.id, f"not connected: {link.last_error}")
+        return QueryFailed(f"no answer within {patience_ms} ms", reasons)
+
+    # ------------------------------------------------------------------------------------------ choosing nodes
+
+    def _silent(self, link: Link, now: float) -> bool:
+        """Whether a node is unlikely to answer: it is not connected, has missed a heartbeat, or has not answered queries."""
+        unanswered = self._unanswered.get(link.member.id)
+        return link.suspect(now) or (unanswered is not None and now < unanswered[1])
+
+    def _silent_nodes(self, now: float) -> list[str]:
+        """Returns the nodes that are unlikely to answer."""
+        return [link.member.id for link in self._links if self._silent(link, now)]
+
+    def _count_unanswered(self, state: BftQuery, now: float) -> None:
+        """At the end of a query: count the requests that nodes have left unanswered for too long."""
+        for node in state.unanswered(now):
+            count = self._unanswered.get(node, (0, 0.0))[0] + 1
+            self._unanswered[node] = (count, now + _UNRESPONSIVE_S if count >= _UNRESPONSIVE_AFTER else 0.0)
+
+    def _expected_wait(self, link: Link) -> int:
+        """Returns how long a request to a node is expected to take, as a logarithm: 1 more means twice as long.
+
+        The number of requests in flight counts, too, because the latency shows only later that a node is overloaded. With the
+        latency alone, all clients would move to the fastest node, overload it, and then move to the next one."""
+        return round(math.log2((link.latency + _LATENCY_MARGIN_S) * (1 + self._in_flight[link.member.id])))
+
+    def _pick(self, tried: dict[str, None], query: RunningQuery, now: float) -> Channel | None:
+        """Returns the connection to the best node that is not in `tried`, or None if there is none.
+
+        The criteria, most important first: the node is not silent; the query has no request in flight to the node's power domain
+        (nodes that lose power together); the caller prefers it; a request to it is expected to take the shortest time. Equal
+        nodes take turns."""
+        best: tuple[bool, bool, bool, int, int] | None = None
+        chosen: Channel | None = None
+        links, prefer = self._links, query.prefer
+        domains_in_use = [sent.channel.link.member.domain for sent in query.sent.values()]
+        self._turn += 1
+        for position, link in enumerate(links):
+            channel = link.channel
+            member = link.member
+            if channel is None or member.id in tried:
+                continue
+            rank = (
+                self._silent(link, now),
+                member.domain in domains_in_use,
+                prefer is not None and prefer not in (member.id, member.domain),
+                self._expected_wait(link),
+                (position - self._turn) % len(links),
+            )
+            if best is None or rank < best:
+                best, chosen = rank, channel
+        return chosen

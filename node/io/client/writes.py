@@ -1,0 +1,449 @@
+"""The write path of a client of a Raft cluster: numbers commands, sends them in batches, and retries until each has an outcome.
+
+Two rules ensure that a command is applied at most once:
+
+- All copies of a command have the same session and sequence number. The replicated session table applies each number at most
+  once.
+- A command gets a new number, in a new session, only if every copy with the old number was refused, and every refusal says that
+  the copy was not applied.
+
+This module does no I/O: it puts messages into the queues of connections, and reads time from a clock that is passed in.
+"""
+
+from __future__ import annotations
+
+import heapq
+import random
+from collections.abc import Callable, Iterable
+from itertools import islice
+from typing import Final
+
+from node.io.client.commands import NEVER, Commands
+from node.io.client.link import Channel
+from node.io.client.pending import Pending
+from node.io.client.types import (
+    BadCommand,
+    Event,
+    EventHook,
+    NoDiskSpace,
+    NotDone,
+    OutcomeUnknown,
+    ProtocolViolation,
+    SessionLost,
+    Settings,
+    code_name,
+)
+from node.protocol import Code, Leader, OpenSession, Outcome, Refused, SessionOpened, Submit
+
+_FRAME_BYTES: Final = 1 << 20
+_FRAME_COMMANDS: Final = 4096
+"""Maximum number of bytes and of commands in one message."""
+_MANY: Final = 256
+"""If at least this many commands are in flight, new ones are sent as soon as there are half as many as in flight. If all
+travelled together, the client would wait for the nodes, and the nodes for the client."""
+_MOST_HINTS: Final = 3
+"""How many times in a row the client follows a refusal that names another leader. Two nodes may name each other forever."""
+
+_LOST: Final = int(Code.LOST)
+_UNKNOWN_SESSION: Final = int(Code.UNKNOWN_SESSION)
+_BAD_COMMAND: Final = int(Code.BAD_COMMAND)
+_FORGOTTEN: Final = int(Code.FORGOTTEN)
+_NOT_LEADER: Final = int(Code.NOT_LEADER)
+_NO_SPACE: Final = int(Code.NO_SPACE)
+
+
+class Writes(Commands):
+    """All commands of one client, which are sent to the leader. The connections (`client_link.Link`) call the methods named
+    `on_...`. Tasks of the client call `flush` and `tick`."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        rng: random.Random,
+        clock: Callable[[], float],
+        next_request: Callable[[], int],
+        channel_of: Callable[[str], Channel | None],
+        channels: Callable[[], list[Channel]],
+        wake: Callable[[], None],
+        send: Callable[[], None],
+        events: EventHook,
+    ) -> None:
+        super().__init__(settings, clock, wake, send)
+        self.term = 0
+        """The highest term that a node has announced."""
+        self._hinted = False
+        """Whether `leader` comes from a refusal, and not from an announcement."""
+        self._hints = 0
+        """How many hints were followed in a row; see `_MOST_HINTS`."""
+        self._no_space = False
+        """Whether the latest refusal was for lack of disk space."""
+        self._rng = rng
+        self._next_request = next_request
+        self._channel_of = channel_of
+        self._channels = channels
+        self._events = events
+        self._retries: list[tuple[float, int]] = []
+        """A heap of (time, sequence number): when to send refused commands again."""
+        self._opening: int | None = None
+        """Number of the request for a session; None if there is none."""
+        self._opening_at: Channel | None = None
+        """The connection over which that request was sent, while it is unanswered."""
+        self._open_not_before = 0.0
+        self._open_attempts = 0
+        self._opening_problem = ""
+        """Why the latest request for a session was refused, as the continuation of an error message."""
+        self._session_lost_at: float | None = None
+        """When a node reported that the session does not exist any more. Nothing is sent until the commands in flight are
+        answered, or their answers are late."""
+        self._probe_after = 0.0
+        self._probes = 0
+        """How many times in a row the client has looked for a leader; see `_probe`."""
+        self._next_check_at = 0.0
+
+    # ------------------------------------------------------------------------------------------------ sending
+
+    def flush(self) -> None:
+        """Send new commands to the leader. Without a session, ask the leader for one instead. Does nothing while the leader is
+        not connected."""
+        channel = self._leader_channel()
+        if channel is None or self._session_lost_at is not None:
+            return
+        if self.session is None:
+            if self._fresh and self._opening_at is not channel and self._clock() >= self._open_not_before:
+                self._ask_for_session(channel)
+            return
+        fresh, open_, seq = self._fresh, self._open, self._next_seq
+        room = min(len(fresh), self._settings.window - len(open_))
+        if room <= 0:
+            return
+        session = self.session
+        batch = [fresh.popleft() for _ in range(room)]
+        for pending in batch:
+            pending.seq = seq
+            pending.session = session
+            open_[seq] = pending
+            seq += 1
+        self._next_seq = seq
+        self.budget.earn(room)
+        self._send(channel, batch)
+
+    def _send(self, channel: Channel, batch: list[Pending]) -> None:
+        """Send a copy of each command to `channel`, in frames of bounded size."""
+        now = self._clock()
+        low = next(iter(self._open)) - 1
+        session = self.session
+        assert session is not None
+        start = 0
+        while start < len(batch):
+            size = 0
+            end = start
+            while end < len(batch) and end - start < _FRAME_COMMANDS:
+                size += len(batch[end].command) + 12
+                if size > _FRAME_BYTES and end > start:
+                    break
+                end += 1
+            part = batch[start:end] if end - start < len(batch) else batch
+            start = end
+            message = Submit(session, low, [p.seq for p in part], [p.command for p in part])
+            queued = channel.put(message)
+            for pending in part:
+                if pending.awaiting is not None:
+                    pending.maybe_applied = True
+                if queued:
+                    pending.awaiting = channel
+                    pending.attempts += 1
+                    pending.sent_at = now
+                else:
+                    pending.awaiting = None
+                    pending.last_problem = f"too much is waiting to be sent to {channel.node}"
+                    self._send_later(pending, now)
+
+    def _send_again(self, channel: Channel, batch: list[Pending], why: str) -> None:
+        self._events(Event(self._clock(), "resend", channel.node, why, len(batch)))
+        self._send(channel, batch)
+
+    def _send_later(self, pending: Pending, now: float) -> None:
+        """Send a command again after a random wait, whose upper limit doubles with each attempt."""
+        settings = self._settings
+        ceiling = min(settings.resend_max_ms, settings.resend_min_ms << min(pending.attempts, 16)) / 1000
+        heapq.heappush(self._retries, (now + self._rng.uniform(0, ceiling), pending.seq))
+
+    def _leader_channel(self) -> Channel | None:
+        return None if self.leader is None else self._channel_of(self.leader)
+
+    def _leader_moved(self, why: str) -> None:
+        """Called when the leader has changed or is connected again. Sends it all commands without an outcome, except those whose
+        answer is still expected over this connection. This counts as only one retry against the client's limit, however many
+        commands there are, because it happens once for each change."""
+        channel = self._leader_channel()
+        if channel is None:
+            return
+        if self.session is not None and self._session_lost_at is None:
+            batch = [pending for pending in self._open.values() if pending.awaiting is not channel]
+            if batch:
+                self.budget.take(1, self._clock())
+                self._send_again(channel, batch, why)
+        else:
+            self._open_not_before = 0.0
+        self._wake()
+
+    # -------------------------------------------------------------------------------------- messages from nodes
+
+    def on_leader(self, channel: Channel, message: Leader) -> None:
+        """A node announces a leader. The announcement with the highest term counts."""
+        term, leader = message.term, message.leader
+        if term < self.term or (term == self.term and (leader is None or (self.leader is not None and not self._hinted))):
+            return
+        changed = leader != self.leader
+        self.term, self.leader, self._hinted, self._hints = term, leader, False, 0
+        self._probe_after = 0.0
+        self._probes = 0
+        if changed:
+            self._events(Event(self._clock(), "leader", leader, f"announced by {channel.node}, term {term}"))
+        self._leader_moved(f"{leader} is the leader of term {term}")
+
+    def on_up(self, channel: Channel) -> None:
+        """A connection was opened."""
+        if channel.node == self.leader:
+            self._leader_moved(f"connected to {channel.node} again")
+        else:
+            self._wake()
+
+    def on_down(self, channel: Channel, reason: str) -> None:
+        """A connection was lost. Answers that were expected over it will not arrive."""
+        for pending in self._open.values():
+            if pending.awaiting is channel:
+                pending.awaiting = None
+                pending.maybe_applied = True
+                pending.last_problem = f"{channel.node}: {reason}"
+        if self._opening_at is channel:
+            self._opening_at = None
+        if self._session_lost_at is not None:
+            self._end_session("the connection was lost", wait=True)
+
+    def on_opened(self, channel: Channel, message: SessionOpened) -> None:
+        """A session was opened. If the request was sent twice, it may have opened two. The second one is ignored, and expires."""
+        if message.request != self._opening or self.session is not None:
+            return
+        self.session = message.session
+        self._no_space = False
+        self._opening = self._opening_at = None
+        self._open_attempts = 0
+        self._next_seq = 1
+        self._events(Event(self._clock(), "session", channel.node, f"session {message.session} at {message.index}"))
+        self._wake()
+
+    def on_outcome(self, channel: Channel, message: Outcome) -> None:
+        """A node reports results of commands. Raises ProtocolViolation if the lists in the message differ in length."""
+        if message.session != self.session:
+            return
+        seqs, places, results = message.seqs, message.places, message.results
+        if not len(seqs) == len(places) == len(results):
+            raise ProtocolViolation(f"an Outcome with {len(seqs)} numbers, {len(places)} places and {len(results)} results")
+        self._no_space = False
+        self._part = len(self._open) // 2 if len(self._open) >= _MANY else NEVER
+        take, index, chain = self._open.pop, message.index, message.chain
+        for seq, place, result in zip(seqs, places, results, strict=True):
+            pending = take(seq, None)
+            if pending is not None:  # else: already settled by the answer to another copy
+                pending.index = index
+                pending.place = place
+                pending.chain = chain
+                pending.result = result
+                pending.settle()
+        self._hints = 0
+        if self._session_lost_at is not None and not self._open:
+            self._end_session("all commands are settled")
+        if self._fresh:
+            self._wake()
+
+    def on_refused(self, channel: Channel, message: Refused) -> None:
+        """A node refused commands, or a request for a session."""
+        now = self._clock()
+        self._no_space = message.code == _NO_SPACE
+        if not message.seqs:
+            if message.request != self._opening:
+                return
+            self._opening_at = None
+            self._open_attempts += 1
+            self._opening_problem = f"; no session was opened: {channel.node}: {code_name(message.code)}: {message.reason}"
+            ceiling = min(self._settings.resend_max_ms, self._settings.resend_min_ms << min(self._open_attempts, 16))
+            self._open_not_before = now + self._rng.uniform(0, ceiling / 1000)
+            self._follow_hint(channel, message)
+            return
+        if message.session != self.session:
+            return
+        code = message.code
+        problem = f"{channel.node}: {code_name(code)}: {message.reason}"
+        again: list[Pending] = []
+        for seq in message.seqs:
+            pending = self._open.get(seq)
+            if pending is None or (pending.awaiting is not channel and code != _BAD_COMMAND):
+                continue  # settled, or this answers an older copy while a newer one is in flight
+            pending.last_problem = problem
+            if code == _BAD_COMMAND:
+                del self._open[seq]
+                pending.fail(BadCommand(message.reason))
+                continue
+            pending.awaiting = None
+            if code == _FORGOTTEN:
+                del self._open[seq]
+                pending.fail(OutcomeUnknown(f"the session does not accept number {seq}: {problem}"))
+                continue
+            if code == _LOST:
+                pending.maybe_applied = True
+            again.append(pending)
+        if code == _UNKNOWN_SESSION and self._session_lost_at is None:
+            self._session_lost_at = now
+            self._events(Event(now, "session_lost", channel.node, message.reason, len(self._open)))
+        if self._session_lost_at is not None:
+            self._end_session(message.reason, wait=True)
+            return
+        if not self._follow_hint(channel, message):
+            for pending in again:
+                self._send_later(pending, now)
+        if self._fresh:
+            self._wake()
+
+    def _follow_hint(self, channel: Channel, message: Refused) -> bool:
+        """If a refusal names another leader, send all commands without an outcome to that node. Returns False if this was not
+        done: the refusal names no leader, too many such hints were followed in a row, the named node is not connected, or the
+        client is connected to a leader that has not refused."""
+        if channel.node != self.leader and self._leader_channel() is not None:
+            return False
+        hint = message.leader
+        if hint is not None and hint != channel.node and self._hints < _MOST_HINTS:
+            self._hints += 1
+            if hint != self.leader:
+                self.leader, self._hinted = hint, True
+                self._events(Event(self._clock(), "leader", hint, f"named by {channel.node}"))
+            self._leader_moved(f"{channel.node} names {hint} as leader")
+            return self._leader_channel() is not None
+        if message.code == _NOT_LEADER:
+            self.leader, self._hinted = None, True
+        return False
+
+    # --------------------------------------------------------------------------------------------- the session
+
+    def _ask_for_session(self, channel: Channel) -> None:
+        """Send the request for a session. A retry has the same request number."""
+        if self._opening is None:
+            self._opening = self._next_request()
+        if channel.put(OpenSession(self._opening)):
+            self._opening_at = channel
+            self._open_not_before = self._clock() + self._settings.answer_ms / 1000
+
+    def _end_session(self, reason: str, wait: bool = False) -> None:
+        """The session does not exist any more. Commands that were certainly not applied are sent in the next session. Commands
+        that may have been applied fail with SessionLost. With `wait`, commands that still expect an answer are kept."""
+        again: list[Pending] = []
+        for seq, pending in list(self._open.items()):
+            if pending.awaiting is not None and wait:
+                continue
+            del self._open[seq]
+            if pending.maybe_applied or pending.awaiting is not None:
+                pending.fail(SessionLost(f"session {self.session} does not exist any more ({reason}); {pending.last_problem}"))
+            else:
+                pending.seq, pending.session = 0, None
+                again.append(pending)
+        self._fresh.extendleft(reversed(again))
+        if not self._open:
+            self.session = None
+            self._session_lost_at = None
+            self._retries.clear()
+            self._open_not_before = 0.0
+            self._wake()
+
+    # ------------------------------------------------------------------------------------------------- time
+
+    def tick(self) -> None:
+        """Handle deadlines, retries, missing answers and a missing leader. Called about every 10 ms."""
+        now = self._clock()
+        if now >= self._earliest:
+            self._expire(now)
+        if self._session_lost_at is not None:
+            if now - self._session_lost_at > self._settings.answer_ms / 1000:
+                self._end_session("no answer")
+            return
+        channel = self._leader_channel()
+        if channel is None:
+            if self.busy and now >= self._probe_after:
+                self._probe(now)
+            return
+        if self.session is None:
+            if self._opening_at is channel and now >= self._open_not_before:
+                self._opening_at = None
+            if self._fresh and now >= self._open_not_before:
+                self._wake()
+            return
+        self._retry_refused(channel, now)
+        if now >= self._next_check_at:
+            self._next_check_at = now + 0.05
+            self._retry_unanswered(channel, now)
+
+    def _give_up(self, pending: Pending, why: str) -> None:
+        problem = f"; latest problem: {pending.last_problem}" if pending.last_problem else ""
+        if pending.maybe_applied or pending.awaiting is not None:
+            pending.fail(OutcomeUnknown(f"{why}, {pending.attempts} copies sent{problem}"))
+        else:
+            where = ""
+            if self.leader is None:
+                where = "; no leader is known; perhaps a majority of the members is unreachable"
+            elif self._leader_channel() is None:
+                where = f"; {self.leader}, the last known leader, is not connected"
+            elif self.session is None:
+                where = self._opening_problem
+            no_space = self._no_space and self._leader_channel() is not None
+            pending.fail((NoDiskSpace if no_space else NotDone)(f"{why}{where}{problem}"))
+
+    def _due(self, now: float) -> Iterable[Pending]:
+        """Take all due retries off the heap. Yields their commands, except those that are settled or have been sent again in the
+        meantime."""
+        while self._retries and self._retries[0][0] <= now:
+            pending = self._open.get(heapq.heappop(self._retries)[1])
+            if pending is not None and pending.awaiting is None:
+                yield pending
+
+    def _retry_refused(self, channel: Channel, now: float) -> None:
+        due = {pending.seq: pending for pending in self._due(now)}
+        if not due:
+            return
+        waiting = [due[seq] for seq in sorted(due)]
+        granted = self.budget.take(len(waiting), now)
+        for pending in waiting[granted:]:
+            heapq.heappush(self._retries, (now + self._rng.uniform(0, self._settings.resend_max_ms / 1000), pending.seq))
+        if granted:
+            self._send_again(channel, waiting[:granted], "after a refusal")
+
+    def _retry_unanswered(self, channel: Channel, now: float) -> None:
+        if channel.link.suspect(now):
+            return  # another copy would only wait behind the first one, until the node answers or the connection is closed
+        patience = self._settings.answer_ms / 1000
+        stale = [
+            pending
+            for pending in islice(self._open.values(), 256)
+            if pending.awaiting is channel and now - pending.sent_at > patience * (1 << min(pending.attempts - 1, 5))
+        ]
+        granted = self.budget.take(len(stale), now) if stale else 0
+        if granted:
+            self._send_again(channel, stale[:granted], "no answer")
+
+    def _probe(self, now: float) -> None:
+        """Look for a leader when none is known or connected, by sending one request to some node. Its refusal may name the
+        leader. The first call only starts a short wait: nodes announce every new leader, so a request is needed only if that
+        message is lost."""
+        ceiling = min(self._settings.resend_max_ms, 100 << min(self._probes, 8)) / 1000
+        self._probe_after = now + ceiling / 2 + self._rng.uniform(0, ceiling / 2)
+        self._probes += 1
+        channels = self._channels()
+        if self._probes < 2 or not channels or self.budget.take(1, now) == 0:
+            return
+        channel = channels[self._probes % len(channels)]
+        self._hints = 0
+        if self.session is None:
+            self._ask_for_session(channel)
+            return
+        for pending in self._open.values():
+            if pending.awaiting is None:
+                self._send_again(channel, [pending], "looking for a leader")
+                return

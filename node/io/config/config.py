@@ -1,0 +1,299 @@
+"""A node's configuration, as frozen dataclasses. `node.io.config.file` reads it from `config.toml`.
+
+These dataclasses define the keys of the file with their units, defaults and bounds. docs/reference/configuration.md describes
+every key; a test compares it with the dataclasses.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import ipaddress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+from consensus.bft.committee import Committee
+from consensus.hashing import SHA256
+from node.ranking.commands import FORMAT
+
+RAFT, BFT = "raft", "bft"
+PROTOCOLS: Final = (RAFT, BFT)
+"""The built-in protocols. Others are plugins, named `module:Class` (`node.io.config.plugins`)."""
+MACHINES: Final = ("ranking", "kv")
+"""The built-in state machines. Others are plugins, too."""
+EPOCH: Final = 1
+"""The number that identifies the committee (the members) of a BFT cluster. It is always the same, because the members cannot
+change."""
+
+
+class ConfigError(Exception):
+    """The configuration file `path` cannot be used. `problems` lists everything that is wrong with it, one sentence each."""
+
+    def __init__(self, path: Path | str, problems: list[str]) -> None:
+        self.path = path
+        self.problems = problems
+        count = "1 problem" if len(problems) == 1 else f"{len(problems)} problems"
+        super().__init__("\n".join([f"{path}: {count}", *(f"  - {problem}" for problem in problems)]))
+
+
+@dataclass(frozen=True, slots=True)
+class Address:
+    """A host name or IP address, and a port."""
+
+    host: str
+    port: int
+
+    def __str__(self) -> str:
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+    @property
+    def is_loopback(self) -> bool:
+        """Whether this is a loopback address, which only programs on the same machine can reach."""
+        if self.host == "localhost":
+            return True
+        try:
+            return ipaddress.ip_address(self.host).is_loopback
+        except ValueError:
+            return False
+
+
+def parse_address(text: str) -> Address:
+    """Parse `host:port`, `1.2.3.4:port` or `[IPv6 address]:port`. Raises ValueError, whose text says what is wrong and shows the
+    right form."""
+    host, colon, port = text.rpartition(":")
+    hint = 'write "host:port", for example "127.0.0.1:7101" or "[::1]:7101"'
+    if not colon or not host:
+        raise ValueError(f"{text!r} is not an address; {hint}")
+    if not (port.isascii() and port.isdigit() and 1 <= int(port) <= 65535):
+        raise ValueError(f"{text!r} has port {port!r}; a port is a number from 1 to 65535")
+    if host.startswith("[") and host.endswith("]"):
+        host = host[1:-1]
+        try:
+            ipaddress.IPv6Address(host)
+        except ValueError:
+            raise ValueError(f"{text!r}: {host!r} is not an IPv6 address; {hint}") from None
+    elif ":" in host:
+        raise ValueError(f"{text!r}: an IPv6 address must be in brackets; {hint}")
+    elif not all(len(part) < 64 and part.replace("-", "").replace("_", "").isalnum() for part in host.split(".")):
+        raise ValueError(f"{text!r}: {host!r} is not a host name; {hint}")
+    elif host.replace(".", "").isdigit():
+        try:
+            ipaddress.IPv4Address(host)
+        except ValueError:
+            raise ValueError(f"{text!r}: {host!r} is not an IPv4 address; {hint}") from None
+    return Address(host, int(port))
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """A member of the cluster: its id, its power domain, and the address where this node (or client) reaches it."""
+
+    id: str
+    domain: str
+    address: Address
+    key: bytes = b""
+    """With `protocol = "bft"`: the public Ed25519 key of the member, 32 bytes."""
+
+
+@dataclass(frozen=True, slots=True)
+class TlsFiles:
+    """Paths of the authority's certificate, of this process's own certificate, and of its key."""
+
+    ca: Path
+    certificate: Path
+    key: Path
+
+
+@dataclass(frozen=True, slots=True)
+class CommitteeConfig:
+    """The [committee] section; only with `protocol = "bft"`."""
+
+    stop: int
+    """Number of faulty members to tolerate, crashed and Byzantine ones together."""
+    lie: int
+    """How many of these may be Byzantine."""
+    key: Path
+    """This node's private Ed25519 key."""
+
+
+def _bounded(default: int, low: int, high: int) -> Any:
+    """Returns a dataclass field for a number from `low` to `high`. `config_file` checks the bounds."""
+    return dataclasses.field(default=default, metadata={"low": low, "high": high})
+
+
+@dataclass(frozen=True, slots=True)
+class Timing:
+    """The [timing] section."""
+
+    heartbeat_ms: int = _bounded(50, 1, 60_000)
+    """Interval between a leader's heartbeats."""
+    election_ms: int = _bounded(120, 3, 600_000)
+    """Lowest election timeout. The actual one is drawn from [election_ms, 2 * election_ms)."""
+    barrier_ms: int = _bounded(250, 1, 60_000)
+    """How often a node asks how far the log is committed (a read barrier), to know how old its own state is."""
+    fresh_ms: int = _bounded(1000, 1, 3_600_000)
+    """Answers are marked as fresh if the last read barrier is younger than this, else as stale."""
+    digest_ms: int = _bounded(1000, 10, 3_600_000)
+    """How often the nodes compare hashes of their replicated state."""
+    session_ttl_s: int = _bounded(600, 1, 31_536_000)
+    """With Raft, a client's session expires after this time without a request."""
+    settle_s: int = _bounded(10, 0, 86_400)
+    """A Raft leader hands over to a member with a higher priority after that member has been available for this long."""
+    round_ms: int = _bounded(300, 10, 600_000)
+    """How long the leader of a BFT round may take while commands wait to be ordered."""
+    idle_ms: int = _bounded(150, 1, 600_000)
+    """How long a BFT leader without commands waits before it proposes an empty block."""
+
+
+@dataclass(frozen=True, slots=True)
+class Limits:
+    """The [limits] section."""
+
+    max_command_bytes: int = _bounded(65_536, 1, 4 << 20)
+    max_inflight_bytes: int = _bounded(64 << 20, 1 << 16, 16 << 30)
+    """Maximum number of bytes of commands that were accepted and are not committed yet."""
+    max_sessions: int = _bounded(4096, 1, 1_000_000)
+    max_result_bytes: int = _bounded(256 << 20, 1 << 20, 1 << 40)
+    """Memory for the results that sessions remember, so that a repeated command gets its first result."""
+    max_state_bytes: int = _bounded(1 << 30, 1 << 20, 1 << 40)
+    """Memory for the state machine."""
+    revision: int = _bounded(1, 1, 1 << 30)
+    """Version number of `max_sessions`, `max_result_bytes` and `max_state_bytes`, which apply to the whole cluster. Increase it
+    whenever you change one of them."""
+    max_clients: int = _bounded(512, 1, 100_000)
+    """Maximum number of client connections to this node."""
+    queries_in_queue: int = _bounded(512, 1, 1_000_000)
+    """Maximum number of queries that may wait to be answered. In addition, the same number may wait for a read barrier (see
+    `Timing.barrier_ms`)."""
+    connection_bytes: int = _bounded(128 << 20, 16 << 20, 1 << 40)
+    """Memory for connections to peers and clients: queues, incomplete frames, waiting requests."""
+
+
+@dataclass(frozen=True, slots=True)
+class Storage:
+    """The [storage] section."""
+
+    snapshot_bytes: int = _bounded(32 << 20, 1 << 16, 1 << 40)
+    """A new snapshot is taken when the journal has grown by this many bytes since the last one."""
+    archive: bool = False
+    """Whether old files (segments) of the journal are kept instead of deleted."""
+    platter: Path | None = None
+    """Folder in which the node records which data is durable, for simulated power cuts (`node.io.disk.durability_marks`). Without
+    it, nothing is recorded."""
+    reserve_bytes: int = _bounded(16 << 20, 0, 1 << 40)
+    """Disk space that the journal reserves in advance, so that a node with a full disk can still vote."""
+    commit_domains: int = _bounded(1, 1, 25)
+    """With Raft: a write is acknowledged only when it is on disks in at least this many power domains."""
+    hash: str = SHA256
+    """The hash function for new log entries (`consensus.hashing`). The default is that of clusters that were made before there
+    was a choice."""
+
+
+@dataclass(frozen=True, slots=True)
+class Serving:
+    """The [serving] section."""
+
+    model_us: int = _bounded(0, 0, 10_000_000)
+    """For drills: every query occupies the model for this long, so that nodes have the same capacity on every machine."""
+    cold_ms: int = _bounded(0, 0, 3_600_000)
+    """For drills: for this long after a start, queries take four times `model_us`."""
+    refuse_late: bool = True
+    """Whether queries are refused when their time limit has passed."""
+    cheaper: bool = True
+    """Whether rank requests that have waited for half of their time limit are answered with popular items."""
+
+
+@dataclass(frozen=True, slots=True)
+class Log:
+    """The [log] section."""
+
+    level: str = "info"
+    file: Path | None = None
+    """The log file. Without it, the node logs to standard error."""
+
+
+@dataclass(frozen=True, slots=True)
+class NodeConfig:
+    """The configuration of a node. In the file, paths are relative to the folder of the file. Here they include that folder."""
+
+    cluster: str
+    """The cluster's id; see `certificates.CLUSTER_FORM`."""
+    node: str
+    """This node's name."""
+    listen: Address
+    """Address for connections from other nodes and from clients."""
+    data: Path
+    """Folder of the journal and the snapshots."""
+    tls: TlsFiles
+    members: tuple[Member, ...]
+    http: Address | None = None
+    """Address of the HTTP server; None if this node has none."""
+    http_tls: TlsFiles | None = None
+    """Certificates of the HTTP server. Without them, it speaks plain HTTP."""
+    battery: Path | None = None
+    """A file that exists while this node runs on battery power. The program that monitors the power supply creates and removes
+    it."""
+    priority: int = 1
+    """This node's priority as a leader (Raft)."""
+    witness: bool = False
+    """Whether this node is a witness (Raft): it votes and stores the log, but does not apply it."""
+    http_names: tuple[str, ...] = ()
+    """Host names that HTTP requests may use for this node, besides the host in `http` and loopback names (see
+    `node.io.http.origin`)."""
+    founders: tuple[str, ...] = ()
+    """The members with which the cluster began (Raft), in the text form of `consensus.raft.membership`. By default, all
+    `members`. Never change this setting: later changes of the members are in the log."""
+    operator: str = "default"
+    """Name of the client certificate that may change the members of the cluster."""
+    source: Path | None = field(default=None, compare=False)
+    """The file from which this configuration was read."""
+    protocol: str = RAFT
+    machine: str = "ranking"
+    committee: CommitteeConfig | None = None
+    """Set if and only if `protocol` is "bft"."""
+    timing: Timing = Timing()
+    limits: Limits = Limits()
+    storage: Storage = Storage()
+    serving: Serving = Serving()
+    log: Log = Log()
+
+    @property
+    def me(self) -> Member:
+        """This node's own entry among the members."""
+        return next(member for member in self.members if member.id == self.node)
+
+    @property
+    def peers(self) -> tuple[Member, ...]:
+        """All members but this node."""
+        return tuple(member for member in self.members if member.id != self.node)
+
+    def agreed(self) -> list[str]:
+        """Returns the settings that must be the same on all members, as `key=value`. Limits of the replicated state are included
+        only with BFT. With Raft, the leader writes the limits into the log; with BFT, no single node may do so."""
+        same: dict[str, Any] = {"protocol": self.protocol, "machine": self.machine}
+        if self.machine == "ranking":
+            same["machine.format"] = FORMAT
+        if self.committee is not None:
+            limits = self.limits
+            same |= {"committee.stop": self.committee.stop, "committee.lie": self.committee.lie}
+            same |= {
+                f"limits.{key}": getattr(limits, key)
+                for key in ("max_command_bytes", "max_sessions", "max_result_bytes", "max_state_bytes")
+            }
+            same["storage.snapshot_bytes"] = self.storage.snapshot_bytes
+        if self.storage.commit_domains > 1:
+            same["storage.commit_domains"] = self.storage.commit_domains
+        if self.storage.hash != SHA256:
+            same["storage.hash"] = self.storage.hash
+        if any(" " in founder for founder in self.founders):  # a space: this founder has several votes
+            same["founders"] = ", ".join(self.founders)
+        return [f"{key}={value}" for key, value in same.items()]
+
+    def bft_committee(self) -> Committee:
+        """Returns the members of a BFT cluster, with the fault tolerance and the quorum. Raises CommitteeError if the committee
+        is not safe with these numbers, and ValueError if the protocol is not BFT."""
+        if self.committee is None:
+            raise ValueError(f"protocol {self.protocol} has no committee")
+        # Sorted, because a member's number must be the same on all nodes, but their files may list the members in any order.
+        names = tuple(sorted(member.id for member in self.members))
+        return Committee(self.cluster, EPOCH, names, self.committee.stop, self.committee.lie)

@@ -1,0 +1,246 @@
+"""Loads protocols and state machines that are not part of this project. Configuration files and command lines name them as
+`module:name`. Loading one runs its code.
+
+Nodes, drills and the simulator (`sim.virtual.subjects`) all accept such a name. So the same plugin runs on real processes and in
+simulations.
+"""
+
+from __future__ import annotations
+
+import importlib
+import inspect
+import os
+import sys
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from random import Random
+from typing import Any, Final
+
+from consensus import wire
+from consensus.core import Core, NodeId
+from node.machine import Machine
+
+_FIRST_KIND: Final = 100
+"""The messages of plugin protocols have kinds (type numbers) from here on (`consensus.wire`)."""
+PATH_VARIABLE: Final = "RIDETHROUGH_PLUGIN_PATH"
+"""Environment variable with more folders to search for plugins, after Python's own. `LocalCluster` sets it for its nodes."""
+
+
+class PluginError(ValueError):
+    """A plugin cannot be used. The text says which one, and why."""
+
+
+def majority_of(nodes: int) -> int:
+    return nodes // 2 + 1
+
+
+def minority_of(nodes: int) -> int:
+    """Returns how many nodes a majority protocol can lose permanently."""
+    return (nodes - 1) // 2
+
+
+@dataclass(slots=True, frozen=True)
+class ProtocolDescription:
+    """A protocol: how to create its core (`consensus.core.Core`) on a node, and which nodes it needs for progress."""
+
+    name: str
+    make: Callable[[NodeId, Sequence[NodeId], Random], Core]
+    """(node, members, random numbers) -> the core of that node."""
+    vital: int = 0
+    """How many members are always needed for progress and must keep their disks. They are the first ones that `in_order` returns.
+    0 for most protocols."""
+    quorum: Callable[[int], int] = majority_of
+    """Number of nodes -> how many must be healthy and connected for progress."""
+    budget: Callable[[int], int] = minority_of
+    """Number of nodes -> how many may be lost permanently, including Byzantine ones."""
+
+    def stopped_without(self, members: Sequence[NodeId], missing: Collection[NodeId]) -> str:
+        """Returns why the protocol stops while the nodes `missing` are down, or an empty string if it continues."""
+        vital = [name for name in in_order(members)[: self.vital] if name in missing]
+        if vital:
+            return f"the protocol needs {', '.join(vital)}"
+        left, quorum = len(members) - len(missing), self.quorum(len(members))
+        return f"the protocol needs {quorum} of {len(members)} nodes, and {left} are left" if left < quorum else ""
+
+
+@dataclass(slots=True, frozen=True)
+class MachineDescription:
+    """A replicated state machine: how to create it."""
+
+    name: str
+    make: Callable[[], Machine]
+
+
+def is_plugin(name: str) -> bool:
+    """Whether the name of a protocol or state machine means a plugin, not a built-in one."""
+    return ":" in name
+
+
+def in_order(members: Sequence[NodeId]) -> list[NodeId]:
+    """Returns the members in the order in which a plugin protocol gets them on every node: n2 comes before n10. The configuration
+    files may list them in any order."""
+    return sorted(members, key=lambda name: (len(name), name))
+
+
+def message_kinds(protocol: str) -> frozenset[int]:
+    """Returns the kinds of the messages that plugins have registered. Empty if the protocol called `protocol` is built in."""
+    return frozenset(kind for kind in wire.kinds() if kind >= _FIRST_KIND) if is_plugin(protocol) else frozenset()
+
+
+def protocol(spec: str) -> ProtocolDescription:
+    """Returns a description of the protocol `module:name`. The object of that name must be a `ProtocolDescription`, or a class or
+    function that returns a core when it is called with (node, members, rng). The class may have the attributes `vital`, `quorum`
+    and `budget` of `ProtocolDescription`. Raises PluginError."""
+    found = load(spec, "protocol", "raft")
+    if isinstance(found, ProtocolDescription):
+        return found
+    if not callable(found):
+        raise PluginError(
+            f"protocol {spec!r} must be a class or function that is called with (node, members, rng) and returns a "
+            f"consensus.core.Core, but it is a {type(found).__name__}"
+        )
+
+    def make(node: NodeId, members: Sequence[NodeId], rng: Random) -> Core:
+        try:
+            core: Core = found(node, members, rng)
+        except TypeError as error:
+            raise PluginError(f"protocol {spec!r} cannot be made with (node, members, rng): {error}") from error
+        _require_methods(core, Core, "consensus.core.Core", f"protocol {spec!r}")
+        return core
+
+    usual = ProtocolDescription(spec, make)
+    needs = {name: getattr(found, name, getattr(usual, name)) for name in ("vital", "quorum", "budget")}
+    return ProtocolDescription(spec, make, **needs)
+
+
+def check_protocol(spec: str, members: Sequence[NodeId]) -> None:
+    """Load a protocol, create a core, and ask what a cluster of these members needs. Raises PluginError if that fails."""
+    found = protocol(spec)
+    try:
+        found.make(in_order(members)[0], in_order(members), Random(0))
+        found.stopped_without(members, ())
+    except PluginError:
+        raise
+    except Exception as error:
+        raise PluginError(f"protocol {spec!r} fails with {len(members)} members: {type(error).__name__}: {error}") from error
+
+
+def machine(spec: str) -> MachineDescription:
+    """Returns a description of the state machine `module:name`. The object of that name must be a `MachineDescription`, or a
+    class or function that returns a machine when it is called without arguments. Raises PluginError."""
+    found = load(spec, "machine", "kv")
+    if isinstance(found, MachineDescription):
+        return found
+
+    def make() -> Machine:
+        try:
+            made: Machine = found()
+        except TypeError as error:
+            raise PluginError(f"machine {spec!r} cannot be made without arguments: {error}") from error
+        _require_methods(made, Machine, "node.machine.Machine", f"machine {spec!r}")
+        return made
+
+    return MachineDescription(spec, make)
+
+
+def workload(spec: str) -> Callable[[str, Random], Any]:
+    """Returns the function `workload` of a state machine: (client, random numbers) -> what that client sends in a test, see
+    `sim.virtual.subjects.Workload`. Nodes do not need it. Raises PluginError if the machine has none."""
+    named = load(spec, "machine", "kv")
+    found = getattr(named.make() if isinstance(named, MachineDescription) else named, "workload", None)
+    if not callable(found):
+        raise PluginError(
+            f"{spec}: to be tested, a machine needs `workload(client: str, rng: Random)`, which returns an object with "
+            "`command(session, seq)`, `query()` and `sizes(variant)`"
+        )
+    made: Callable[[str, Random], Any] = found
+    return made
+
+
+def check_machine(spec: str) -> None:
+    """Load a state machine and create it once. Raises PluginError if that fails."""
+    try:
+        machine(spec).make()
+    except PluginError:
+        raise
+    except Exception as error:
+        raise PluginError(f"machine {spec!r} cannot be made: {type(error).__name__}: {error}") from error
+
+
+def problems(protocol: str, machine: str, members: Sequence[NodeId]) -> dict[str, str]:
+    """Check the protocol and the state machine if they are plugins. Returns error messages under the keys `protocol` and
+    `machine`. A key is missing if there is no problem."""
+    found = {}
+    try:
+        if is_plugin(protocol):
+            check_protocol(protocol, members)
+    except PluginError as error:
+        found["protocol"] = str(error)
+    try:
+        if is_plugin(machine):
+            check_machine(machine)
+    except PluginError as error:
+        found["machine"] = str(error)
+    return found
+
+
+def _require_methods(made: object, interface: type, name: str, what: str) -> None:
+    """Raises PluginError if `made` lacks methods of the interface called `name`. `what`: the beginning of the error text."""
+    wanted = [key for key, value in vars(interface).items() if inspect.isfunction(value) and not key.startswith("_")]
+    missing = [key for key in wanted if not callable(getattr(made, key, None))]
+    if missing:
+        raise PluginError(f"{what} does not implement {name}; it has no method {', '.join(missing)}")
+
+
+def import_module(module: str, what: str) -> Any:
+    """Import and return a module that the user has named. `what`: the beginning of error texts. Raises PluginError if the import
+    raises any exception."""
+    if not all(part.isidentifier() for part in module.split(".")):
+        raise PluginError(f"{what}: {module!r} is not the name of a module")
+    try:
+        return importlib.import_module(module)
+    except ModuleNotFoundError as error:
+        found = not f"{module}.".startswith(f"{error.name}.")  # True: the missing module is one that `module` imports
+        hint = "" if found else f"; modules are searched where Python searches, and in the current folder ({os.getcwd()})"
+        raise PluginError(f"{what}: cannot import {module}: {error}{hint}") from None
+    except ImportError as error:
+        raise PluginError(f"{what}: cannot import {module}: {error}") from None
+    except (Exception, SystemExit) as error:
+        raise PluginError(f"{what}: cannot import {module}, it raised {type(error).__name__}: {error}") from error
+
+
+def search_current_folder() -> None:
+    """Let Python find modules in the current folder, after all other places."""
+    _search(os.getcwd())
+
+
+def _search(here: str) -> None:
+    project = str(Path(__file__).parents[3])
+    if here in sys.path:
+        return
+    # An editable installation is not on the path, but searched after it. So a user's `sim.py` would come first.
+    if project not in sys.path and any(Path(here, name).exists() for name in ("sim.py", "sim/__init__.py")):
+        sys.path.append(project)
+    sys.path.append(here)
+
+
+def more_folders() -> list[str]:
+    """Returns the folders in `PATH_VARIABLE`."""
+    return [folder for folder in os.environ.get(PATH_VARIABLE, "").split(os.pathsep) if folder]
+
+
+def load(spec: str, what: str, builtin: str = "") -> Any:
+    """Returns the object named by `module:name`. The module may also be in the current folder. `what`, `builtin`: the kind of
+    object and a built-in name, for error texts. Raises PluginError."""
+    module, colon, name = spec.partition(":")
+    also = f"{builtin!r} or " if builtin else ""
+    if not colon or not name:
+        raise PluginError(f"no {what} {spec!r}: give {also}module:Class (for example examples.counter:Counter)")
+    for folder in (*more_folders(), os.getcwd()):
+        _search(folder)
+    found = import_module(module, f"{what} {spec!r}")
+    if not hasattr(found, name):
+        there = [key for key, value in vars(found).items() if inspect.isclass(value) and value.__module__ == module]
+        raise PluginError(f"{what} {spec!r}: {module} has no {name!r}; it has {', '.join(there) or 'no classes'}")
+    return getattr(found, name)

@@ -1,0 +1,406 @@
+"""Connections of a node's HTTP server: accept them, read requests, send responses, close them.
+
+Even an overloaded node accepts connections and reads their requests immediately, because it must see which requests are health
+checks. `http_slots` and `rank_overload` then decide which requests are handled. `http_accept` refuses new connections when more
+arrive than the node can accept.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import time
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import Final, Protocol
+
+import structlog
+import trio
+
+from node.io.config.config import Address, ConfigError, TlsFiles
+from node.io.http.accept import BACKLOG, Acceptor, Burst
+from node.io.http.calls import RETRY_AFTER, HttpError, Limits, Request
+from node.io.http.connection import Connection, Disconnected, has_disconnected
+from node.io.http.idle import IdleWatch
+from node.io.http.wire import Head, Response, WireError
+from node.io.logs import RateLimitedLog
+from node.io.security.certificates import Identity
+from node.io.security.credentials import Credentials
+from node.io.security.tls import HandshakeError, handshake, peer_identity
+
+MOST_AT_ONCE: Final = 32
+"""Number of new connections set up in a row before other tasks, such as requests in progress, may run."""
+MOST_UNUSED: Final = 32
+"""Maximum number of connections whose client has not sent anything yet. Without this limit, thousands of clients could connect
+faster than the node can read their requests. All of them would time out and connect again. For the pools of
+clients, a `Burst` may exceed this limit, up to half of all connections."""
+UNUSED_S: Final = 0.25
+"""When `MOST_UNUSED` is reached, the oldest of these connections is closed to make room for another, if it is at least this
+old."""
+NO_ROOM_S: Final = 0.005
+"""When the limit on connections is reached, new connections wait for this long before the node refuses further ones."""
+
+log = structlog.get_logger()
+
+Answer = Callable[[Request], Awaitable[Response]]
+"""Returns the response to a request. Raises nothing but trio.Cancelled."""
+
+OverloadResponse = Callable[[Head, bytes, float, str], bytes]
+"""Called with a request's head, its body, and the seconds that it waited in the kernel before it was read. If the node is too
+busy to handle the request, returns a complete response: popular items, or a refusal. Otherwise returns b"". It must be fast,
+because an overloaded node answers most requests in this way. The connection stays open, because a new one would take longer than
+the response."""
+
+
+class Service(Protocol):
+    """What the connections need to know about the program that answers their requests."""
+
+    limits: Limits
+    connections: int
+    """Number of open connections. Set by `HttpServer`."""
+
+    @property
+    def cluster(self) -> str:
+        """With TLS, only client certificates of this cluster are accepted."""
+
+
+class HttpServer:
+    """The listening sockets of an HTTP server, such as a node's, and their connections."""
+
+    def __init__(
+        self,
+        state: Service,
+        answer: Answer,
+        overload_response: OverloadResponse,
+        address: Address,
+        tls: Credentials | TlsFiles | None,
+        listeners: Sequence[trio.SocketListener] = (),
+    ) -> None:
+        """`answer` returns the response to a request. `overload_response` is called before it; see `OverloadResponse`.
+        `listeners`: sockets already bound to `address`, which this object takes over. Without them, `run` binds the address.
+
+        Raises ConfigError for plain HTTP on an address that other machines can reach, and CertificateError for unusable
+        certificate files."""
+        if tls is None and not address.is_loopback:
+            raise ConfigError("http", [_plain_http_refused(str(address))])
+        self._tls = Credentials(tls, protocols=["http/1.1"]) if isinstance(tls, TlsFiles) else tls
+        self._state = state
+        self._answer = answer
+        self._overload_response = overload_response
+        self._address = address
+        self._listeners = list(listeners)
+        self._limits = state.limits
+        self._open: dict[Connection, None] = {}
+        self._idle: OrderedDict[Connection, None] = OrderedDict()
+        """Connections on which the server waits for the client to send a request or read a response. The longest wait comes
+        first."""
+        self._unused: OrderedDict[Connection, None] = OrderedDict()
+        """Connections whose client has not sent anything yet, oldest first."""
+        self._burst = Burst(self._limits.burst)
+        self._arriving: dict[trio.CancelScope, int] = {}
+        """The bodies that are still being received, oldest first: cancel scope -> bytes reserved for the body. Cancelling the
+        scope drops the body, and its client gets an error response."""
+        self._stopping = False
+        self._nursery: trio.Nursery | None = None
+        self._idle_watch = IdleWatch(self._on_data)
+        self._rate_limited = RateLimitedLog(trio.current_time)
+
+    async def run(self, task_status: trio.TaskStatus[Address], background: Iterable[Callable[[], Awaitable[None]]] = ()) -> None:
+        """Serve until cancelled, and run the tasks `background` meanwhile. Reports the bound address through `task_status`.
+        Raises OSError if the server cannot listen."""
+        listeners = await self._listen()
+        port = listeners[0].socket.getsockname()[1]
+        try:
+            async with trio.open_nursery() as nursery:
+                self._nursery = nursery
+                try:
+                    nursery.start_soon(self._close_silent_connections)
+                    nursery.start_soon(self._idle_watch.run)
+                    for task in background:
+                        nursery.start_soon(task)
+                    if self._tls is not None:
+                        nursery.start_soon(self._tls.watch)
+                    for listener in listeners:
+                        nursery.start_soon(self._accept, listener)
+                    task_status.started(Address(self._address.host, port))
+                    await trio.sleep_forever()
+                finally:
+                    self._stopping = True
+                    end = trio.current_time() + self._limits.drain_s
+                    for connection in self._open:
+                        connection.scope.deadline = end
+                    for connection in list(self._idle):
+                        if not connection.owes_response:
+                            self._close_idle(connection)
+        finally:
+            self._idle_watch.close()
+
+    async def _listen(self) -> list[trio.SocketListener]:
+        address = self._address
+        try:
+            listeners = self._listeners or await trio.open_tcp_listeners(address.port, host=address.host, backlog=BACKLOG)
+        except OSError as error:
+            reason = (error.strerror or str(error)).lower()
+            raise OSError(
+                error.errno,
+                f"cannot listen on {address} (http): {reason}. Is another node running with this configuration?"
+                " Choose another port if not",
+            ) from None
+        # A host name can resolve to any address, so check the address that was actually bound.
+        bound = [Address(*listener.socket.getsockname()[:2]) for listener in listeners]
+        public = [place for place in bound if not place.is_loopback]
+        if self._tls is None and public:
+            for listener in listeners:
+                listener.socket.close()
+            raise ConfigError("http", [_plain_http_refused(f"{address} ({public[0]})")])
+        return listeners
+
+    # ------------------------------------------------------------------------------------------- connections
+
+    async def _accept(self, listener: trio.SocketListener) -> None:
+        """Accept connections until cancelled. While the limit on open connections is reached, the kernel refuses new ones."""
+        async with listener:
+            with Acceptor(listener.socket, self._limits.new_connections, self._limits.burst) as acceptor:
+                while True:
+                    new = await acceptor.accept()
+                    try:
+                        while new:
+                            if not self._has_room():
+                                await trio.sleep(NO_ROOM_S)
+                                while not self._has_room():
+                                    acceptor.stop_listening()
+                                    await trio.sleep(NO_ROOM_S)
+                            # Newest first: these clients have waited for the shortest time, so they will time out last.
+                            self._add(new.pop())
+                            if not len(new) % MOST_AT_ONCE:
+                                await trio.lowlevel.checkpoint()
+                    finally:
+                        for accepted in new:
+                            accepted.close()
+
+    def _has_room(self) -> bool:
+        """Whether another connection may be opened. If a limit is reached, tries to make room: it closes a connection whose
+        client has been silent for long. It never closes a new one, because its client must get time to send a request."""
+        if len(self._unused) >= MOST_UNUSED:
+            in_burst = len(self._unused) < self._limits.connections // 2 and self._burst.take(1)
+            if not in_burst and not self._close_if_silent(self._unused, UNUSED_S):
+                return False
+        return len(self._open) < self._limits.connections or self._close_if_silent(self._idle, self._limits.silent_s)
+
+    def _close_if_silent(self, connections: OrderedDict[Connection, None], silent_s: float) -> bool:
+        """Close the first connection if its client has been silent for `silent_s`. Returns whether it was closed."""
+        first = next(iter(connections), None)
+        if first is None or first.idle_since > time.monotonic() - silent_s:
+            return False
+        self._close_idle(first)
+        return True
+
+    def _add(self, accepted: socket.socket) -> None:
+        if has_disconnected(accepted):
+            accepted.close()
+            return
+        accepted.setblocking(False)
+        connection = Connection(accepted)
+        self._open[connection] = self._unused[connection] = None
+        self._state.connections = len(self._open)
+        self._start_idle_time(connection)
+        if self._tls is None:
+            self._on_data(connection)
+        else:
+            self._start_task(connection)
+
+    def _on_data(self, connection: Connection) -> None:
+        """Called for a new connection without TLS, and when data has arrived on a connection that has no task. Sends overload
+        responses directly. Starts a task for the first request that needs another response, or that is still incomplete."""
+        if not connection.receive_now():
+            self._close(connection)
+            return
+        if connection.has_more:
+            self._unused.pop(connection, None)
+        while connection.has_more:
+            request = connection.next_request()
+            response = b""
+            if request is not None and request[0].keep_alive:
+                with contextlib.suppress(Exception):  # then a task answers the request, and reports the error
+                    response = self._overload_response(*request, connection.waited_unread(), connection.caller)
+            if not response:
+                self._start_task(connection)
+                return
+            connection.skip_request()
+            if not connection.send_now(response):
+                self._close(connection)
+                return
+            connection.followed = connection.has_more
+        self._start_idle_time(connection)
+        self._idle_watch.add(connection)
+
+    def _start_task(self, connection: Connection) -> None:
+        connection.has_task = True
+        connection.scope = trio.CancelScope(shield=True)
+        assert self._nursery is not None
+        self._nursery.start_soon(self._serve, connection)
+
+    def _start_idle_time(self, connection: Connection) -> None:
+        """Start the client's time limit, `Limits.idle_s`, for reading a response and sending the next request."""
+        connection.idle_since = time.monotonic()
+        self._idle[connection] = None
+        self._idle.move_to_end(connection)
+
+    def _close_idle(self, connection: Connection) -> None:
+        """Close a connection on which the server waits for the client."""
+        self._idle.pop(connection, None)
+        self._unused.pop(connection, None)  # now, because a cancelled task ends later; only then does it call `_close`
+        if connection.has_task:
+            connection.scope.cancel()
+        else:
+            self._close(connection)
+
+    def _close(self, connection: Connection) -> None:
+        self._idle_watch.remove(connection)
+        connection.socket.close()
+        self._idle.pop(connection, None)
+        self._unused.pop(connection, None)
+        del self._open[connection]
+        self._state.connections = len(self._open)
+
+    async def _close_silent_connections(self) -> None:
+        """Close connections whose client has been silent for `Limits.idle_s`."""
+        while True:
+            await trio.sleep(self._limits.idle_s / 10)
+            late = time.monotonic() - self._limits.idle_s
+            while self._idle and (longest := next(iter(self._idle))).idle_since < late:
+                self._close_idle(longest)
+
+    async def _serve(self, connection: Connection) -> None:
+        """The task of a connection: does the TLS handshake, if any, and answers requests. At the end, closes the connection or
+        gives it to `IdleWatch`, which waits for the next request."""
+        keep_open = False
+        try:
+            with connection.scope:
+                if self._tls is None or connection.tls is not None or await self._do_handshake(connection, self._tls):
+                    keep_open = await self._answer_requests(connection)
+        except (Disconnected, OSError, trio.BrokenResourceError, trio.ClosedResourceError):
+            pass  # the client has disconnected
+        except Exception:
+            # A bug in handling one connection must not affect the others.
+            log.exception("http_connection_failed")
+        connection.has_task = False
+        # `scope` may have been cancelled, to close the connection, after its last response was sent.
+        if keep_open and not self._stopping and not connection.scope.cancel_called:
+            self._idle_watch.add(connection)
+        else:
+            self._close(connection)
+
+    async def _do_handshake(self, connection: Connection, tls: Credentials) -> bool:
+        """Do the TLS handshake and check the client's certificate. Returns whether the client is accepted."""
+        stream = trio.SocketStream(trio.socket.from_stdlib_socket(connection.socket))
+        try:
+            connection.tls = await handshake(stream, tls.server, server_side=True)
+            identity = peer_identity(connection.tls)
+            reason = self._refusal(identity)
+            if not reason:
+                tls.admit(connection.tls)
+        except HandshakeError as error:
+            reason = str(error)
+        if not reason:
+            connection.caller = identity.owner
+            self._unused.pop(connection, None)
+            return True
+        self._rate_limited(log.info, "http_connection_refused", reason, reason=reason)
+        if connection.tls is not None:
+            await connection.send(HttpError(403, reason, "wrong_certificate").response().render(keep_alive=False))
+            await connection.linger()
+        return False
+
+    def _refusal(self, identity: Identity) -> str:
+        """Returns why a client with this certificate is refused, or an empty string if it is accepted. The signature of the
+        certificate has been checked before."""
+        cluster = self._state.cluster
+        if identity.cluster != cluster:
+            return f"the certificate belongs to cluster {identity.cluster:.40}; this node belongs to {cluster}"
+        if identity.role != "client":
+            return (
+                f"this is the certificate of a {identity.role}; HTTP needs one of a client "
+                "(ridethrough cluster certificates client)"
+            )
+        return ""
+
+    # ---------------------------------------------------------------------------------------------- requests
+
+    async def _answer_requests(self, connection: Connection) -> bool:
+        """Answer requests. Returns whether the connection stays open.
+
+        Over TLS, answers all requests of the connection. Over plain HTTP, returns when all requests that have arrived are
+        answered, because `IdleWatch` can wait for the next one."""
+        keep_alive = True
+        while keep_alive:
+            with_body = True
+            try:
+                head = await connection.read_head()
+                with_body = head.method != "HEAD"
+                body = connection.take_body(head)
+                if body is None:
+                    self._start_idle_time(connection)  # the time before this request does not count
+                    body = await self._wait_for_body(connection, head)
+                waited, unread, caller = connection.waited(), connection.waited_unread(), connection.caller
+                overload_response = self._overload_response(head, body, unread, caller) if head.keep_alive else b""
+                if overload_response:
+                    await self._reply(connection, overload_response)
+                else:
+                    self._idle.pop(connection, None)
+                    connection.owes_response = True
+                    request = Request(head, body, connection.caller, waited, connection.has_disconnected)
+                    response = await self._answer(request)
+                    keep_alive = head.keep_alive and not self._stopping
+            except WireError as error:
+                headers = RETRY_AFTER if error.status == 503 else None
+                response = HttpError(error.status, str(error), error.code, headers=headers).response()
+                keep_alive, overload_response = False, b""
+            if not overload_response:
+                if connection.has_disconnected():
+                    return False
+                await self._reply(connection, response.render(keep_alive=keep_alive, with_body=with_body))
+            if keep_alive and self._tls is None and not connection.has_more:
+                return True
+        await connection.linger()
+        return False
+
+    async def _reply(self, connection: Connection, data: bytes) -> None:
+        """Send a complete response. Raises OSError or trio.BrokenResourceError if the client has disconnected."""
+        self._start_idle_time(connection)
+        await connection.send(data)
+        connection.owes_response = False
+        connection.followed = connection.has_more
+        if connection.has_more:
+            await trio.lowlevel.checkpoint()  # let other connections have their turn
+
+    async def _wait_for_body(self, connection: Connection, head: Head) -> bytes:
+        """Receive a body that has not arrived completely, and return it. Until then, the request has no slot (`http_slots`), and
+        its connection may be closed to make room for another. If all bodies being received exceed `Limits.arriving_bytes`
+        together, the oldest is dropped, so that slow senders cannot block others.
+
+        Raises WireError if the body is malformed, too long, too slow or dropped, and Disconnected if the client has closed the
+        connection."""
+        limits, arriving = self._limits, self._arriving
+        size = min(head.length, limits.body_bytes) if head.length >= 0 else limits.body_bytes
+        while arriving and sum(arriving.values()) + size > limits.arriving_bytes:
+            oldest = next(iter(arriving))
+            del arriving[oldest]
+            oldest.cancel()
+        with trio.move_on_after(limits.body_s) as scope:
+            arriving[scope] = size
+            try:
+                return await connection.read_body(head, limits.body_bytes)
+            finally:
+                was_dropped = arriving.pop(scope, None) is None
+        if was_dropped:
+            text = "this node is receiving too many long requests; try again later, or another node"
+            raise WireError(503, text, "busy")
+        raise WireError(408, f"the body did not arrive within {limits.body_s:g} s", "too_slow")
+
+
+def _plain_http_refused(where: str) -> str:
+    return (
+        f"{where} is not loopback, so plain HTTP is refused; use 127.0.0.1, or add [http_tls] with ca, certificate and"
+        " key (client certificates are then required)"
+    )

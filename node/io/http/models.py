@@ -1,0 +1,159 @@
+"""What a node says about its models: metadata, readiness, configuration, statistics. The pages are those of the Open Inference
+Protocol v2 and of its extensions in Triton, whose clients use them."""
+
+from __future__ import annotations
+
+import importlib.metadata
+from dataclasses import dataclass
+from typing import Any, Final
+
+from node.io.http import infer as http_infer
+from node.io.http import test_model as http_test_model
+from node.io.http.calls import Call, Handler, HttpError, json_response, status_of
+from node.io.http.infer import model_statistics, require_version, unknown_model
+from node.io.http.wire import Response
+from node.ranking.commands import SERVING
+
+OPENAPI: Final = "application/vnd.oai.openapi+json;version=3.1"
+"""Media type of the document that describes the whole API (`http_openapi`)."""
+_EXTENSIONS: Final = ["binary_tensor_data", "model_configuration", "parameters", "statistics"]
+
+
+@dataclass(frozen=True, slots=True)
+class Model:
+    """The description of a model."""
+
+    platform: str
+    inputs: list[dict[str, Any]]
+    """Names, datatypes and shapes of the input tensors."""
+    outputs: list[dict[str, Any]]
+
+
+def _tensor(name: str, datatype: str, *shape: int) -> dict[str, Any]:
+    return {"name": name, "datatype": datatype, "shape": list(shape)}
+
+
+MODELS: Final = {
+    http_infer.NAME: Model(
+        "ridethrough_fism",
+        [_tensor("user", "INT64", -1), {**_tensor("candidates", "INT64", -1), "optional": True}],
+        [
+            _tensor(name, datatype, *([-1, -1] if name in ("items", "scores") else [-1]))
+            for name, datatype in http_infer.OUTPUTS.items()
+        ],
+    ),
+    http_test_model.NAME: Model(
+        "ridethrough_test",
+        [_tensor(name, "INT32", 1, http_test_model.SIZE) for name in http_test_model.INPUTS],
+        [_tensor(name, "INT32", 1, http_test_model.SIZE) for name in http_test_model.OUTPUTS],
+    ),
+}
+"""The models of a node, by name."""
+
+
+def own_version() -> str:
+    """Returns the version of this package."""
+    try:
+        return importlib.metadata.version("ridethrough")
+    except importlib.metadata.PackageNotFoundError:
+        return "0+checkout"
+
+
+async def server_metadata(call: Call) -> Response:
+    """GET /v2: name and version of the server."""
+    backend = call.backend
+    where = {"node": backend.node, "cluster": backend.cluster, "domain": backend.domain}
+    extensions = _EXTENSIONS if backend.machine == "ranking" else []
+    return json_response({"name": "ridethrough", "version": own_version(), "extensions": extensions, "parameters": where})
+
+
+async def _find(call: Call) -> tuple[str, Model, dict[str, Any]]:
+    """Returns the name and the description of the model that the path names, and the replica's statistics about it
+    (`model_statistics`). These are empty for the model for tests, which is not in the replica. Raises HttpError 404 if there is
+    no such model or version, and 503 if the replica does not answer."""
+    name = call.path["name"]
+    if name not in MODELS:
+        raise unknown_model(name)
+    if name == http_test_model.NAME:
+        http_test_model.check_version(call)
+        return name, MODELS[name], {}
+    return name, MODELS[name], await require_version(call, call.path.get("version", SERVING))
+
+
+async def _model(call: Call) -> Response:
+    name, model, stats = await _find(call)
+    parameters = {key: stats[key] for key in ("users", "items", "recorded", "learned", "frozen", "serving") if key in stats}
+    return json_response(
+        {
+            "name": name,
+            "versions": ["live", *stats["versions"]] if stats else [http_test_model.VERSION],
+            "platform": model.platform,
+            "inputs": model.inputs,
+            "outputs": model.outputs,
+            "parameters": parameters,
+        }
+    )
+
+
+async def _ready(call: Call) -> Response:
+    status = await status_of(call)
+    name = call.path["name"]
+    try:
+        await _find(call)
+    except HttpError as error:
+        if error.status != 503:
+            raise
+        error.extra |= {"name": name, "ready": False}
+        raise
+    return json_response({"name": name, "ready": True, "applied_index": status.get("applied_index")})
+
+
+async def _config(call: Call) -> Response:
+    """GET /v2/models/{name}/config: the model's tensors in the form of Triton's model configuration."""
+    name, model, _ = await _find(call)
+    parts = {
+        kind: [
+            {
+                "name": tensor["name"],
+                "data_type": "TYPE_STRING" if tensor["datatype"] == "BYTES" else f"TYPE_{tensor['datatype']}",
+                "dims": tensor["shape"],
+                "optional": tensor.get("optional", False),
+            }
+            for tensor in tensors
+        ]
+        for kind, tensors in (("input", model.inputs), ("output", model.outputs))
+    }
+    return json_response({"name": name, "platform": model.platform, "backend": "ridethrough", "max_batch_size": 0, **parts})
+
+
+async def _statistics(call: Call) -> Response:
+    """GET /v2/models/{name}/stats, and GET /v2/models/stats for all models."""
+    name = call.path.get("name")
+    if name is not None and name not in MODELS:
+        raise unknown_model(name)
+    shown = MODELS if name is None else [name]
+    counted = call.state.inferences
+    return json_response({"model_stats": [counted[model].to_json(model) for model in shown]})
+
+
+async def _index(call: Call) -> Response:
+    """POST /v2/repository/index: all models and versions. Each of them is always ready."""
+    stats = await model_statistics(call)
+    versions = {http_infer.NAME: ["live", *stats["versions"]], http_test_model.NAME: [http_test_model.VERSION]}
+    entries = [{"name": name, "version": version, "state": "READY"} for name in versions for version in versions[name]]
+    return json_response(entries)
+
+
+MODEL_PAGES: Final[dict[str, Handler]] = {
+    "/v2/models/stats": _statistics,
+    "/v2/models/{name}": _model,
+    "/v2/models/{name}/ready": _ready,
+    "/v2/models/{name}/config": _config,
+    "/v2/models/{name}/stats": _statistics,
+    "/v2/models/{name}/versions/{version}": _model,
+    "/v2/models/{name}/versions/{version}/ready": _ready,
+    "/v2/models/{name}/versions/{version}/config": _config,
+}
+"""Pages that are read with GET."""
+REPOSITORY: Final[dict[str, Handler]] = {"/v2/repository/index": _index}
+"""Pages that are read with POST."""

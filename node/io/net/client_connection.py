@@ -1,0 +1,183 @@
+"""A node's end of a connection to a client: queues replies, and limits the memory that the client can use.
+
+A client that does not read its replies, or that sends more than the node can queue, is disconnected.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import trio
+
+from consensus import wire
+from node.io.net.intake import WAITING_BYTES
+from node.io.net.memory import Account
+from node.io.net.mistakes import Mistakes, is_mistake
+from node.io.net.outbox import Outbox
+from node.protocol import Answer, Code, Goodbye, Outcome, Ping, QueryRefused
+
+CLIENT_STUCK_S: Final = 10.0
+"""A client that reads none of its queued messages for this long is disconnected."""
+CLIENT_QUEUE_BYTES: Final = 32 << 20
+"""Maximum number of bytes of messages that may wait to be sent to one client."""
+CLIENT_FRAME: Final = wire.MAX_FRAME // 2 + (64 << 10)
+"""Longest frame from or to a client. Nodes send a client's commands on to other nodes, together with more data, in one frame. So
+a client's frame must be much shorter than the longest frame between nodes (`wire.MAX_FRAME`)."""
+LONGEST_ANSWER: Final = wire.MAX_FRAME // 2
+"""Maximum length of the answer to a query, in bytes."""
+LONGEST_RESULT: Final = LONGEST_ANSWER - (2 << 20)
+"""Maximum number of bytes of results in a frame with several results. The rest of the frame contains their sequence numbers and
+log positions."""
+UNPACKED: Final = 4
+"""A queued request uses about this many times its encoded size in memory, because each command and each number is an object."""
+PAUSE_PING_S: Final = 0.1
+"""While the node does not read from a client, it sends a ping this often. Otherwise the client would take the node for dead."""
+LAST_WORDS_S: Final = 0.5
+"""Longest time for sending the queued messages of a connection that is being closed."""
+
+
+class ClientConnection:
+    """A client's connection.
+
+    The node sends replies with `deliver`. It reports with `brought` and `taken` how many bytes of requests wait for the replica,
+    which handles them. It closes the connection with `finish`, `expel` or `drop`."""
+
+    __slots__ = (
+        "_ending", "_event", "_mistakes", "_progress_at", "_sent", "account", "expelled", "has_place", "outbox", "owner",
+        "reason", "scope", "waiting",
+    )  # fmt: skip
+
+    def __init__(self, owner: str, outbox: Outbox, account: Account, mistakes: Mistakes, now: float) -> None:
+        self.owner = owner
+        """The client whose requests arrive on this connection: `role/name` of its certificate, which stays the same when the
+        certificate is renewed. If another node forwards the requests, this is still the client, and not that node."""
+        self.outbox = outbox
+        self.account = account
+        self.waiting = 0
+        """Bytes of this client's requests that the replica has not handled yet."""
+        self._mistakes = mistakes
+        self._event: trio.Event | None = None
+        """Set when `room` can return."""
+        self.scope = trio.CancelScope()
+        """The scope in which the connection is served. Cancelling it closes the connection."""
+        self.reason = ""
+        """Why `expel` or `drop` ended the connection."""
+        self.expelled = False
+        """Whether `expel` was called."""
+        self.has_place = True
+        """Whether this connection counts towards the node's limit on clients (`limits.max_clients`). False after it was closed to
+        make room for another client."""
+        self._ending = False
+        self._sent = 0
+        self._progress_at = now
+        """When the client was last seen to read messages, or had none to read. `_sent`: how many were sent by then."""
+
+    @property
+    def is_own(self) -> bool:
+        """Whether the client itself sends its requests on this connection. If not, another node forwards them. Forwarded requests
+        must not change the members of the cluster, because any node, even a removed one, can claim to speak for the operator."""
+        return self.owner == self.account.owner
+
+    def deliver(self, message: Any) -> None:
+        """Queue a message for the client. If the queue is full, the client is disconnected."""
+        if is_mistake(message):
+            self._mistakes.add(self.account.owner)
+        # A result can be far longer than its command: a failed compare-and-set returns the current value. So a message may be too
+        # long for one frame, and is split.
+        for part in _in_frames(message):
+            if self._ending:
+                return
+            body = wire.encode(part)
+            if len(body) > CLIENT_FRAME:
+                self.drop(f"{type(part).__name__} of {len(body)} bytes does not fit in a frame")
+            elif not self.outbox.put(body):
+                self.drop("does not read what it is sent")
+
+    def brought(self, size: int) -> None:
+        """Requests of `size` bytes have arrived and wait for the replica. If there is no memory left for them, the client is
+        disconnected."""
+        if self.account.grow(UNPACKED * size):
+            self.waiting += size
+        else:
+            self.drop("sends more than there is memory for")
+
+    def taken(self, size: int) -> None:
+        """The replica has handled requests of `size` bytes. Releases their memory."""
+        self.account.shrink(UNPACKED * size)
+        self.waiting -= size
+        self._wake_reader()
+
+    @property
+    def must_wait(self) -> bool:
+        """Whether the node must not read from this connection now: `WAITING_BYTES` or more bytes of its requests wait for the
+        replica, or the client has made too many mistakes (`node.io.net.mistakes`)."""
+        return self.waiting >= WAITING_BYTES or self._mistakes.too_many(self.account.owner)
+
+    async def room(self) -> None:
+        """Wait while `must_wait`. Meanwhile the caller reads nothing from the connection, so that TCP flow control slows the
+        client down."""
+        while self.must_wait:
+            self._event = event = trio.Event()
+            with trio.move_on_after(PAUSE_PING_S):
+                await event.wait()
+            if not event.is_set():
+                self.deliver(Ping(0))
+
+    def _wake_reader(self) -> None:
+        if self._event is not None and not self.must_wait:
+            self._event.set()
+            self._event = None
+
+    def expel(self, reason: str) -> None:
+        """Disconnect the client with a reason. Queued messages are still sent, for at most `LAST_WORDS_S`."""
+        self.reason = self.reason or reason
+        self.expelled = True
+        self.finish(reason)
+        self.scope.deadline = trio.current_time() + LAST_WORDS_S
+
+    def finish(self, reason: str) -> None:
+        """Send `Goodbye` after all queued messages, and accept no more messages."""
+        self._ending = True
+        self.outbox.put(wire.encode(Goodbye(reason[:500])))
+        self.outbox.finish()
+
+    def drop(self, reason: str) -> None:
+        """End the connection at once, without sending the queued messages or the reason to the client."""
+        self._ending = True
+        self.reason = self.reason or reason
+        self.outbox.discard()  # frees the memory now, not when the sending task runs next
+        self.scope.cancel()
+
+    def check(self, now: float) -> None:
+        """Disconnect the client if it has read none of its queued messages for `CLIENT_STUCK_S`, and let `room` return if its
+        mistakes are forgiven. Called at regular intervals."""
+        self._wake_reader()
+        outbox = self.outbox
+        if not outbox.queued or outbox.sent != self._sent:
+            self._sent, self._progress_at = outbox.sent, now
+        elif now - self._progress_at >= CLIENT_STUCK_S:
+            self.drop(f"has read nothing for {CLIENT_STUCK_S:g} s, with {outbox.queued} bytes waiting")
+
+
+def _in_frames(message: Any) -> list[Any]:
+    """Split a message into messages that fit into frames. An answer that is too long is replaced by a refusal."""
+    kind = type(message)
+    if kind is Answer and len(message.result) > LONGEST_ANSWER:
+        reason = f"the answer has {len(message.result)} bytes; the limit is {LONGEST_ANSWER}"
+        return [QueryRefused(message.request, Code.BAD_QUERY, reason, None)]
+    if kind is not Outcome or sum(map(len, message.results)) <= LONGEST_RESULT:
+        return [message]
+    parts: list[Any] = []
+    start = size = 0
+    for place, result in enumerate(message.results):
+        if place > start and size + len(result) > LONGEST_RESULT:
+            parts.append(_part(message, start, place))
+            start, size = place, 0
+        size += len(result)
+    return [*parts, _part(message, start, len(message.results))]
+
+
+def _part(whole: Outcome, start: int, end: int) -> Outcome:
+    return Outcome(
+        whole.session, whole.index, whole.chain, whole.seqs[start:end], whole.places[start:end], whole.results[start:end]
+    )  # fmt: skip

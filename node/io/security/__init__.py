@@ -1,0 +1,1 @@
+"""Certificates, mutual TLS, and the keys with which BFT members and their clients sign."""

@@ -1,0 +1,73 @@
+"""Checks the TLS files of a node or client: the authority's certificate, its own certificate, and its private key."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from pathlib import Path
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives import serialization
+
+from node.io.config.config import TlsFiles
+from node.io.durable_file import NEW
+from node.io.security.certificates import CertificateError, Role, inspect, load_certificate, load_key
+
+
+def check_files(files: TlsFiles, *, cluster: str, role: Role, name: str | None = None) -> tuple[list[str], list[str]]:
+    """Check that `role` (`node` or `client`) can use these files for TLS in `cluster`. `name`: the name that the certificate must
+    have, or None if any name will do.
+
+    Returns (problems, warnings), two lists of messages that name the file. If there are no problems, TLS will start, and others
+    that use the same authority will accept the certificate, unless it is a client's and has expired. Expired and not yet valid
+    certificates are only warnings, because members accept each other regardless of the dates (`node.io.security.credentials`)."""
+    problems: list[str] = []
+    warnings: list[str] = []
+    now = datetime.now(UTC)
+    loaded: dict[Path, x509.Certificate] = {}
+    for path, kind in ((files.ca, "authority"), (files.certificate, role)):
+        try:
+            info = inspect(path)
+            loaded[path] = load_certificate(path)
+        except CertificateError as error:
+            problems.append(str(error))
+            continue
+        if info.kind != kind:
+            problems.append(f"{path}: a certificate of kind {info.kind}; one of kind {kind} is needed here")
+        if info.cluster != cluster:
+            problems.append(f"{path}: a certificate of cluster {info.cluster}, not of {cluster}")
+        if kind == role and name is not None and info.kind == role and info.name != name:
+            problems.append(f"{path}: speaks for {role} {info.name}, not for {name}")
+        expired = info.problem_at(now)
+        if expired is not None:
+            warnings.append(expired)
+    ca, certificate = loaded.get(files.ca), loaded.get(files.certificate)
+    if ca is not None and certificate is not None:
+        try:
+            certificate.verify_directly_issued_by(ca)
+        except (ValueError, TypeError, InvalidSignature):  # another issuer's name, another type of key, or a wrong signature
+            problems.append(f"{files.certificate}: not issued by the authority {files.ca}")
+    key = key_of(files.certificate, files.key)
+    try:
+        private = load_key(key)
+    except CertificateError as error:
+        problems.append(str(error))
+        return problems, warnings
+    if certificate is not None and private.public_key() != certificate.public_key():
+        problems.append(f"{key}: not the key of {files.certificate}")
+    mode = key.stat().st_mode & 0o777
+    if mode & 0o077:
+        warnings.append(f"{key}: other users than its owner can read or write it (mode {mode:04o}); run chmod 600 on it")
+    return problems, warnings
+
+
+def key_of(certificate: Path, key: Path) -> Path:
+    """Returns the path of the private key that belongs to `certificate`. This is `key`, unless a power cut interrupted the
+    replacement of both files. Then it is the file with the new key, beside `key` (`node.io.security.renewal`)."""
+    new_path = key.with_name(key.name + NEW)
+    try:
+        new = serialization.load_pem_private_key(new_path.read_bytes(), None)
+        current = x509.load_pem_x509_certificate(certificate.read_bytes())
+    except (OSError, ValueError, TypeError):
+        return key
+    return new_path if new.public_key() == current.public_key() else key

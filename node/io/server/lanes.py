@@ -1,0 +1,153 @@
+"""Threads that perform a node's disk operations, so that its main loop can send heartbeats during an fsync or a long snapshot.
+
+Each thread has a queue of jobs, called a *lane*: one for the journal, one for snapshots. docs/explanation/node-process.md
+compares this with fsync calls in the main loop.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import queue
+import threading
+import time
+from collections.abc import Callable
+from typing import Final
+
+import structlog
+import trio
+
+from node.disk import SNAPSHOT, Disk, Job, NoSpace, Op
+from node.storage.journal import merge
+
+SPACE_RETRY_S: Final = 0.25
+"""Time between two attempts of an operation for which the disk has no space."""
+
+
+class Lane:
+    """Performs the jobs of one lane in order, in a thread. If several jobs wait, their consecutive appends to a file become one
+    write with one fsync.
+
+    If the disk is full, the lane waits until there is space. After any other failure, the thread ends and performs no more jobs.
+    A job is reported as done only if it was performed."""
+
+    def __init__(
+        self,
+        name: str,
+        lane: int,
+        disk: Disk,
+        done: Callable[[int, int, float], None],
+        failed: Callable[[Exception], None],
+        waits: Callable[[str, bool], None] = lambda reason, over: None,
+        call_soon: Callable[[Callable[[], object]], None] | None = None,
+    ) -> None:
+        """`name`: name of the thread. `lane`: number of the lane, `JOURNAL` or `SNAPSHOT`.
+
+        The lane reports through three callbacks. `done(lane, number, seconds)`: all jobs up to this number are done; `seconds` is
+        the time that the last operations took. `failed(error)`: the disk has failed. `waits(reason, over)`: the lane begins to
+        wait for disk space (`over` is False), or continues (True). They are called through `call_soon(function)`, which must call
+        the function in the replica's thread. Without it, they are called in the trio loop in which the lane was created."""
+        self.ended = trio.Event()
+        """Set when the thread has ended and no longer uses the disk."""
+        self.idle = True
+        """Whether all jobs have been done and reported."""
+        self._lane = lane
+        self._disk = disk
+        self._done = done
+        self._failed = failed
+        self._waits = waits
+        self._stopping = threading.Event()
+        self._last = 0
+        self._queue: queue.SimpleQueue[Job | None] = queue.SimpleQueue()
+        self._token = trio.lowlevel.current_trio_token()
+        self._call_soon = call_soon or self._token.run_sync_soon
+        self._worker = threading.Thread(target=self._work, name=name, daemon=True)
+        self._worker.start()
+
+    def put(self, job: Job) -> None:
+        self.idle = False
+        self._last = job.number
+        self._queue.put(job)
+
+    def stop(self) -> None:
+        """Tell the thread to end after the queued jobs; it gives up those for which the disk has no space. Does not wait: see
+        `ended`."""
+        self._stopping.set()
+        self._queue.put(None)
+
+    def _work(self) -> None:
+        try:
+            while self._work_once():
+                pass
+        finally:
+            with contextlib.suppress(trio.RunFinishedError):
+                self._token.run_sync_soon(self.ended.set)
+
+    def _work_once(self) -> bool:
+        """Wait for jobs and perform all that are in the queue. Returns False if the thread must end."""
+        jobs, stop = self._collect()
+        if not jobs:
+            return not stop
+        began = time.perf_counter()
+        try:
+            if not self._perform(jobs[0].ops if len(jobs) == 1 else merge([job.ops for job in jobs])):
+                return False
+        except Exception as error:  # report every error, because the node would otherwise wait for this job forever
+            self._report(self._failed, error)
+            return False
+        took = time.perf_counter() - began
+        # The replica expects a report for each snapshot job. For journal jobs, the last number is enough: it covers all earlier
+        # ones.
+        for job in jobs if self._lane == SNAPSHOT else jobs[-1:]:
+            self._report(self._job_done, job.number, took)
+        return not stop
+
+    def _perform(self, ops: list[Op]) -> bool:
+        """Perform operations. Repeats them while the disk has no space. Returns False if the lane was stopped while it waited for
+        space, and one more attempt failed."""
+        waiting, last_attempt = "", False
+        while True:
+            try:
+                self._disk.perform(ops)
+            except NoSpace as error:
+                if not waiting:
+                    waiting = str(error)
+                    self._report(self._waits, waiting, False)
+                ops = ops[error.done :]
+                if last_attempt:
+                    return False
+                last_attempt = self._stopping.wait(SPACE_RETRY_S)
+                continue
+            if waiting:
+                self._report(self._waits, waiting, True)
+            return True
+
+    def _collect(self) -> tuple[list[Job], bool]:
+        """Wait for a job. Returns (all jobs in the queue, whether `stop` was called after them)."""
+        jobs: list[Job] = []
+        job = self._queue.get()
+        while job is not None:
+            jobs.append(job)
+            if self._queue.empty():
+                return jobs, False
+            job = self._queue.get()
+        return jobs, True
+
+    def _job_done(self, number: int, took: float) -> None:
+        self.idle = number == self._last
+        self._done(self._lane, number, took)
+
+    def _report(self, function: Callable[..., None], *args: object) -> None:
+        try:
+            self._call_soon(functools.partial(function, *args))
+        except trio.RunFinishedError:
+            return  # nobody waits for the report any more
+
+
+def log_wait(reason: str, over: bool) -> None:
+    """Log that a lane waits for disk space, or (`over`) that it continues."""
+    log = structlog.get_logger()
+    if over:
+        log.info("write_done", waited_for=reason)
+    else:
+        log.warning("write_waits", reason=reason)

@@ -1,0 +1,292 @@
+"""Outgoing connections to the other members (peers). A node sends messages on the connections that it opens, and receives them on
+those that its peers open (`node.io.server.incoming`).
+
+There are two connections per peer: one for the consensus protocol, and one for pieces of snapshots, so that heartbeats need not
+wait behind a snapshot. The second is opened when first needed. If a peer does not answer pings, the node closes the connection
+and opens a new one, because a peer that loses power does not close its connections.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Callable, Collection, Iterable, Iterator
+from typing import Any, Final
+
+import trio
+
+from consensus import wire
+from node.io.config.config import Member
+from node.io.logs import RateLimitedLog
+from node.io.net.frames import FrameError, FrameStream, HandshakeError
+from node.io.net.listen import listen
+from node.io.net.memory import Account
+from node.io.net.outbox import Outbox
+from node.io.net.reactor import Reactor, run_timer
+from node.protocol import Agreed, Goodbye, Hello, Ping, Pong
+
+PING_S: Final = 0.1
+"""Time between two pings."""
+SILENCE_S: Final = 0.4
+"""A connection on which nothing was received for this long is replaced, unless it `is_slow` (`node.io.net.frames`)."""
+FIRST_BACKOFF_S: Final = 0.02
+LONGEST_BACKOFF_S: Final = 0.5
+"""Longest pause between two attempts to connect. The pauses are random, and their limit doubles from `FIRST_BACKOFF_S` up to
+this."""
+STABLE_S: Final = 1.0
+"""If a connection lasted for longer than this, the pauses start from the shortest again."""
+QUEUE_BYTES: Final = 64 << 20
+"""Limit of the queue of outgoing messages of one connection."""
+
+DialPeer = Callable[[Member], Any]
+"""Opens a connection to a member. Returns an awaitable `FrameStream`. Raises HandshakeError or OSError."""
+Note = Callable[..., None]
+"""Writes a line to the log: `note(event, **fields)`."""
+
+
+class PeerLink:
+    """Sends messages to one peer, and reconnects when the connection ends. Sending never waits: if there is no connection, or the
+    queue is full, messages are dropped (rule 5 of `consensus.core`). Only the last message of role `bulk` is kept until there is
+    a connection. Usually it is the one for which the connection is opened, and its sender would repeat it only after a second."""
+
+    def __init__(
+        self,
+        member: Member,
+        role: str,
+        cluster: str,
+        dial: DialPeer,
+        rng: random.Random,
+        note: Note,
+        round_trip: Callable[[str, float], None],
+        changed: Callable[[str, bool | None], None],
+        reactor: Reactor,
+        account: Account | None = None,
+        agreed: Agreed | None = None,
+    ) -> None:
+        """`role`: `peer` for the connection of the consensus protocol, `bulk` for that of snapshot pieces. `round_trip(peer,
+        seconds)` and `changed(peer, connected)` update the metrics. `changed` is called for role `peer` only; `connected` is None
+        when the peer was removed, and this node does not connect to it any more. `account`: counts the memory of the queue.
+        `agreed`: this node's values of the settings that must be equal on all members, and its own address. The peer checks the
+        settings."""
+        self.member = member
+        self.role = role
+        self.connected = False
+        self.version = wire.VERSION
+        """The version of the wire format in which messages are sent."""
+        self.used_at = 0.0
+        """Time when `put` was last called."""
+        self._cluster = cluster
+        self._dial = dial
+        self._rng = rng
+        self._note = note
+        self._round_trip = round_trip
+        self._changed = changed
+        self._account = account
+        self._agreed = agreed
+        self._reactor = reactor
+        self._clock: Callable[[], float] = trio.lowlevel.current_clock().current_time
+        self._outbox: Outbox | None = None
+        self._kept = b""
+        """The message that is sent as soon as there is a connection. Empty if there is none."""
+        self._heard = 0.0
+        """Time when something was last received from the peer."""
+
+    def put(self, body: bytes) -> bool:
+        """Queue an encoded message. Returns False if it was dropped."""
+        self.used_at = self._clock()
+        if self._outbox is not None:
+            return self._outbox.put(body)
+        if self.role == "bulk":
+            self._kept = body
+        return bool(self._kept)
+
+    def report(self) -> None:
+        """Set the metric that says whether this node is connected to the peer."""
+        if self.role == "peer":
+            self._changed(self.member.id, self.connected)
+
+    def close(self) -> None:
+        """Close the memory account, and remove the metrics of this peer. `run` must have ended."""
+        if self._account is not None:
+            self._account.close()
+        if self.role == "peer":
+            self._changed(self.member.id, None)
+
+    async def run(self) -> None:
+        """Connect, and reconnect whenever the connection ends, until cancelled."""
+        failures = 0
+        rate_limited = RateLimitedLog(trio.current_time)
+        while True:
+            stable = False
+            try:
+                frames = await self._dial(self.member)
+            except (HandshakeError, OSError) as error:
+                event, reason = "peer_unreachable", str(error)
+            else:
+                began = trio.current_time()
+                was_up, reason = await self._serve(frames)
+                event = "peer_lost" if was_up else "peer_unreachable"
+                stable = was_up and trio.current_time() - began > STABLE_S
+            # While a peer is down, this node tries to connect several times a second. It does not log each failed attempt.
+            if stable:
+                self._note(event, peer=self.member.id, connection=self.role, reason=reason)
+                self.version, self._kept = wire.VERSION, b""  # the peer may have been upgraded
+            else:
+                rate_limited(self._note, event, "", peer=self.member.id, connection=self.role, reason=reason)
+            # A peer may accept each connection and close it at once. So only a stable connection resets the pause.
+            failures = 0 if stable else failures + 1
+            longest = min(FIRST_BACKOFF_S * 2.0 ** min(failures, 8), LONGEST_BACKOFF_S)
+            await trio.sleep(self._rng.uniform(0, longest))
+
+    async def _serve(self, frames: FrameStream) -> tuple[bool, str]:
+        """Send on one connection until it ends. Returns (whether the peer had accepted it with a Hello, why it ended)."""
+        outbox = Outbox(frames, QUEUE_BYTES, self._account, self._reactor.flush_soon)
+        outbox.put(wire.encode(Hello(self.version, self._cluster, self.role)))
+        if self._agreed is not None:
+            outbox.put(wire.encode(self._agreed))
+        self._heard = trio.current_time()
+        why = ["closed"]  # a list, so that the tasks can replace the text
+        try:
+            async with trio.open_nursery() as nursery:
+
+                async def run_and_cancel_others(task: Callable[..., Any], *args: Any) -> None:
+                    await task(*args)
+                    nursery.cancel_scope.cancel()
+
+                nursery.start_soon(run_and_cancel_others, outbox.run)
+                nursery.start_soon(run_and_cancel_others, run_timer, self._ping(frames, outbox, why))
+                nursery.start_soon(run_and_cancel_others, self._listen, frames, outbox, why)
+        except Exception as error:
+            # An error on one connection must not affect the others.
+            why[0] = f"failed: {error!r}"
+        finally:
+            was_up = self.connected
+            self._outbox = None
+            self._set_connected(False)
+            await frames.aclose()
+        return was_up, why[0]
+
+    def _set_connected(self, connected: bool) -> None:
+        self.connected = connected
+        self.report()
+
+    def _ping(self, frames: FrameStream, outbox: Outbox, why: list[str]) -> Iterator[float]:
+        """Send pings. Yields when to continue (`run_timer`). Ends when the peer has been silent for `SILENCE_S`, and writes this
+        reason to `why[0]`."""
+        while True:
+            now = trio.current_time()
+            outbox.put(wire.encode(Ping(int(now * 1e6))))
+            # All links ping at the same moments, so that the node wakes up only once for them.
+            yield (round(now / PING_S) + 1) * PING_S
+            if trio.current_time() - now > PING_S + SILENCE_S / 4:
+                # This process was delayed itself and may not have read the peer's answers yet. Allow the time of two more pings.
+                self._heard = max(self._heard, trio.current_time() + 2 * PING_S - SILENCE_S)
+            if frames.is_slow():
+                self._heard = trio.current_time()
+            if trio.current_time() - self._heard > SILENCE_S:
+                why[0] = f"silent for {SILENCE_S:g} s"
+                return
+
+    async def _listen(self, frames: FrameStream, outbox: Outbox, why: list[str]) -> None:
+        def handle(messages: list[Any]) -> str | None:
+            self._heard = trio.current_time()
+            for message in messages:
+                kind = type(message)
+                if kind is Pong:
+                    self._round_trip(self.member.id, self._heard - message.stamp / 1e6)
+                elif kind is Hello:
+                    if message.cluster != self._cluster or not wire.speaks(message.version):
+                        return f"speaks version {message.version} of cluster {message.cluster}"
+                    if message.version != self.version:
+                        self.version, self._kept = message.version, b""
+                        return f"speaks version {message.version}, which this node will use from now on"
+                    self._outbox = outbox
+                    if self._kept:
+                        outbox.put(self._kept)
+                        self._kept = b""
+                    self._set_connected(True)
+                    self._note("peer_connected", peer=self.member.id, connection=self.role)
+                elif kind is Goodbye:
+                    return f"refused: {message.reason}"
+                else:
+                    return f"unexpected {kind.__name__}, which peers must not send on this connection"
+            return None
+
+        try:
+            # No time limit here, because `_ping` detects silence.
+            why[0] = await listen(frames, self._reactor, handle, math.inf) or frames.ended or "closed"
+        except FrameError as error:
+            why[0] = str(error)
+
+
+class Peers:
+    """The links to all peers. A message to several peers is encoded once."""
+
+    def __init__(self, open_link: Callable[[str, str], PeerLink | None], nursery: trio.Nursery) -> None:
+        """`open_link(peer, role)` returns a new link, or None if the address of the peer is not known."""
+        self._open_link = open_link
+        self._nursery = nursery
+        self._links: dict[tuple[str, str], PeerLink] = {}
+        """(peer, role) -> link."""
+        self._scopes: dict[tuple[str, str], trio.CancelScope] = {}
+        self.dropped = 0
+        """Number of messages dropped so far."""
+
+    def connect(self, peers: Iterable[str]) -> None:
+        """Start the protocol's connections to these peers, unless they exist."""
+        for peer in peers:
+            self._link(peer, "peer")
+
+    def keep(self, peers: Collection[str], unused_s: float) -> None:
+        """Close the connections to nodes that are not in `peers`, if there was no message for them in the last `unused_s`
+        seconds."""
+        since = trio.current_time() - unused_s
+        for peer, role in [key for key, link in self._links.items() if key[0] not in peers and link.used_at <= since]:
+            del self._links[peer, role]
+            self._scopes.pop((peer, role)).cancel()
+
+    def report(self) -> None:
+        """Set the metrics that say which peers this node is connected to."""
+        for link in self._links.values():
+            link.report()
+
+    def send(self, messages: list[tuple[str, Any]]) -> None:
+        """Send (peer, message) pairs. Consecutive pairs with the same message object are encoded once."""
+        last: Any = None
+        body = b""
+        for dest, message in messages:
+            if message is not last:
+                body, last = wire.encode(message), message
+            self._put(dest, "peer", message, body)
+
+    def send_bulk(self, messages: list[tuple[str, Any]]) -> None:
+        """Send (peer, message) pairs with pieces of snapshots, or requests for them, on the connections for snapshots."""
+        for dest, message in messages:
+            self._put(dest, "bulk", message, wire.encode(message))
+
+    def _put(self, peer: str, role: str, message: Any, body: bytes) -> None:
+        """Send a message. `body`: its encoding in the current version of the wire format."""
+        # Until the connection is open, messages are dropped. Whoever needs an answer repeats its message.
+        link = self._links.get((peer, role)) or self._link(peer, role)
+        if link is not None and link.version != wire.VERSION:
+            if not wire.is_known(message, link.version):
+                return
+            body = wire.encode_for(message, link.version)
+        if link is None or not link.put(body):
+            self.dropped += 1
+
+    def _link(self, peer: str, role: str) -> PeerLink | None:
+        """Return the link to a peer, which is created if necessary. Return None if the peer's address is not known."""
+        key = (peer, role)
+        if key not in self._links:
+            link = self._open_link(peer, role)
+            if link is None:
+                return None
+            self._links[key], self._scopes[key] = link, trio.CancelScope()
+            self._nursery.start_soon(self._run, link, self._scopes[key])
+        return self._links[key]
+
+    async def _run(self, link: PeerLink, scope: trio.CancelScope) -> None:
+        with scope:
+            await link.run()
+        link.close()

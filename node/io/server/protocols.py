@@ -1,0 +1,110 @@
+"""Creates the core of the consensus protocol that a node's configuration names, and builds finality proofs from it."""
+
+from __future__ import annotations
+
+import random
+
+from consensus.core import Core
+from consensus.raft import RaftCore
+from consensus.raft import Timing as RaftTiming
+from node.io.config import plugins
+from node.io.config.config import BFT, NodeConfig
+from node.io.security import keys
+from node.io.security.frequent_keys import Verifier
+from node.machine import Machine
+from node.replica.finality import NoProof, Proof, first_index, prove
+from node.state.signed_requests import RequestCheck
+
+
+def make_core(config: NodeConfig, machine: Machine, rng: random.Random) -> tuple[Core, RequestCheck | None]:
+    """Returns (protocol core, check of signed client requests). The check is None except for BFT, because only its clients sign
+    requests. Raises SigningKeyError if the node's signing key cannot be read, and PluginError if a plugin protocol cannot be
+    used."""
+    if config.protocol == BFT:
+        return _bft(config, machine, rng)
+    if plugins.is_plugin(config.protocol):
+        members = plugins.in_order([member.id for member in config.members])
+        return plugins.protocol(config.protocol).make(config.node, members, rng), None
+    timing = RaftTiming(
+        heartbeat=config.timing.heartbeat_ms * 1000,
+        election=config.timing.election_ms * 1000,
+        stall=max(4 * config.timing.election_ms * 1000, 500_000),
+        settle=config.timing.settle_s * 1_000_000,
+        uncommitted_bytes=config.limits.max_inflight_bytes,
+        commit_domains=config.storage.commit_domains,
+    )
+    domains = {member.id: member.domain for member in config.members}
+    founders = config.founders or tuple(member.id for member in config.members)
+    return RaftCore(config.node, founders, rng, timing, domains), None
+
+
+def bft_times(round_ms: int, idle_ms: int) -> dict[str, int]:
+    """Returns the fields of `consensus.bft.timing.Timing` that follow from the section [timing] of a configuration."""
+    return {
+        "round": round_ms * 1000,
+        "idle": idle_ms * 1000,
+        "resend": max(round_ms * 2000 // 3, 20_000),
+        "linger": round_ms * 1000 // 15,
+        "deferred_bytes": 4096,
+        "stall": max(3 * round_ms * 1000, 500_000),
+    }
+
+
+def _bft(config: NodeConfig, machine: Machine, rng: random.Random) -> tuple[Core, RequestCheck]:
+    from consensus.bft.core import BftCore
+    from consensus.bft.timing import Timing
+
+    assert config.committee is not None
+    key = keys.load_key(config.committee.key)
+    # Members and clients have separate verifiers, so that clients cannot take away the tables of the members.
+    keyring = keys.MemberKeyring(key, {member.id: member.key for member in config.members}, Verifier().verify)
+    timing = Timing(
+        **bft_times(config.timing.round_ms, config.timing.idle_ms),
+        snapshot_bytes=config.storage.snapshot_bytes,
+        author_bytes=config.limits.max_inflight_bytes,
+    )
+    requests = RequestCheck(
+        config.cluster, Verifier().verify, machine.check, config.limits.max_command_bytes, config.storage.hash
+    )
+    core = BftCore(config.node, config.bft_committee(), keyring, rng, timing, requests.check)
+    return core, requests
+
+
+def proof_of(core: Core, index: int) -> Proof:
+    """Returns a finality proof of a log entry: signed evidence that it is committed and will never change. The proof is built
+    from the blocks that a BFT core has in memory. Raises NoProof if the core is not a BFT core, if the entry is not committed
+    yet, if its block was deleted after a checkpoint, or if `prove` raises it."""
+    from consensus.bft.core import BftCore
+
+    if not isinstance(core, BftCore):
+        raise NoProof("finality proofs exist only in BFT clusters")
+    tree = core.tree
+    if index > tree.committed.block.index:
+        raise NoProof(f"entry {index} is not committed here yet; the newest committed entry is {tree.committed.block.index}")
+    if not tree.root.block.index < index:
+        raise NoProof(
+            f"entry {index} is covered by a checkpoint, and its block was deleted; the oldest entry with a block is"
+            f" {tree.root.block.index + 1}"
+        )
+    # Follow the chain of blocks from the newest certified block back to the block that contains the entry.
+    step, certificate = tree.get(core.high_qc.block), core.high_qc.encode()
+    if step is None:
+        # The newest certificate has arrived before its block. Use the newest certificate that a stored block contains. Each block
+        # contains the certificate of its parent.
+        child = max((tree.committed, *tree.open.values()), key=lambda placed: placed.block.parent.round)
+        step, certificate = child.parent, child.block.justify
+    path = []
+    while step is not None and step.block.index >= index:
+        path.append(step)
+        if first_index(step.block) <= index:
+            break
+        step = step.parent
+    blocks = [placed.block for placed in reversed(path)]
+    batches = dict(zip(path[-1].block.payload, path[-1].batches, strict=False)) if path else {}
+
+    def batch(digest: bytes) -> tuple[int, bytes] | None:
+        """See the parameter `batch` of `prove`."""
+        found = batches.get(digest)
+        return None if found is None else (found[1], found[2])
+
+    return prove(core.committee, blocks, certificate, batch, index)

@@ -1,0 +1,124 @@
+"""Creates a node's replica from its configuration and the journal and snapshots on its disk."""
+
+from __future__ import annotations
+
+import os
+import random
+from typing import Final
+
+import structlog
+
+from node.formats import NewerFormat
+from node.io.config import plugins
+from node.io.config.config import NodeConfig
+from node.io.disk.file_disk import FileDisk
+from node.io.security.keys import SigningKeyError
+from node.io.server.applied_log import AppliedLog
+from node.io.server.protocols import make_core
+from node.machine import ApplyFailed, Machine
+from node.replica.replica import Replica, Settings
+from node.state.state import ReplicatedState, WatchedState
+from node.storage.disk_contents import read_disk
+from node.storage.segment import Identity
+
+SNAPSHOT_SHARE: Final = 16
+"""The node takes a snapshot at the latest when the journal has grown by 1/16 of the file system's size."""
+
+log = structlog.get_logger()
+
+
+class NodeFailed(Exception):
+    """The node cannot start (`code` 2) or must stop (`code` 1). `code` is the exit code of the process."""
+
+    def __init__(self, reason: str, code: int = 1) -> None:
+        super().__init__(reason)
+        self.code = code
+
+
+def explain(error: Exception) -> str:
+    """Returns why a node must stop after an error of its state machine or its disk."""
+    if isinstance(error, ApplyFailed):
+        return (
+            f"{error}. Other nodes have applied this entry, so this node must not continue without it. It tries again after a"
+            " restart"
+        )
+    return f"the disk failed: {str(error) or type(error).__name__}. Nothing more is acknowledged; the node stops"
+
+
+def make_machine(name: str) -> Machine:
+    """Create the state machine that the configuration names. Imports only its modules, because those of the ranking model load
+    slowly. Raises PluginError if it is a plugin that cannot be used."""
+    if name == "ranking":
+        from node.ranking import RankingMachine
+
+        return RankingMachine()
+    if plugins.is_plugin(name):
+        return plugins.machine(name).make()
+    from node.kv import KvMachine
+
+    return KvMachine()
+
+
+def staggered(snapshot_bytes: int, config: NodeConfig) -> int:
+    """Returns after how many bytes this node takes a snapshot: up to a quarter earlier than configured, and each member at
+    another point. All journals grow alike. If all members took their snapshots together, no majority would be quick meanwhile."""
+    earlier = sum(member.id < config.node for member in config.members)
+    return snapshot_bytes - snapshot_bytes * earlier // (4 * len(config.members))
+
+
+def recover(config: NodeConfig, disk: FileDisk) -> Replica:
+    """Returns the replica, with the state that is stored on `disk`. Raises DiskError if the disk fails, JournalError or
+    SnapshotError if its files are unusable, NodeFailed if they contradict each other or the node's signing key cannot be read,
+    and PluginError if a plugin cannot be used."""
+    identity = Identity(config.cluster, config.node)
+    reserve = disk.journal_reserve(config.storage.reserve_bytes)
+    growth = min(config.storage.snapshot_bytes, disk.capacity // SNAPSHOT_SHARE)
+    machine = make_machine(config.machine)
+    try:
+        core, requests = make_core(config, machine, random.Random(os.urandom(16)))
+    except SigningKeyError as error:
+        raise NodeFailed(str(error), code=2) from None
+    found = read_disk(disk, identity, core, config.storage.archive, reserve)
+    for note in found.notes:
+        log.warning("recovery", note=note)
+    settings = Settings(
+        operator=f"client/{config.operator}",
+        barrier=config.timing.barrier_ms * 1000,
+        fresh=config.timing.fresh_ms * 1000,
+        digest=config.timing.digest_ms * 1000,
+        session_ttl=config.timing.session_ttl_s * 1_000_000,
+        max_command_bytes=config.limits.max_command_bytes,
+        max_sessions=config.limits.max_sessions,
+        max_result_bytes=config.limits.max_result_bytes,
+        max_state_bytes=config.limits.max_state_bytes,
+        limits_revision=config.limits.revision,
+        hash=config.storage.hash,
+        priority=config.priority,
+        witness=config.witness,
+        queries_in_queue=config.limits.queries_in_queue,
+        snapshot_bytes=staggered(growth, config),
+        snapshot_growth=growth if reserve else 0,
+        model=config.serving.model_us,
+        cold=config.serving.cold_ms * 1000,
+        refuse_late=config.serving.refuse_late,
+        cheaper=config.serving.cheaper,
+    )
+    first_limits = settings.first_limits(signed=requests is not None)
+    if config.storage.archive and plugins.is_plugin(config.protocol):
+        state: ReplicatedState = WatchedState(machine, first_limits, [AppliedLog(config.data).add], config.witness)
+    else:
+        state = ReplicatedState(machine, first_limits, config.witness)
+    try:
+        return Replica(config.node, identity, core, found.journal, found.recovered, state, disk, found.newest, settings, requests)
+    except NewerFormat as error:
+        raise NodeFailed(f"{config.data}: {error}", code=2) from None
+    except ValueError as error:
+        if found.recovered.after_damage:
+            problem = f"the data is damaged and cannot be repaired: {error} ({'; '.join(found.notes)})"
+        else:
+            problem = f"the journal and the snapshots contradict each other: {error}"
+        raise NodeFailed(
+            f"{config.data}: {problem}. This node must not vote with this data. Keep the folder for inspection, and replace the"
+            f" node by a new one (`replace {config.node}`)",
+            code=2,
+        ) from None

@@ -1,0 +1,132 @@
+"""The queue of committed log entries that are not applied yet. It is adjusted when a snapshot replaces the state.
+
+A *digest mark* is a log entry without payload, at which all replicas compare the hashes (digests) of their states.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from typing import Final
+
+from consensus.core import EntryKind, entry_kind, entry_position
+from consensus.marks import sometimes
+from node.replica.digests import DigestWatch
+from node.state.state import ReplicatedState
+
+LONG_ENTRY: Final = 16 << 10
+"""From this many bytes on, applying an entry takes much longer than another turn of the main loop."""
+BUSY_COMMANDS: Final = 2000
+MOST_SKIPPED: Final = 3
+"""In a BFT log, marks follow each other after a fixed number of blocks. Under load, hashing what has changed each time would take
+a sixth of the processor time. So a mark after `BUSY_COMMANDS` commands or more is skipped, up to `MOST_SKIPPED` in a row."""
+QUIET_ROUNDS: Final = 2
+"""If the last entry is more rounds before a mark, writes have stopped. That mark is not skipped, because none may follow it."""
+
+_MARK: Final = int(EntryKind.DIGEST)
+_CHECKPOINT: Final = int(EntryKind.CHECKPOINT)
+
+
+class Backlog:
+    """The committed entries that `state` has yet to apply."""
+
+    def __init__(
+        self, state: ReplicatedState, beginning: list[bytes], digests: DigestWatch, replay_to: int, bft: bool = False
+    ) -> None:
+        """`beginning`: a snapshot of the state before entry 1. Empty if this node started from a later snapshot. `digests`: the
+        digests that members have reported. `replay_to`: the last index of the log when this node started. Entries up to there are
+        applied again, and with Raft, digest marks among them may be skipped. `bft`: whether this is a BFT log."""
+        self.state = state
+        self.entries: deque[bytes] = deque()
+        """Oldest first."""
+        self.last_index = state.applied_index
+        """Index of the newest entry that the core, which runs the consensus protocol, has delivered."""
+        self.since_checkpoint: list[bytes] = []
+        """Entries applied since the last checkpoint, an entry at which all replicas take a snapshot. Only used in a BFT log."""
+        self._replay_to = replay_to
+        self._bft = bft
+        self._digests = digests
+        self._beginning = beginning
+        self._commands_at_mark = state.commands_applied
+        self._skipped = 0
+        self._gave_way = False
+
+    def gives_way(self) -> bool:
+        """Return whether the next entry should wait for one turn, because there is something to send or to write first. Other
+        nodes and the disk can then work while it is applied. That pays only for long entries, and none waits twice."""
+        if self._gave_way or len(self.entries[0]) < LONG_ENTRY:
+            return False
+        self._gave_way = True
+        return True
+
+    def note_next(self, entry: bytes) -> bool:
+        """Note that `entry` is applied next. Returns False if it is a digest mark at which no digest is computed."""
+        self._gave_way = False
+        if self._bft:
+            return self._note_bft_entry(entry)
+        return self.state.applied_index >= self._replay_to or not self.can_skip_mark(entry)
+
+    def _note_bft_entry(self, entry: bytes) -> bool:
+        # All replicas skip the same marks, because they count from the last checkpoint, which is also where they restart.
+        self.since_checkpoint.append(entry)
+        _, round, kind = entry_position(entry)
+        if kind != _MARK and kind != _CHECKPOINT:
+            return True
+        goes_on = round - self.state.applied_term <= QUIET_ROUNDS
+        busy = goes_on and self.state.commands_applied - self._commands_at_mark >= BUSY_COMMANDS
+        self._count_again(self._skipped + 1 if kind == _MARK and busy and self._skipped < MOST_SKIPPED else 0)
+        return self._skipped == 0
+
+    def _count_again(self, skipped: int) -> None:
+        self._commands_at_mark, self._skipped = self.state.commands_applied, skipped
+
+    def can_skip_mark(self, entry: bytes) -> bool:
+        """Return whether `entry`, the next one to apply, is a digest mark whose digest is useless: a later mark is already
+        committed, and no member has reported a digest for this one. Such a mark is skipped while old entries are applied again
+        after a start."""
+        if entry_kind(entry) != _MARK or self._digests.knows(self.state.applied_index + 1):
+            return False
+        if any(entry_kind(later) == _MARK for later in self.entries):
+            sometimes("a digest mark is skipped, because a later one follows")
+            return True
+        return False
+
+    @property
+    def holds_whole_log(self) -> bool:
+        """Whether the queue holds every entry of the log from entry 1 on. The state can then be rebuilt without a snapshot."""
+        return self.last_index == len(self.entries)
+
+    def forget_up_to(self, checkpoint: int) -> None:
+        """Drop the applied entries up to the index `checkpoint`, because a snapshot is taken there."""
+        later = self.state.applied_index - checkpoint
+        del self.since_checkpoint[: len(self.since_checkpoint) - later]
+
+    def take_back(self) -> None:
+        """Put the entries applied since the last checkpoint back into the queue. The state will be replaced by a peer's snapshot,
+        which may be as old as that checkpoint. These entries must then be applied again."""
+        self.entries.extendleft(reversed(self.since_checkpoint))
+        self.since_checkpoint.clear()
+
+    def reset(self) -> int:
+        """Reset the state to the beginning of the log. Returns the size of the restored snapshot in bytes."""
+        self.state.restore(self._beginning)
+        self._count_again(0)
+        return sum(map(len, self._beginning))
+
+    def restore(self, index: int, chunks: Sequence[bytes], chain: bytes | None = None) -> bool:
+        """Replace the state by a snapshot that was taken after entry `index`, and drop the entries that it covers. Returns
+        whether the core had delivered that entry before. `chain`: the expected hash of all entries up to `index`. Raises
+        ValueError, and changes nothing, if the snapshot is malformed or does not match `index` and `chain` (`chain` None: neither
+        is checked)."""
+        self.state.restore(chunks, None if chain is None else (index, chain))
+        self._count_again(0)
+        ahead = self.last_index - index
+        while len(self.entries) > max(0, ahead):
+            self.entries.popleft()
+        self.since_checkpoint.clear()  # the snapshot covers these entries
+        if ahead < 0:
+            sometimes("a fetched snapshot replaces the state")
+            self.last_index = index
+            return False
+        sometimes("a fetched snapshot replaces a diverged state, and the log continues after it")
+        return True

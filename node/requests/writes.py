@@ -1,0 +1,338 @@
+"""Collects the requests that go through the log (commands, and openings of sessions) into blocks, and finds out who gets the
+answers.
+
+A *block* is the payload of one log entry. It consists of *groups*. A group is one request, or a part of a long one
+(`node.state.blocks`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from consensus.core import NEVER, NodeId, Refusal, RefusalCode
+from consensus.marks import sometimes
+from node.effects import Connection
+from node.limits import Limits
+from node.machine import check_command
+from node.protocol import Code, OpenSession, Outcome, Refused, Submit
+from node.state import blocks
+from node.state.state import Opened, ReplicatedState
+
+BLOCK_BYTES: Final = 512 << 10
+"""Maximum bytes of commands in a block, if the state machine does not set its own limit
+(`node.machine.LargeMachine.block_bytes`)."""
+OPENINGS_A_CLIENT: Final = 64
+"""Maximum number of sessions that one client may be opening at the same time. The limit matters while there is no quorum, because
+openings then accumulate."""
+# Approximate bytes that a group and a command need in addition to the content.
+_GROUP_BYTES: Final = 64
+_COMMAND_BYTES: Final = 8
+
+CODES: Final = {
+    RefusalCode.NOT_LEADER: Code.NOT_LEADER,
+    RefusalCode.NO_QUORUM: Code.NO_QUORUM,
+    RefusalCode.BUSY: Code.BUSY,
+    RefusalCode.NO_SPACE: Code.NO_SPACE,
+}
+"""Why the core refuses something -> the code that the client gets."""
+
+Reply = tuple[Connection, Any]
+
+
+@dataclass(slots=True, eq=False)
+class _Unproposed:
+    """A group that has not been proposed yet. `connection`: who is told if it is refused; None if the client has disconnected, or
+    if this node made the request itself. `size`: approximate bytes. `request`, `session`, `seqs`: fields of the refusal. `nonce`:
+    number of a session opening, else 0."""
+
+    group: blocks.Group
+    size: int
+    connection: Connection
+    request: int
+    session: int
+    seqs: list[int]
+    nonce: int = 0
+
+
+class WriteDesk:
+    """Collects requests into blocks, and finds the connection that gets each outcome.
+
+    It does not decide which commands take effect: `node.state.sessions` does that when the log is applied. If no connection is
+    known for an outcome, the outcome is dropped. The client then retries, at any node, and is answered from the table of
+    sessions, which remembers results."""
+
+    def __init__(self, node: NodeId, state: ReplicatedState, max_command_bytes: int, first_nonce: int) -> None:
+        """`state` is only read. `max_command_bytes`: longer commands are refused. `first_nonce`: openings of sessions are
+        numbered from here on. It must be higher than all numbers that this node used before its last restart."""
+        self._node = node
+        self._state = state
+        self._check = state.machine.check
+        self._max_command_bytes = max_command_bytes
+        self._block_bytes: int = getattr(state.machine, "block_bytes", BLOCK_BYTES)
+        self._nonce = first_nonce
+        self.term = 0
+        """The current term of the protocol core."""
+        self.unproposed: list[_Unproposed] = []
+        """Groups that wait to be proposed."""
+        self._bytes = 0  # total size of `unproposed`
+        self._reply_to: dict[int, Connection] = {}  # session -> the connection that last used it on this node
+        self._claimed: dict[int, str] = {}
+        """Session -> client that uses it on this node, for sessions that are not in this node's state. The state may not have
+        reached the entry that opened the session, so its true owner is not known yet."""
+        self._opening: dict[int, tuple[Connection, int, str, int]] = {}
+        """Sessions that are being opened: nonce -> (connection, request, owner, term at the time of the request)."""
+        self.refused_commands: dict[str, int] = {}
+        """Reason -> how many commands were refused for it instead of being proposed."""
+
+    # ------------------------------------------------------------------------------------------------ requests
+
+    def open(self, connection: Connection, message: OpenSession, owner: str) -> list[Reply]:
+        """Request a session for `owner` through the log. Returns refusals to send now, if any."""
+        if (connection, message.request, owner, self.term) in self._opening.values():
+            # If the owner has its maximum number of sessions, a second one could replace the first, which may be in use by then.
+            sometimes("a repeated request for a session is ignored: the first one is not answered yet")
+            return []
+        if self._openings_of(owner) >= OPENINGS_A_CLIENT:
+            self._forget_lost_openings()
+        if self._openings_of(owner) >= OPENINGS_A_CLIENT:
+            sometimes("an opening is refused: too many of the same client are under way")
+            reason = f"{OPENINGS_A_CLIENT} sessions of this client are being opened already; try again later"
+            return [(connection, Refused(message.request, 0, [], int(Code.BUSY), reason, None))]
+        self._nonce += 1
+        self._opening[self._nonce] = (connection, message.request, owner, self.term)
+        group = blocks.open_group(self._node, self._nonce, owner)
+        self._add(_Unproposed(group, _GROUP_BYTES, connection, message.request, 0, [], self._nonce))
+        return []
+
+    def _openings_of(self, owner: str) -> int:
+        return sum(who == owner for _, _, who, _ in self._opening.values())
+
+    def _forget_lost_openings(self) -> None:
+        """Forget openings that can no longer take effect. Terms never decrease along the log. So if an opening was proposed in a
+        lower term than that of the last applied entry, it has been applied already, or a later leader has overwritten it."""
+        applied = self._state.applied_term
+        self._opening = {nonce: opening for nonce, opening in self._opening.items() if opening[3] >= applied}
+
+    def add_group(
+        self, group: blocks.Group, size: int, connection: Connection, request: int, session: int, seqs: list[int]
+    ) -> None:
+        """Add a group of about `size` bytes, to be proposed. If it is refused, `connection` gets a refusal with `request`,
+        `session` and `seqs`."""
+        self._add(_Unproposed(group, size, connection, request, session, seqs))
+
+    def expire(self, session: int, last_index: int) -> None:
+        """Propose to forget an idle session, which was last used at entry `last_index`. The proposal has no effect if the session
+        is used again."""
+        group = blocks.expire_group(session, last_index)
+        self._add(_Unproposed(group, _GROUP_BYTES, None, 0, 0, []))
+
+    def set_limits(self, limits: Limits) -> None:
+        """Propose new limits of the replicated state."""
+        self._add(_Unproposed(blocks.limits_group(limits), _GROUP_BYTES, None, 0, 0, []))
+
+    def submit(self, connection: Connection, message: Submit, owner: str) -> list[Reply]:
+        """Accept commands of `owner`. Returns refusals to send now, if any."""
+        session, seqs, commands = message.session, message.seqs, message.commands
+        problem = self._problem(message) or self._foreign(session, owner)
+        if problem is not None:
+            sometimes("a request is refused: its numbers make no sense")
+            code, reason = problem
+            self._count_refused(code, len(seqs))
+            return [(connection, Refused(0, session, seqs, int(code), reason, None))]
+        if not seqs:
+            return []
+        bad = self._bad_commands(commands)
+        refused: list[Reply] = [
+            (connection, Refused(0, session, [seqs[place]], int(Code.BAD_COMMAND), reason, None)) for place, reason in bad.items()
+        ]
+        if bad:
+            sometimes("a command is refused: it is malformed or too long")
+            self._count_refused(Code.BAD_COMMAND, len(bad))
+            seqs = [seq for place, seq in enumerate(seqs) if place not in bad]
+            commands = [command for place, command in enumerate(commands) if place not in bad]
+        if seqs:
+            # If the session does not exist, the outcome of its commands removes it from `_reply_to` and `_claimed`. Without
+            # commands there would be no outcome, and the session would stay in them.
+            self._reply_to[session] = connection
+            if self._state.sessions.owner_of(session) is None:
+                self._claimed[session] = owner
+            else:
+                self._claimed.pop(session, None)
+            size = sum(map(len, commands)) + _COMMAND_BYTES * len(commands)
+            # Split a long request, because applying a long log entry would delay heartbeats.
+            part = len(seqs) if size <= self._block_bytes else max(1, self._block_bytes * len(seqs) // size)
+            for start in range(0, len(seqs), part):
+                stop = start + part
+                group = blocks.commands_group(session, message.low, seqs[start:stop], commands[start:stop], owner)
+                self._add(_Unproposed(group, size * part // len(seqs), connection, 0, session, seqs[start:stop]))
+        return refused
+
+    def _foreign(self, session: int, owner: str) -> tuple[Code, str] | None:
+        """Return a refusal if the session belongs to another owner, or does not exist although this state contains the entry that
+        would have opened it. Both are checked again when the log is applied. This earlier check saves a log entry, and ensures
+        that no outcome is sent to the wrong client."""
+        known = self._state.sessions.owner_of(session)
+        # A session's name contains the index of the entry that has opened it.
+        may_exist = known is None and (self._state.witness or session // blocks.PLACES > self._state.applied_index)
+        if known == owner or may_exist:
+            return None
+        sometimes("commands of an unknown session, or of somebody else's, are refused")
+        return Code.UNKNOWN_SESSION, f"session {session} was never opened or has expired"
+
+    @staticmethod
+    def _problem(message: Submit) -> tuple[Code, str] | None:
+        seqs, low = message.seqs, message.low
+        if len(seqs) != len(message.commands):
+            return Code.BAD_COMMAND, f"{len(seqs)} numbers for {len(message.commands)} commands"
+        # The limit ensures that a block never has more than `blocks.PLACES` commands.
+        if len(seqs) > blocks.WINDOW:
+            return Code.BAD_COMMAND, f"{len(seqs)} commands at once; the limit is {blocks.WINDOW}"
+        if seqs and (max(seqs) > low + blocks.WINDOW or min(seqs) < 1):
+            reason = f"sequence numbers must lie between 1 and {low + blocks.WINDOW} ({blocks.WINDOW} above the settled ones)"
+            return Code.FORGOTTEN, reason
+        return None
+
+    def _bad_commands(self, commands: list[bytes]) -> dict[int, str]:
+        """Return position -> reason for every command that must be refused."""
+        limit, check = self._max_command_bytes, self._check
+        bad: dict[int, str] = {}
+        for place, command in enumerate(commands):
+            if len(command) > limit:
+                bad[place] = f"the command has {len(command)} bytes; the limit is {limit}"
+            else:
+                problem = check_command(check, command)
+                if problem is not None:
+                    bad[place] = problem
+        return bad
+
+    def _add(self, asked: _Unproposed) -> None:
+        self.unproposed.append(asked)
+        self._bytes += asked.size
+
+    # ------------------------------------------------------------------------------------------------- proposing
+
+    def blocks(self) -> list[bytes]:
+        """Return the unproposed groups as encoded blocks of limited size. A group that alone exceeds the limit gets its own block
+        (a long command, or a long signed request, which cannot be split). The caller must propose the blocks, and then call
+        `proposed`."""
+        if self._bytes <= self._block_bytes and len(self.unproposed) <= blocks.MOST_GROUPS:
+            return [blocks.encode_block([asked.group for asked in self.unproposed])] if self.unproposed else []
+        parts: list[list[blocks.Group]] = [[]]
+        size = 0
+        for asked in self.unproposed:
+            if size and (size + asked.size > self._block_bytes or len(parts[-1]) >= blocks.MOST_GROUPS):
+                parts.append([])
+                size = 0
+            parts[-1].append(asked.group)
+            size += asked.size
+        return [blocks.encode_block(part) for part in parts]
+
+    def proposed(self, refusal: Refusal | None) -> list[Reply]:
+        """Handle the core's reply after all `blocks` were proposed. `refusal`: why it refused them; None if it accepted them.
+        Returns refusals to send."""
+        if refusal is not None:
+            return self.refuse(CODES[refusal.code], refusal.reason, refusal.leader)
+        self.unproposed, self._bytes = [], 0
+        return []
+
+    def refuse(self, code: Code, reason: str, leader: NodeId | None = None) -> list[Reply]:
+        """Refuse all unproposed groups. Returns the refusals to send."""
+        replies: list[Reply] = []
+        for asked in self.unproposed:
+            self._opening.pop(asked.nonce, None)
+            if asked.connection is None:
+                continue
+            refused = Refused(asked.request, asked.session, asked.seqs, int(code), reason, leader)
+            replies.append((asked.connection, refused))
+            self._count_refused(code, len(asked.seqs))
+            if code == Code.NOT_LEADER:
+                sometimes("a request is refused and told who leads")
+            if code != Code.BUSY or asked.session in self._claimed:
+                # Normally the client continues at another node, so this node need not answer its earlier requests. But a leader
+                # that is just busy must still answer those that it has accepted. A session in `_claimed` is removed in any case,
+                # because it may not exist.
+                self._reply_to.pop(asked.session, None)
+                self._claimed.pop(asked.session, None)
+        self.unproposed, self._bytes = [], 0
+        return replies
+
+    def _count_refused(self, code: Code, commands: int) -> None:
+        reason = code.name.lower()
+        self.refused_commands[reason] = self.refused_commands.get(reason, 0) + commands
+
+    # -------------------------------------------------------------------------------------------------- outcomes
+
+    def reply_to(self, item: Outcome | Refused) -> Connection:
+        """Return the connection that waits for `item`, the outcome of commands; None if there is none. Forgets the connection if
+        the outcome says that the session does not exist, or if the session belongs to another client."""
+        if type(item) is Refused and item.code == Code.UNKNOWN_SESSION:
+            self._claimed.pop(item.session, None)
+            return self._reply_to.pop(item.session, None)
+        if item.session in self._claimed and self._state.sessions.owner_of(item.session) != self._claimed.pop(item.session):
+            # A snapshot contained the opening of the session, so `opened` was not called.
+            self._reply_to.pop(item.session, None)
+        return self._reply_to.get(item.session)
+
+    def opened(self, item: Opened) -> list[Reply]:
+        """Handle the opening of a session, which any node may have proposed. Returns the reply if a client of this node requested
+        it."""
+        claimed = self._claimed.pop(item.message.session, None)
+        if claimed is not None and claimed != item.owner:
+            sometimes("a session is opened whose name somebody else had guessed")
+            self._reply_to.pop(item.message.session, None)
+        if item.origin != self._node:
+            return []
+        connection, request, *_ = self._opening.pop(item.message.request, (None, 0, "", 0))
+        if connection is None:
+            sometimes("a session is opened and its asker is gone")
+            return []
+        item.message.request = request
+        self._reply_to[item.message.session] = connection
+        return [(connection, item.message)]
+
+    def forget(self, connection: Connection) -> None:
+        """Forget a closed connection. Its requests are still carried out, but not answered."""
+        for session in [name for name, who in self._reply_to.items() if who == connection]:
+            del self._reply_to[session]
+            self._claimed.pop(session, None)
+        for nonce in [nonce for nonce, (who, *_) in self._opening.items() if who == connection]:
+            del self._opening[nonce]
+        for asked in self.unproposed:
+            if asked.connection == connection:
+                sometimes("a client goes before its request is proposed")
+                asked.connection = None
+
+    def forget_all(self) -> None:
+        """Forget who waits for answers to proposed requests. Called when this node's state is wrong, because the outcomes may be
+        wrong, too."""
+        self._reply_to.clear()
+        self._claimed.clear()
+        self._opening.clear()
+
+
+class IdleWatch:
+    """Finds idle sessions by this node's clock, so that the leader can propose to forget them (`WriteDesk.expire`). Followers do
+    the same, so that a new leader knows how long each session has been idle. Otherwise sessions would never expire while leaders
+    change often."""
+
+    def __init__(self, ttl: int) -> None:
+        """`ttl`: microseconds after which an unused session is idle."""
+        self._ttl = ttl
+        self._seen: dict[int, tuple[int, int]] = {}  # session -> (log index of its last use, when this node first saw that index)
+        self.due = NEVER
+        """From this time on, call `sweep` when the replica's main loop runs for any reason."""
+        self.deadline = NEVER
+        """At this time, the main loop must run even if there is no other reason, so that `sweep` is called."""
+
+    def sweep(self, last_used: Mapping[int, int], now: int) -> list[tuple[int, int]]:
+        """Return (session, log index of its last use) for every idle session. `last_used`: session -> log index of its last
+        use."""
+        self.due = now + self._ttl // 4
+        self.deadline = now + self._ttl // 2
+        seen = self._seen
+        self._seen = {
+            name: seen[name] if name in seen and seen[name][0] == index else (index, now) for name, index in last_used.items()
+        }
+        return [(name, index) for name, (index, when) in self._seen.items() if now - when >= self._ttl]

@@ -1,0 +1,328 @@
+"""The replicated state: the state machine, the table of client sessions, and the chain value. It depends on the log only.
+
+The *chain value* is a hash over the whole log: that of entry i is the hash of (chain value of entry i-1 + encoded entry i), and
+that of index 0 is 32 zero bytes. The entry's kind determines the hash function (`consensus.hashing`). Two nodes with the same
+chain value at the same index have the same log up to there."""
+
+from __future__ import annotations
+
+import reprlib
+from collections.abc import Callable, Sequence
+from hashlib import sha256
+from typing import Final
+
+import msgpack
+
+from consensus.core import EntryKind, entry_kind, entry_payload, entry_position
+from consensus.hashing import has_commands, hash_of
+from consensus.marks import sometimes
+from node.formats import check_version
+from node.limits import DEFAULT, Limits
+from node.machine import ApplyFailed, Machine
+from node.protocol import Outcome, Refused, SessionOpened
+from node.state import blocks
+from node.state.sessions import Sessions
+
+GENESIS: Final = bytes(32)
+"""The chain value of index 0."""
+
+VERSION: Final = 2
+"""Version of the snapshot format. Version 1 had neither limits nor owners of sessions."""
+CHUNK: Final = 1 << 20
+"""Maximum bytes of a snapshot chunk."""
+
+_GROWTH: Final = 32
+"""After this many portions of a digest, the next ones are larger by `digest_parts`. So the digest of millions of keys is complete
+before the next one is due, too."""
+
+# Constants, because it takes long to look up an enum member for every entry.
+_DIGEST: Final = EntryKind.DIGEST
+_CHECKPOINT: Final = EntryKind.CHECKPOINT
+
+
+class Opened:
+    """A session was opened, as requested by the node `origin`. It belongs to the client `owner`. `message.request` is the number
+    of the request at that node."""
+
+    __slots__ = ("message", "origin", "owner")
+
+    def __init__(self, origin: str, message: SessionOpened, owner: str) -> None:
+        self.origin = origin
+        self.message = message
+        self.owner = owner
+
+
+class SignedOutcome:
+    """The outcome of a request that was signed with `key`."""
+
+    __slots__ = ("key", "message")
+
+    def __init__(self, key: bytes, message: Outcome | Refused | SessionOpened) -> None:
+        self.key = key
+        self.message = message
+
+
+class LimitsSet:
+    """A log entry has changed the limits of the replicated state."""
+
+    __slots__ = ("limits",)
+
+    def __init__(self, limits: Limits) -> None:
+        self.limits = limits
+
+
+class StateCopy:
+    """A replicated state as it was after entry `index`, for a snapshot. `commands`: how many had been applied. `chunks`: see
+    `ReplicatedState.freeze`."""
+
+    __slots__ = ("chain", "chunks", "commands", "index", "term")
+
+    def __init__(self, state: ReplicatedState) -> None:
+        self.index = state.applied_index
+        self.term = state.applied_term
+        self.chain = state.chain
+        self.commands = state.commands_applied
+        self.chunks = state.freeze()
+
+
+class DigestDue:
+    """At entry `index`, all replicas compare their states. `digest`: the hash of this replica's state. `snapshot`: a copy of that
+    state if the entry is a checkpoint, at which all replicas take a snapshot. `parts`: how many parts of the state had changed
+    and were hashed, if the machine counts them."""
+
+    __slots__ = ("chain", "digest", "index", "parts", "snapshot")
+
+    def __init__(self, index: int, digest: bytes, chain: bytes, snapshot: StateCopy | None, parts: int = 0) -> None:
+        self.index = index
+        self.digest = digest
+        self.chain = chain
+        self.snapshot = snapshot
+        self.parts = parts
+
+
+class _Unfinished:
+    """A digest that is not complete, because the state machine still has parts to hash. `advance`: the function that hashes them
+    (`node.machine.HasGradualDigest`). `rest`: the hashes of the sessions and limits. The other fields are as in `DigestDue`."""
+
+    __slots__ = ("advance", "chain", "index", "parts", "portions", "rest", "snapshot")
+
+    def __init__(
+        self, index: int, chain: bytes, snapshot: StateCopy | None, rest: bytes, parts: int,
+        advance: Callable[[int], bytes | None],
+    ) -> None:  # fmt: skip
+        self.index = index
+        self.chain = chain
+        self.snapshot = snapshot
+        self.rest = rest
+        self.parts = parts
+        self.advance = advance
+        self.portions = 0
+        """How often `advance` was called."""
+
+
+Applied = Outcome | Refused | Opened | SignedOutcome | DigestDue | LimitsSet
+"""What may result from applying an entry."""
+
+
+def extend_chain(chain: bytes, entry: bytes) -> bytes:
+    """Return the chain value after an encoded entry."""
+    return hash_of(entry_kind(entry), chain, entry)
+
+
+class ReplicatedState:
+    """The state that all replicas have in common after the same log entry.
+
+    On a *witness*, a member that stores the log but does not execute commands, the state stays empty. Only its position in the
+    log (`applied_index`, `applied_term` and `chain`) follows the entries and snapshots."""
+
+    def __init__(self, machine: Machine, limits: Limits = DEFAULT, witness: bool = False) -> None:
+        """`limits`: the limits at the beginning of the log. They must be the same on every node."""
+        self.witness = witness
+        """Whether this node is a witness."""
+        self.machine = machine
+        self.limits = self._first_limits = limits
+        self.sessions = Sessions(limits)
+        self._limit_machine()
+        self.applied_index = 0
+        self.applied_term = 0
+        self.chain = GENESIS
+        self.commands_applied = 0
+        self.digest_parts = 1 << 30
+        """How many changed parts of the state machine `apply` and `continue_digest` hash for a digest, at first (`_GROWTH`)."""
+        self._unfinished: _Unfinished | None = None
+
+    def apply(self, entry: bytes, compare: bool = True) -> list[Applied]:
+        """Apply the next encoded log entry. Returns the outcomes of its commands in order. At a DIGEST or CHECKPOINT entry, the
+        state is hashed, unless `compare` is False. If much is to be hashed, `continue_digest` returns the hash later. Raises
+        ValueError if `entry` is not the next one, or ApplyFailed if the state machine raises an exception."""
+        index, term, kind = entry_position(entry)
+        if index != self.applied_index + 1:
+            raise ValueError(f"entry {index} cannot follow entry {self.applied_index}")
+        self.chain = chain = extend_chain(self.chain, entry)
+        self.applied_index, self.applied_term = index, term
+        if self.witness:
+            return []
+        if has_commands(kind):
+            return self._apply_block(index, chain, entry_payload(entry))
+        if not compare or (kind != _DIGEST and kind != _CHECKPOINT):
+            return []
+        return self._begin_digest(index, chain, StateCopy(self) if kind == _CHECKPOINT else None)
+
+    def _begin_digest(self, index: int, chain: bytes, snapshot: StateCopy | None) -> list[Applied]:
+        """Begin to compute the digest of the state at entry `index`. Returns it if little is to be hashed. If the digest of an
+        earlier entry is unfinished, completes it and returns it, too."""
+        if not hasattr(self.machine, "begin_digest"):
+            return [DigestDue(index, self.digest(), chain, snapshot)]
+        done: list[Applied] = []
+        while self._unfinished is not None:
+            sometimes("a digest mark is applied while the digest of an earlier one is unfinished")
+            done += self.continue_digest()
+        self._unfinished = _Unfinished(index, chain, snapshot, self._digest_of_rest(), *self.machine.begin_digest())
+        return done + self.continue_digest()
+
+    @property
+    def digest_unfinished(self) -> bool:
+        """Whether `continue_digest` has more to do."""
+        return self._unfinished is not None
+
+    def continue_digest(self) -> list[Applied]:
+        """Hash more of the state as it was at the last DIGEST or CHECKPOINT entry. Returns the digest if it is complete now."""
+        due = self._unfinished
+        assert due is not None
+        found = due.advance(self.digest_parts * (1 + due.portions // _GROWTH))
+        due.portions += 1
+        if found is None:
+            return []
+        self._unfinished = None
+        return [DigestDue(due.index, sha256(found + due.rest).digest(), due.chain, due.snapshot, due.parts)]
+
+    def _apply_block(self, index: int, chain: bytes, payload: bytes) -> list[Applied]:
+        applied: list[Applied] = []
+        place = 0
+        groups = blocks.decode_block(payload)
+        if len(groups) > 1:
+            sometimes("an entry holds what several clients asked for")
+        for group in groups:
+            kind = group[0]
+            if kind == blocks.COMMANDS:
+                owner = group[5] if len(group) > 5 else ""
+                applied += self.sessions.apply(group, index, place, chain, self._apply_commands, owner)
+                place += len(group[3])
+            elif kind == blocks.OPEN:
+                owner = group[3] if len(group) > 3 else ""
+                applied.append(Opened(group[1], self.sessions.open(index, place, chain, group[2], owner), owner))
+                place += 1
+            elif kind == blocks.EXPIRE:
+                self.sessions.expire(group[1], group[2])
+            elif kind == blocks.SIGNED_COMMANDS:
+                key = group[5]
+                for item in self.sessions.apply(group, index, place, chain, self._apply_commands, key):
+                    applied.append(SignedOutcome(key, item))
+                place += len(group[3])
+            elif kind == blocks.SIGNED_OPEN:
+                applied.append(SignedOutcome(group[1], self.sessions.open_signed(index, place, chain, group[1], group[2])))
+                place += 1
+            elif kind == blocks.LIMITS:
+                limits = Limits.read(group[1:])
+                if limits.revision > self.limits.revision:
+                    self.limits = limits
+                    self.sessions.limit(limits)
+                    self._limit_machine()
+                    applied.append(LimitsSet(limits))
+        return applied
+
+    def _limit_machine(self) -> None:
+        if hasattr(self.machine, "limit"):
+            self.machine.limit(self.limits.state)
+
+    def _apply_commands(self, commands: Sequence[bytes]) -> list[bytes]:
+        self.commands_applied += len(commands)
+        try:
+            return self.machine.apply(commands)
+        except Exception as error:
+            what = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
+            raise ApplyFailed(f"entry {self.applied_index} could not be applied ({what})") from error
+
+    def query(self, query: bytes) -> bytes:
+        """Answer a query from the current state. Raises QueryError."""
+        return self.machine.query(query)
+
+    def cheaper(self, query: bytes) -> bytes | None:
+        """Return a query that costs almost nothing and whose answer is an acceptable substitute, or None
+        (`node.machine.HasCheaperQueries`)."""
+        find = getattr(self.machine, "cheaper", None)
+        return None if find is None else find(query)
+
+    def digest(self) -> bytes:
+        """Return a 32-byte hash of the state machine, the sessions and the limits."""
+        return sha256(self.machine.digest() + self._digest_of_rest()).digest()
+
+    def _digest_of_rest(self) -> bytes:
+        """Return the hashes of the sessions and limits."""
+        return self.sessions.digest() + sha256(repr(self.limits.fields()).encode()).digest()
+
+    def snapshot(self) -> list[bytes]:
+        """Return the state as chunks of at most 1 MiB."""
+        return self.freeze()()
+
+    def freeze(self) -> Callable[[], list[bytes]]:
+        """Return a function that returns the chunks of a snapshot of the state as it is now. The function may be called only
+        once, but at any later time and in any thread."""
+        position = [self.applied_index, self.applied_term, self.chain]
+        limits = self.limits.fields()
+        table_of = self.sessions.freeze()
+        if hasattr(self.machine, "freeze"):
+            machine: Callable[[], list[bytes]] = self.machine.freeze()
+        else:
+            chunks = self.machine.snapshot()
+            machine = chunks.copy
+
+        def write() -> list[bytes]:
+            table = table_of()
+            pieces = [table[start : start + CHUNK] for start in range(0, len(table), CHUNK)]
+            return [msgpack.packb([VERSION, *position, len(pieces), *limits]), *pieces, *machine()]
+
+        return write
+
+    def restore(self, chunks: Sequence[bytes], expected: tuple[int, bytes] | None = None) -> None:
+        """Replace the state by a snapshot. On a witness, only the position in the log changes, and never backwards. `expected`:
+        (index, chain value) that the snapshot must have; None: any. Raises ValueError if the snapshot is malformed; the old state
+        then stays."""
+        try:
+            version, *fields = msgpack.unpackb(chunks[0], raw=False)
+        except Exception as error:
+            raise ValueError(f"not a snapshot of a replicated state: {error}") from None
+        check_version("the snapshot's state", version, VERSION)
+        if list(map(type, fields[:4])) != [int, int, bytes, int] or not 0 <= fields[3] < len(chunks):
+            raise ValueError(f"not a snapshot of a replicated state: its first chunk is malformed ({reprlib.repr(fields)})")
+        index, term, chain, pieces = fields[:4]
+        if expected is not None and (index, chain) != expected:
+            raise ValueError(
+                f"the snapshot of entry {index} is not the announced one of entry {expected[0]}: its index or chain value differs"
+            )
+        if self.witness:
+            if index > self.applied_index:
+                self.applied_index, self.applied_term, self.chain = index, term, chain
+            return
+        limits = Limits.read(fields[4:]) if version == VERSION else self._first_limits
+        table = Sessions(limits)
+        table.load(b"".join(chunks[1 : 1 + pieces]))
+        self.machine.restore(chunks[1 + pieces :])
+        self.sessions = table
+        self.limits = limits
+        self._limit_machine()
+        self._unfinished = None
+        self.applied_index, self.applied_term, self.chain = index, term, chain
+
+
+class WatchedState(ReplicatedState):
+    """A replicated state that calls `hooks` with each encoded log entry before applying it."""
+
+    def __init__(self, machine: Machine, limits: Limits, hooks: Sequence[Callable[[bytes], None]], witness: bool = False) -> None:
+        super().__init__(machine, limits, witness)
+        self._hooks = hooks
+
+    def apply(self, entry: bytes, compare: bool = True) -> list[Applied]:
+        for hook in self._hooks:
+            hook(entry)
+        return super().apply(entry, compare)

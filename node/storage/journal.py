@@ -1,0 +1,339 @@
+"""The journal: stores the records of the core (the consensus protocol) durably, in append-only files called segments. Only the
+newest segment is needed. Records that are written together form a *batch*, which survives a crash completely or not at all.
+
+A segment begins with the core's whole state (`Core.state_records`), so it replaces all older ones. Deleting those never loses a
+vote. `node.storage.journal_reader` decides at start which segment is valid, and whether damage can be repaired.
+
+docs/explanation/durability.md lists all crash points and shows that each is safe. The layout is described in
+docs/reference/journal-format.md and `node.storage.segment`. This module only makes lists of `node.disk` operations. The exception
+is `Journal.open`, which performs some itself, because the journal must be repaired durably before the node uses its content.
+
+Space is reserved in advance: after the end of the segment, so that votes and terms can be written on a full disk, and for the
+next segment (`SPARE`). The journal frees space only by removing a whole segment."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from typing import Final, Protocol
+
+from consensus.core import Record
+from consensus.marks import sometimes
+from node.disk import Append, Create, Disk, Op, Remove, Rename, Reserve, Sync, SyncDirectory, Truncate
+from node.storage.journal_reader import (
+    JournalCorrupt,
+    JournalError,
+    JournalForeign,
+    JournalMissing,
+    JournalVersion,
+    archive_name,
+    choose_segment,
+    segment_name,
+    segment_numbers,
+)
+from node.storage.segment import VERSION, Batch, Header, Identity, encode_batch
+
+__all__ = [
+    "RESERVE",
+    "Batch",
+    "Identity",
+    "Journal",
+    "JournalCorrupt",
+    "JournalError",
+    "JournalForeign",
+    "JournalMissing",
+    "JournalVersion",
+    "Recorder",
+    "Recovered",
+    "merge",
+]
+
+RESERVE: Final = 8 << 20
+"""Bytes reserved after a segment's end. If an append stays within this space, its fsync has no metadata to write."""
+
+SPARE: Final = "for-next-segment"
+"""The file that reserves the space of the next segment."""
+
+_MARK_BITS: Final = 48
+"""A mark (see `Journal`) is the segment's number followed by this many bits for the offset in the segment."""
+
+
+@dataclass(slots=True)
+class Recovered:
+    """What `Journal.open` found on the disk. All of it is durable."""
+
+    records: list[Record]
+    notes: list[str] = field(default_factory=list)
+    """What was dropped or removed, as sentences for the log: how many bytes, where and why."""
+    torn_bytes: int = 0
+    """Bytes that were dropped from the end of files, because a crash had interrupted their write."""
+    incarnation: int = 0
+    """Number of this start of the node, counted from 1."""
+    after_damage: list[Record] = field(default_factory=list)
+    """The intact records after a damaged part that had been durable. `records` are then those before it. Empty if there is no
+    such damage."""
+    outdated: bool = False
+    """Whether the segment has an older format version. Older programs can read it until it is replaced by a new one."""
+
+
+def merge(lists: Iterable[Sequence[Op]]) -> list[Op]:
+    """Join lists of operations in order. Consecutive appends to a file become one, with one sync after them.
+
+    This is safe because only consecutive `Append` and `Sync` operations on the same file are merged. The file's bytes reach the
+    disk in the same order, and the sync returns before any other operation begins. Callers wait until the whole list is done, not
+    for single syncs."""
+    merged: list[Op] = []
+    name, sync = "", False
+    parts: list[bytes] = []
+
+    def flush() -> None:
+        nonlocal sync
+        if parts:
+            merged.append(Append(name, parts[0] if len(parts) == 1 else b"".join(parts)))
+            parts.clear()
+        if sync:
+            merged.append(Sync(name))
+            sync = False
+
+    for ops in lists:
+        for op in ops:
+            kind = type(op)
+            if kind is not Append and kind is not Sync:
+                flush()
+                merged.append(op)
+                continue
+            assert isinstance(op, Append | Sync)
+            if op.name != name:
+                flush()
+                name = op.name
+            if isinstance(op, Append):
+                parts.append(op.data)
+            else:
+                sync = True
+    flush()
+    return merged
+
+
+class Recorder(Protocol):
+    """The journal's interface to a replica. Tests and the simulator can wrap a `Journal` in another class with this interface, to
+    observe its records."""
+
+    @property
+    def size(self) -> int:
+        """As `Journal.size`."""
+
+    def append(self, records: Sequence[Record]) -> tuple[list[Op], int]:
+        """As `Journal.append`."""
+
+    def rotate(self, state_records: Sequence[Record]) -> tuple[list[Op], int]:
+        """As `Journal.rotate`."""
+
+    def mark_synced(self, mark: int) -> None:
+        """As `Journal.mark_synced`."""
+
+    def reserve(self, next_segment: bool) -> list[Op]:
+        """As `Journal.reserve`."""
+
+    def room(self, disk: Disk) -> tuple[int, int]:
+        """As `Journal.room`."""
+
+
+class Journal:
+    """Makes the operations that write the current segment. The caller must pass them on to the disk in the same order.
+
+    A *mark* is a position in the journal, including the number of the segment. Later positions have higher marks. Everything
+    before a mark is durable once the operations that were returned with it are done."""
+
+    __slots__ = (
+        "_archive",
+        "_base",
+        "_chain",
+        "_end",
+        "_identity",
+        "_incarnation",
+        "_name",
+        "_number",
+        "_reserve",
+        "_seed",
+        "_synced",
+    )
+
+    def __init__(
+        self, identity: Identity, number: int, incarnation: int, base: int, end: int, chain: int, seed: int, archive: bool,
+        reserve: int,
+    ) -> None:  # fmt: skip
+        """Use `Journal.open` instead. `base`: offset of the end of the segment's first batch, the core's state. `end`: offset of
+        the end of the segment; everything before it is durable. `chain`: CRC over all batches of the segment. `seed`: see
+        `Segment.seed`. For `archive` and `reserve`, see `open`."""
+        self._identity = identity
+        self._incarnation = incarnation
+        self._archive = archive
+        self._reserve = reserve
+        self._begin(number, base, end, chain, seed)
+
+    def _begin(self, number: int, base: int, end: int, chain: int, seed: int) -> None:
+        self._number = number
+        self._name = segment_name(number)
+        self._seed = seed
+        self._base = base
+        self._end = end
+        self._synced = end
+        self._chain = chain
+
+    @property
+    def size(self) -> int:
+        """Size of the current segment in bytes, without the core's state at its beginning."""
+        return self._end - self._base
+
+    @property
+    def mark(self) -> int:
+        """The position after everything appended so far."""
+        return self._number << _MARK_BITS | self._end
+
+    @staticmethod
+    def create_ops(identity: Identity, reserve: int = RESERVE, salt: int = 0) -> list[Op]:
+        """Return the operations that create the first segment, without records, in an empty folder. Only for the set-up of a new
+        node (`init`): a node that has voted must never start with an empty journal, because it could vote again. `salt`: a random
+        number of 32 bits that nobody else knows (`Segment.seed`)."""
+        data, _, _, _ = _new_segment(identity, 1, 0, 0, salt, [])
+        name = segment_name(1)
+        ops: list[Op] = [Create(name, reserve), Append(name, data), Sync(name), SyncDirectory()]
+        return [*ops, Reserve(SPARE, reserve)] if reserve else ops
+
+    @staticmethod
+    def open(
+        disk: Disk, identity: Identity, archive: bool = False, reserve: int = RESERVE, heal: bool = False
+    ) -> tuple[Journal, Recovered]:
+        """Read the journal, remove an incomplete write at the end (a *torn tail*), and record a new incarnation (start of the
+        node). All of it is durable on return. `archive`: keep old segments instead of removing them. `reserve`: bytes to reserve
+        after the end of a segment. `heal`: whether to open a journal that has intact records after a damaged part.
+        `Recovered.after_damage` then contains them. New records are appended after them, and the damaged part stays until the
+        next `rotate`.
+
+        Raises JournalMissing, JournalCorrupt, JournalForeign and JournalVersion, which leave the disk unchanged, and
+        DiskError."""
+        names = disk.names()
+        segment, number, newer = choose_segment(disk, names, identity, heal)
+        recovered = Recovered([record for batch in segment.batches for record in batch.records])
+        last = segment.last
+        incarnation = last.incarnation
+        name = segment_name(number)
+        if newer is not None:
+            sometimes("recovery: a segment without its first batch is removed")
+            # Remove it durably before the older segment is changed. As long as it exists, it says that the older one is complete.
+            disk.perform([Remove(newer.name), SyncDirectory()])
+            recovered.torn_bytes += newer.torn_bytes
+            recovered.notes.append(
+                f"{newer.name}: dropped ({newer.torn_bytes} bytes). A crash had interrupted the write of its first batch; "
+                f"{name} still holds all records"
+            )
+            if newer.header is not None:
+                incarnation = max(incarnation, newer.header.incarnation)
+        if segment.later:
+            sometimes("recovery: records that were durable are damaged, and later ones are intact")
+            recovered.after_damage = [record for batch in segment.later for record in batch.records]
+            recovered.notes.append(
+                f"{name}: damaged from offset {segment.end} to {segment.later[0].offset} ({segment.damage}); only other nodes "
+                "can have the lost log entries"
+            )
+        elif segment.damage:
+            sometimes("recovery: a torn tail is dropped")
+            recovered.torn_bytes += segment.torn_bytes
+            recovered.notes.append(
+                f"{name}: dropped a torn tail of {segment.torn_bytes} bytes at offset {segment.end} "
+                f"({segment.damage}); nothing shows that these bytes had ever been synced"
+            )
+        # Remove the torn tail durably before anything is appended. Otherwise its bytes could reappear after new batches when the
+        # power fails again.
+        disk.perform([Truncate(name, last.end, reserve), Sync(name)])
+        incarnation += 1
+        data, chain = encode_batch([], incarnation, last.end, last.chain, segment.seed)
+        # The syncs above and below also make the batches durable that were read from the file but may not have been synced
+        # before. From now on the node relies on them.
+        disk.perform([Append(name, data), Sync(name), *_open_spare(SPARE in names, reserve), SyncDirectory()])
+        older = [other for other in segment_numbers(names, "journal") if other < number]
+        if older:
+            sometimes("recovery: a segment that was replaced is still there and is removed")
+            disk.perform([*(_retire(other, archive) for other in older), SyncDirectory()])
+            done = "archived" if archive else "removed"
+            recovered.notes.extend(f"{segment_name(other)}: replaced by {name}; {done}" for other in older)
+        recovered.incarnation = incarnation
+        recovered.outdated = segment.header is not None and segment.header.version < VERSION
+        base = segment.batches[0].end if segment.batches else segment.header_size
+        end = last.end + len(data)
+        return Journal(identity, number, incarnation, base, end, chain, segment.seed, archive, reserve), recovered
+
+    def append(self, records: Sequence[Record]) -> tuple[list[Op], int]:
+        """Return (operations that make `records` durable, mark after them). The records form one batch. Without records, the list
+        is empty, and the mark has not changed."""
+        if not records:
+            return [], self.mark
+        data, self._chain = encode_batch(records, self._incarnation, self._synced, self._chain, self._seed)
+        self._end += len(data)
+        return [Append(self._name, data), Sync(self._name)], self.mark
+
+    def mark_synced(self, mark: int) -> None:
+        """Note that the operations returned with `mark` are done. Later batches record this, so that recovery can distinguish
+        corruption from a torn tail. Marks of older segments are ignored. Raises ValueError for a mark after the journal's end."""
+        if mark > self.mark:
+            raise ValueError(f"mark {mark} lies after the end of the journal ({self.mark}); it was never given out")
+        if mark >> _MARK_BITS != self._number:
+            sometimes("a write is done to a segment that has been replaced since")
+        else:
+            self._synced = max(self._synced, mark & ((1 << _MARK_BITS) - 1))
+
+    def reserve(self, next_segment: bool) -> list[Op]:
+        """Return the operations that reserve space after the segment's end and, with `next_segment`, for the next segment. If the
+        disk has too little space, less or nothing is reserved. Half of the space is requested first, because that is enough to
+        continue."""
+        if not self._reserve:
+            return []
+        sizes = (self._reserve // 2, self._reserve)
+        ops: list[Op] = [Reserve(self._name, self._end + size) for size in sizes]
+        if next_segment:
+            ops += [*(Reserve(SPARE, size) for size in sizes), Sync(SPARE), SyncDirectory()]
+        return ops
+
+    def room(self, disk: Disk) -> tuple[int, int]:
+        """Return (bytes that fit into the reserved space after the end of the segment, bytes that should be reserved there). The
+        first number assumes that all operations returned so far will be done."""
+        return disk.size(self._name) - self._end, self._reserve
+
+    def rotate(self, state_records: Sequence[Record]) -> tuple[list[Op], int]:
+        """Return (operations that start a new segment and then remove or archive the old one, mark after them). `state_records`
+        is the core's whole state. It must include the effect of everything appended before."""
+        old, number = self._number, self._number + 1
+        data, base, chain, seed = _new_segment(self._identity, number, self._incarnation, self._end, self._chain, state_records)
+        ops: list[Op] = [Sync(self._name)]  # first, because the new file's existence says that this one is complete
+        self._begin(number, base, len(data), chain, seed)
+        # `_begin` treats the state as synced already, and the next batch will say so. That is safe, because the next batch is
+        # written only after the sync below has returned: `merge` never moves a batch to before a SyncDirectory.
+        ops += [Create(self._name, self._reserve, SPARE), Append(self._name, data), Sync(self._name), SyncDirectory()]
+        ops += [_retire(old, self._archive), SyncDirectory()]
+        return ops, self.mark
+
+
+def _open_spare(exists: bool, reserve: int) -> list[Op]:
+    """Return the operations that reserve space for the next segment when the node starts. `exists`: whether the file SPARE
+    exists. It may then contain an old segment, because a power failure can undo the renaming of a file. So it is overwritten with
+    zeros. Otherwise the next segment would have old batches after its end."""
+    if not reserve:
+        return []
+    return [Truncate(SPARE, 0, reserve) if exists else Reserve(SPARE, reserve), Sync(SPARE)]
+
+
+def _retire(number: int, archive: bool) -> Op:
+    if archive:
+        return Rename(segment_name(number), archive_name(number))
+    return Remove(segment_name(number))
+
+
+def _new_segment(
+    identity: Identity, number: int, incarnation: int, previous_end: int, previous_chain: int, records: Sequence[Record]
+) -> tuple[bytes, int, int, int]:
+    """Return a new segment as (its bytes, end of its first batch, CRC from which the next batch continues, `Segment.seed`).
+    `records`: the content of that batch, the core's state."""
+    header = Header(identity, number, incarnation, previous_end, previous_chain).encode()
+    start = int.from_bytes(header[-4:], "little")
+    data, chain = encode_batch(records, incarnation, 0, start, start)
+    return header + data, len(header) + len(data), chain, start

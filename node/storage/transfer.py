@@ -1,0 +1,210 @@
+"""Transfer of snapshots between replicas. The receiver requests one piece after the other, and checks each with the announced
+hash (the *root* of the snapshot)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from consensus.core import NEVER, NodeId, SnapshotMeta
+from consensus.marks import sometimes
+from node.disk import Disk, DiskError
+from node.protocol import Chunk, ChunkRequest
+from node.storage import snapshot
+from node.storage.segment import Identity
+
+PATIENCE: Final = 1_000_000
+"""Microseconds to wait for a piece before it is requested again. On a slow link it is longer: twice as long as the last piece
+took, and doubled after each request. Otherwise the link would be busy with copies of pieces that are on their way already."""
+MOST_PATIENCE: Final = 16 * PATIENCE
+"""But it is never longer than this. A request may also have been lost because the link had failed."""
+OPENING: Final = 128 << 10
+"""For the limit `SERVED_BYTES`, opening a snapshot counts as much as sending this many bytes."""
+STALLED: Final = 3 * PATIENCE
+PIECE_TIME: Final = PATIENCE // 4
+"""If peers may be Byzantine, a newer snapshot does not replace the one that is being fetched for `STALLED` microseconds. Each
+piece extends this time by `PIECE_TIME`. So one slow, Byzantine peer cannot hold a node up for long. But all peers may be slow, so
+each snapshot that is given up for a newer one doubles `PIECE_TIME`, until one is complete."""
+FETCHING: Final = 30_000_000
+"""A peer counts as fetching a snapshot for this many microseconds after each piece that this node has sent to it. If peers may be
+Byzantine, it asks all members in turn, so a while can pass before it asks this one again."""
+SERVED_BYTES: Final = 8 << 20
+SERVED_EVERY: Final = 100_000
+"""If peers may be Byzantine, each of them gets at most about `SERVED_BYTES` bytes of pieces in this many microseconds. Further
+requests in that time are ignored. Without this limit, a peer could keep the disk busy with short requests."""
+
+
+class Transfer:
+    """The snapshot that is being received, and the one that is being sent."""
+
+    def __init__(self, disk: Disk, identity: Identity, distrust: bool = False) -> None:
+        """`distrust`: peers may be Byzantine, and a quorum has signed the snapshot's root. After a bad reply of one peer, the
+        pieces received so far are kept, and the core (the consensus protocol) names another peer. Without `distrust`, a bad reply
+        ends the transfer."""
+        self._disk = disk
+        self._distrust = distrust
+        self._identity = identity
+        self.assembly: snapshot.Assembly | None = None
+        self.source: NodeId | None = None
+        """The peer from which pieces are requested."""
+        self.deadline = NEVER
+        """When `timeout` is due."""
+        self.patience = PATIENCE
+        """How long to wait for the next piece, judged by the last one, before it is requested again."""
+        self._repeated = 0
+        """How often the missing piece was requested again. Each time doubles the wait."""
+        self._asked_at = 0
+        """When the missing piece was requested for the first time."""
+        self._offered_at = -NEVER
+        """When the last offer came."""
+        self._stalled_at = 0
+        """Until then, a newer snapshot does not replace the one that is being fetched."""
+        self._piece_time = PIECE_TIME
+        """By how much the next piece extends that time."""
+        self._sending: snapshot.Pieces | None = None
+        self.damaged = False
+        """Whether a snapshot of this node was found to be damaged when a peer requested it."""
+        self._unreadable = 0
+        """Index of the last snapshot of which a piece could not be read. Peers would begin it again and again."""
+        self._served: dict[NodeId, tuple[int, int]] = {}
+        """Peer -> (start of the current interval, bytes sent in it)."""
+        self._fetching: dict[NodeId, tuple[int, int]] = {}
+        """Peer -> (index of the snapshot of which it was last sent a piece, when that was)."""
+        self._asked: dict[NodeId, None] = {}
+        """Peers that have been asked for pieces of the current snapshot."""
+
+    def fetch(self, source: NodeId, meta: SnapshotMeta, now: int) -> list[tuple[NodeId, ChunkRequest]]:
+        """Start or continue to fetch a snapshot that `source` offers. Returns the request to send, if any. A newer snapshot
+        replaces the one that is being fetched. A repeated offer changes nothing, unless it is the first one for a while. If
+        another peer makes the offer, the missing pieces are requested from that peer. If that peer does not have the same
+        snapshot, its reply says so."""
+        # With Raft, the offer is repeated all the time. A gap shows that the source or the link had failed, and with them perhaps
+        # the last request.
+        renewed = source != self.source or now - self._offered_at > STALLED
+        self.source, self._offered_at = source, now
+        if renewed:
+            self.patience, self._repeated, self._asked_at = PATIENCE, 0, now
+        # In a BFT cluster, newer snapshots are certified all the time. If each of them replaced the one that is being fetched,
+        # the transfer of a large state might never end.
+        arrives = self._distrust and now < self._stalled_at
+        if self.assembly is not None and (arrives or self.assembly.meta.index >= meta.index):
+            if not renewed:
+                return []
+            sometimes("another leader is asked for the rest of a snapshot")
+            return self._ask(now)
+        if self.assembly is not None:
+            sometimes("a half fetched snapshot is given up for a newer one")
+            self._piece_time = min(2 * self._piece_time, STALLED)
+        self.assembly = snapshot.Assembly(meta, self._identity)
+        self._asked.clear()
+        self._asked_at = now
+        self._stalled_at = now + STALLED
+        return self._ask(now)
+
+    def timeout(self, now: int) -> list[tuple[NodeId, ChunkRequest]]:
+        """Request the missing piece again, if it is due. Returns the request to send, if any."""
+        if now < self.deadline:
+            return []
+        sometimes("a piece of a snapshot is asked for again")
+        self._repeated += 1
+        return self._ask(now)
+
+    def _ask(self, now: int) -> list[tuple[NodeId, ChunkRequest]]:
+        wanted = self.assembly.wanted if self.assembly is not None else None
+        if self.assembly is None or wanted is None or self.source is None:
+            self.deadline = NEVER
+            return []
+        self.deadline = now + min(self.patience << self._repeated, MOST_PATIENCE)
+        self._asked[self.source] = None
+        return [(self.source, ChunkRequest(self.assembly.meta.index, wanted))]
+
+    def receive(self, sender: NodeId, chunk: Chunk, now: int) -> list[tuple[NodeId, ChunkRequest]]:
+        """Add a piece, and return the request for the next one, if any. Raises SnapshotError if the piece does not match the
+        announced hash; without `distrust`, this also ends the transfer."""
+        # With a signed root, pieces are also accepted from peers that were asked earlier. The core names another peer from time
+        # to time. On a slow link, every piece might otherwise arrive after such a change.
+        awaited = sender in self._asked if self._distrust else sender == self.source
+        if self.assembly is None or not awaited or chunk.index != self.assembly.meta.index:
+            sometimes("a piece comes of a snapshot that is not being fetched")
+            return []
+        if chunk.pieces == 0 and self._distrust:
+            sometimes("a peer denies a snapshot that a quorum has")
+            return []
+        if chunk.pieces == 0:
+            sometimes("a snapshot is gone while it is fetched")
+            self.stop()  # the peer no longer has it; the leader will offer a newer one
+            return []
+        try:
+            taken = self.assembly.add(chunk.piece, chunk.data)
+        except snapshot.SnapshotError:
+            sometimes("a piece of a snapshot is not what was announced")
+            if not self._distrust:
+                self.stop()
+            raise
+        if not taken:
+            return []
+        self._stalled_at = min(now + STALLED, self._stalled_at + self._piece_time)
+        self.patience = min(max(PATIENCE, 2 * (now - self._asked_at)), MOST_PATIENCE)
+        self._asked_at, self._repeated = now, 0
+        return self._ask(now)
+
+    def complete(self) -> snapshot.Assembly | None:
+        """Return the fetched snapshot if every piece has arrived, else None."""
+        assembly = self.assembly
+        if assembly is None or assembly.wanted is not None:
+            return None
+        return assembly
+
+    def stop(self) -> None:
+        """Forget the snapshot that is being fetched, whether complete or not."""
+        self.assembly = None
+        self._asked.clear()
+        self._piece_time = PIECE_TIME
+        self.patience, self._repeated = PATIENCE, 0
+        self.deadline = NEVER
+
+    def serve(self, peer: NodeId, request: ChunkRequest, now: int) -> Chunk | None:
+        """Return the piece that a peer requests, with `pieces` 0 if the snapshot does not exist (any more). Returns None if the
+        peer has reached its limit for now."""
+        if self._distrust and self._at_limit(peer, now):
+            return None
+        opened = self._sending
+        chunk = self._piece(request)
+        since, given = self._served.get(peer, (now, 0))
+        # A request without a result costs something, too.
+        self._served[peer] = (since, given + len(chunk.data) + (4096 if self._sending is opened else OPENING))
+        if chunk.pieces:
+            self._fetching[peer] = (request.index, now)
+        return chunk
+
+    def fetched_by_peers(self, now: int) -> set[int]:
+        """Return the indexes of the snapshots that peers are fetching, at most one for each peer."""
+        return {index for index, sent_at in self._fetching.values() if now - sent_at < FETCHING and index != self._unreadable}
+
+    def close(self) -> None:
+        """Close the file that is being sent. A new snapshot of the same entry may have replaced it."""
+        self._sending = None
+
+    def _at_limit(self, peer: NodeId, now: int) -> bool:
+        """Return whether a peer has received all that it may get in the current interval. Starts a new interval if it is time."""
+        since, given = self._served.get(peer, (now, 0))
+        if now - since >= SERVED_EVERY or now < since:
+            self._served[peer] = (now, 0)
+            return False
+        return given >= SERVED_BYTES
+
+    def _piece(self, request: ChunkRequest) -> Chunk:
+        gone = Chunk(request.index, request.piece, 0, b"")
+        try:
+            if self._sending is None or self._sending.meta.index != request.index:
+                self._sending = snapshot.pieces(self._disk, request.index)
+            data = self._sending[request.piece]
+        except IndexError:
+            return gone
+        except (FileNotFoundError, snapshot.SnapshotError, DiskError) as error:
+            sometimes("a piece is asked for that is not here (any more)")
+            self._sending = None
+            if not isinstance(error, FileNotFoundError):
+                self._unreadable = request.index
+            self.damaged = self.damaged or isinstance(error, snapshot.SnapshotCorrupt)
+            return gone
+        return Chunk(request.index, request.piece, len(self._sending), data)

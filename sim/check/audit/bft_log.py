@@ -1,0 +1,180 @@
+"""Translates a BFT node's journal into Raft journal records, so that the audit (`sim.check.audit`) can read both.
+
+In BFT, the leader of each round proposes a block, which lists batches of commands. The nodes sign votes for it. The votes of a
+quorum form a certificate, which the next block contains.
+
+Here each batch becomes a log entry, and certificates become commit records. A block is committed, with all its ancestors, if its
+child was proposed in the next round and has a certificate. The journal contains such a certificate in a later block or in a
+safety record (what the node itself signed last). The certificate is not verified again here: the node verified it before it
+recorded it, and `sim.check.audit.bft_promises` checks the signatures of honest nodes.
+
+Entries that are certified but not yet committed come last, without a commit record, like the tail of a Raft log. The audit
+treats them as committed if a majority of the folders contains them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Final
+
+from consensus.bft import records as bft
+from consensus.bft.block import Block, batch_digest, decode_block, genesis
+from consensus.bft.certificates import QuorumCertificate, decode_qc
+from consensus.bft.committee import Committee
+from consensus.core import Record, encode_entry
+from consensus.raft import records as raft
+from sim.check.audit.folders import Damage, Item, read_folder
+
+KEPT_BYTES: Final = 64 << 20
+"""Bytes of batches that stay in memory after their entries were emitted. They may be needed again, because a Byzantine leader may
+put a batch into the log twice."""
+
+_ANY: Final = genesis(Committee("", 0, ("any",), 0, 0))
+"""Decoding a safety record needs a genesis block (the first block of a chain). Any one will do."""
+
+
+def read_bft_folder(folder: Path) -> Iterator[Item]:
+    """Read the folder of a BFT node. This is a `sim.check.audit.folders.Source`; it raises the same errors as `read_folder`."""
+    return translate(read_folder(folder))
+
+
+def translate(items: Iterable[Item]) -> Iterator[Item]:
+    """Translate the records of a BFT journal, oldest first. Yields Raft records of the kinds `ENTRY`, `COMMIT` and `BASE` (the
+    position of a snapshot), and any damage."""
+    log = _Log()
+    segment = ""
+    for item in items:
+        if isinstance(item, Damage):
+            yield item
+            continue
+        segment, record = item
+        log.segment = segment
+        try:
+            log.add(record)
+        except (ValueError, IndexError, TypeError) as error:
+            yield Damage(segment, "corrupt", f"a record of kind {record[0]} is invalid: {error}")
+        for translated in log.emitted:
+            yield translated if isinstance(translated, Damage) else (segment, translated)
+        log.emitted.clear()
+    log.end()
+    for translated in log.emitted:
+        yield translated if isinstance(translated, Damage) else (segment, translated)
+
+
+class _Log:
+    """Follows the chain of blocks in a journal. The *tip* is the newest block whose entries were emitted or are covered by a
+    snapshot."""
+
+    def __init__(self) -> None:
+        self.emitted: list[Record | Damage] = []
+        """Translated records. The caller takes them out."""
+        self.segment = ""
+        """Name of the segment that is being read."""
+        self._tip = b""  # digest of the tip; empty for the genesis block
+        self._height = 0
+        self._index = 0
+        self._blocks: dict[bytes, Block] = {}  # blocks higher in the chain than the tip
+        self._batches: dict[bytes, tuple[int, bytes]] = {}
+        self._ordered: dict[bytes, None] = {}  # batches whose entries were emitted, the longest unused first
+        self._ordered_bytes = 0
+        self._certified: Block | None = None  # certified block with the highest round
+
+    def add(self, record: Record) -> None:
+        kind, data = record
+        if kind == bft.BATCH:
+            end = 2 + data[1]
+            digest = batch_digest(data[0], data[end:])
+            self._batches.setdefault(digest, (data[0], data[end:]))
+            if digest in self._ordered:  # a later block probably contains it again
+                self._ordered[digest] = self._ordered.pop(digest)
+        elif kind == bft.BLOCK:
+            block = decode_block(data)
+            if block.height > self._height:
+                self._blocks[block.digest] = block
+                self._certify(block.parent)
+        elif kind == bft.BASE:
+            self._rebase(decode_block(data))
+        elif kind in (bft.SAFETY, bft.COMMIT, bft.CHECKPOINT, bft.OWN_CHECKPOINT):
+            if kind == bft.COMMIT:
+                self._commit(self._blocks.get(data))
+            elif kind == bft.SAFETY:
+                signed = bft.replay([record], _ANY).last_signed
+                if signed is not None and signed.high_qc:
+                    self._certify(decode_qc(signed.high_qc))
+        else:
+            raise ValueError("unknown; was this journal written by another protocol?")
+
+    def _certify(self, qc: QuorumCertificate) -> None:
+        """Note that a block has a certificate. Commits its parent if their rounds are consecutive."""
+        block = self._blocks.get(qc.block)
+        if block is None:
+            return
+        if self._certified is None or block.round > self._certified.round:
+            self._certified = block
+        parent = block.parent
+        if parent.round + 1 == block.round:
+            self._commit(self._blocks.get(parent.block))
+
+    def _rebase(self, base: Block) -> None:
+        """Continue the log from a snapshot, which ends with the block `base`."""
+        if base.height <= self._height:
+            return
+        # Blocks covered by a snapshot are committed, even if no certificate in this journal shows it.
+        self._commit(self._blocks.get(base.digest))
+        if base.digest != self._tip:
+            self._advance(base)
+            if base.index:
+                self.emitted.append(raft.base(base.index, base.round))
+
+    def _commit(self, block: Block | None) -> None:
+        """Emit the entries up to this block, and a commit record."""
+        path = self._path_from_tip(block)
+        if path:
+            self._emit(path)
+            self.emitted.append(raft.commit(self._index))
+
+    def _path_from_tip(self, block: Block | None) -> list[Block]:
+        """Return the blocks above the tip up to `block`. Empty if `block` does not descend from the tip."""
+        path: list[Block] = []
+        while block is not None and block.height > self._height:
+            path.append(block)
+            below = block.parent.block
+            if below == self._tip or block.height == 1:
+                return path[::-1]
+            block = self._blocks.get(below)
+        return []
+
+    def _emit(self, path: list[Block]) -> None:
+        """Emit the entries of these blocks, which follow the tip."""
+        for block in path:
+            index = block.index - len(block.payload) - (1 if block.mark else 0)
+            for digest in block.payload:
+                index += 1
+                batch = self._batches.get(digest)
+                if batch is None:
+                    words = f"entry {index}, a batch of the block of height {block.height}, is missing"
+                    self.emitted.append(Damage(self.segment, "corrupt", words))
+                    continue
+                self.emitted.append((raft.ENTRY, encode_entry(index, block.round, *batch)))
+                if digest in self._ordered:
+                    del self._ordered[digest]
+                else:
+                    self._ordered_bytes += len(batch[1])
+                self._ordered[digest] = None
+            if block.mark:  # the block ends with an entry without a batch, at which replicas compare their states
+                self.emitted.append((raft.ENTRY, encode_entry(block.index, block.round, block.mark, b"")))
+            self._advance(block)
+
+    def _advance(self, block: Block) -> None:
+        """Make this block the tip, and forget what is no longer needed."""
+        self._tip, self._height, self._index = block.digest, block.height, block.index
+        self._blocks = {digest: other for digest, other in self._blocks.items() if other.height > self._height}
+        while self._ordered_bytes > KEPT_BYTES:
+            oldest = next(iter(self._ordered))
+            del self._ordered[oldest]
+            self._ordered_bytes -= len(self._batches.pop(oldest)[1])
+
+    def end(self) -> None:
+        """Handle the end of the journal: emit the entries that are certified but not committed."""
+        self._emit(self._path_from_tip(self._certified))

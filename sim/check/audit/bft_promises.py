@@ -1,0 +1,322 @@
+"""Checks, after a run, that no honest BFT node signed two contradicting messages.
+
+In each round, a leader signs a proposal for a block, and the nodes sign votes for it. To give a round up, a node signs a timeout
+message. A certificate contains the votes, or the timeouts, of a quorum.
+
+A node writes each of its votes, timeouts and proposals to its journal before it sends them. The journal also contains the blocks
+and certificates that the node received, with the votes and timeouts of other nodes. So the messages of each node are read from
+two sources: its own journal and those of the others.
+
+To be independent of the code under test, this module decodes the records and rebuilds the signed bytes itself.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from hashlib import sha256
+from pathlib import Path
+from typing import Any, Final
+
+import msgpack
+
+from sim.check.audit.folders import Damage, Item, read_folder
+from sim.check.audit.signatures import Signatures
+from sim.check.verdict import Check
+
+_TAG: Final = b"ridethrough/bft/1"
+"""Signed data begins with this text."""
+_PROPOSAL, _VOTE, _TIMEOUT, _CHECKPOINT = 1, 2, 3, 4
+"""Types of signed messages."""
+_SIGNATURE_SIZE: Final = 64
+_BLOCK_RECORD, _SAFETY_RECORD = 2, 3
+"""Kinds of journal records. A safety record contains the last messages that the node signed."""
+_TIMED_OUT: Final = 2
+"""A safety record contains a list of rounds. The element at this index is the highest round in which the node timed out."""
+_EXAMPLES: Final = 3
+"""Maximum number of problems that a check describes."""
+
+
+@dataclass(slots=True)
+class SignedMessages:
+    """Messages that one node has signed, by round."""
+
+    votes: dict[int, dict[bytes, bytes]] = field(default_factory=dict)
+    """Round -> block -> signature."""
+    timeouts: dict[int, dict[int, bytes]] = field(default_factory=dict)
+    """Round -> round of the highest certificate named in the timeout -> signature."""
+    proposals: dict[int, dict[bytes, bytes]] = field(default_factory=dict)
+    """Round -> block -> signature."""
+
+    def counts(self) -> tuple[int, int, int]:
+        """Returns the numbers of votes, timeouts and proposals."""
+        return (sum(map(len, self.votes.values())), sum(map(len, self.timeouts.values())), sum(map(len, self.proposals.values())))
+
+
+@dataclass(slots=True)
+class Collected:
+    """Signed messages of all nodes.
+
+    `own`: from each node's own journal. `received`: from the journals of the other nodes. `problems`: contradictions within one
+    journal, and records that cannot be decoded.
+    """
+
+    own: dict[str, SignedMessages] = field(default_factory=dict)
+    received: dict[str, SignedMessages] = field(default_factory=dict)
+    problems: list[str] = field(default_factory=list)
+
+
+class _Journal:
+    """Reads one node's journal, record by record."""
+
+    def __init__(self, node: str, collected: Collected) -> None:
+        self._node = node
+        self._collected = collected
+        self._own = collected.own.setdefault(node, SignedMessages())
+        self._last_vote: tuple[int, bytes] = (0, b"")
+        self._timed_out = 0
+        self._seen: dict[bytes, None] = {}
+
+    def add(self, kind: int, data: bytes) -> None:
+        """Add one record. Raises ValueError, TypeError or IndexError if it is malformed."""
+        if kind == _BLOCK_RECORD:
+            self._add_votes(msgpack.unpackb(data, raw=False)[5])
+        elif kind == _SAFETY_RECORD:
+            _, rounds, vote, timeout, proposal, high_qc, high_tc = msgpack.unpackb(data, raw=False)
+            if vote:
+                _, _, round, block, signature = msgpack.unpackb(vote, raw=False)
+                self._add_own_vote(round, block, signature)
+            if timeout:
+                _, _, round, certificate, _, signature = msgpack.unpackb(timeout, raw=False)
+                high = msgpack.unpackb(certificate, raw=False)[0]
+                self._own.timeouts.setdefault(round, {})[high] = signature
+                self._timed_out = max(self._timed_out, round)
+            self._timed_out = max(self._timed_out, rounds[_TIMED_OUT])
+            if proposal:
+                round, block, _, signature = proposal
+                self._own.proposals.setdefault(round, {})[block] = signature
+            self._add_votes(high_qc)
+            self._add_timeouts(high_tc)
+
+    def _add_own_vote(self, round: int, block: bytes, signature: bytes) -> None:
+        if (round, block) != self._last_vote:
+            # This is a new vote. (Later records repeat the last vote.) All timeouts in earlier records were on disk before it.
+            if round <= self._last_vote[0]:
+                self._collected.problems.append(
+                    f"{self._node} votes in round {round} for {block.hex()[:12]} after its vote in round {self._last_vote[0]}"
+                )
+            if round <= self._timed_out:
+                self._collected.problems.append(
+                    f"{self._node} votes in round {round} after it timed out in round {self._timed_out}"
+                )
+            self._last_vote = (round, block)
+        self._own.votes.setdefault(round, {})[block] = signature
+
+    def _add_votes(self, data: bytes) -> None:
+        """Add the votes in an encoded quorum certificate."""
+        if not data or data in self._seen:
+            return
+        self._seen[data] = None
+        round, block, votes = msgpack.unpackb(data, raw=False)
+        for who, signature in votes:
+            if who != self._node:
+                self._received(who).votes.setdefault(round, {})[block] = signature
+
+    def _add_timeouts(self, data: bytes) -> None:
+        """Add the timeouts in an encoded timeout certificate."""
+        if not data or data in self._seen:
+            return
+        self._seen[data] = None
+        round, rows, high_qc = msgpack.unpackb(data, raw=False)
+        for who, high, signature in rows:
+            if who != self._node:
+                self._received(who).timeouts.setdefault(round, {})[high] = signature
+        self._add_votes(high_qc)
+
+    def _received(self, who: str) -> SignedMessages:
+        return self._collected.received.setdefault(who, SignedMessages())
+
+
+def collect(journals: Mapping[str, Iterable[Item]]) -> Collected:
+    """Read journals. `journals`: node -> its records. Skips damaged records, which `sim.check.audit` reports."""
+    collected = Collected()
+    for node, items in journals.items():
+        journal = _Journal(node, collected)
+        for item in items:
+            if isinstance(item, Damage):
+                continue
+            segment, (kind, data) = item
+            try:
+                journal.add(kind, data)
+            except (ValueError, TypeError, IndexError) as error:
+                collected.problems.append(f"{node}: {segment}: invalid record of kind {kind}: {error}")
+    return collected
+
+
+def check_signed_messages(folders: Mapping[str, Path], signatures: Signatures, liars: Collection[str] = ()) -> list[Check]:
+    """Check the signed messages in the data folders of honest nodes. The nodes must be stopped.
+
+    `liars` are Byzantine nodes; their messages are not checked. Raises OSError.
+    """
+    return judge(collect({node: read_folder(folder) for node, folder in folders.items()}), signatures, liars)
+
+
+def judge(collected: Collected, signatures: Signatures, liars: Collection[str] = ()) -> list[Check]:
+    """Check messages that `collect` has read; see `check_signed_messages`."""
+    honest = {
+        node: (own, collected.received.get(node, SignedMessages())) for node, own in collected.own.items() if node not in liars
+    }
+    return [_check_contradictions(honest, collected.problems), _check_signatures(honest, signatures), _check_recorded(honest)]
+
+
+_Honest = Mapping[str, tuple[SignedMessages, SignedMessages]]
+"""Honest node -> its messages in its own journal, and those in the journals of the other nodes."""
+
+
+def _check_contradictions(honest: _Honest, found: Sequence[str]) -> Check:
+    """Check that each node signed at most one vote, timeout and proposal a round. `found`: contradictions already found."""
+    problems = list(found)
+    for node, (own, received) in honest.items():
+        for round in sorted({*own.votes, *received.votes}):
+            blocks = {**received.votes.get(round, {}), **own.votes.get(round, {})}
+            if len(blocks) > 1:
+                named = ", ".join(sorted(block.hex()[:12] for block in blocks))
+                problems.append(f"{node} votes twice in round {round}: {named}")
+        for round in sorted({*own.timeouts, *received.timeouts}):
+            highs = {**received.timeouts.get(round, {}), **own.timeouts.get(round, {})}
+            if len(highs) > 1:
+                problems.append(f"{node} sent two timeouts in round {round}, with certificates of rounds {sorted(highs)}")
+        for round, made in sorted(own.proposals.items()):
+            if len(made) > 1:
+                problems.append(f"{node} proposes {len(made)} blocks in round {round}")
+    counts = [own.counts() for own, _ in honest.values()]
+    votes, timeouts, proposals = (sum(count[kind] for count in counts) for kind in range(3))
+    detail = (
+        f"{votes:,} votes, {timeouts:,} timeouts and {proposals:,} proposals of {len(honest)} honest nodes: at most one "
+        "of each per round, and no vote in or below a round that the node had given up"
+    )
+    return Check("one_word_a_round", not problems, _examples(problems) or detail, votes)
+
+
+def _check_signatures(honest: _Honest, signatures: Signatures) -> Check:
+    """Check that each message carries a valid signature of its node."""
+    problems = []
+    verified = 0
+    known: dict[tuple[str, int, bytes, bytes], bool] = {}
+    for node, (own, received) in honest.items():
+        for what, body, signature, description in _messages(own, received):
+            verified += 1
+            key = (node, what, body, signature)
+            if key not in known:  # the same message is usually in several journals
+                known[key] = _signed(signatures, *key)
+            if not known[key]:
+                problems.append(f"{node} has not signed {description}")
+    detail = f"{verified:,} votes, timeouts and proposals of honest nodes have valid signatures"
+    return Check("words_signed", not problems, _examples(problems) or detail, verified)
+
+
+def _check_recorded(honest: _Honest) -> Check:
+    """Check that every message that others received is in its signer's own journal."""
+    problems = []
+    for node, (own, received) in honest.items():
+        for round, blocks in sorted(received.votes.items()):
+            problems += [
+                f"others received a vote of {node} in round {round} for {block.hex()[:12]} that is not in its own journal"
+                for block in blocks
+                if block not in own.votes.get(round, {})
+            ]
+        for round, highs in sorted(received.timeouts.items()):
+            if not highs.keys() <= own.timeouts.get(round, {}).keys():
+                problems.append(f"others received a timeout of {node} in round {round} that is not in its own journal")
+    count = sum(sum(received.counts()) for _, received in honest.values())
+    detail = f"{count:,} votes and timeouts that others received are in the journals of their senders"
+    return Check("words_on_disk", not problems, _examples(problems) or detail, count)
+
+
+def _messages(*collections: SignedMessages) -> Iterable[tuple[int, bytes, bytes, str]]:
+    """Yield (type, body, signature, description) of each message."""
+    for messages in collections:
+        for round, blocks in messages.votes.items():
+            for block, signature in blocks.items():
+                yield _VOTE, _u64(round) + block, signature, f"the vote of round {round}"
+        for round, highs in messages.timeouts.items():
+            for high, signature in highs.items():
+                yield _TIMEOUT, _u64(round) + _u64(high), signature, f"the timeout of round {round}"
+        for round, blocks in messages.proposals.items():
+            for block, signature in blocks.items():
+                yield _PROPOSAL, _u64(round) + block, signature, f"the proposal of round {round}"
+
+
+def check_evidence(held: Mapping[str, Sequence[Mapping[str, Any]]], signatures: Signatures, liars: Mapping[str, str]) -> Check:
+    """Check the evidence that nodes have collected. Each piece is a pair of contradicting messages that the same node has signed.
+
+    Evidence may accuse only Byzantine nodes, and both messages must carry valid signatures. `held`: node -> its evidence, as
+    in its status (`CoreView.facts`). `liars`: Byzantine node -> strategy. If one of them has the strategy `equivocate`, there
+    must be at least one piece of evidence.
+    """
+    problems: list[str] = []
+    pieces: dict[str, int] = {}
+    for holder, evidence in held.items():
+        if holder in liars:
+            continue
+        for piece in evidence:
+            node = piece["node"]
+            pieces[node] = pieces.get(node, 0) + 1
+            claim = f"{holder} holds two {piece['kind']}s of {node} in round {piece['round']}"
+            if node not in liars:
+                problems.append(f"{claim}, but {node} is honest")
+            try:
+                halves = [_half(piece, name) for name in ("first", "second")]
+            except (ValueError, TypeError, LookupError, struct.error) as error:
+                problems.append(f"{claim}, which cannot be read: {error}")
+                continue
+            if halves[0][1] == halves[1][1]:
+                problems.append(f"{claim} that do not contradict each other")
+            for what, body, signature in halves:
+                if not _signed(signatures, node, what, body, signature):
+                    problems.append(f"{claim}, one of which it has not signed")
+    found = ", ".join(f"{count:,} against {node}" for node, count in sorted(pieces.items()))
+    return Check(
+        "blame_on_liars",
+        not problems,
+        _examples(problems)
+        or (f"pairs of contradicting signed messages: {found}" if found else "there is no evidence against any node"),
+        sum(pieces.values()),
+        needs_count="equivocate" in liars.values(),
+    )
+
+
+def _half(piece: Mapping[str, Any], name: str) -> tuple[int, bytes, bytes]:
+    """Return (type, body, signature) of one of the two contradicting messages. Raises ValueError if it is malformed."""
+    kind, round, data = piece["kind"], int(piece["round"]), bytes.fromhex(piece[name])
+    if kind == "timeout":
+        high, slash, signature = data.partition(b"/")
+        if not slash:
+            raise ValueError("the round of its highest certificate is missing")
+        return _TIMEOUT, _u64(round) + _u64(int(high)), signature
+    if kind == "checkpoint":
+        state, signature = data[:-_SIGNATURE_SIZE], data[-_SIGNATURE_SIZE:]
+        if msgpack.unpackb(state, raw=False)[1] != round:
+            raise ValueError("it is of another round")
+        return _CHECKPOINT, sha256(state).digest(), signature
+    if kind not in ("vote", "proposal"):
+        raise ValueError(f"it is of unknown kind {kind!r}")
+    return (_VOTE if kind == "vote" else _PROPOSAL), _u64(round) + data[:32], data[32:]
+
+
+def _signed(signatures: Signatures, node: str, what: int, body: bytes, signature: bytes) -> bool:
+    """Return whether `signature` is the node's signature of a message of type `what`."""
+    name = signatures.cluster.encode()
+    data = _TAG + struct.pack(">BQ", len(name), signatures.epoch) + name + bytes([what]) + body
+    return signatures.verify(node, data, signature)
+
+
+def _u64(number: int) -> bytes:
+    return struct.pack(">Q", number)
+
+
+def _examples(problems: Sequence[str]) -> str:
+    """Return the first problems as text. Empty if there are none."""
+    more = f"; and {len(problems) - _EXAMPLES:,} more" if len(problems) > _EXAMPLES else ""
+    return "; ".join(problems[:_EXAMPLES]) + more

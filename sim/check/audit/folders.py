@@ -1,0 +1,82 @@
+"""Reads the data folder of a stopped node without changing it. The node's journal is stored there in files called segments. The
+newest one is live; older ones may be kept as archives."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from consensus.core import Record
+from node.disk import DiskError, Op
+from node.storage.journal_reader import read_segments
+
+
+@dataclass(slots=True)
+class Damage:
+    """A part of the journal that is unreadable or missing. `detail` says what is wrong and where."""
+
+    segment: str
+    kind: str
+    """`torn`: an incomplete tail after a power cut, never acknowledged. `corrupt`: data that had been durable is damaged or
+    missing."""
+    detail: str
+
+
+Item = tuple[str, Record] | Damage
+Source = Callable[[Path], Iterator[Item]]
+"""Reads a node's folder. Yields the journal's records as (name of the segment, record), oldest first, and any damage."""
+
+
+class ReadOnlyDisk:
+    """A read-only `node.disk.Disk` for the folder of a stopped node."""
+
+    def __init__(self, folder: Path) -> None:
+        """Raises NotADirectoryError if the folder does not exist."""
+        if not folder.is_dir():
+            raise NotADirectoryError(f"{folder} is not a folder; give a node's data folder")
+        self._folder = folder
+
+    def names(self) -> list[str]:
+        """Return the names of the regular files in the folder, sorted."""
+        return sorted(path.name for path in self._folder.iterdir() if path.is_file())
+
+    def read(self, name: str, offset: int = 0, size: int = -1) -> bytes:
+        """Read part of a file. Raises FileNotFoundError or another OSError."""
+        with (self._folder / name).open("rb") as file:
+            file.seek(offset)
+            return file.read(size)
+
+    def perform(self, ops: Sequence[Op]) -> None:
+        """Always raises DiskError."""
+        raise DiskError(f"{self._folder} is open for reading only")
+
+    def size(self, name: str) -> int:
+        """Return the size of a file in bytes; 0 if it does not exist."""
+        path = self._folder / name
+        return path.stat().st_size if path.is_file() else 0
+
+    def free(self) -> int:
+        """Return 0: nothing can be written."""
+        return 0
+
+    def close(self) -> None:
+        """Do nothing: no file stays open between calls."""
+
+
+def read_folder(folder: Path) -> Iterator[Item]:
+    """Yield the journal records of a folder, oldest first, and any damage.
+
+    Archived segments come before the live one. Only one segment is in memory at a time. Raises OSError or
+    node.storage.journal_reader.JournalVersion.
+    """
+    empty = True
+    for view in read_segments(ReadOnlyDisk(folder)):
+        empty = False
+        for batch in view.batches:
+            for record in batch.records:
+                yield view.name, record
+        if view.end != "clean":
+            yield Damage(view.name, view.end, view.words)
+    if empty:
+        yield Damage(str(folder.name), "corrupt", "there is no journal segment in the folder")

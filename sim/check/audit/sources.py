@@ -1,0 +1,46 @@
+"""Chooses how the log in a node's data folder is read. That depends on the protocol: each has its own journal records."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from hashlib import sha256
+from pathlib import Path
+
+from consensus.core import entry_position
+from consensus.raft import records as raft
+from node.io.config import plugins
+from node.io.config.config import BFT
+from node.io.server import applied_log
+from sim.check.audit.bft_log import read_bft_folder
+from sim.check.audit.folders import Damage, Item, Source, read_folder
+
+
+def source_of(protocol: str) -> Source:
+    """Returns the function that reads a node's folder. For every protocol, it yields records in the format of a Raft journal."""
+    if plugins.is_plugin(protocol):
+        return read_applied_folder
+    return read_bft_folder if protocol == BFT else read_folder
+
+
+def read_applied_folder(folder: Path) -> Iterator[Item]:
+    """Read the folder of a node with a plugin protocol: the entries that the node has applied (`node.io.server.applied_log`), and
+    any damage of its journal. If the node applied two different entries at the same index, one before and one after a restart, it
+    had lost the earlier one. This counts as damage, too. Raises the same errors as `read_folder`."""
+    yield from (item for item in read_folder(folder) if isinstance(item, Damage))
+    last, seen, name = 0, dict[int, bytes](), applied_log.FOLDER
+    for name, entry in applied_log.read(folder):
+        index, _, _ = entry_position(entry)
+        if index > last + 1:
+            yield name, raft.commit(last)  # otherwise the audit would drop entries before the gap
+            yield name, raft.base(index - 1, 0)  # a snapshot covers the missing entries
+        digest = sha256(entry).digest()
+        if seen.setdefault(index, digest) != digest:
+            yield Damage(name, "corrupt", f"entry {index} is not the one that this node had applied at this index before")
+        last = index
+        yield name, (raft.ENTRY, entry)
+    if seen:
+        # After a restart, `last` can be lower than before. Entries above it that were not applied again may be lost, so they are
+        # not reported as committed.
+        yield name, raft.commit(last)
+    else:
+        yield Damage(name, "corrupt", "there is no record of the applied entries; it needs archive = true in [storage]")

@@ -1,0 +1,1 @@
+"""`ridethrough bench`. `command.py` lists its commands."""

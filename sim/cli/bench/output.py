@@ -1,0 +1,59 @@
+"""Functions with which all commands of `ridethrough bench` print tables and errors."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, Final, NoReturn
+
+import click
+from rich.console import Console
+
+from sim.cli.cluster import tables
+
+console: Final = Console()
+WIDE: Final = 200
+"""Width of tables in characters if the output is not a terminal."""
+
+
+def fail(code: int, text: str, as_json: bool) -> NoReturn:
+    """Print an error on standard error, with `as_json` also as a JSON object on standard output, and exit with `code`."""
+    if as_json:
+        click.echo(json.dumps({"error": text}))
+    click.echo(f"bench: {text}", err=True)
+    sys.exit(code)
+
+
+def check_output(path: Path, as_json: bool) -> None:
+    """Check, before a long measurement, that a file can be written after it. Exits with 2 if not."""
+    folder = path.absolute().parent
+    if not folder.is_dir():
+        fail(2, f"the folder of {path} does not exist", as_json)
+    if path.is_dir() or not os.access(path if path.exists() else folder, os.W_OK):
+        fail(2, f"{path} cannot be written", as_json)
+
+
+def show_environment(environment: dict[str, Any]) -> None:
+    """Print the environment of the measurements (machine, versions) in one line."""
+    words = ", ".join(f"{name} {value}" for name, value in environment.items())
+    console.print(words, style="dim", soft_wrap=True)
+
+
+def show_machines(machines: dict[str, dict[str, Any]]) -> None:
+    """Print one line for each machine. `machines`: its name -> its environment."""
+    for name, environment in machines.items():
+        show_environment({"machine": name, **environment})
+
+
+def say(words: str) -> None:
+    """Print a progress message on standard error."""
+    click.echo(words, err=True)
+
+
+def show_table(columns: Sequence[str], rows: Sequence[Sequence[str]], spare: tuple[str, ...] = ()) -> None:
+    """Print a table. The `spare` columns are omitted if the terminal is too narrow."""
+    grid = tables.Grid("", columns, rows, right=frozenset(columns), spare=spare, framed=False)
+    tables.show(grid, console if console.is_terminal else Console(width=WIDE))

@@ -1,0 +1,92 @@
+"""The command `reproduce` of `ridethrough bench`."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final
+
+import click
+
+from sim.bench.reproduce import curves, elections, geography, partitions, regions
+from sim.bench.reproduce.comparison import Comparison
+from sim.cli.bench.output import console, fail, show_table
+
+EXPERIMENTS: Final = (elections.NAME, partitions.NAME, regions.NAME)
+UNITS: Final = {elections.NAME: "ms without a leader", partitions.NAME: "s without a commit", regions.NAME: "ms until finality"}
+
+
+@click.command()
+@click.argument("experiments", nargs=-1, type=click.Choice(EXPERIMENTS))
+@click.option("--seed", default=1, type=click.IntRange(0), show_default=True)
+@click.option(
+    "--plot", "picture", type=click.Path(path_type=Path, dir_okay=False), help="elections: draw the times into this .svg file"
+)
+@click.option(
+    "--latencies",
+    type=click.Path(path_type=Path, exists=True, dir_okay=False),
+    help="regions: measured round trips, as JSON (default: computed from cable routes)",
+)
+@click.option("--json", "as_json", is_flag=True, help="print JSON instead of text")
+def reproduce(experiments: Sequence[str], seed: int, picture: Path | None, latencies: Path | None, as_json: bool) -> None:
+    """Measure published results again, on virtual time: elections (Raft), partitions (Omni-Paxos), regions (HotStuff).
+
+    Without an argument: all three. Exits with 1 if a result is outside its tolerance and the difference is not explained."""
+    chosen = [name for name in EXPERIMENTS if name in (experiments or EXPERIMENTS)]
+    if picture is not None and elections.NAME not in chosen:
+        fail(2, "--plot draws the elections, and they were not asked for", as_json)
+    try:
+        latency = geography.measured(latencies, regions.REGIONS) if latencies else geography.computed()
+        rows = run(chosen, seed, latency, picture)
+    except (OSError, geography.LatencyError) as error:
+        fail(2, str(error), as_json)
+    except KeyboardInterrupt:
+        click.echo("bench: interrupted", err=True)
+        sys.exit(130)
+    if as_json:
+        click.echo(json.dumps({"seed": seed, "units": UNITS, "results": [row.as_json() for row in rows]}, indent=2))
+    else:
+        show(rows)
+    sys.exit(0 if all(row.accounted_for for row in rows) else 1)
+
+
+def run(chosen: Sequence[str], seed: int, latency: geography.Latency, picture: Path | None) -> list[Comparison]:
+    """Carry out the chosen experiments. Raises OSError if the picture cannot be written."""
+
+    def run_elections() -> list[Comparison]:
+        rows, times = elections.reproduce(seed)
+        if picture is not None:
+            picture.write_text(curves.draw(times, elections.LIMIT_US / 1000), encoding="utf-8")
+        return rows
+
+    steps: dict[str, Callable[[], list[Comparison]]] = {
+        elections.NAME: run_elections,
+        partitions.NAME: lambda: partitions.reproduce(seed),
+        regions.NAME: lambda: regions.reproduce(seed, latency),
+    }
+    return [row for name in chosen for row in steps[name]()]
+
+
+def show(rows: Sequence[Comparison]) -> None:
+    """Print a table for each experiment, and below it the explanations of results outside their tolerance."""
+    for name in dict.fromkeys(row.experiment for row in rows):
+        shown = [row for row in rows if row.experiment == name]
+        console.print(f"\n{name}: {UNITS[name]}", style="bold", highlight=False)
+        table = [
+            (
+                row.setting,
+                row.variant,
+                row.published,
+                f"{row.ours:,.{2 if row.ours < 10 else 0}f}",
+                str(row.tolerance),
+                row.verdict,
+            )
+            for row in shown
+        ]
+        show_table(("setting", "variant", "published", "ours", "tolerance", "within"), table)
+        for row in shown:
+            if not row.within:
+                reason = row.reason or "outside the tolerance, and no explanation was confirmed"
+                console.print(f"{row.setting}, {row.variant}: {reason}", soft_wrap=True, highlight=False)

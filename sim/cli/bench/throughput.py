@@ -1,0 +1,228 @@
+"""The commands `throughput`, `payload`, `scale`, `targets` and `compare` of `ridethrough bench`."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Sequence
+from dataclasses import asdict, replace
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from node.formats import NewerFormat, check_version
+from node.io.config.config import BFT, PROTOCOLS, RAFT
+from sim.bench import page
+from sim.bench.compare import compare
+from sim.bench.loads import MANY, READ, WRITE, Load
+from sim.bench.plots import plot
+from sim.bench.results import FORMAT, Run, parse_runs
+from sim.bench.scale import measure_scale
+from sim.bench.systems import BenchError
+from sim.bench.targets import SHARED, SIGNED
+from sim.bench.throughput import OWN, PEERS, Contender, check_bytes
+from sim.cli.bench.measurement import Measurement, measurement_options
+from sim.cli.bench.output import check_output, console, fail, show_table
+from sim.command_line import Names
+from sim.finite import Finite
+
+SIZES: Final = (16, 256, 4096, 16_384)
+"""Bytes of a value, for `payload`."""
+NODES: Final = (3, 5, 7, 9)
+"""Numbers of real nodes, for `scale`."""
+SIMULATED: Final = (3, 9, 25, 51, 101, 201)
+"""Numbers of simulated nodes, for `scale`."""
+
+protocol_option = click.option("--protocol", "protocols", default=RAFT, type=Names(PROTOCOLS), show_default=True, help="raft,bft")
+peer_option = click.option("--peer", "peers", default="", type=Names(tuple(PEERS)), help="competitors: " + ",".join(PEERS))
+
+
+@click.command()
+@protocol_option
+@peer_option
+@click.option("--nodes", multiple=True, type=click.IntRange(1, 10), help="default: 3, with bft 4; repeatable")
+@click.option(
+    "--size", "sizes", multiple=True, type=click.IntRange(1, 60_000), help="bytes of a value (default: 256); repeatable"
+)
+@click.option("--in-flight", multiple=True, type=click.IntRange(1, 4096), help="updates in flight; repeatable")
+@click.option("--reads", multiple=True, type=click.IntRange(1, 4096), help="linearizable reads in flight; repeatable")
+@click.option("--rate", multiple=True, type=Finite(1, 1_000_000), help="updates a second at fixed times; repeatable")
+@click.option(
+    "--per-signature", multiple=True, type=click.IntRange(1, MANY), help="bft: most updates under one signature; repeatable"
+)
+@click.option("--dark", is_flag=True, help="repeat the loads with one node stopped, in our clusters of four or more nodes")
+@measurement_options
+def throughput(
+    measurement: Measurement,
+    protocols: tuple[str, ...],
+    peers: tuple[str, ...],
+    nodes: tuple[int, ...],
+    sizes: tuple[int, ...],
+    in_flight: tuple[int, ...],
+    reads: tuple[int, ...],
+    rate: tuple[float, ...],
+    per_signature: tuple[int, ...],
+    dark: bool,
+) -> None:
+    """Measure throughput and latency of clusters, beside competitors in the same run.
+
+    Real processes on this machine. Each update is on the disks of a majority before it is acknowledged. Without any load given:
+    1 and 1000 updates in flight."""
+    loads = chosen_loads(in_flight, reads, rate)
+    sizes = sizes or (256,)
+    try:
+        check_bytes(max(load.in_flight for load in loads) or 1, max(sizes))
+    except BenchError as error:
+        fail(2, str(error), measurement.as_json)
+    contenders = [
+        contender(system, count, size, loads, per_signature or (MANY,), dark)
+        for count in nodes or (None,)
+        for size in sizes
+        for system in (*protocols, *peers)
+    ]
+    measurement.finish(*measurement.run(contenders))
+
+
+def chosen_loads(in_flight: Sequence[int], reads: Sequence[int], rates: Sequence[float]) -> list[Load]:
+    """Returns the loads that the options ask for. Without any, these are 1 and 1000 updates in flight."""
+    if not (in_flight or reads or rates):
+        in_flight = (1, 1000)
+    return [
+        *(Load(count) for count in in_flight),
+        *(Load(rate=rate) for rate in rates),
+        *(Load(count, operation=READ) for count in reads),
+    ]
+
+
+def contender(
+    system: str, nodes: int | None, size: int, loads: Sequence[Load], per_signature: Sequence[int], dark: bool
+) -> Contender:
+    """Returns a system with those loads that make sense for it. `per_signature`: how many updates to sign together; used for BFT
+    only. With `dark`, the loads are repeated with one node stopped, but only in our own clusters, and only if they have at
+    least four nodes."""
+    count = nodes or (4 if system == BFT else 3)
+    if system == BFT:
+        loads = [
+            replace(load, bundle=bundle) for load in loads for bundle in (per_signature if load.operation == WRITE else (MANY,))
+        ]
+    if dark and system in OWN and count >= 4:
+        loads = [*loads, *(replace(load, dark=True) for load in loads)]
+    return Contender(system, count, size, tuple(loads))
+
+
+@click.command()
+@protocol_option
+@peer_option
+@measurement_options
+def payload(measurement: Measurement, protocols: tuple[str, ...], peers: tuple[str, ...]) -> None:
+    """Measure values of 16 to 16,384 bytes with 1000 updates in flight."""
+    loads = chosen_loads((1000,), (), ())
+    systems = (*protocols, *peers)
+    contenders = [contender(system, None, size, loads, (MANY,), False) for size in SIZES for system in systems]
+    measurement.finish(*measurement.run(contenders))
+
+
+@click.command()
+@protocol_option
+@peer_option
+@measurement_options
+def scale(measurement: Measurement, protocols: tuple[str, ...], peers: tuple[str, ...]) -> None:
+    """Measure 3 to 9 real nodes, and Raft with up to 201 simulated nodes.
+
+    All real nodes share this machine's processors. Each simulated node has its own."""
+    loads = chosen_loads((1, 1000), (), ())
+    systems = (*protocols, *peers)
+    contenders = [contender(system, count, 256, loads, (MANY,), False) for count in NODES for system in systems]
+    result, runs = measurement.run(contenders)
+    simulated = [measure_scale(count) for count in SIMULATED]
+    result["simulated"] = [asdict(one) for one in simulated]
+    if not measurement.as_json:
+        rows = [
+            (str(one.nodes), f"{one.election_ms:.0f}", f"{one.commit_ms:.2f}", f"{one.messages_per_entry:.0f}")
+            for one in simulated
+        ]
+        show_table(("simulated nodes", "first election ms", "commit ms", "messages/entry"), rows)
+    measurement.finish(result, runs)
+
+
+@click.command()
+@click.option("--long", is_flag=True, help="also 5 and 7 nodes and other sizes; needs hours with --seconds 60 --repeat 5")
+@click.option("--page", "to", type=click.Path(path_type=Path), help="write a page in Markdown here, and its plots to ../images")
+@measurement_options
+def targets(measurement: Measurement, long: bool, to: Path | None) -> None:
+    """Measure the figures for which the project has targets, and say which targets are met."""
+    if to is not None:
+        for path in (to, *images_of(to)):
+            check_output(path, measurement.as_json)
+    result, runs = measurement.run(plan(long))
+    rows = page.target_rows(runs)
+    result["targets"] = [dict(zip(page.TARGET_COLUMNS, row, strict=True)) for row in rows]
+    if to is not None and runs:
+        write_page(to, result, runs)
+    if not measurement.as_json:
+        show_table(page.TARGET_COLUMNS, rows)
+        for line in page.limits(runs, result["environment"]):
+            console.print(line, soft_wrap=True, highlight=False)
+    measurement.finish(result, runs)
+
+
+def plan(long: bool) -> list[Contender]:
+    """Returns the systems and loads that the targets need, and with `long` more nodes and other sizes."""
+    shared = (RAFT, *PEERS)
+    contenders = [*(Contender(system, 3, 256, SHARED) for system in shared), Contender(BFT, 4, 256, SIGNED)]
+    if long:
+        contenders += [Contender(system, nodes, 256, SHARED[:2]) for nodes in (5, 7) for system in shared]
+        contenders += [Contender(system, 3, size, SHARED[1:2]) for size in (16, 4096) for system in shared]
+        contenders.append(Contender(BFT, 7, 256, SIGNED[:2]))
+    return contenders
+
+
+def images_of(page: Path) -> list[Path]:
+    """Returns the files of a page's plots: one for our own Raft beside its competitors, and one for BFT."""
+    folder = page.absolute().parent.parent / "images"
+    return [folder / "benchmarks.svg", folder / "benchmarks-bft.svg"]
+
+
+def write_page(path: Path, result: dict[str, Any], runs: Sequence[Run]) -> None:
+    """Write the page, with one plot for BFT (4 nodes) and one for the other systems (3 nodes, values of 256 bytes)."""
+    images = []
+    shared = [run for run in runs if (run.nodes, run.value_bytes) == (3, 256)]
+    signed = [run for run in runs if (run.system, run.nodes) == (BFT, 4)]
+    for image, chosen in zip(images_of(path), (shared, signed), strict=True):
+        if any(not run.void for run in chosen):
+            plot(chosen, image, page.caption(result, chosen))
+            images.append(f"../images/{image.name}")
+    path.write_text(page.render(result, runs, images), encoding="utf-8")
+
+
+@click.command("compare")
+@click.argument("old", type=click.Path(path_type=Path))
+@click.argument("new", type=click.Path(path_type=Path))
+@click.option("--threshold", default=5.0, type=Finite(0, 1000), show_default=True, help="percent that may be lost")
+@click.option("--json", "as_json", is_flag=True, help="print JSON instead of text")
+def compare_(old: Path, new: Path, threshold: float, as_json: bool) -> None:
+    """Compare two JSON results of `throughput` or `targets`.
+
+    Exits with 1 if a figure is slower by more than the threshold, even at the better end of its 95 % confidence interval."""
+    changes = compare(read_runs(old, as_json), read_runs(new, as_json), threshold / 100)
+    if not changes:
+        fail(2, "the two results have no load in common", as_json)
+    if as_json:
+        click.echo(json.dumps([asdict(change) for change in changes], indent=2))
+    else:
+        show_table(page.CHANGE_COLUMNS, page.change_rows(changes))
+    sys.exit(1 if any(change.slower for change in changes) else 0)
+
+
+def read_runs(path: Path, as_json: bool) -> list[Run]:
+    """Returns the runs of a result. Exits with 2 if the file has none."""
+    try:
+        result = json.loads(path.read_text(encoding="utf-8"))
+        if isinstance(result, dict):
+            check_version(str(path), result.get("format", 1), FORMAT)
+        return parse_runs(result["runs"] if isinstance(result, dict) else None)
+    except NewerFormat as error:
+        fail(2, str(error), as_json)
+    except (OSError, ValueError, KeyError) as error:
+        fail(2, f"{path} is not a result of this benchmark: {error!r}", as_json)

@@ -1,0 +1,118 @@
+"""Commands that read what the nodes have written: `logs` shows their text logs, `verify` checks their replicated logs."""
+
+from __future__ import annotations
+
+import json
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+import trio
+
+from consensus.hashing import has_commands
+from node.state.blocks import SIGNED_COMMANDS, decode_block
+from sim.cli.cluster.options import common, say, wants_json
+from sim.local import operate
+from sim.local.folder.layout import FAILED
+from sim.local.local_cluster import LocalCluster
+
+if TYPE_CHECKING:
+    from sim.check.audit.audit import AuditReport
+
+
+@click.command()
+@click.argument("node", required=False)
+@click.option("-f", "--follow", is_flag=True, help="Show new lines until interrupted.")
+@click.option(
+    "-n",
+    "--lines",
+    type=click.IntRange(0),
+    default=20,
+    show_default=True,
+    help="How many lines to show, from the end of each log.",
+)
+@common
+def logs(node: str | None, follow: bool, lines: int, folder: Path) -> None:
+    """Show the log of a node, or of all. With --json, one object per line."""
+    as_json = wants_json()
+
+    def show(name: str, line: str) -> None:
+        if not as_json:
+            click.echo(f"{name} {line}")
+            return
+        try:
+            value = json.loads(line)
+        except ValueError:
+            value = line
+        click.echo(json.dumps({"node": name, "line": value}))
+
+    if follow:
+        trio.run(operate.follow, folder, node, lines, show)
+    else:
+        for name, line in operate.last_lines(folder, node, lines):
+            show(name, line)
+
+
+@click.command()
+@click.argument("proof", required=False, type=click.Path(path_type=Path), metavar="[PROOF]")
+@click.option("--live", is_flag=True, help="Check a copy, while the cluster is running.")
+@common
+def verify(proof: Path | None, live: bool, folder: Path) -> dict[str, Any] | None:
+    """Check the logs on the nodes' disks: they must agree, with no entry corrupt or missing. Exit code 1 if they do not.
+
+    With PROOF, do not check the logs, but a proof that one entry of a bft cluster is final (it can never change). PROOF is a file
+    with a node's answer to /v1/proof?index=N. The check asks no node: the members and their public keys are in the cluster's
+    folder."""
+    if proof is not None:
+        return _verify_proof(folder, proof)
+    report = LocalCluster(folder).verify(live=live)
+    if wants_json():
+        click.echo(json.dumps(report.as_json()))
+    else:
+        _show_report(report)
+    if not report.passed:
+        sys.exit(FAILED)
+    return None
+
+
+def _show_report(report: AuditReport) -> None:
+    for name, log in report.nodes.items():
+        say(
+            f"{name}: entries {log.first_index} to {log.last_index}, agrees with the others up to {log.agreed_index}, "
+            f"{log.segments} segments"
+        )
+        for damage in log.damage:
+            say(f"  {damage.kind}: {damage.segment}: {damage.detail}")
+        for error in log.errors:
+            say(f"  error: {error}")
+    for fork in report.forks:
+        say(f"FORK at index {fork.index} between {fork.nodes[0]} and {fork.nodes[1]}")
+    for first, last in report.missing:
+        say(f"MISSING: entries {first} to {last} are in no node's log")
+    corrupt = any(damage.kind == "corrupt" for log in report.nodes.values() for damage in log.damage)
+    no_logs = not (report.compared or corrupt or report.missing)
+    verdict = "agreed" if report.passed else "NOTHING TO COMPARE" if no_logs else "NOT AGREED"
+    say(
+        f"{verdict}: {report.compared} hash chain values compared, logs agree up to entry {report.agreed_index}, "
+        f"chain {report.chain[:16]}"
+    )
+
+
+def _verify_proof(folder: Path, proof: Path) -> dict[str, Any]:
+    shown = operate.verify_proof(folder, proof)
+    asked = [
+        {"session": group[1], "low": group[2], "seqs": group[3], "commands": [c.hex() for c in group[4]], "key": group[5].hex()}
+        for group in (decode_block(shown.payload) if has_commands(shown.kind) else [])
+        if group[0] == SIGNED_COMMANDS
+    ]  # fmt: skip
+    say(
+        f"FINAL: entry {shown.index}, in the block of round {shown.round}, by the commit of round {shown.committed_round}; "
+        f"the last certificate is signed by {', '.join(shown.signers)}"
+    )
+    for bundle in asked:
+        say(f"  {len(bundle['seqs'])} commands of session {bundle['session']}, key {bundle['key'][:16]}...")
+    return {
+        "final": True, "index": shown.index, "round": shown.round, "block": shown.block.hex(),
+        "committed_round": shown.committed_round, "signers": list(shown.signers), "kind": shown.kind, "bundles": asked,
+    }  # fmt: skip

@@ -1,0 +1,119 @@
+"""Commands that change the members of a running cluster: `members`, `add`, `remove`, `replace`, `promote`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import click
+
+from consensus.raft.membership import MOST_VOTES
+from sim.cli.cluster.options import common, say, warn
+from sim.finite import Finite
+from sim.local import members as changes
+from sim.local.folder import layout
+from sim.local.folder.layout import ClusterError
+from sim.local.local_cluster import LocalCluster
+
+_WAIT = click.option(
+    "--wait", type=Finite(0), default=changes.WAIT_SECONDS, show_default=True, help="Maximum number of seconds for each step."
+)
+_DOMAIN = click.option("--domain", help="Power domain of the new node  [default: the one with the fewest nodes]")
+_HOST = click.option(
+    "--host", metavar="ADDRESS=DOMAIN", help="The new node's host and power domain, for a cluster that `deploy` has made."
+)
+
+Command = Callable[..., Any]
+
+
+@click.command()
+@common
+def members(folder: Path) -> dict[str, Any]:
+    """Show the members of the cluster, and how many of them may fail."""
+    result = LocalCluster(folder).members().as_json()
+    for text in result["members"]:
+        say(f"{text}{'  leads' if text.partition(' ')[0] == result['leader'] else ''}")
+    if result["spare"] is None or result["spare"] < 0:
+        say("Nothing can be written: too few of the members that vote are up. `status` shows which are down.")
+    else:
+        say(f"{result['spare']} more may fail before writes stop.")
+    return result
+
+
+@click.command()
+@_DOMAIN
+@click.option("--learner", is_flag=True, help="The node gets the log, but does not vote. `promote` changes that.")
+@click.option("--witness", is_flag=True, help="The node votes and stores the log, but never leads and answers no queries.")
+@click.option("--votes", type=click.IntRange(1, MOST_VOTES), default=1, show_default=True, help="How many votes the node has.")
+@_HOST
+@_WAIT
+@common
+def add(
+    folder: Path, domain: str | None, learner: bool, witness: bool, votes: int, host: str | None, wait: float
+) -> dict[str, Any]:
+    """Add a new node to the running cluster. It votes once it has caught up."""
+    if host is not None:
+        if witness:
+            raise ClusterError("--witness does not work with --host; write `witness = true` in the node's config.toml instead")
+        return _invite(folder, host, None, learner, votes)
+    result = LocalCluster(folder).add(domain, learner=learner, witness=witness, votes=votes, wait=wait, progress=say).as_json()
+    say(f"{result['node']} is a member.")
+    _warn(folder)
+    return result
+
+
+@click.command()
+@click.argument("node")
+@_WAIT
+@common
+def remove(folder: Path, node: str, wait: float) -> dict[str, Any]:
+    """Remove NODE from the running cluster. The node may have failed already. Its folder stays."""
+    result = LocalCluster(folder).remove(node, wait=wait, progress=say).as_json()
+    _warn(folder)
+    return result
+
+
+@click.command()
+@click.argument("node")
+@click.option("--domain", help="Power domain of the new node  [default: that of NODE]")
+@_HOST
+@_WAIT
+@common
+def replace(folder: Path, node: str, domain: str | None, host: str | None, wait: float) -> dict[str, Any]:
+    """Replace NODE, whose disk or machine is lost, by a new node with another name."""
+    if host is not None:
+        return _invite(folder, host, node)
+    result = LocalCluster(folder).replace(node, domain, wait=wait, progress=say).as_json()
+    say(f"{result['node']} has taken the place of {node}.")
+    _warn(folder)
+    return result
+
+
+@click.command()
+@click.argument("node")
+@_WAIT
+@common
+def promote(folder: Path, node: str, wait: float) -> dict[str, Any]:
+    """Let the learner NODE vote."""
+    result = LocalCluster(folder).promote(node, wait=wait, progress=say).as_json()
+    say(f"{node} votes.")
+    return result
+
+
+def _warn(folder: Path) -> None:
+    """Print the warnings that `up` would print, for example about a domain that now has a majority."""
+    if (folder / layout.CLUSTER_FILE).exists():
+        warn(layout.warnings(layout.load(folder)))
+
+
+def _invite(folder: Path, host: str, replaced: str | None, learner: bool = False, votes: int = 1) -> dict[str, Any]:
+    result = changes.invite(folder, host, replaced, learner, votes)
+    say(f"{result['node']} joins as soon as it runs. Copy its folder to its host, and start it there as its README.txt says:")
+    say(f"  cd {folder} && {result['copy']}")
+    if result["replaces_witness"]:
+        say(f"{replaced} is a witness. If {result['node']} is to be one, too, first add `witness = true` to its config.toml.")
+    say(f"When it runs, delete {result['folder']}/data here, so that no node ever starts with this empty journal again.")
+    if replaced is not None:
+        say(f"Then it takes the place of {replaced}; `members` shows when. Then `remove {replaced}` revokes its certificate.")
+    return result

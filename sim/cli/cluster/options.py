@@ -1,0 +1,79 @@
+"""What all commands of `ridethrough cluster` share: the options --folder and --json, and how they print."""
+
+from __future__ import annotations
+
+import functools
+import json
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from sim import invocation
+from sim.cli.cluster import tables
+from sim.local.folder.layout import ClusterError
+
+DEFAULT_FOLDER: Final = "clusters/default"
+FOLDER_VARIABLE: Final = "RIDETHROUGH_CLUSTER"
+
+
+def common(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the options that every command has. The command receives `folder`, and returns what --json prints."""
+
+    @click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
+    @click.option(
+        "--folder",
+        "folder",
+        type=click.Path(path_type=Path),
+        default=DEFAULT_FOLDER,
+        envvar=FOLDER_VARIABLE,
+        show_default=True,
+        show_envvar=True,
+        help="The cluster's folder.",
+    )
+    @functools.wraps(command)
+    def run(as_json: bool, **options: Any) -> None:
+        try:
+            result = command(**options)
+        except ClusterError as error:
+            raise ClusterError(runnable(str(error)), error.code) from None
+        if as_json and result is not None:
+            click.echo(json.dumps(result))
+
+    return run
+
+
+def wants_json() -> bool:
+    """Whether the current command was called with --json."""
+    return bool(click.get_current_context().params["as_json"])
+
+
+def say(text: str) -> None:
+    """Print a text, unless the user wants JSON. Commands in backquotes are completed so that they can be run as they are."""
+    if not wants_json():
+        click.echo(runnable(text))
+
+
+def warn(warnings: list[str]) -> None:
+    """Print warnings to standard error, unless the user wants JSON."""
+    if not wants_json():
+        for warning in warnings:
+            click.echo(f"warning: {runnable(warning)}", err=True)
+
+
+def show(grid: tables.Grid) -> None:
+    """Print a table, unless the user wants JSON."""
+    if not wants_json():
+        tables.show(grid)
+
+
+def runnable(text: str) -> str:
+    """Complete commands in backquotes with the name of the program and, unless it is the default, the folder."""
+    context = click.get_current_context()
+    group = context.find_root().command
+    assert isinstance(group, click.Group)
+    folder = context.params.get("place") or context.params["folder"]
+    usual = folder == Path(os.environ.get(FOLDER_VARIABLE) or DEFAULT_FOLDER)
+    return invocation.runnable(text, group.list_commands(context), () if usual else ("--folder", str(folder)))

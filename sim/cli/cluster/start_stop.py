@@ -1,0 +1,199 @@
+"""Commands that create, start and stop a cluster, and show its status: `init`, `up`, `down`, `status`."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final
+
+import click
+from click.core import ParameterSource
+
+from node.io.config import config
+from sim.cli.cluster import tables
+from sim.cli.cluster.options import common, say, show, wants_json, warn
+from sim.finite import Finite
+from sim.local import operate
+from sim.local.folder import layout, renewing
+from sim.local.folder.layout import ClusterError
+from sim.local.local_cluster import LocalCluster
+from sim.local.supervisor import control
+
+EXAMPLE_REQUEST: Final = {"inputs": [{"name": "user", "shape": [1], "datatype": "INT64", "data": [42]}]}
+
+
+def with_protocol(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the options that select the protocol of a new cluster."""
+    options = (
+        click.option(
+            "--protocol", default=config.RAFT, show_default=True,
+            help="Protocol that replicates the log: raft, bft (tolerates Byzantine nodes), or your own as module:Class.",
+        ),
+        click.option("--stop", type=click.IntRange(0), help="bft: how many nodes may fail in total  [default: (nodes - 1) / 3]"),
+        click.option(
+            "--lie", type=click.IntRange(0),
+            help="bft: how many of those may be Byzantine  [default: all, but at most (nodes - 1) / 3]",
+        ),
+    )  # fmt: skip
+    for option in reversed(options):
+        command = option(command)
+    return command
+
+
+@click.command()
+@click.argument("place", required=False, type=click.Path(path_type=Path), metavar="[FOLDER]")
+@click.option("--nodes", type=int, help="Number of nodes  [default: 5; with bft 4]")
+@click.option("--domains", type=int, help="Number of power domains  [default: 3; with bft one per node]")
+@click.option(
+    "--machine",
+    default="ranking",
+    show_default=True,
+    help="State machine: ranking (the model), kv (a key-value store), or your own as module:Class.",
+)
+@click.option("--witnesses", type=int, default=0, help="Raft: how many nodes only vote and store the log  [default: 0]")
+@with_protocol
+@click.option("--base-port", type=int, help="First of the consecutive ports to use  [default: free ports]")
+@click.option("--move", is_flag=True, help="Give an existing, stopped cluster other ports.")
+@common
+def init(
+    place: Path | None,
+    folder: Path,
+    nodes: int | None,
+    domains: int | None,
+    machine: str,
+    witnesses: int,
+    protocol: str,
+    stop: int | None,
+    lie: int | None,
+    base_port: int | None,
+    move: bool,
+) -> dict[str, Any]:
+    """Create a cluster's folder with certificates, configurations and empty journals."""
+    target = place or folder
+    if move:
+        if LocalCluster(target).running:
+            raise ClusterError(f"{target}: the cluster is running; stop it with `down` first")
+        cluster = layout.move_ports(target, base_port)
+    else:
+        layout.require_unused(target)
+        cluster = LocalCluster(
+            target, nodes=nodes, domains=domains, machine=machine, protocol=protocol, stop=stop, lie=lie, witnesses=witnesses,
+            base_port=base_port,
+        ).init()  # fmt: skip
+    warnings = layout.warnings(cluster)
+    say(f"cluster {cluster.cluster} in {target}: {len(cluster.nodes)} nodes, base port {cluster.base_port}")
+    warn(warnings)
+    return {
+        "folder": str(cluster.folder),
+        "cluster": cluster.cluster,
+        "base_port": cluster.base_port,
+        "nodes": {p.id: {"domain": p.domain, "http": cluster.http_url(p.id)} for p in cluster.nodes},
+        "warnings": warnings,
+    }
+
+
+def _typed(name: str, value: str) -> str | None:
+    """Return the value of an option if it stands on the command line, otherwise None."""
+    return value if click.get_current_context().get_parameter_source(name) is ParameterSource.COMMANDLINE else None
+
+
+def _caller() -> int:
+    """Return the id of the process that has started this command."""
+    parent = os.getppid()
+    if parent == 0:
+        raise ClusterError("--die-with-parent: the calling process is outside of this container, and cannot be watched")
+    return parent
+
+
+@click.command()
+@click.argument("place", required=False, type=click.Path(path_type=Path), metavar="[FOLDER]")
+@click.option("--nodes", type=int, help="New cluster: number of nodes  [default: 5; with bft 4]")
+@click.option("--domains", type=int, help="New cluster: number of power domains  [default: 3; with bft one per node]")
+@click.option(
+    "--machine", default="ranking", show_default=True, help="New cluster: state machine, ranking, kv or your own as module:Class."
+)
+@with_protocol
+@click.option(
+    "--byzantine",
+    metavar="NODE:STRATEGY[,...]",
+    help="bft: Byzantine nodes and what they do, such as 2:equivocate; `none`: all honest  [default: as before]",
+)
+@click.option("--base-port", type=int, help="New cluster: first port  [default: free ports]")
+@click.option(
+    "--wait", type=Finite(0), default=operate.UP_SECONDS, show_default=True,
+    help="Seconds to wait for a leader. 0: do not wait.",
+)  # fmt: skip
+@click.option("--die-with-parent", is_flag=True, help="Kill the cluster when the calling process ends.")
+@click.option("--node-command", hidden=True, help="JSON list; {config} and {node} are replaced.")
+@common
+def up(
+    place: Path | None,
+    folder: Path,
+    nodes: int | None,
+    domains: int | None,
+    machine: str,
+    protocol: str,
+    stop: int | None,
+    lie: int | None,
+    byzantine: str | None,
+    base_port: int | None,
+    wait: float,
+    die_with_parent: bool,
+    node_command: str | None,
+) -> dict[str, Any]:
+    """Start a cluster and wait until a leader serves. Creates the cluster if the folder has none."""
+    parent = _caller() if die_with_parent else None
+    command = control.parse_command(node_command) if node_command is not None else None
+    target = place or folder
+    if LocalCluster(target).exists:
+        cluster = LocalCluster(
+            target, machine=_typed("machine", machine), protocol=_typed("protocol", protocol), byzantine=byzantine
+        )
+    else:
+        cluster = LocalCluster(
+            target, nodes=nodes, domains=domains, machine=machine, protocol=protocol, stop=stop, lie=lie, byzantine=byzantine,
+            base_port=base_port,
+        )  # fmt: skip
+    result = cluster.up(wait=wait, detach=parent is None, parent=parent, node_command=command).as_json()
+    found = {"nodes": len(result["nodes"]), "domains": len({node["domain"] for node in result["nodes"]})}
+    for name, wanted in (("nodes", nodes), ("domains", domains)):
+        if wanted not in (None, found[name]):
+            result["warnings"].append(f"--{name} is only for a new cluster; this one has {found[name]} {name}")
+    warn(result["warnings"])
+    show(tables.up_table(result))
+    liars = ", ".join(f"{node['node']} ({node['lies']})" for node in result["nodes"] if node["lies"])
+    if liars:
+        say(f"Byzantine nodes: {liars}.")
+    if result["machine"] == "ranking":
+        url = next(node["http"] for node in result["nodes"] if node["node"] not in result["ended"])
+        say(f"Try:\n  curl -s {url}/v2/models/feed/infer -d '{json.dumps(EXAMPLE_REQUEST)}'")
+    say(f"Supervisor: pid {result['supervisor']}. Stop everything with `down`.")
+    return result
+
+
+@click.command()
+@common
+def down(folder: Path) -> dict[str, Any]:
+    """Stop all nodes and the supervisor, the process that runs them, and check that no process is left."""
+    result = LocalCluster(folder).down().as_json()
+    killed = f"; killed, because they did not stop in time: {', '.join(result['killed'])}" if result["killed"] else ""
+    say(f"down: {len(result['pids'])} nodes stopped{killed}; no process is left")
+    return result
+
+
+@click.command()
+@click.option("--links", is_flag=True, help="Also show the traffic and the losses of each link.")
+@common
+def status(links: bool, folder: Path) -> dict[str, Any]:
+    """Show power, role and progress of each node, and whether the states agree."""
+    result = LocalCluster(folder).status(links=links).as_json()
+    if not wants_json():
+        show(tables.status_table(result))
+        notes = (*tables.unanswered(result), *tables.evidence(result), *tables.alarms(result))
+        for words in (*notes, renewing.first_end(folder)):
+            say(words)
+        if links:
+            show(tables.link_table(result["links"]))
+    return result

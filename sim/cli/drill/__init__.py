@@ -1,0 +1,1 @@
+"""`ridethrough drill`. `command.py` lists its commands."""

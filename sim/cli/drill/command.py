@@ -1,0 +1,338 @@
+"""Cut the power and the network of a cluster under load, and check that no acknowledged write was lost.
+
+Exit codes: 0 every check passed, 1 a check failed, 2 bad input, 3 the run was not possible, 4 void (the run proves nothing, for
+example because a fault had no effect)."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import os
+import sys
+from functools import partial
+from pathlib import Path
+from typing import NoReturn
+
+import click
+from rich.console import Console
+from rich.live import Live as RichLive
+
+from node.admin.table_files import CSV, FORMATS
+from sim import command_line
+from sim.check.history import HistoryError
+from sim.check.verdict import exit_code
+from sim.cli.cluster.tables import WIDTH
+from sim.cli.drill.progress import comparison, figures_table, panel, verdict_table
+from sim.drill import run as drills
+from sim.drill.launch import MAX_SEED, DrillOptions, DrillResult, PreparedDrill, event_lines, make_folder, prepare
+from sim.drill.live import Live
+from sim.drill.picture import LANES
+from sim.incidents.incident import load as load_incident
+from sim.incidents.incident import names as incident_names
+from sim.local.folder.layout import NETWORKS, RELAY, ClusterError
+from sim.local.network import namespaces
+from sim.local.network.links import LinksError
+from sim.report import difference
+from sim.report.run_folder import read_verdict
+from sim.report.run_tables import export as export_tables
+from sim.scenario import scenario as scenarios
+from sim.workload.stream import DataError
+
+console = Console(stderr=True)
+fail = partial(command_line.fail, "drill")
+
+
+@click.group(help=__doc__)
+def main() -> None:
+    pass
+
+
+@main.command("list")
+@click.option("--json", "as_json", is_flag=True, help="print JSON instead of text")
+def list_(as_json: bool) -> None:
+    """List the scenarios and incidents that ship with the project."""
+    known = {name: scenarios.load(name).title for name in scenarios.names()}
+    known |= {name: load_incident(name).title for name in incident_names()}
+    click.echo(json.dumps(known) if as_json else "\n".join(f"{name:16} {title}" for name, title in known.items()))
+
+
+@main.command()
+@click.argument("scenario", required=False)
+@click.option(
+    "--protocol",
+    help="protocol, instead of the scenario's: raft, bft or your own as module:Class; without SCENARIO, bft runs the scenario "
+    "`bft`",
+)
+@click.option("--machine", help="state machine, instead of the scenario's: kv, or your own as module:Class")
+@click.option(
+    "--seed",
+    type=click.IntRange(0, MAX_SEED),
+    help="decides the load, what happens to unsynced bytes, and which links a partition cuts (default: random)",
+)
+@click.option(
+    "--world",
+    type=click.Choice(drills.WORLDS),
+    default=drills.LOCAL,
+    show_default=True,
+    help="local: real processes with TLS; virtual: the same nodes with simulated time, network and disks",
+)
+@click.option(
+    "--links",
+    type=click.Choice(NETWORKS),
+    default=RELAY,
+    show_default=True,
+    help="network of --world local: a relay, or network namespaces (needs root on Linux)",
+)
+@click.option(
+    "--against",
+    type=click.Path(path_type=Path),
+    metavar="FOLDER",
+    help="use the running cluster in this folder (see `ridethrough cluster up`); its model keeps what it learns from the load",
+)
+@click.option(
+    "--before",
+    type=click.Path(path_type=Path),
+    metavar="FOLDER",
+    help="a checkout of another version, which the nodes run until the scenario upgrades them; only with --world local",
+)
+@click.option("--out", type=click.Path(path_type=Path), help="folder for the results (default: runs/<time>-<scenario>-<seed>)")
+@click.option("--ratings", type=click.Path(path_type=Path), help="train with this ratings file, in a MovieLens format")
+@click.option("--synthetic", "use_synthetic", is_flag=True, help="train with random data instead of MovieLens")
+@click.option("--json", "as_json", is_flag=True, help="print the verdict as JSON on standard output")
+def run(
+    scenario: str | None,
+    protocol: str | None,
+    machine: str | None,
+    seed: int | None,
+    world: str,
+    links: str,
+    against: Path | None,
+    before: Path | None,
+    out: Path | None,
+    ratings: Path | None,
+    use_synthetic: bool,
+    as_json: bool,
+) -> None:
+    """Run a scenario and check the result.
+
+    SCENARIO is a name from `list`, or a TOML file; without it, `default` is run."""
+    if scenario in incident_names():
+        if protocol or machine or against or ratings or use_synthetic or before or links != RELAY:
+            fail(2, f"{scenario} is an incident; only --seed, --world, --out and --json can be used with it", as_json)
+        replay((scenario,), 1 if seed is None else seed, world, None, out, as_json)
+    options = DrillOptions(protocol, machine, world, links, against, before, ratings, use_synthetic)
+    try:
+        drill = prepare(scenario, options, seed, out)
+    except (scenarios.ScenarioError, DataError, LinksError, ClusterError) as error:
+        fail(2, str(error), as_json)
+    about = f"links: {links if world == drills.LOCAL else 'virtual'}" + (f"; {drill.stream.report}" if drill.stream else "")
+    console.print(drill.command, style="bold", markup=False, soft_wrap=True)
+    console.print(f"{drill.scenario.title}; {about}; results go to {drill.folder}", markup=False, soft_wrap=True)
+    for warning in drill.warnings:
+        console.print(warning, style="yellow", markup=False, soft_wrap=True)
+    try:
+        result = carry_out(drill)
+    except scenarios.ScenarioError as error:
+        fail(2, str(error), as_json)
+    except (ClusterError, LinksError) as error:
+        fail(3, str(error), as_json)
+    except OSError as error:
+        fail(3, f"{error.filename or drill.folder}: {(error.strerror or str(error)).lower()}", as_json)
+    except KeyboardInterrupt:
+        fail(3, "interrupted; a cluster that the run started was taken down", as_json)
+    except HistoryError as error:
+        fail(1, str(error), as_json)
+    show_result(result, as_json)
+    sys.exit(exit_code(result.verdict))
+
+
+def carry_out(drill: PreparedDrill) -> DrillResult:
+    """Run a drill and show its progress."""
+    with RichLive(console=console, refresh_per_second=4, transient=True) as live:
+        print_events = event_lines(lambda line: live.console.print(f"  {line}", markup=False))
+
+        def watch(state: Live) -> None:
+            print_events(state)
+            live.update(panel(state))
+
+        return drill.run(watch, lambda words: live.update(f"checking the run: {words}"))
+
+
+def show_result(result: DrillResult, as_json: bool) -> None:
+    """Print the verdict of a run and where its report is."""
+    verdict, folder, report = dict(result.verdict), result.folder, result.report
+    lanes = folder / LANES
+    if as_json:
+        paths = {"folder": str(folder), "report": str(report), **({"lanes": str(lanes)} if lanes.exists() else {})}
+        click.echo(json.dumps({**verdict, **paths}))
+    else:
+        console.print(verdict_table(verdict))
+        earlier = difference.earlier_run(folder, verdict)
+        if earlier is not None:
+            figures = difference.compare_figures([read_verdict(earlier), verdict])
+            changed = [row for row in figures if len(set(row.values)) > 1]
+            console.print(figures_table([earlier.name, "this run"], changed))
+    console.print(f"{result.summary}\nreport: {report}", markup=False, soft_wrap=True)
+    if lanes.exists():
+        console.print(f"all messages, in a diagram: {lanes}", markup=False, soft_wrap=True)
+
+
+@main.command()
+@click.argument("names", nargs=-1)
+@click.option("--seed", type=click.IntRange(0, MAX_SEED), default=1, show_default=True)
+@click.option(
+    "--world",
+    type=click.Choice(drills.WORLDS),
+    default=drills.VIRTUAL,
+    show_default=True,
+    help="virtual: simulated time; local: real processes (only one incident at a time; takes 4 minutes)",
+)
+@click.option("--jobs", type=click.IntRange(1, 64), help="parallel simulations (default: one per core)")
+@click.option("--out", type=click.Path(path_type=Path), help="folder for the results (default: runs/<time>-incidents-<seed>)")
+@click.option("--json", "as_json", is_flag=True, help="print the comparison as JSON on standard output")
+def incidents(names: tuple[str, ...], seed: int, world: str, jobs: int | None, out: Path | None, as_json: bool) -> None:
+    """Run models of real outages: NAMES from `list`, or all.
+
+    Each is run four times with the same load: with all nodes on one power feed or on separate feeds, and with or without
+    protection against overload. Exit code 1 if a check fails with separate feeds and protection."""
+    replay(names, seed, world, jobs, out, as_json)
+
+
+def replay(names: tuple[str, ...], seed: int, world: str, jobs: int | None, out: Path | None, as_json: bool) -> NoReturn:
+    """Run incidents and exit. See the command `incidents`."""
+    from sim.cli.drill import incidents as command
+
+    try:
+        folder = make_folder(out, f"incidents-{seed}", {})
+        code = command.replay(names, seed, world, jobs, folder, as_json, console)
+    except scenarios.ScenarioError as error:
+        fail(2, str(error), as_json)
+    except OSError as error:
+        fail(2, f"{folder}: {(error.strerror or str(error)).lower()}; give another --out", as_json)
+    except (ClusterError, LinksError) as error:
+        fail(3, str(error), as_json)
+    except KeyboardInterrupt:
+        fail(3, "interrupted; the cluster was taken down", as_json)
+    sys.exit(code)
+
+
+@main.command("map")
+@click.option("--jobs", type=click.IntRange(1, 64), help="parallel simulations (default: one per core)")
+@click.option("--json", "as_json", is_flag=True, help="print JSON instead of text")
+def map_(jobs: int | None, as_json: bool) -> None:
+    """Show the loads at which a cluster does not recover by itself.
+
+    Simulates three nodes, of which one is without power for a while."""
+    from rich.progress import Progress
+
+    from sim.incidents.overload import sweep
+
+    with Progress(console=console, transient=True) as progress:
+        task = progress.add_task("simulating", total=None)
+        points = sweep.sweep(jobs or os.cpu_count() or 1, lambda done, of: progress.update(task, completed=done, total=of))
+    if as_json:
+        click.echo(json.dumps([dataclasses.asdict(point) for point in points]))
+        return
+    click.echo(
+        f"share of requests answered in time, {sweep.AFTER_S} s after the power is back; columns: load in percent of the capacity"
+    )
+    for protected in (False, True):
+        click.echo(f"\n{'with protections' if protected else 'without protections (common defaults)'}")
+        click.echo("\n".join(sweep.table(points, protected)))
+    click.echo("\nwithout protections, if all nodes become slower instead of one losing power:")
+    click.echo("\n".join(sweep.pattern()))
+    click.echo(
+        f"\nexpected without protections: collapse above {100 * (sweep.NODES - 1) // sweep.NODES} % (two of three nodes), "
+        f"never below {sweep.stable_below():g} % (where the capacity is enough for each request and its three retries)"
+    )
+
+
+@main.command()
+@click.argument("site", type=click.Path(path_type=Path))
+@click.option("--trials/--no-trials", default=True, help="also check the analysis by simulation  [default: yes]")
+@click.option("--json", "as_json", is_flag=True, help="print JSON instead of text")
+def placement(site: Path, trials: bool, as_json: bool) -> None:
+    """Analyse the power supply of a site, described in the TOML file SITE.
+
+    Prints which failures stop writes or ranking, which dependencies the power domains (nodes with a common power supply) share,
+    and a better placement of the nodes. Exit code 1 if a single failure stops writes."""
+    from rich.progress import Progress
+
+    from sim.incidents import confirm
+    from sim.incidents.power import site as sites
+    from sim.incidents.power.placement import advice, study
+
+    try:
+        grid, nodes = sites.load(site)
+    except scenarios.ScenarioError as error:
+        fail(2, str(error), as_json)
+    found = study(grid, nodes)
+    wrong: list[str] | None = None
+    if trials:
+        with Progress(console=console, transient=True) as progress:
+            task = progress.add_task("cutting", total=None)
+            wrong = confirm.refuted(
+                grid, nodes, found, os.cpu_count() or 1, lambda done, of: progress.update(task, completed=done, total=of)
+            )
+    if as_json:
+        click.echo(json.dumps({**dataclasses.asdict(found), "refuted": wrong}))
+    else:
+        click.echo("\n".join(advice(grid, nodes, found)))
+        if wrong == []:
+            click.echo("confirmed by simulation: each set of failures has the effect described above, and no smaller set has it")
+        for words in wrong or ():
+            click.echo(f"REFUTED by simulation: {words}")
+    sys.exit(int(found.survives == 0))
+
+
+@main.command()
+@click.argument("runs", nargs=-1, required=True, metavar="RUN RUN...", type=click.Path(path_type=Path))
+@click.option("--json", "as_json", is_flag=True, help="print JSON instead of text")
+def compare(runs: tuple[Path, ...], as_json: bool) -> None:
+    """Compare two or more runs, given by their folders: settings, checks and figures.
+
+    Says why, if the runs cannot be compared, for example because their loads differ."""
+    if len(runs) < 2:
+        fail(2, f"a comparison needs at least two runs; only {runs[0]} was given", as_json)
+    try:
+        found = difference.compare(runs)
+    except ValueError as error:
+        fail(2, str(error), as_json)
+    if as_json:
+        click.echo(json.dumps({"comparable": not found.obstacles, **dataclasses.asdict(found)}))
+    else:
+        Console(width=None if sys.stdout.isatty() else WIDTH).print(comparison(found))
+
+
+@main.command()
+@click.argument("run", type=click.Path(path_type=Path))
+@click.option("--format", "formats", type=command_line.Names(FORMATS), default=CSV, show_default=True, help=",".join(FORMATS))
+@click.option("--out", type=click.Path(path_type=Path), help="folder for the tables (default: RUN/tables)")
+@click.option("--json", "as_json", is_flag=True, help="print JSON instead of text")
+def export(run: Path, formats: tuple[str, ...], out: Path | None, as_json: bool) -> None:
+    """Write the data of a finished run as tables, for pandas, DuckDB, R or a spreadsheet.
+
+    RUN is the folder of the run."""
+    to = out or run / "tables"
+    try:
+        with console.status("reading the run") as status:
+            counts = export_tables(run, to, formats, lambda words: status.update(f"writing {words}"))
+    except ValueError as error:
+        fail(2, str(error), as_json)
+    except OSError as error:
+        fail(2, f"{error.filename or to}: {(error.strerror or str(error)).lower()}", as_json)
+    if as_json:
+        click.echo(json.dumps({"folder": str(to), "formats": formats, "rows": counts}))
+    else:
+        click.echo(f"{', '.join(f'{name} {count:,}' for name, count in counts.items())} rows in {to}")
+
+
+@main.command()
+@click.option("--json", "as_json", is_flag=True, help="print JSON instead of text")
+def clean(as_json: bool) -> None:
+    """Remove network namespaces left behind by runs that were killed."""
+    try:
+        names = namespaces.clean()
+    except LinksError as error:
+        fail(2, str(error), as_json)
+    click.echo(json.dumps({"removed": names}) if as_json else "\n".join(names) or "no namespace was left behind")

@@ -1,0 +1,136 @@
+"""The commands `dashboard` and `top` of `ridethrough cluster`."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import shlex
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final
+
+import click
+import trio
+from rich.console import Console
+from rich.live import Live
+
+from sim import command_line
+from sim.cli.cluster.options import common, runnable, say, wants_json
+from sim.dashboard import terminal
+from sim.dashboard.board import STEP_US
+from sim.dashboard.feed import Feed
+from sim.dashboard.live import LiveCluster
+from sim.dashboard.recording import play_back
+from sim.local.folder import layout
+from sim.local.folder.drill_marker import running_drill
+from sim.local.folder.folder import CLUSTER_FILE
+from sim.local.folder.layout import HOST, NOT_RUNNING, ClusterError
+
+PORT: Final = 7300
+SNAPSHOT_S: Final = 1.5
+"""How long `top` watches the cluster before it prints a single snapshot. Rates need some time."""
+ANSWERS_S: Final = 4.0
+"""How long `top` waits at most until every node has answered."""
+
+
+@click.command()
+@click.argument("run", required=False, type=click.Path(path_type=Path), metavar="[RUN-FOLDER]")
+@click.option("--port", type=click.IntRange(1024, 65535), help=f"Port on {HOST}  [default: {PORT}, or the next free one]")
+@common
+def dashboard(run: Path | None, port: int | None, folder: Path) -> None:
+    """Serve a web page that shows the cluster live and can cut and restore its power and links.
+
+    With RUN-FOLDER, such as runs/20261223-153605-default-7, play back that drill instead. If the drill is still running,
+    follow it."""
+    if run is not None and running_drill(run / "cluster") is None:
+        feed = _play_back(run)
+        source = None
+    else:
+        folder = folder if run is None else run / "cluster"
+        layout.load(folder)
+        feed = Feed()
+        source = folder
+    _until_interrupted(_serve, feed, source, port)
+
+
+def _play_back(run: Path) -> Feed:
+    if not run.is_dir():
+        raise ClusterError(f"{run}: no such folder; drills write theirs to runs/")
+    if (run / CLUSTER_FILE).exists():
+        raise ClusterError(f"{run}: this is a cluster's folder; show it with `dashboard --folder {shlex.quote(str(run))}`")
+    with Console(stderr=True).status(f"reading {run}") as status:
+        return play_back(run, lambda percent: status.update(f"reading {run}: {percent} %"))
+
+
+async def _serve(feed: Feed, source: Path | None, port: int | None) -> None:
+    """Serve the page until cancelled. `source`: the folder of a cluster; None if `feed` contains a finished run."""
+    from sim.dashboard import server  # imports the nodes' HTTP server, which `top` does not need
+
+    listeners = await server.listen(port, PORT)
+    async with trio.open_nursery() as nursery:
+        live = None
+        if source is not None:
+            live = LiveCluster(source, feed, runnable)
+            nursery.start_soon(live.run)
+        page = server.Dashboard(feed, live.switch if live is not None else None)
+        address = await nursery.start(server.serve, page, listeners)
+        if wants_json():
+            click.echo(json.dumps({"url": f"http://{address}"}))
+        say(f"dashboard: http://{address}   (Ctrl-C ends it)")
+        sys.stdout.flush()
+
+
+@click.command()
+@common
+def top(folder: Path) -> dict[str, Any] | None:
+    """Show the cluster live in the terminal: nodes, rates, latencies and events.
+
+    If the output is not a terminal, or with --json, print the current state once."""
+    layout.load(folder)
+    feed = Feed()
+    console = Console()
+    if console.is_terminal and not wants_json():
+        _until_interrupted(_redraw, folder, feed, console)
+        return None
+    trio.run(_watch, folder, feed)
+    if feed.info["problem"] or not feed.latest(1):
+        raise ClusterError(feed.info["problem"] or f"{folder}: the drill has not begun yet", NOT_RUNNING)
+    if not wants_json():
+        terminal.print_snapshot(feed, console)
+    return terminal.snapshot(feed)
+
+
+async def _watch(folder: Path, feed: Feed) -> None:
+    """Watch the cluster until there is enough for a snapshot."""
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(LiveCluster(folder, feed, runnable).run)
+        with trio.move_on_after(ANSWERS_S):
+            await trio.sleep(SNAPSHOT_S)
+            while not _is_complete(feed):
+                await trio.sleep(STEP_US / 1e6)
+        nursery.cancel_scope.cancel()
+
+
+def _is_complete(feed: Feed) -> bool:
+    return any(all(node["state"] != "no answer" for node in frame["nodes"].values()) for frame in feed.latest(1))
+
+
+async def _redraw(folder: Path, feed: Feed, console: Console) -> None:
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(LiveCluster(folder, feed, runnable).run)
+        with Live(console=console, screen=True, auto_refresh=False) as display:
+            while True:
+                display.update(terminal.screen(feed, console), refresh=True)
+                await trio.sleep(STEP_US / 1e6)
+
+
+def _until_interrupted(program: Callable[..., Any], *arguments: Any) -> None:
+    """Run a trio program until it ends or the user presses Ctrl-C. Ctrl-C is not an error here."""
+    try:
+        trio.run(program, *arguments)
+    except BaseException as error:
+        if not command_line.interrupted(error):
+            raise
+        with contextlib.suppress(ValueError):
+            click.echo()

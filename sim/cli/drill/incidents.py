@@ -1,0 +1,98 @@
+"""The command `ridethrough drill incidents`: runs models of real outages, each in four configurations: one power feed or separate
+feeds, with or without protections against overload. Shows the progress and prints a comparison."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import os
+from pathlib import Path
+from typing import Final
+
+from rich.console import Console
+from rich.progress import Progress
+from rich.table import Table
+
+from sim import invocation
+from sim.drill import run as drills
+from sim.drill.live import Live
+from sim.incidents import compare
+from sim.incidents.compare import Outcome
+from sim.incidents.incident import AFTER_S, CONFIGURATIONS, Configuration, Incident, load, names
+from sim.incidents.report import HEADINGS, row, write_page, write_post_mortem
+from sim.typed_table import ScenarioError
+
+AFTER_ALL_S: Final = 12.0
+"""When several incidents are run, the load continues for this many seconds after the last restore of each."""
+
+
+def replay(
+    chosen: tuple[str, ...], seed: int, world: str, jobs: int | None, folder: Path, as_json: bool, console: Console
+) -> int:
+    """Run the incidents and print the comparison. Returns the exit code: 1 if the protected configuration with separate feeds
+    failed, or if any configuration lost an acknowledged write; otherwise 0. Raises ScenarioError and the exceptions of
+    `sim.drill.run`."""
+    incidents: dict[str, Incident] = {}
+    for one in map(load, chosen or names()):
+        if incidents.setdefault(one.name, one) != one:
+            raise ScenarioError(f"two of the incidents have the name {one.name}; the results of each need a name of their own")
+    if world == drills.LOCAL and len(incidents) != 1:
+        raise ScenarioError("with --world local, only one incident can be run at a time; name one, or use --world virtual")
+    command = " ".join([invocation.command("drill"), "incidents", *chosen, f"--seed {seed} --world {world}"])
+    if world == drills.LOCAL:
+        (incident,) = incidents.values()
+        played = {incident.name: _run_locally(incident, seed, folder, console)}
+    else:
+        played = _run_virtually(list(incidents.values()), seed, folder, jobs or os.cpu_count() or 1, console)
+    for name, outcomes in played.items():
+        place = folder if world == drills.LOCAL else folder / name
+        write_page(place, incidents[name], outcomes, command)
+        write_post_mortem(place, incidents[name], outcomes, command)
+    if as_json:
+        table = {name: [dataclasses.asdict(one) for one in outcomes] for name, outcomes in played.items()}
+        print(json.dumps(table))
+    else:
+        output = Console()
+        for name, outcomes in played.items():
+            output.print(_table(incidents[name], outcomes))
+        output.print(f"comparison.html and post-mortem.html of each incident are in {folder}", soft_wrap=True)
+    failed = any(compare.protected(outcomes).exit_code != 0 for outcomes in played.values())
+    lost = any(outcome.lost for outcomes in played.values() for outcome in outcomes)
+    return int(failed or lost)
+
+
+def _run_locally(incident: Incident, seed: int, folder: Path, console: Console) -> list[Outcome]:
+    """Run one incident on real processes and print events as they happen."""
+    printed: dict[str, int] = {}  # configuration -> number of its notes that were printed
+
+    def watch(configuration: Configuration, live: Live) -> None:
+        if configuration.name not in printed:
+            printed[configuration.name] = 0
+            console.print(f"[bold]{configuration.name}[/bold]")
+        for note in live.notes[printed[configuration.name] :]:
+            printed[configuration.name] += 1
+            console.print(f"  {live.seconds:6.1f} s  {note}", soft_wrap=True)
+
+    console.print("\n".join([incident.title, *incident.account()]), soft_wrap=True, markup=False)
+    return compare.compare(incident, seed, folder, drills.LOCAL, watch, AFTER_S)
+
+
+def _run_virtually(chosen: list[Incident], seed: int, folder: Path, jobs: int, console: Console) -> dict[str, list[Outcome]]:
+    """Run incidents on virtual time, several at once, and show a progress bar."""
+    with Progress(console=console, transient=True) as progress:
+        task = progress.add_task("running", total=len(chosen) * len(CONFIGURATIONS))
+
+        def show_progress(name: str, configuration: Configuration, outcome: Outcome) -> None:
+            progress.update(task, advance=1, description=f"{name}: {configuration.name}")
+
+        after_s = AFTER_S if len(chosen) == 1 else AFTER_ALL_S
+        return compare.compare_all(chosen, seed, folder, jobs, show_progress, after_s)
+
+
+def _table(incident: Incident, outcomes: list[Outcome]) -> Table:
+    table = Table(title=f"A model of: {incident.title}\n{incident.lesson}", title_justify="left", box=None, padding=(0, 1, 0, 0))
+    for place, heading in enumerate(HEADINGS):
+        table.add_column(heading, justify="left" if place == 0 else "right", no_wrap=place == 0)
+    for outcome in outcomes:
+        table.add_row(*row(outcome))
+    return table

@@ -1,0 +1,22 @@
+"""Checks a command line of `ridethrough partition` without running the command. Exits with 0 if the command line is valid."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Sequence
+
+from sim.cli.partition import command, options
+from sim.explore.request import check
+
+
+def check_arguments(words: Sequence[str]) -> None:
+    """Check a command line: the name of a command that runs seeds, and its arguments. Raises the exceptions that the command
+    itself would raise for them."""
+    context = command.main.commands[words[0]].make_context(words[0], list(words[1:]))
+    names = inspect.signature(options.request).parameters
+    check(options.request(**{name: context.params[name] for name in names}))
+
+
+if __name__ == "__main__":
+    check_arguments(sys.argv[1:])

@@ -1,0 +1,142 @@
+"""The command `ridethrough partition exhaust`."""
+
+from __future__ import annotations
+
+import json
+import signal
+import sys
+import time
+from collections.abc import Sequence
+from concurrent.futures import ProcessPoolExecutor, as_completed
+from concurrent.futures.process import BrokenProcessPool
+from dataclasses import asdict
+from multiprocessing import active_children, get_context
+from typing import Final
+
+import click
+
+from node.io.config.plugins import PluginError, load
+from sim.cli.partition.output import fail, say
+from sim.explore.engine import cores
+from sim.explore.exhaust.scopes import SCOPES, Scope
+from sim.explore.exhaust.search import Found, ScopeError, Search
+from sim.explore.summary import EXIT_BAD_INPUT, EXIT_CRASH, EXIT_OK, EXIT_VIOLATION
+from sim.finite import Finite
+from sim.selfcheck.mutants.catalogue import MutantError
+from sim.selfcheck.mutants.script import run_script
+
+EVERY_S: Final = 10.0
+"""Seconds between two lines of progress."""
+INCOMPLETE: Final = 4
+"""Exit code if no violation was found, but a search is not complete."""
+
+
+@click.command()
+@click.argument("names", nargs=-1, metavar="[SCOPE|MODULE:NAME]...")
+@click.option("--seconds", type=Finite(min=0, min_open=True), default=600.0, show_default=True, help="time limit for each scope")
+@click.option("--jobs", type=click.IntRange(1, 64), default=None, help="scopes searched at the same time (default: one per core)")
+@click.option("--list", "listed", is_flag=True, help="only list the built-in scopes")
+@click.option("--mutant", "mutants", multiple=True, metavar="NAME", help="search the code without one safeguard; may be repeated")
+@click.option("--json", "as_json", is_flag=True, help="print one JSON object on standard output")
+def exhaust(
+    names: tuple[str, ...], seconds: float, jobs: int | None, listed: bool, mutants: tuple[str, ...], as_json: bool
+) -> None:
+    """Visit every state that a small cluster can reach, in one or more scopes (default: all).
+
+    A scope is a prepared cluster with limits on what may happen. Exit codes: 0 every search is complete and found nothing, 1 a
+    property does not hold, 2 bad input, 4 a search was not completed in time, 5 a process that searched has died."""
+    if mutants:
+        try:
+            sys.exit(run_script(mutants, sys.argv))
+        except MutantError as error:
+            fail(str(error), as_json)
+    if listed:
+        click.echo(json.dumps({scope.name: scope.text for scope in SCOPES.values()}) if as_json else "\n".join(_list()))
+        return
+    try:
+        chosen = names or tuple(SCOPES)
+        for name in chosen:
+            _scope(name)
+    except PluginError as error:
+        fail(str(error), as_json)
+    results, errors = _run(chosen, seconds, jobs, as_json)
+    if as_json:
+        click.echo(json.dumps([asdict(found) for found in results]))
+    for text in errors:
+        click.echo(f"partition: {text}", err=True)
+    if any(found.violation for found in results):
+        sys.exit(EXIT_VIOLATION)
+    sys.exit(max(errors.values(), default=EXIT_OK if all(found.complete for found in results) else INCOMPLETE))
+
+
+def _run(names: Sequence[str], seconds: float, jobs: int | None, as_json: bool) -> tuple[list[Found], dict[str, int]]:
+    """Search scopes in parallel, and print each result. Returns the results, and for scopes without a result: error -> exit
+    code."""
+    results: list[Found] = []
+    errors: dict[str, int] = {}
+    with ProcessPoolExecutor(jobs or cores(), get_context("fork"), _prepare) as pool:
+        try:
+            for task in as_completed([pool.submit(_search, name, seconds) for name in names]):
+                try:
+                    results.append(task.result())
+                    say(_words(results[-1]), as_json)
+                except ScopeError as error:
+                    errors[str(error)] = EXIT_BAD_INPUT
+                except BrokenProcessPool:  # also raised for every scope that was not finished yet
+                    errors["a worker process died (out of memory?); fewer --jobs need less memory"] = EXIT_CRASH
+        except BaseException:
+            for child in active_children():
+                child.kill()
+            raise
+    return results, errors
+
+
+def _prepare() -> None:
+    """Ignore Ctrl-C, which the main process handles. End at SIGTERM, instead of running the main process's handler."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+
+def _scope(spec: str) -> Scope:
+    """Returns a built-in scope, or the user's scope `module:NAME`. Raises PluginError."""
+    if spec in SCOPES:
+        return SCOPES[spec]
+    if ":" not in spec:
+        raise PluginError(f"there is no scope {spec!r:.60}; there are: {', '.join(SCOPES)}; or give your own as module:NAME")
+    scope = load(spec, "scope")
+    if not isinstance(scope, Scope):
+        raise PluginError(f"{spec} is not a sim.explore.exhaust.scopes.Scope")
+    return scope
+
+
+def _search(spec: str, seconds: float) -> Found:
+    """Search a scope in this process, and report the progress on standard error."""
+    scope = _scope(spec)
+    reported = time.monotonic()
+
+    def watch(states: int) -> None:
+        nonlocal reported
+        if time.monotonic() - reported > EVERY_S:
+            reported = time.monotonic()
+            click.echo(f"{scope.name}: {states:,} states so far", err=True)
+
+    return Search(scope, watch).run(seconds)
+
+
+def _list() -> Sequence[str]:
+    return [f"{scope.name}\n    {scope.text}" for scope in SCOPES.values()]
+
+
+def _words(found: Found) -> list[str]:
+    """Returns the result of a search as lines for people."""
+    visited = f"{found.states:,} states in {found.seconds:.0f} s"
+    if found.violation:
+        events = [f"{place:4}  {event}" for place, event in enumerate(found.events, 1)]
+        return [
+            f"{found.scope}: VIOLATION after {visited}: {found.violation}",
+            *(["a run that leads to it:"] if events else []),
+            *events,
+        ]
+    if found.complete:
+        return [f"{found.scope}: complete, no violation; {visited}"]
+    return [f"{found.scope}: NOT COMPLETE, no violation so far; {visited}"]

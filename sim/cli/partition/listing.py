@@ -1,0 +1,62 @@
+"""The lists printed by `ridethrough partition list`: partition shapes, faults, oracles (checks that watch a simulated run), marks
+(rarely taken branches that are counted), protocols, state machines, and scenarios (scripted experiments)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from sim.explore import coverage_marks
+from sim.faults import shapes
+from sim.scenario import scenario
+from sim.virtual import subjects
+from sim.virtual.faults import catalogue
+from sim.virtual.oracles.oracle import Oracle
+from sim.virtual.oracles.standard import STANDARD
+
+
+def _faults() -> dict[str, str]:
+    found = {}
+    for name, kind in catalogue.KINDS.items():
+        variants = f" ({', '.join(kind.variants)})" if kind.variants else ""
+        found[name] = kind.title + variants + ("; may destroy the data on a node's disk" if kind.damages else "")
+    return found
+
+
+def _description(kind: type[Oracle]) -> str:
+    return " ".join((kind.__doc__ or "").split())
+
+
+def _oracles() -> dict[str, str]:
+    own = [kind for name in ("raft", "bft") for kind in subjects.protocol(name).oracles]
+    return {kind.name: _description(kind) for kind in (*STANDARD, *own)}
+
+
+def _protocols() -> dict[str, str]:
+    bring = "your own: a class `Class(node, members, rng)` like consensus.core.Core, or a sim.virtual.subjects.ProtocolSubject"
+    return {
+        "raft": "the project's Raft with its default timeouts",
+        "bft": "the project's BFT protocol, with signed requests and Byzantine nodes",
+        "module:Class": bring,
+    }
+
+
+def _machines() -> dict[str, str]:
+    bring = "your own: a machine class with `workload(client, rng)`, or a sim.virtual.subjects.MachineSubject"
+    return {"kv": "a key-value store: registers with compare-and-set, and append-only lists", "module:Class": bring}
+
+
+def _scenarios() -> dict[str, str]:
+    return {name: scenario.load(name).title for name in scenario.names()}
+
+
+TOPICS: Final[dict[str, Callable[[], dict[str, str]]]] = {
+    "shapes": shapes.titles,
+    "faults": _faults,
+    "oracles": _oracles,
+    "marks": coverage_marks.places,
+    "protocols": _protocols,
+    "machines": _machines,
+    "scenarios": _scenarios,
+}
+"""Topic -> function that returns name -> description. For marks, the description is the place in the code."""

@@ -1,0 +1,343 @@
+"""The commands `ridethrough partition twins` and `ridethrough partition byzzfuzz`, which test the BFT protocol with two published
+methods. In each round of this protocol, one node proposes a block and all nodes vote on it."""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import asdict, dataclass, replace
+from functools import lru_cache
+from typing import Any, Final, NoReturn
+
+import click
+
+from consensus.bft.committee import Committee, CommitteeError
+from sim import invocation
+from sim.cli.partition.output import fail, say
+from sim.explore.engine import cores
+from sim.explore.lockstep import byzzfuzz as fuzzing
+from sim.explore.lockstep import campaign as campaigns
+from sim.explore.lockstep import twins as twinning
+from sim.explore.lockstep.campaign import FOR_EVER, Player, Tally, Task
+from sim.explore.lockstep.fuzz import SCOPES
+from sim.explore.lockstep.lockstep import Played
+from sim.explore.lockstep.scenarios import Order, ScenarioError, Space
+from sim.explore.request import options_of_mutants
+from sim.finite import Finite
+
+USUAL: Final = 1_000
+"""The number of runs if neither a number nor a time limit is given."""
+EVERY_S: Final = 5.0
+"""Seconds between two lines of progress."""
+SHOWN: Final = 10
+"""How many failures are printed."""
+
+Command = Callable[..., Any]
+
+
+@lru_cache(maxsize=4)
+def _space(shape: twinning.Shape) -> Space:
+    return shape.space()
+
+
+@lru_cache(maxsize=4)
+def _order(shape: twinning.Shape, seed: int) -> Order:
+    return Order(_space(shape).total, seed)
+
+
+@dataclass(slots=True, frozen=True)
+class TwinsTask:
+    """All Twins scenarios with the parameters `shape`, in an order that depends on `seed`."""
+
+    shape: twinning.Shape
+    seed: int
+
+    def player(self) -> twinning.Player:
+        return twinning.Player(self.shape)
+
+    def number(self, place: int) -> int:
+        return _order(self.shape, self.seed)[place]
+
+
+@dataclass(slots=True, frozen=True)
+class FuzzTask:
+    """Consecutive tests of ByzzFuzz, each determined by a seed."""
+
+    shape: fuzzing.Shape
+
+    def player(self) -> fuzzing.Player:
+        return fuzzing.Player(self.shape)
+
+    def number(self, place: int) -> int:
+        return place
+
+
+@dataclass(slots=True, frozen=True)
+class Asked:
+    """What a command was asked to run. `beginning`: lines to print first. `facts`: test parameters, for the JSON output. `line`:
+    the command that replays a run, without the run's number. `one`: what a single run is called. `liars`: whether some node
+    should be Byzantine."""
+
+    task: Task
+    beginning: Sequence[str]
+    facts: dict[str, Any]
+    line: str
+    one: str
+    liars: bool
+
+
+def campaign_options(command: Command) -> Command:
+    """Add the options that both commands share: how many tests to run, and how to print the results."""
+    for option in reversed(
+        (
+            click.option("--minutes", type=Finite(min=0, min_open=True), help="start no more runs after this time"),
+            click.option("--jobs", type=click.IntRange(1, 1024), help="worker processes (default: one per core)"),
+            click.option(
+                "--stop-after", type=click.IntRange(min=0), default=0, help="stop after this many failures (0: never)"
+            ),
+            click.option("--stop", type=click.IntRange(min=0), help="nodes that may fail in total (default: (nodes - 1) / 3)"),
+            click.option(
+                "--lie",
+                type=click.IntRange(min=0),
+                help="how many of those may be Byzantine (default: all, but at most (nodes - 1) / 3)",
+            ),
+            click.option("--json", "as_json", is_flag=True, help="print only one JSON object on standard output"),
+        )
+    ):  # fmt: skip
+        command = option(command)
+    return command
+
+
+@click.command("twins")
+@click.option("--nodes", type=click.IntRange(2, 31), default=4, show_default=True)
+@click.option("--rounds", type=click.IntRange(1, 64), default=6, show_default=True, help="rounds with partitions")
+@click.option(
+    "--twins", "twins_", type=click.IntRange(min=0), help="number of nodes that run twice (default: as many as may be Byzantine)"
+)
+@click.option("--sides", type=click.IntRange(1, 8), default=2, show_default=True, help="maximum number of sides of a partition")
+@click.option("--plain", is_flag=True, help="never drop votes within a side of the partition")
+@click.option(
+    "--scenarios", "--seeds", "count", type=click.IntRange(min=1), metavar="N", help="number of scenarios; none is run twice"
+)
+@click.option("--seed", type=int, default=0, show_default=True, help="determines the order of the scenarios")
+@click.option("--first", type=click.IntRange(min=0), default=0, show_default=True, help="first position in that order")
+@click.option(
+    "--scenario", "number", type=click.IntRange(min=0), metavar="NUMBER", help="run only this one, and show it in detail"
+)
+@click.option("--over-budget", is_flag=True, help="allow more twins than nodes may be Byzantine")
+@campaign_options
+def twins(
+    nodes: int, rounds: int, twins_: int | None, sides: int, plain: bool, count: int | None, seed: int, first: int,
+    number: int | None, over_budget: bool, minutes: float | None, jobs: int | None, stop_after: int, stop: int | None,
+    lie: int | None, as_json: bool,
+) -> None:  # fmt: skip
+    """Test BFT with nodes that run twice under the same key, and with a new partition in every round.
+
+    Scenarios are numbered. Scenarios that differ only in the names of equivalent nodes are counted once. Exit codes are those of
+    `explore`."""
+    try:
+        stop, lie = _budget(nodes, stop, lie)
+        doubled = lie if twins_ is None else twins_
+        if doubled > lie and not over_budget:
+            raise ScenarioError(
+                f"{doubled} nodes run twice, but only {lie} of {nodes} may be Byzantine; add --over-budget to run it nevertheless"
+            )
+        if doubled >= nodes:
+            raise ScenarioError(f"{doubled} of {nodes} nodes run twice: --twins must leave at least one honest node")
+        shape = twinning.Shape(nodes, rounds, doubled, stop, lie, sides, not plain)
+        committee, space = shape.committee(), _space(shape)
+        if number is not None:
+            space.scenario(number)
+    except (ScenarioError, CommitteeError) as error:
+        fail(str(error), as_json)
+    words = ["--nodes", nodes, "--rounds", rounds, "--twins", doubled, "--sides", sides, "--stop", stop, "--lie", lie]
+    words += [*["--plain"] * plain, *["--over-budget"] * over_budget, *options_of_mutants(), "--scenario"]
+    left = max(0, space.total - first)
+    most = min(left, count or (FOR_EVER if minutes else USUAL))
+    alike = f"{space.alike} honest nodes" if space.alike > 1 else "no honest nodes"
+    beginning = [
+        f"twins: {_members(committee)}; {doubled} run twice; {rounds} rounds, at most {sides} sides, "
+        + ("no votes dropped within a side" if plain else "in each round some nodes receive no votes"),
+        f"  {space.total:,} scenarios (twins and {alike} are interchangeable; otherwise {space.plain_total:,})",
+        f"  in the order of seed {seed}, from position {first:,}: "
+        + (f"for {minutes:g} minutes" if minutes and not count else f"{most:,} scenarios, none twice"),
+    ]
+    totals = {"total": space.total, "total_told_apart": space.plain_total}
+    facts = {**asdict(shape), "seed": seed, "first": first, **totals}
+    line = " ".join([invocation.command("partition"), "twins", *map(str, words)])
+    asked = Asked(TwinsTask(shape, seed), beginning, facts, line, "scenario", doubled > 0)
+    if number is not None:
+        run_one(asked, number, as_json)
+    campaign(asked, most, first, minutes, jobs, stop_after, as_json)
+
+
+@click.command("byzzfuzz")
+@click.option("--nodes", type=click.IntRange(2, 31), default=4, show_default=True)
+@click.option("--rounds", type=click.IntRange(1, 64), default=8, show_default=True, help="number of rounds with faults")
+@click.option(
+    "--scope",
+    type=click.Choice(SCOPES),
+    default=SCOPES[0],
+    show_default=True,
+    help="how messages are changed: small, to values close to the original; any, to any value",
+)
+@click.option("--seeds", "count", type=click.IntRange(min=1), metavar="N", help="number of seeds")
+@click.option("--first", type=click.IntRange(min=0), default=0, show_default=True, help="the first seed")
+@click.option("--seed", "number", type=click.IntRange(min=0), metavar="SEED", help="run only this one, and show it in detail")
+@campaign_options
+def byzzfuzz(
+    nodes: int, rounds: int, scope: str, count: int | None, first: int, number: int | None, minutes: float | None,
+    jobs: int | None, stop_after: int, stop: int | None, lie: int | None, as_json: bool,
+) -> None:  # fmt: skip
+    """Test BFT with one Byzantine node that sends changed messages to some nodes in a few rounds.
+
+    Exit codes are those of `explore`."""
+    try:
+        stop, lie = _budget(nodes, stop, lie)
+        if not lie:
+            raise ScenarioError(
+                "byzzfuzz needs a Byzantine node, and this cluster tolerates none; it takes 4 --nodes, and no --stop 0 or --lie 0"
+            )
+        shape = fuzzing.Shape(nodes, rounds, stop, lie, scope)
+        committee = shape.committee()
+        shape.case(0)
+    except (ScenarioError, CommitteeError) as error:
+        fail(str(error), as_json)
+    most = count or (FOR_EVER if minutes else USUAL)
+    beginning = [
+        f"byzzfuzz: {_members(committee)}; one is Byzantine, changes of scope {scope}; {rounds} rounds",
+        f"  from seed {first:,}: " + (f"for {minutes:g} minutes" if minutes and not count else f"{most:,} seeds"),
+    ]
+    words = [
+        "--nodes",
+        nodes,
+        "--rounds",
+        rounds,
+        "--scope",
+        scope,
+        "--stop",
+        stop,
+        "--lie",
+        lie,
+        *options_of_mutants(),
+        "--seed",
+    ]
+    line = " ".join([invocation.command("partition"), "byzzfuzz", *map(str, words)])
+    asked = Asked(FuzzTask(shape), beginning, {**asdict(shape), "first": first}, line, "seed", True)
+    if number is not None:
+        run_one(asked, number, as_json)
+    campaign(asked, most, first, minutes, jobs, stop_after, as_json)
+
+
+def _budget(nodes: int, stop: int | None, lie: int | None) -> tuple[int, int]:
+    """Returns how many nodes may fail, and how many of those may be Byzantine. By default, both are the largest f with 3f + 1 <=
+    `nodes`. If only `stop` is given, all of those may be Byzantine, but at most f. Raises CommitteeError."""
+    usual = Committee.usual("usual", 1, twinning.node_names(nodes))
+    chosen = usual.stop if stop is None else stop
+    return chosen, min(chosen, usual.lie) if lie is None else lie
+
+
+def _members(committee: Committee) -> str:
+    return (
+        f"{len(committee.members)} nodes, of which {committee.stop} may fail, {committee.lie} of those Byzantine (quorum "
+        f"{committee.quorum})"
+    )
+
+
+# ------------------------------------------------------------------------------------------------------------- output
+
+
+def campaign(
+    asked: Asked, most: int, first: int, minutes: float | None, jobs: int | None, stop_after: int, as_json: bool
+) -> NoReturn:
+    """Run up to `most` scenarios or seeds, print the results, and exit. `first`: position of the first one."""
+    say(asked.beginning, as_json)
+    last = time.perf_counter()
+
+    def watch(tally: Tally) -> None:
+        nonlocal last
+        if time.perf_counter() - last >= EVERY_S:
+            last = time.perf_counter()
+            click.echo(f"{tally.wall_s:6.0f} s: {_figures(tally, asked.one)}", err=True)
+
+    tally = campaigns.run(asked.task, most, (minutes or 0.0) * 60, jobs or cores(), stop_after, first, watch)
+    code = tally.exit_code(asked.liars)
+    say(_ending(tally, asked), as_json)
+    if as_json:
+        rows = [_row(asked, found) for found in tally.findings]
+        facts = {**asked.facts, **tally.as_json(), "findings": rows, "void": tally.void(asked.liars)}
+        click.echo(json.dumps({**facts, "exit_code": code}))
+    sys.exit(code)
+
+
+def _row(asked: Asked, found: Played) -> dict[str, Any]:
+    row = {asked.one: found.number, "oracle": found.oracle, "text": found.text}
+    return {**row, "replay": f"{asked.line} {found.number}"}
+
+
+def _figures(tally: Tally, one: str) -> str:
+    speed = tally.played / max(tally.wall_s, 1e-9)
+    core = tally.played / max(tally.core_s, 1e-9)
+    return (
+        f"{tally.played:,} {one}s, {speed:,.0f} per second ({core:,.0f} per second of processor time), "
+        f"{sum(tally.found.values()):,} failures"
+    )
+
+
+def _ending(tally: Tally, asked: Asked) -> Iterable[str]:
+    total = asked.facts.get("total")
+    of = f" of {total:,} (a share of {tally.played / total:.3g})" if total else ""
+    yield _figures(tally, asked.one)
+    yield f"ran {tally.played:,}{of}; {tally.messages:,} messages, {tally.cut:,} dropped by partitions"
+    yield (
+        f"runs with a Byzantine message: {tally.lied:,}; with evidence against its sender: {tally.blamed:,}; with a commit "
+        f"before the links were healed: {tally.early:,}"
+    )
+    if tally.rounds:
+        most = max(tally.rounds)
+        mean = sum(rounds * runs for rounds, runs in tally.rounds.items()) / sum(tally.rounds.values())
+        yield f"rounds after the healing until every node had committed everything: mean {mean:.1f}, maximum {most}"
+    seen: dict[str, int] = {}
+    for found in tally.findings[:SHOWN]:
+        first = seen.setdefault(found.text, found.number)
+        yield f"{asked.one} {found.number}: {found.oracle}"
+        yield f"    {found.text}" if first == found.number else f"    the same as {asked.one} {first}"
+        yield f"    {asked.line} {found.number}"
+    if tally.interrupted:
+        yield "INTERRUPTED"
+    if tally.died:
+        yield tally.died
+    if tally.found:
+        counts = ", ".join(f"{count:,} {name}" for name, count in sorted(tally.found.items()))
+        yield f"FAILED: {counts}"
+    elif tally.died:
+        yield f"FAILED: a worker process died; nothing else failed in {tally.played:,} {asked.one}s"
+    elif tally.void(asked.liars):
+        yield f"VOID: nothing failed, but the runs prove nothing, because {'; '.join(tally.void(asked.liars))}"
+    elif not tally.interrupted:
+        yield f"GREEN: {tally.played:,} {asked.one}s: no conflicting commits, no honest node accused, progress in every run"
+
+
+def run_one(asked: Asked, number: int, as_json: bool) -> NoReturn:
+    """Run a single scenario or seed with full output, and exit."""
+    player: Player = asked.task.player()
+    say([*asked.beginning[:2], f"{asked.one} {number}"], as_json)
+    played = player.play(number, lambda line: click.echo(line, err=as_json))
+    tally = Tally()
+    tally.add(played)
+    # A single run need not contain a Byzantine message, or a commit before the links are healed.
+    code = replace(tally, lied=1, early=1).exit_code(asked.liars)
+    if as_json:
+        counts = asdict(played.counts)
+        row = {**_row(asked, played), "lied": played.lied, "evidence": played.evidence, **counts}
+        click.echo(json.dumps({**asked.facts, **row, "exit_code": code}))
+    elif played.oracle:
+        click.echo(f"FAILED: {played.oracle}: {played.text}")
+    else:
+        click.echo(
+            f"GREEN: every node had committed everything {played.counts.rounds} rounds after the links were healed; "
+            f"{played.evidence} pieces of evidence"
+        )
+    sys.exit(code)

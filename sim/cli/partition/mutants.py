@@ -1,0 +1,306 @@
+"""The command `ridethrough partition mutants`, and the option `--mutant` for commands that run one seed. A mutant is a copy of
+the source with one safeguard removed (`sim.selfcheck.mutants.catalogue`)."""
+
+from __future__ import annotations
+
+import functools
+import json
+import os
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any, Final, NoReturn
+
+import click
+from click.core import ParameterSource
+
+from node.admin.table_files import CSV, FORMATS, TableError, check_formats, write_table
+from sim import installation, invocation
+from sim.cli.partition import options as shared
+from sim.cli.partition.output import fail
+from sim.command_line import Names
+from sim.finite import Finite
+from sim.selfcheck.mutants import comparison, lockstep, random_changes
+from sim.selfcheck.mutants import table as tables
+from sim.selfcheck.mutants.catalogue import (
+    EXPLORE,
+    LOCAL,
+    SEEDS_FOLDER,
+    TABLES,
+    MutantError,
+    focus_of,
+    instrument_of,
+    load,
+    pick,
+    show,
+)
+from sim.selfcheck.mutants.findings import Control, Finding, Terms
+from sim.selfcheck.mutants.import_hook import without_mutants
+from sim.selfcheck.mutants.random_changes import Draw
+from sim.selfcheck.mutants.run import campaign
+from sim.selfcheck.mutants.script import run_script
+from sim.selfcheck.mutants.seeds import SCOPE_S
+from sim.selfcheck.mutants.worker import plan_of
+
+USUAL: Final = Terms()
+NOT_WITH_RANDOM: Final = (
+    "--random works with --protocol raft or bft, and without --only, --show, --list and --markdown; to run a random mutant "
+    "again, use --only with its name and without --random"
+)
+EXIT_OK, EXIT_UNCAUGHT = 0, 1
+
+
+@click.command("mutants")
+@click.option(
+    "--protocol",
+    type=click.Choice(TABLES),
+    default="raft",
+    show_default=True,
+    help="mutants of this protocol; `local`: mutants that run as real processes and are attacked by probes",
+)
+@click.option("--only", "names", multiple=True, metavar="NAME", help="run only this mutant; may be repeated")
+@click.option("--random", "count", type=click.IntRange(1, 1000), help="change this many randomly chosen conditions instead")
+@click.option(
+    "--draw",
+    type=click.IntRange(min=0),
+    default=0,
+    show_default=True,
+    help="with --random: determines which conditions are chosen",
+)
+@click.option(
+    "--exhaust",
+    "scope_s",
+    type=Finite(min=0),
+    default=SCOPE_S,
+    show_default=True,
+    help="with --random: seconds for each scope of the command `exhaust`, if no seed catches a mutant of Raft; 0: none",
+)
+@click.option("--list", "list_only", is_flag=True, help="only list the mutants and what each removes")
+@click.option("--show", "shown", multiple=True, metavar="NAME", help="only print this mutant as a unified diff")
+@click.option("--first", type=click.IntRange(min=0), default=0, show_default=True, help="the first seed")
+@click.option(
+    "--seeds", type=click.IntRange(min=1), default=USUAL.seeds, show_default=True, help="maximum number of seeds per mutant"
+)
+@click.option(
+    "--stop",
+    type=click.IntRange(min=0),
+    default=USUAL.stop,
+    show_default=True,
+    help="stop a mutant after this many detections; 0: never",
+)
+@click.option(
+    "--budget", type=Finite(min=1), default=USUAL.budget, show_default=True, help="maximum number of seconds per mutant"
+)
+@click.option(
+    "--guided",
+    is_flag=True,
+    help="compare random with guided exploration: search with both, until --stop detections or for --budget seconds of processor "
+    "time each",
+)
+@click.option(
+    "--corpus",
+    type=click.Path(path_type=Path, file_okay=False, exists=True),
+    metavar="FOLDER",
+    help="with --guided: guided searches begin with the plans in this folder",
+)
+@click.option("--jobs", type=click.IntRange(1, 256), help="mutants to run in parallel (default: one per core)")
+@click.option("--markdown", is_flag=True, help="print the table in Markdown, as in docs/reference/mutants.md")
+@click.option("--out", type=click.Path(path_type=Path), metavar="DIR", help="also write the results as a table to this folder")
+@click.option(
+    "--format", "formats", type=Names(FORMATS), default=CSV, show_default=True, help="of that table: " + ",".join(FORMATS)
+)
+@click.option("--json", "as_json", is_flag=True, help="print only one JSON object on standard output")
+def mutants(
+    protocol: str, names: tuple[str, ...], count: int | None, draw: int, scope_s: float, list_only: bool,
+    shown: tuple[str, ...], first: int, seeds: int, stop: int, budget: float, guided: bool, corpus: Path | None,
+    jobs: int | None, markdown: bool, out: Path | None, formats: tuple[str, ...], as_json: bool,
+) -> None:  # fmt: skip
+    """Remove one safeguard at a time from the code, and test whether the checks catch it.
+
+    Each mutant is this project's source without one safeguard, and runs in its own process. Each seed determines one simulated
+    run with its faults. A mutant counts as caught if a check reports a violation. A run without progress counts only if the
+    safeguard is for liveness. If no seed shows anything, mutants of the Raft protocol also run in small clusters in which every
+    order of events is tried (see the command `exhaust`). If no check notices a mutant, but a node raises an exception or a run
+    does not end, the results say so. As a control, the unchanged source runs the same seeds and must pass all of them.
+
+    Your own mutants are given as FILE.toml, or FILE.toml:NAME for one of them, wherever a NAME is expected.
+
+    With `--protocol local`, mutants run as real nodes, and probes attack them from outside. `--first`, `--seeds`, `--stop` and
+    `--budget` have no effect then, because each probe has its own time limit.
+
+    With `--random`, conditions of the protocol and of the node are negated or removed at random. Every failed run counts then,
+    and every failed unit test. Mutants that behave like the original code in all runs are listed, but do not count as missed.
+
+    With `--guided`, each mutant is searched for in two ways, with random plans and with plans made from earlier ones. No plan is
+    restricted to the rare situations in which a mutant matters. `--seeds` has no effect, there is no control, and the exit code
+    is 0.
+
+    Exit codes: 0 every mutant was noticed and the control passed, 1 otherwise, 2 bad input."""
+    if corpus is not None and not guided:
+        raise click.UsageError("--corpus needs --guided")
+    if out is not None and (guided or count is not None):
+        raise click.UsageError("--out works without --guided and --random; these print their results, with --json for programs")
+    if count is not None and (protocol == LOCAL or names or shown or list_only or markdown):
+        fail(NOT_WITH_RANDOM, as_json)
+    if not (installation.IS_CHECKOUT or names or shown or list_only or guided):
+        fail(installation.needs_checkout("running all mutants, or random ones,") + ". Single mutants run here, too", as_json)
+    terms = Terms(first, seeds, stop, budget)
+    try:
+        if count is not None:
+            _run_random(Draw(protocol, draw, count, first, seeds, budget, scope_s), jobs, as_json)
+        if shown:
+            show_mutants(shown, protocol)
+            return
+        if list_only:
+            list_mutants(protocol, as_json)
+            return
+        local = protocol == LOCAL
+        # Probes measure times, so by default they run one at a time.
+        count = jobs or (1 if local else len(os.sched_getaffinity(0)))
+        if guided:
+            compare(names, protocol, terms, count, corpus, markdown, as_json)
+            return
+        asked = f"seeds {first} to {first + seeds - 1}, until {stop or 'no'} detections, {budget:g} s each, {count} jobs"
+        click.echo(f"mutants of {protocol}: {f'one probe each, {count} at a time' if local else asked}", err=True)
+        check_formats(formats)
+        (out or Path()).mkdir(parents=True, exist_ok=True)
+        table = campaign(names, protocol, terms, count, _progress)
+        if out is not None:
+            for kind in formats:
+                write_table(tables.MutantRow, tables.rows(table), out / f"mutants.{kind}")
+    except (MutantError, TableError) as error:
+        fail(str(error), as_json)
+    except BrokenPipeError:
+        raise
+    except OSError as error:
+        fail(f"--out {out}: {error}", as_json)
+    lines = tables.markdown(table) if markdown else tables.text(table)
+    click.echo(json.dumps(tables.as_json(table)) if as_json else "\n".join(lines))
+    sys.exit(EXIT_OK if table.green else EXIT_UNCAUGHT)
+
+
+def show_mutants(names: Sequence[str], protocol: str) -> None:
+    """Print mutants as diffs. Raises MutantError."""
+    for mutant in pick(names, protocol):
+        click.echo(f"# {mutant.name}: without {mutant.removes}\n# {mutant.bug}\n{show(mutant)}", nl=False)
+
+
+def list_mutants(protocol: str, as_json: bool) -> None:
+    """Print the names of the mutants, and what each removes. Raises MutantError."""
+    listed = load(protocol)
+    if as_json:
+        click.echo(json.dumps({name: mutant.removes for name, mutant in listed.items()}))
+        return
+    width = max(map(len, listed))
+    for name, mutant in listed.items():
+        click.echo(f"{name:{width}}  {mutant.removes}")
+
+
+def compare(
+    names: Sequence[str], protocol: str, terms: Terms, jobs: int, corpus: Path | None, markdown: bool, as_json: bool
+) -> None:
+    """Compare random with guided exploration, and print the results. Raises MutantError."""
+    ends = f"{terms.stop or 'no'} detections or {terms.budget:g} s of processor time with each kind of exploration"
+    click.echo(f"mutants of {protocol}: {ends}, {jobs} jobs", err=True)
+    found = comparison.compare(names, protocol, terms, jobs, corpus, lambda line: click.echo(line, err=markdown or as_json))
+    folder = Path("runs") / f"{time.strftime('%Y%m%d-%H%M%S')}-mutants"
+    try:
+        replays = list(comparison.save_plans(folder, found))
+    except OSError as error:
+        fail(f"cannot write the plans: {error}", as_json)
+    if as_json:
+        click.echo(json.dumps({"mutants": [one.as_json() for one in found], "replays": replays}))
+        return
+    for line in (
+        comparison.markdown(found) if markdown else [*(f"  replay: {line}" for line in replays), comparison.summary(found)]
+    ):
+        click.echo(line)
+
+
+def _run_random(draw: Draw, jobs: int | None, as_json: bool) -> NoReturn:
+    """Test random mutants, print the results and exit. `jobs`: default is one per core."""
+    jobs = jobs or len(os.sched_getaffinity(0))
+    click.echo(f"random mutants of {draw.protocol}: draw {draw.draw}, at most {draw.seeds} seeds each, {jobs} jobs", err=True)
+    results = random_changes.campaign(draw, jobs, lambda line: click.echo(line, err=True))
+    click.echo(json.dumps(results.as_json()) if as_json else "\n".join(results.text()))
+    sys.exit(EXIT_OK if results.green else EXIT_UNCAUGHT)
+
+
+def _progress(what: Finding | Control) -> None:
+    click.echo(tables.line(what), err=True)
+
+
+def with_mutant_option(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the option `--mutant` to a command of `ridethrough partition` that has an argument `what` (a seed, or a plan, which
+    describes one run). With this option, the command runs in a new process, with the named mutants. A seed then stands for the
+    plan that the command `mutants` draws from it. If other options say what to draw, the seed stands for the plan that `explore`
+    draws."""
+
+    @click.option(
+        "--mutant",
+        "as_mutants",
+        multiple=True,
+        metavar="NAME|FILE",
+        help="run this mutant (the code without one safeguard), on the plan that `mutants` uses for the seed, or on the one that "
+        "`explore` uses if you give an option such as --protocol",
+    )
+    @functools.wraps(command)
+    def wrapped(*arguments: Any, as_mutants: tuple[str, ...], what: str, **asked: Any) -> Any:
+        if not as_mutants:
+            return command(*arguments, what=what, **asked)
+        context = click.get_current_context()
+        given = {name for name in asked if context.get_parameter_source(name) is ParameterSource.COMMANDLINE}
+        try:
+            if given & shared.PLAN_VALUES or not what.isdecimal():
+                sys.exit(run_script(as_mutants, sys.argv))
+            sys.exit(rerun(as_mutants, what, sys.argv, context.command))
+        except MutantError as error:
+            fail(str(error), bool(asked.get("as_json")))
+
+    return wrapped
+
+
+def _position(what: str, words: Sequence[str], command: click.Command) -> int:
+    """Returns the position of the argument `what` in the command line `words`. An equal word that is the value of an option is
+    skipped."""
+    options = [option for option in command.params if isinstance(option, click.Option)]
+    with_value = {word for option in options if not option.is_flag for word in option.opts}
+    return next(place for place, word in enumerate(words) if word == what and words[place - 1] not in with_value)
+
+
+def rerun(names: Sequence[str], what: str, argv: Sequence[str], command: click.Command) -> int:
+    """Run a command line with these mutants, as `run_script` does. Its argument `what`, a seed, is replaced by the plan that the
+    command `mutants` runs for this seed.
+
+    Some mutants are tested with the tools Twins or ByzzFuzz instead of plans. For these, `replay SEED` is replaced by the command
+    `twins` or `byzzfuzz`. Raises MutantError if the mutants cannot be run with this command line."""
+    chosen = pick(names)
+    known = next((mutant for mutant in chosen if mutant.family == "core"), chosen[0])
+    if known.family == LOCAL:
+        raise MutantError(
+            f"{known.name} is tested by a probe, without seeds. Run: "
+            f"{invocation.python()} -m sim.selfcheck.probes {known.probe} --mutant {known.name}"
+        )
+    focus = focus_of(known.protocol, known.focus)
+    rest = without_mutants(argv[1:])
+    with tempfile.TemporaryDirectory(prefix=SEEDS_FOLDER) as folder:
+        if instrument_of(focus) != EXPLORE:
+            if rest[:1] != ["replay"]:
+                raise MutantError(f"{known.name} is tested by {instrument_of(focus)}, which has no plans; use `replay SEED`")
+            rest = lockstep.words(focus, int(what)) + ["--json"] * ("--json" in rest)
+        else:
+            path = Path(folder) / f"seed-{what}.json"
+            path.write_text(plan_text(known.protocol, focus, int(what)), encoding="utf-8")
+            rest[_position(what, rest, command)] = str(path)
+            if not any(word.startswith("--on-crash") for word in rest):
+                rest += ["--on-crash", "go-on"]
+        return run_script(names, [argv[0], *rest])
+
+
+def plan_text(protocol: str, focus: dict[str, Any], seed: int) -> str:
+    """Returns the plan that the command `mutants` runs for a seed, as JSON text."""
+    from sim.virtual import plan as plans
+
+    return plans.dumps(plan_of(focus, seed, protocol)) + "\n"

@@ -1,0 +1,106 @@
+"""Command-line options shared by all commands that simulate runs, and the `Request` that they produce. Each run follows a plan
+(cluster, load and faults), which is drawn from a seed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import click
+
+from sim.cli.partition.native_choice import SWITCH
+from sim.explore.own_folder import OwnCode, OwnFolder
+from sim.explore.request import Request
+from sim.explore.swarm import Options, usual_nodes
+
+USUAL = Options()
+PLAN_VALUES: Final = {
+    "protocol",
+    "machine",
+    "nodes",
+    "clients",
+    "kinds",
+    "without",
+    "over_budget",
+    "members",
+    "oracles",
+    "themes",
+    "own",
+    "plugin_faults",
+}
+"""Names of the command parameters that determine what may be drawn from a seed."""
+
+Command = Callable[..., Any]
+
+_PLUGIN_OPTIONS = (
+    click.option("--plugin", "plugins", multiple=True, metavar="MODULE", help="import this module first; may be repeated"),
+    click.option("--plugin-fault", "plugin_faults", multiple=True, metavar="MODULE:NAME", help="an additional kind of fault"),
+    click.option(
+        "--on-crash", type=click.Choice(["stop", "go-on"]), default="stop", show_default=True,
+        help="if a node raises an exception, end the run, or only that node's process",
+    ),
+    click.option("--project-client", is_flag=True, help="use the real client instead of a lightweight one; several times slower"),
+    # `sim.cli.partition.native_choice` reads this option before anything else is imported. It is declared here so that click
+    # accepts it.
+    click.option(SWITCH, is_flag=True, expose_value=False, help="do not use compiled modules (the native build)"),
+)  # fmt: skip
+
+_PLAN_OPTIONS = (
+    click.option("--protocol", default=USUAL.protocol, show_default=True, metavar="raft|bft|MODULE:CLASS", help="the protocol"),
+    click.option("--machine", default=USUAL.machine, show_default=True, metavar="kv|MODULE:CLASS", help="the state machine"),
+    click.option("--nodes", type=click.IntRange(1, 31), help="default: 5; with bft 4, sometimes 6 or 7"),
+    click.option("--clients", default=USUAL.clients, show_default=True, type=click.IntRange(1, 64)),
+    click.option("--fault", "kinds", multiple=True, metavar="KIND", help="use only this kind of fault; may be repeated"),
+    click.option("--without", multiple=True, metavar="KIND", help="leave out this kind of fault; may be repeated"),
+    click.option("--over-budget", is_flag=True, help="allow more damage than the protocol tolerates"),
+    click.option("--members", is_flag=True, help="change the members of the cluster in every run, not only in some (Raft only)"),
+    click.option("--oracle", "oracles", multiple=True, metavar="MODULE:CLASS", help="an additional oracle (invariant checker)"),
+    click.option(
+        "--theme", "themes", multiple=True, metavar="MODULE:NAME",
+        help="draw all faults with this function, which returns a sim.virtual.faults.themes.Theme; several: one for each seed",
+    ),
+    click.option(
+        "--own", type=OwnFolder(), default=OwnCode(), metavar="FOLDER",
+        help="use every oracle, kind of fault and theme that the modules of this folder define",
+    ),
+)  # fmt: skip
+
+
+def plan_options(command: Command) -> Command:
+    """Add the options that determine which plan is drawn from a seed, and those for plugins, to a command."""
+    for option in reversed((*_PLAN_OPTIONS, *_PLUGIN_OPTIONS)):
+        command = option(command)
+    return command
+
+
+def request(
+    protocol: str,
+    machine: str,
+    nodes: int | None,
+    clients: int,
+    kinds: tuple[str, ...],
+    without: tuple[str, ...],
+    over_budget: bool,
+    members: bool,
+    oracles: tuple[str, ...],
+    themes: tuple[str, ...],
+    own: OwnCode,
+    plugins: tuple[str, ...],
+    plugin_faults: tuple[str, ...],
+    on_crash: str,
+    project_client: bool,
+) -> Request:
+    """Returns the `Request` for these values of the options that `plan_options` adds."""
+    options = Options(
+        protocol,
+        machine,
+        nodes or usual_nodes(protocol),
+        clients,
+        kinds,
+        without,
+        over_budget,
+        members,
+        oracles + own.oracles,
+        themes + own.themes,
+    )
+    return Request(options, plugins, plugin_faults + own.faults, on_crash.replace("-", "_"), project_client)

@@ -1,0 +1,222 @@
+"""The commands `ridethrough partition replay` and `ridethrough partition shrink`. Both run one plan (the description of a
+simulated run), which is drawn from a seed or read from a file."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import click
+
+from sim.cli.partition import options as shared
+from sim.cli.partition import show
+from sim.cli.partition.mutants import with_mutant_option
+from sim.cli.partition.output import fail, say
+from sim.explore.descriptions import plan_in_words
+from sim.explore.replay import Replayed, as_command, plan_line, replay, replay_line, verdict_lines, write
+from sim.explore.request import Request, check, check_plan
+from sim.explore.shrink import HarnessFailed, Neighbour, NotFailing, Shrinker, Shrunk, Step, nearest_passing, signature
+from sim.explore.simplify import size
+from sim.explore.summary import EXIT_CRASH, EXIT_OK, EXITS
+from sim.explore.worker import run_plan
+from sim.faults.fault import ScheduleError
+from sim.faults.kind import FaultError
+from sim.finite import Finite
+from sim.json_checks import read_text, shown
+from sim.report import terminal
+from sim.report.divergence import lines as divergence_lines
+from sim.virtual import plan as plans
+from sim.virtual.plan import Plan
+from sim.virtual.plan_rules import MOST_SEED
+from sim.virtual.result import Result
+from sim.virtual.subjects import SubjectError
+
+
+@contextlib.contextmanager
+def exit_on_error(as_json: bool) -> Iterator[None]:
+    """Print the error and exit if the input is invalid, a file cannot be written, or the test harness fails."""
+    try:
+        yield
+    except (ScheduleError, FaultError, SubjectError, terminal.TerminalError, NotFailing) as error:
+        fail(str(error), as_json)
+    except HarnessFailed as error:
+        fail(str(error), as_json, EXIT_CRASH)
+    except BrokenPipeError:
+        raise
+    except OSError as error:
+        fail(f"cannot write: {error}", as_json)
+
+
+def load_plan(what: str, request: Request) -> tuple[Plan, str]:
+    """Returns the plan for a seed or a plan file, and the command that replays it. Raises ScheduleError, FaultError or
+    SubjectError."""
+    check(request)
+    if what.isdecimal():
+        if len(what) > len(str(MOST_SEED)) or int(what) > MOST_SEED:
+            raise ScheduleError(f"{shown(what)} is not a seed; seeds are numbers from 0 to {MOST_SEED}")
+        return request.plan(int(what)), replay_line(request, int(what))
+    path = Path(what)
+    try:
+        text = read_text(path)
+    except (OSError, ValueError) as error:
+        raise ScheduleError(f"{shown(what)} is neither a seed nor a file that can be read: {error}") from None
+    plan = plans.loads(text, what)
+    try:
+        check_plan(request, plan)
+    except (SubjectError, FaultError) as error:
+        raise ScheduleError(f"{what}: {error}") from error
+    return request.suited(plan), plan_line(request, path)
+
+
+@click.command("replay")
+@click.argument("what", metavar="SEED|PLAN.json")
+@click.option("--trace", "show_trace", is_flag=True, help="print every event, with a column for each node")
+@click.option(
+    "--around", type=Finite(min=0), metavar="MS", help="with --trace: only events at most this long before or after the failure"
+)
+@click.option("--at", type=Finite(min=0), metavar="S", help="with --around: events near this time, instead of the failure")
+@click.option("--kind", "moments", multiple=True, help="with --trace: only events of this kind; may be repeated")
+@click.option("--node", "at_nodes", multiple=True, help="with --trace: only events of this node; may be repeated")
+@click.option(
+    "--report", type=click.Path(path_type=Path), metavar="DIR", help="write plan, history, trace and report.html to this folder"
+)
+@click.option(
+    "--save",
+    type=click.Path(path_type=Path),
+    metavar="PLAN.json",
+    help="write the plan to a file that can be edited and replayed",
+)
+@click.option("--hash-only", is_flag=True, help="print only the trace hash")
+@click.option("--json", "as_json", is_flag=True, help="print one JSON object on standard output")
+@shared.plan_options
+@with_mutant_option
+def replay_(
+    what: str, show_trace: bool, around: float | None, at: float | None, moments: tuple[str, ...], at_nodes: tuple[str, ...],
+    report: Path | None, save: Path | None, hash_only: bool, as_json: bool, **asked: Any,
+) -> None:  # fmt: skip
+    """Run one seed, or a saved plan, and show the run in detail."""
+    if at is not None and around is None:
+        raise click.UsageError("--at needs --around MS: how long before and after this time events are shown")
+    if hash_only and report is not None:
+        raise click.UsageError("--hash-only records nothing, so it cannot write a --report")
+    request = shared.request(**asked)
+    with exit_on_error(as_json):
+        plan, line = load_plan(what, request)
+        if save is not None:
+            save.write_text(plans.dumps(plan) + "\n", encoding="utf-8")
+        if report is not None:
+            report.mkdir(parents=True, exist_ok=True)
+        if hash_only:
+            result, _ = run_plan(request, plan)
+            found = {"seed": plan.seed, "outcome": result.outcome, "trace_hash": result.trace_hash}
+            click.echo(json.dumps(found) if as_json else result.trace_hash)
+            sys.exit(EXITS[result.outcome])
+        run = replay(request, plan, line)
+        if show_trace:
+            rows = terminal.lines(
+                run.trace, run.facts(), kinds=moments or None, nodes=at_nodes or None,
+                around_us=None if around is None else int(around * 1000), at_us=None if at is None else int(at * 1e6),
+            )  # fmt: skip
+            say(list(rows), as_json)
+            if around is not None:
+                say([show.window(run.result, around, at)], as_json)
+        place = write(report, run) if report is not None else None
+    _print_result(run, place, as_json)
+    sys.exit(EXITS[run.result.outcome])
+
+
+def _print_result(run: Replayed, report: Path | None, as_json: bool) -> None:
+    result = run.result
+    bites = ", ".join(f"{name} {count:,}" for name, count in result.bites.items() if count)
+    lines = [
+        *plan_in_words(result.plan),
+        f"faults that took effect: {bites or 'none'}",
+        f"trace hash {result.trace_hash}; {len(run.trace.moments):,} events; {result.operations} operations, "
+        f"{result.acknowledged} acknowledged; {result.messages:,} messages, {result.dropped:,} dropped",
+        *verdict_lines(result),
+        run.command,
+    ]
+    if report is not None:
+        lines.append(f"report: {report}")
+    say(lines, as_json)
+    if as_json:
+        click.echo(json.dumps({**run.as_json(), "report": str(report) if report else None}))
+
+
+@click.command()
+@click.argument("what", metavar="SEED|PLAN.json")
+@click.option("--out", type=click.Path(path_type=Path), help="folder for the results (default: runs/<time>-shrunk-<seed>)")
+@click.option("--budget", type=Finite(min=0), default=120.0, show_default=True, help="seconds to spend")
+@click.option("--json", "as_json", is_flag=True, help="print one JSON object on standard output")
+@shared.plan_options
+@with_mutant_option
+def shrink(what: str, out: Path | None, budget: float, as_json: bool, **asked: Any) -> None:
+    """Find a smaller plan that still fails in the same way, and a similar plan that passes.
+
+    A plan describes one run: the cluster, its load and its faults. The output shows where the two runs begin to differ."""
+    request = shared.request(**asked)
+    began = time.perf_counter()
+
+    def watch(step: Step) -> None:
+        faults, parties, us, odd = size(step.plan)
+        click.echo(
+            f"{time.perf_counter() - began:6.1f} s, {step.tried:4} runs: {faults:2} faults, {parties:2} nodes and clients, "
+            f"{us / 1e6:6.3f} s, {odd:2} non-default settings: {step.words}",
+            err=True,
+        )
+
+    with exit_on_error(as_json):
+        plan, line = load_plan(what, request)
+        say([as_command(line, "shrink"), *plan_in_words(plan)], as_json)
+        if out is not None:
+            out.mkdir(parents=True, exist_ok=True)
+        shrunk = Shrinker(request, budget, watch).shrink(plan)
+        shrunk.neighbour = nearest_passing(request, shrunk.result)
+        folder = out or Path("runs") / f"{time.strftime('%Y%m%d-%H%M%S')}-shrunk-{plan.seed}"
+        command = plan_line(request, folder / "plan.json")
+        run = replay(request, shrunk.result.plan, command)
+        report = write(folder, run, [f"shrunk from: {line}"])
+    near = shrunk.neighbour
+    if near is not None:
+        (folder / "divergence.txt").write_text("\n".join(_neighbour_lines(near)) + "\n", encoding="utf-8")
+        (folder / "passing-plan.json").write_text(plans.dumps(near.plan) + "\n", encoding="utf-8")
+    lines = _shrunk_lines(shrunk, run.result, time.perf_counter() - began)
+    say([*lines, f"report: {report}", command], as_json)
+    if as_json:
+        found = {
+            **run.as_json(), "signature": list(signature(run.result)), "tried": shrunk.tried, "exhausted": shrunk.exhausted,
+            "faults": len(run.result.plan.schedule), "faults_before": len(plan.schedule),
+            "steps": [step.words for step in shrunk.steps], "plan": json.loads(plans.dumps(run.result.plan)),
+            "report": str(report), "nearest_passing": None if near is None else {
+                "words": near.words, "at": near.divergence.at, "common": near.divergence.common,
+                "differs": list(near.divergence.differs),
+            },
+        }  # fmt: skip
+        click.echo(json.dumps(found))
+    sys.exit(EXIT_OK)
+
+
+def _shrunk_lines(shrunk: Shrunk, result: Result, seconds: float) -> list[str]:
+    """Describe how far a plan was shrunk, the run of the smallest plan, and the nearest plan that passes."""
+    original, near = shrunk.original, shrunk.neighbour
+    cut_short = "; the time in --budget was over before all simplifications were tried" if shrunk.exhausted else ""
+    before, after = size(original.plan), size(result.plan)
+    return [
+        f"shrunk in {shrunk.tried} runs, {seconds:.1f} s{cut_short}",
+        f"faults {before[0]} -> {after[0]}; nodes and clients {before[1]} -> {after[1]}; virtual time "
+        f"{original.at / 1e6:.3f} s -> {result.at / 1e6:.3f} s; operations {original.operations} -> "
+        f"{result.operations}; non-default settings {before[3]} -> {after[3]}",
+        *plan_in_words(result.plan),
+        *verdict_lines(result),
+        *(_neighbour_lines(near) if near else ["no passing plan was found that differs in only one point"]),
+        f"trace hash {result.trace_hash}",
+    ]
+
+
+def _neighbour_lines(near: Neighbour) -> list[str]:
+    return [f"nearest passing run: {near.words}", *divergence_lines(near.divergence)]

@@ -1,0 +1,155 @@
+"""The command `ridethrough partition sweep`: tries every change of a condition that `mutants --random` can draw, with the unit
+tests.
+
+Twenty random mutants are a sample. A sweep shows whether any other sample could have a survivor.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import sys
+import tempfile
+from collections import Counter
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from sim import installation
+from sim.cli.partition.output import fail
+from sim.finite import Finite
+from sim.installation import ROOT
+from sim.selfcheck.mutants import conditions, equivalent
+from sim.selfcheck.mutants.catalogue import MutantError
+from sim.selfcheck.mutants.conditions import Change
+from sim.selfcheck.mutants.tests import tests_of
+
+if TYPE_CHECKING:
+    from sim.selfcheck.mutants.sweep_runner import Verdict
+
+NOTICED, EQUIVALENT, SURVIVED, REFUTED = RESULTS = ("noticed", "equivalent", "survived", "wrongly called equivalent")
+LEFT_OUT: Final = (
+    "--ignore=tests/node/replica/test_replica_world.py",
+    "--deselect=tests/sim/virtual/test_cost_of_an_update.py::test_simulated_runs_make_a_bounded_number_of_function_calls",
+)
+"""The tests in `test_replica_world.py` share 20 s of simulated runs, which would be repeated for each of them. The test that
+counts function calls would fail, because recording the values of conditions adds calls."""
+_NAMING: Final = ("file", "function", "before", "nth", "after")
+"""The fields that identify a change, even if lines have moved."""
+REPORT_EVERY: Final = 200
+"""Progress is reported after this many changes."""
+
+
+def result_of(verdict: Verdict) -> str:
+    """Returns one of `RESULTS`."""
+    if equivalent.reason(verdict.change):
+        return REFUTED if verdict.test else EQUIVALENT
+    return NOTICED if verdict.test else SURVIVED
+
+
+def run(changes: Sequence[Change], tests: Sequence[str], budget: float, jobs: int, found: Callable[[Verdict], None]) -> None:
+    """Run `tests` (arguments of pytest) with each change, and call `found` with each result. Must be called at most once in a
+    process, and before it imports compiled modules. Raises MutantError."""
+    import hypothesis
+    import pytest
+
+    from sim.selfcheck.mutants.sweep_runner import Runner
+
+    # The same examples each time, and no time for shrinking: it only matters whether a test fails.
+    phases = [hypothesis.Phase.explicit, hypothesis.Phase.generate]
+    hypothesis.settings.register_profile("sweep", derandomize=True, database=None, deadline=None, phases=phases)
+    hypothesis.settings.load_profile("sweep")
+    runner = Runner(changes, budget, jobs, found)
+    quiet = ["-s", "-p", "no:cacheprovider", "-W", "ignore::pytest.PytestAssertRewriteWarning"]
+    with contextlib.chdir(ROOT), tempfile.TemporaryDirectory() as folder, open(os.devnull, "w", encoding="utf-8") as nowhere:
+        os.environ["PYTEST_DEBUG_TEMPROOT"] = folder  # the forked processes do not clean up
+        with contextlib.redirect_stdout(nowhere):
+            # The changes need the code as Python compiles it. pytest rewrites the asserts of a project that brings a plugin.
+            code = pytest.main(["--assert=plain", *quiet, *tests], plugins=[runner])
+    if code == pytest.ExitCode.INTERRUPTED:
+        raise KeyboardInterrupt
+    if runner.error or code != pytest.ExitCode.OK:
+        raise MutantError(runner.error or f"pytest {' '.join(tests)} does not run")
+
+
+def _chosen(protocol: str, files: Sequence[str], again: Path | None) -> list[Change]:
+    """Returns the changes to try. Raises MutantError."""
+    changes = conditions.changes(ROOT, protocol)
+    for file in files:
+        if all(change.file != file for change in changes):
+            raise MutantError(f"{file} has no conditions that are changed; these have: {', '.join(conditions.SOURCES[protocol])}")
+    changes = [change for change in changes if not files or change.file in files]
+    if again is None:
+        return changes
+    try:
+        rows = json.loads(again.read_text(encoding="utf-8"))["changes"]
+        open_ = {tuple(row[name] for name in _NAMING) for row in rows if row["result"] == SURVIVED}
+    except (OSError, ValueError, KeyError, TypeError) as error:
+        raise MutantError(f"{again} is not the output of `sweep --json`: {error!r}") from None
+    chosen = [change for change in changes if tuple(getattr(change, name) for name in _NAMING) in open_]
+    if not files and len(chosen) < len(open_):
+        raise MutantError(f"{len(open_) - len(chosen)} survivors in {again} are not among the changes; is --protocol the same?")
+    return chosen
+
+
+def _row(verdict: Verdict) -> dict[str, Any]:
+    where = {name: getattr(verdict.change, name) for name in (*_NAMING, "line")}
+    return {**where, "result": result_of(verdict), "test": verdict.test, "reaching": verdict.reaching, "tried": verdict.tried}
+
+
+def _line(verdict: Verdict) -> str:
+    change = verdict.change
+    tests = verdict.test or (f"{verdict.tried} of {verdict.reaching} tests tried" if verdict.reaching else "no test reaches it")
+    condition = f"`{change.before}`" + (f" (nth = {change.nth})" if change.nth > 1 else "")
+    text = f"{change.file}:{change.line} {change.function}: {condition} -> `{change.after}`: {result_of(verdict)} ({tests})"
+    return " ".join(text.split())
+
+
+@click.command("sweep")
+@click.argument("files", nargs=-1, metavar="[FILE]...")
+@click.option("--protocol", type=click.Choice(sorted(conditions.SOURCES)), default="raft", show_default=True, help="its code")
+@click.option("--tests", multiple=True, metavar="PATH", help="run only these tests; may be repeated")
+@click.option("--budget", type=Finite(min=0), default=3.0, show_default=True, help="seconds of tests for each change")
+@click.option("--again", type=click.Path(path_type=Path), metavar="JSON", help="only the survivors in this output of --json")
+@click.option("--jobs", type=click.IntRange(1, 256), help="changes to try in parallel (default: one per core)")
+@click.option("--json", "as_json", is_flag=True, help="print only one JSON object on standard output")
+def sweep(
+    files: tuple[str, ...], protocol: str, tests: tuple[str, ...], budget: float, again: Path | None, jobs: int | None,
+    as_json: bool,
+) -> None:  # fmt: skip
+    """Change every condition in turn, and list the changes that no unit test notices.
+
+    These are the changes from which `mutants --random` draws: in the protocol, and in the part of a node that does no I/O. With
+    FILE, such as node/requests/queries.py, only the conditions in that file are changed. A change that is listed in
+    tests/mutants/equivalent/ is no bug, and no test may fail because of it.
+
+    Exit codes: 0 every change was noticed or is no bug, 1 otherwise, 2 bad input."""
+    if not installation.IS_CHECKOUT:
+        fail(installation.needs_checkout("sweep"), as_json)
+    verdicts: list[Verdict] = []
+
+    def found(verdict: Verdict) -> None:
+        verdicts.append(verdict)
+        if len(verdicts) % REPORT_EVERY == 0:
+            survived = sum(result_of(one) == SURVIVED for one in verdicts)
+            click.echo(f"{len(verdicts):,} of {len(changes):,} changes, {survived} survived", err=True)
+
+    try:
+        changes = _chosen(protocol, files, again)
+        click.echo(f"{len(changes):,} changes; first all tests run once, to find out which conditions they reach", err=True)
+        run(changes, tests or (*tests_of(protocol), *LEFT_OUT), budget, jobs or len(os.sched_getaffinity(0)), found)
+    except MutantError as error:
+        fail(str(error), as_json)
+    verdicts.sort(key=lambda verdict: (verdict.change.file, verdict.change.span, verdict.change.after))
+    counts = Counter(map(result_of, verdicts))
+    if as_json:
+        click.echo(json.dumps({"changes": [*map(_row, verdicts)], "counts": {result: counts[result] for result in RESULTS}}))
+    else:
+        for verdict in verdicts:
+            if result_of(verdict) in (SURVIVED, REFUTED):
+                click.echo(_line(verdict))
+        click.echo(f"{len(verdicts):,} changes: " + ", ".join(f"{counts[result]:,} {result}" for result in RESULTS))
+    sys.exit(1 if counts[SURVIVED] or counts[REFUTED] else 0)

@@ -1,0 +1,46 @@
+"""The committee (the nodes that vote on the log) and the keys of a simulated BFT run, and how many of its nodes may fail."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import lru_cache
+from typing import Final
+
+from consensus.bft.committee import Committee
+from consensus.core import NodeId
+from sim.faults.byzantine.keys import Notary
+
+CLUSTER: Final = "virtual"
+EPOCH: Final = 1
+
+
+def liars(nodes: int) -> int:
+    """r = (n - 1) // 3, the number of Byzantine nodes that n nodes tolerate."""
+    return (nodes - 1) // 3
+
+
+def quorum(nodes: int) -> int:
+    """q = (n + r) // 2 + 1, the number of nodes in a quorum."""
+    return (nodes + liars(nodes)) // 2 + 1
+
+
+def budget(nodes: int) -> int:
+    """u = n - q, the number of nodes that may fail while a quorum remains. Of 6 nodes 2 may fail, and 1 of them may be
+    Byzantine."""
+    return nodes - quorum(nodes)
+
+
+def committee(members: Sequence[NodeId], tolerated: tuple[int, int] | None = None) -> Committee:
+    """Returns the committee of a simulated run. `tolerated`: (how many members may fail, how many of these may be Byzantine);
+    None: as many as this number of members allows. Raises consensus.bft.committee.CommitteeError."""
+    stop, lie = tolerated or (budget(len(members)), liars(len(members)))
+    return Committee(CLUSTER, EPOCH, tuple(members), stop, lie)
+
+
+@lru_cache(maxsize=8)
+def notary(members: tuple[NodeId, ...], clients: int) -> Notary:
+    """Returns all keys of a run with clients c1, c2 and so on. They depend only on the names of members and clients."""
+    made = Notary(members)
+    for number in range(1, clients + 1):
+        made.client(f"c{number}")
+    return made

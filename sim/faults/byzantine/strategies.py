@@ -1,0 +1,388 @@
+"""Strategies of Byzantine nodes that attack the agreement on the log.
+
+In each round, one member of the cluster leads and proposes a block, and all members vote. The signed votes of a quorum are the
+block's *certificate*. With a signed *timeout message*, a member gives up a round. An *epoch* is the time for which the members
+stay the same.
+
+The strategy in `payload_lies` attacks the payload of blocks, that is, their commands. Strategies that lie to clients or about
+states are in `client_lies`, which also lists all strategies by name.
+"""
+
+from __future__ import annotations
+
+from typing import Any, ClassVar, Final
+
+from consensus.bft.block import Block, decode_block, make_block
+from consensus.bft.certificates import decode_qc
+from consensus.bft.chain import extend
+from consensus.bft.messages import (
+    Batch,
+    BatchRequest,
+    BlockRequest,
+    Blocks,
+    Certificates,
+    CheckpointVote,
+    Proposal,
+    ReadReply,
+    ReadRequest,
+    Timeout,
+    Vote,
+)
+from consensus.core import NodeId
+from sim.faults.byzantine import forging
+from sim.faults.byzantine.payload_lies import BadPayload
+from sim.faults.byzantine.strategy import Own, Send, Strategy, trim
+
+CORE: Final = (
+    Proposal, Vote, Timeout, Batch, BatchRequest, BlockRequest, Blocks, Certificates, ReadRequest, ReadReply, CheckpointVote,
+)  # fmt: skip
+"""The types of messages that a BFT core (the protocol state machine of a node) sends."""
+
+
+class Silent(Strategy):
+    """Receives everything, but sends nothing to some or all of the members. Clients still get replies."""
+
+    name = "silent"
+
+    def __init__(self, own: Own) -> None:
+        super().__init__(own)
+        peers = own.peers
+        self._shunned = peers if self.rng.random() < 0.4 else self.rng.sample(peers, self.rng.randint(1, len(peers)))
+
+    def outgoing(self, dest: NodeId, message: Any, now: int) -> list[Send]:
+        return [] if dest in self._shunned else [(dest, message)]
+
+
+class Equivocate(Strategy):
+    """Proposes two blocks in a round and votes for both. The peers are split into two groups; each group gets one block and the
+    vote for it. Sometimes a peer gets both."""
+
+    name = "equivocate"
+
+    def __init__(self, own: Own) -> None:
+        super().__init__(own)
+        self._twins: dict[bytes, Block] = {}
+        """Digest of a proposed block -> the second block for the same round."""
+        self._second_group: list[NodeId] = []
+        """The peers that get the second block in `_round`."""
+        self._round = -1
+
+    def _split_peers(self, round: int) -> None:
+        if round != self._round:
+            self._round = round
+            peers = self.own.peers
+            self._second_group = self.rng.sample(peers, self.rng.randint(1, max(1, len(peers) - 1)))
+
+    def outgoing(self, dest: NodeId, message: Any, now: int) -> list[Send]:
+        kind = type(message)
+        if kind is Proposal:
+            return self._propose(dest, message)
+        if kind is Vote:
+            twin = self._twins.get(message.block)
+            if twin is not None:
+                other = forging.vote(self.own, message.round, twin.digest)
+            elif self.rng.random() < 0.3:
+                other = forging.vote(self.own, message.round, self._rival(message))
+            else:
+                return [(dest, message)]
+            self._split_peers(message.round)
+            pair = [(dest, message), (dest, other)]
+            if self.rng.random() < 0.3:
+                return pair if self.rng.random() < 0.5 else pair[::-1]
+            return pair[1:] if dest in self._second_group else pair[:1]
+        return [(dest, message)]
+
+    def _rival(self, message: Vote) -> bytes:
+        """Returns the digest of another block of that round, or a random digest if none is known."""
+        rivals = [
+            block.digest for block in self.known.blocks.values() if block.round == message.round and block.digest != message.block
+        ]
+        return self.rng.choice(rivals) if rivals else self.rng.randbytes(32)
+
+    def _propose(self, dest: NodeId, message: Proposal) -> list[Send]:
+        block = decode_block(message.block)
+        twin = self._twins.get(block.digest)
+        if twin is None:
+            twin = forging.sibling(self.own, self.known, block)
+            if twin is None:
+                return [(dest, message)]
+            self._twins[block.digest] = twin
+            trim(self._twins, 16)
+        self._split_peers(block.round)
+        other = forging.proposal(self.own, twin, message.tc)
+        if self.rng.random() < 0.2:
+            return [(dest, message), (dest, other)]
+        return [(dest, other if dest in self._second_group else message)]
+
+
+class Late(Strategy):
+    """Delays or drops its votes, timeout messages and checkpoint votes (signatures of its state), separately for each
+    receiver."""
+
+    name = "late"
+
+    def outgoing(self, dest: NodeId, message: Any, now: int) -> list[Send]:
+        if type(message) in (Vote, Timeout, CheckpointVote):
+            draw = self.rng.random()
+            if draw < 0.4:
+                return []
+            if draw < 0.8:
+                return self.later(self.rng.randrange(5_000, 800_000), dest, message, now)
+        return [(dest, message)]
+
+
+class SlowLeader(Strategy):
+    """Delays each of its proposals by at least half the time after which a round times out, sometimes until after the timeout. If
+    the other members tolerated this, it would keep its turns as leader and slow down every round that it leads."""
+
+    name = "slow leader"
+
+    def outgoing(self, dest: NodeId, message: Any, now: int) -> list[Send]:
+        if type(message) is Proposal:
+            timeout = self.own.timing.round
+            return self.later(self.rng.randint(timeout // 2, timeout + timeout // 8), dest, message, now)
+        return [(dest, message)]
+
+
+class Stale(Strategy):
+    """Uses old certificates. It proposes blocks that fork off an old certified block, reports an old certificate as its highest,
+    and votes in rounds that it has already given up."""
+
+    name = "stale"
+
+    def _older_qc(self, encoded: bytes) -> bytes:
+        older = [data for data in self.known.qcs if data != encoded]
+        return self.rng.choice(older) if older else encoded
+
+    def outgoing(self, dest: NodeId, message: Any, now: int) -> list[Send]:
+        kind = type(message)
+        if kind is Proposal:
+            made = forging.other_parent(self.own, self.known, decode_block(message.block))
+            if made is not None and self.rng.random() < 0.7:
+                return [(dest, forging.proposal(self.own, made, message.tc))]
+        elif kind is Timeout:
+            old = self._older_qc(message.high_qc)
+            sent: list[Send] = [(dest, forging.timeout(self.own, message.round, old, message.tc))]
+            # Also vote in a round that this node has given up.
+            blocks = [block for block in self.known.blocks.values() if block.round <= message.round]
+            if blocks and self.rng.random() < 0.5:
+                block = blocks[-1]
+                sent.append((dest, forging.vote(self.own, block.round, block.digest)))
+            return sent
+        elif kind is Certificates:
+            return [(dest, Certificates(message.epoch, self._older_qc(message.high_qc), b"", message.checkpoint))]
+        elif kind is ReadReply:
+            return [(dest, ReadReply(message.nonce, self._older_qc(message.high_qc)))]
+        return [(dest, message)]
+
+
+class Forge(Strategy):
+    """Sends certificates that nodes must reject, in all kinds of messages that carry one. The certificates have too few,
+    duplicated or no votes, votes of non-members, or votes for another block, round, epoch or cluster. Some are for blocks that do
+    not exist."""
+
+    name = "forge"
+    every = 60_000
+
+    def _bad_qc(self, ahead: int = 3) -> bytes:
+        rounds = [certificate.round for certificate in self.known.qcs.values()] or [1]
+        round = max(rounds) + self.rng.randint(0, ahead)
+        rivals = [block.digest for block in self.known.blocks.values() if block.round >= round]
+        block = self.rng.choice(rivals) if rivals and self.rng.random() < 0.6 else self.rng.randbytes(32)
+        return forging.bad_qc(self.own, self.known, round, block)
+
+    def outgoing(self, dest: NodeId, message: Any, now: int) -> list[Send]:
+        kind = type(message)
+        if kind is Timeout and self.rng.random() < 0.5:
+            return [(dest, forging.timeout(self.own, message.round, self._bad_qc(), message.tc))]
+        if kind is ReadReply:
+            return [(dest, ReadReply(message.nonce, self._bad_qc()))]
+        if kind is Proposal and self.rng.random() < 0.5:
+            made = self._block(decode_block(message.block))
+            if made is not None:
+                return [(dest, forging.proposal(self.own, made, message.tc))]
+        return [(dest, message)]
+
+    def _block(self, block: Block) -> Block | None:
+        own = self.own
+        parent = self.known.parent(block)
+        if parent is None:
+            return None
+        justify = forging.bad_qc(own, self.known, parent.round, parent.digest)
+        return extend(parent, justify, block.round, own.node, [], own.committee, own.timing)
+
+    def tick(self, now: int) -> list[Send]:
+        dest = self.rng.choice(self.own.peers)
+        return [(dest, Certificates(self.own.committee.epoch, self._bad_qc(30), b"", b""))]
+
+
+class Replay(Strategy):
+    """Resends old messages, its own and those of others, under its own name. Also sends forged certificates, some of them with
+    signatures that members made for another cluster or epoch."""
+
+    name = "replay"
+    every = 15_000
+
+    def tick(self, now: int) -> list[Send]:
+        own, rng, known = self.own, self.rng, self.known
+        sent: list[Send] = []
+        if known.said:
+            sent.append((rng.choice(own.peers), rng.choice(known.said)))
+        if known.blocks and rng.random() < 0.4:
+            block = rng.choice(list(known.blocks.values()))
+            forged = forging.bad_qc(own, known, block.round + rng.randint(0, 2), block.digest)
+            epoch = own.committee.epoch + rng.randint(0, 1)
+            sent.append((rng.choice(own.peers), Certificates(epoch, forged, b"", b"")))
+        return sent
+
+
+class Garbage(Strategy):
+    """Sends messages with broken or random fields."""
+
+    name = "garbage"
+
+    def outgoing(self, dest: NodeId, message: Any, now: int) -> list[Send]:
+        if type(message) in CORE and self.rng.random() < 0.4:
+            return [(dest, forging.spoilt(self.own, message))]
+        if type(message) is Blocks and self.rng.random() < 0.5:
+            # A reply that begins well: its receiver must not keep the first block and forget to ask for the others.
+            return [(dest, Blocks([*message.blocks[:1], b"garbage"]))]
+        return [(dest, message)]
+
+    def tick(self, now: int) -> list[Send]:
+        rng, own = self.rng, self.own
+        number = rng.choice((0, 1, rng.getrandbits(16), (1 << 63) - 1))
+        junk = rng.randbytes(rng.choice((0, 1, 32, 64, 300)))
+        made: Any = rng.choice((
+            Proposal(junk, junk, junk),
+            Vote(own.committee.epoch, number, junk, rng.randbytes(64)),
+            Timeout(own.committee.epoch, number, junk, junk, junk),
+            Batch(own.node, number % 300, junk),
+            BatchRequest([rng.randbytes(32) for _ in range(rng.choice((0, 5, 500)))]),
+            BlockRequest(junk, number, number),
+            Blocks([junk] * rng.choice((0, 1, 50))),
+            Certificates(number, junk, junk, junk),
+            ReadReply(number, junk),
+            ReadRequest(number),
+            CheckpointVote(own.committee.epoch, junk, junk),
+        ))  # fmt: skip
+        return [(rng.choice(own.peers), made)]
+
+
+class Hasty(Strategy):
+    """Sends timeout messages and votes for future rounds, and floods peers with requests for blocks and their contents."""
+
+    name = "hasty"
+    every = 10_000
+
+    def tick(self, now: int) -> list[Send]:
+        own, rng, known = self.own, self.rng, self.known
+        if not known.qcs:
+            return []
+        encoded = max(known.qcs, key=lambda data: known.qcs[data].round)
+        round = decode_qc(encoded).round
+        peers = own.peers
+        sent: list[Send] = []
+        draw = rng.random()
+        if draw < 0.4:
+            ahead = round + rng.choice((1, 1, 2, 3, 50, 10**9))
+            timeout = forging.timeout(own, ahead, encoded)
+            sent += [(peer, timeout) for peer in peers]
+        elif draw < 0.7:
+            ahead = round + rng.randint(1, 40)
+            sent += [(peer, forging.vote(own, ahead, rng.randbytes(32))) for peer in peers]
+        else:
+            dest = rng.choice(peers)
+            digests = list(known.blocks)[-8:]
+            sent += [(dest, BlockRequest(digest, 64, 0)) for digest in digests]
+            sent += [(dest, BatchRequest(list(known.batches)[-20:])), (dest, ReadRequest(rng.getrandbits(30)))]
+        return sent
+
+
+class Fabulist(Strategy):
+    """Proposes blocks with a field that contradicts the chain, such as index, height, leader schedule, author or epoch."""
+
+    name = "fabulist"
+
+    def outgoing(self, dest: NodeId, message: Any, now: int) -> list[Send]:
+        if type(message) is not Proposal or self.rng.random() < 0.4:
+            return [(dest, message)]
+        block = decode_block(message.block)
+        made = self._changed(block)
+        return [(dest, forging.proposal(self.own, made, message.tc))]
+
+    def _changed(self, block: Block) -> Block:
+        rng = self.rng
+        values: dict[str, Any] = {
+            name: getattr(block, name)
+            for name in (
+                "epoch", "round", "height", "author", "justify", "payload", "index", "weight", "mark", "marked", "standing",
+                "schedule",
+            )
+        }  # fmt: skip
+        own_number = self.own.committee.members.index(self.own.node)
+        field, value = rng.choice((
+            ("epoch", block.epoch + 1), ("round", block.round + rng.randint(1, 5)), ("height", block.height + 1),
+            ("author", rng.choice(self.own.peers)), ("index", block.index + rng.randint(1, 9)), ("weight", 0),
+            ("mark", rng.choice((1, 2, 3))), ("marked", (block.height, block.index)),
+            ("schedule", (own_number,) * max(1, len(block.schedule))),
+            ("standing", tuple((block.height, 0) for _ in block.standing)),
+        ))  # fmt: skip
+        values[field] = value
+        return make_block(**values)
+
+    def tick(self, now: int) -> list[Send]:
+        """Sometimes propose a block in a round that another member may lead."""
+        if self.rng.random() > 0.05 or not self.known.blocks:
+            return []
+        own = self.own
+        encoded = max(self.known.qcs, key=lambda data: self.known.qcs[data].round, default=b"")
+        parent = self.known.blocks.get(self.known.qcs[encoded].block) if encoded else None
+        if parent is None:
+            return []
+        made = extend(parent, encoded, parent.round + self.rng.randint(1, 2), own.node, [], own.committee, own.timing)
+        return [(peer, forging.proposal(own, made)) for peer in own.peers]
+
+
+class Whimsical(Strategy):
+    """Switches at random between the strategies in `of`."""
+
+    name = "whimsical"
+    every = 20_000
+    of: ClassVar[tuple[type[Strategy], ...]] = ()
+
+    def __init__(self, own: Own) -> None:
+        super().__init__(own)
+        self._all = [kind(own) for kind in self.of]
+        for one in self._all:
+            one.known = self.known
+        self._active = self.rng.choice(self._all)
+        self._until = 0
+
+    def _current(self, now: int) -> Strategy:
+        if now >= self._until:
+            self._active = self.rng.choice(self._all)
+            self._until = now + self.rng.randrange(20_000, 500_000)
+        return self._active
+
+    def outgoing(self, dest: NodeId, message: Any, now: int) -> list[Send]:
+        return self._current(now).outgoing(dest, message, now)
+
+    def incoming(self, sender: NodeId, message: Any, now: int) -> list[Send]:
+        return self._current(now).incoming(sender, message, now)
+
+    def replying(self, message: Any, now: int) -> list[Any]:
+        return self._current(now).replying(message, now)
+
+    def tick(self, now: int) -> list[Send]:
+        sent: list[Send] = []
+        for one in self._all:
+            sent += [(dest, message) for at, _, dest, message in one._late if at <= now]
+            one._late = [item for item in one._late if item[0] > now]
+        return sent + self._current(now).tick(now)
+
+
+ORDERING: Final[tuple[type[Strategy], ...]] = (
+    Silent, Equivocate, Late, SlowLeader, Stale, Forge, BadPayload, Replay, Garbage, Hasty, Fabulist,
+)  # fmt: skip
+"""The strategies that attack the agreement on the log."""

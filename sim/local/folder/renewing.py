@@ -1,0 +1,179 @@
+"""Renews and revokes the TLS certificates of a cluster, for `ridethrough cluster certificates`. The cluster is a local one, or
+one on several machines (`node.admin.deployment`). In the second case, the operator must then copy the changed files to these
+machines.
+
+The functions raise ClusterError, except `first_end`. The cluster may be running or stopped, and certificates may have expired:
+only files are read and written. Running nodes notice the changes.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+from node.admin import deployment, kubernetes
+from node.io.security import certificates, renewal
+from node.io.security.certificates import AUTHORITY, BACKDATED, CERTIFICATE, KEY, LONGEST_DAYS, CertificateError
+from node.io.security.expiry import WARN_DAYS
+from node.io.security.revocation import REVOKED, read_revoked, write_revoked
+from sim.local.folder import layout
+from sim.local.folder.layout import FAILED, ClusterError
+
+
+@dataclass(frozen=True, slots=True)
+class _Cluster:
+    """What this module needs to know about a cluster. `elsewhere`: its nodes run on other machines."""
+
+    folder: Path
+    cluster: str
+    nodes: tuple[str, ...]
+    elsewhere: bool
+
+
+def _load(folder: Path, *, with_removed: bool = False) -> _Cluster:
+    """Read a cluster's folder. `with_removed`: `nodes` also contains former members, if the nodes run on other machines."""
+    found = None if (folder / layout.CLUSTER_FILE).exists() else deployment.load(folder)
+    if found is not None:
+        names = tuple(member.id for member in found.members)
+        if with_removed:
+            names = tuple(sorted(path.name for path in (folder / "nodes").iterdir()))
+        return _Cluster(folder.resolve(), found.cluster, names, elsewhere=True)
+    local = layout.load(folder)
+    return _Cluster(local.folder, local.cluster, tuple(place.id for place in local.nodes), elsewhere=False)
+
+
+def _distribute(cluster: _Cluster) -> None:
+    if cluster.elsewhere:
+        deployment.distribute(cluster.folder)
+        if (cluster.folder / kubernetes.SECRETS).exists():
+            kubernetes.write_secrets(cluster.folder, cluster.nodes)
+
+
+def certificates_of(folder: Path) -> list[dict[str, Any]]:
+    """Return the certificates of the authority and of all nodes and clients.
+
+    Each has `name` (`role/name` or `authority`), `days_left` (whole days, negative after it expired), `not_before`, `not_after`,
+    `revoked` and `path`.
+    """
+    cluster = _load(folder)
+    try:
+        revoked = _revoked(cluster)
+        holders = {"authority": cluster.folder / "ca" / AUTHORITY, **_holders(cluster)}
+        return [_entry(name, path, revoked) for name, path in holders.items()]
+    except CertificateError as error:
+        raise ClusterError(str(error), FAILED) from None
+
+
+def first_end(folder: Path) -> str:
+    """Return a sentence about the certificate that expires first, or the error if the certificates cannot be read."""
+    try:
+        first = min(certificates_of(folder), key=lambda entry: int(entry["days_left"]))
+    except ClusterError as error:
+        return str(error)
+    days = first["days_left"]
+    when = f"in {days} days" if days >= 0 else f"{-days} days ago"
+    advice = "; run `certificates renew`" if days <= WARN_DAYS else ""
+    return f"first certificate to expire: {first['name']}, {when}{advice}"
+
+
+def renew(folder: Path, names: Sequence[str] = (), namespace: str | None = None, domain: str | None = None) -> dict[str, Any]:
+    """Renew the certificates of nodes and clients (default: all). Also renews the authority's if it could expire before them.
+    Pods in Kubernetes get the names that they lack; for `namespace` and `domain`, see `kubernetes.dns_names`.
+
+    Returns `renewed` (entries as in `certificates_of`), `authority` (whether the authority's certificate was renewed), and
+    `elsewhere` (whether the nodes run on other machines, to which the files must be copied).
+    """
+    cluster = _load(folder)
+    holders = _holders(cluster)
+    wanted = [_find(name, holders) for name in names] or list(holders)
+    places = list(holders)
+    authority = cluster.folder / "ca"
+    pods = cluster.nodes if (cluster.folder / kubernetes.SECRETS).exists() else ()
+    if not pods and (namespace is not None or domain is not None):
+        raise ClusterError(f"--namespace and --cluster-domain are for Kubernetes, but {folder} has no {kubernetes.SECRETS}")
+    try:
+        hosts = {
+            name: kubernetes.dns_names(pod, namespace, domain, certificates.inspect(holders[name]).hosts)
+            for pod in pods
+            if (name := f"node/{pod}") in wanted
+        }
+        revoked = _revoked(cluster)
+        needed = certificates.clock() + timedelta(days=LONGEST_DAYS)
+        authority_renewed = renewal.renew_authority(authority, cluster.cluster, needed)
+        for name in dict.fromkeys(wanted):
+            path = holders[name]
+            days = certificates.days_of(places.index(name), len(places))
+            renewal.renew(
+                authority, path, path.with_name(KEY), days=days, revoked_until=revoked.get(name), more_hosts=hosts.get(name, ())
+            )
+        renewed = [_entry(name, holders[name], revoked) for name in dict.fromkeys(wanted)]
+    except CertificateError as error:
+        raise ClusterError(str(error), FAILED) from None
+    _distribute(cluster)
+    return {"renewed": renewed, "authority": authority_renewed, "elsewhere": cluster.elsewhere}
+
+
+def revoke(folder: Path, name: str) -> dict[str, Any]:
+    """Revoke all certificates that a node or client has had so far. Returns `name`, `revoked_until` (certificates whose validity
+    begins up to that time are revoked), `list` (the file with the revocations) and `elsewhere`, as `renew` does."""
+    cluster = _load(folder, with_removed=True)
+    holders = _holders(cluster)
+    holder = _find(name, holders)
+    path = _revocation_list(cluster)
+    try:
+        revoked = _revoked(cluster)
+        begins, _ = certificates.life_of(holders[holder])
+        # Certificates are backdated by `BACKDATED`. So all that were issued until now normally begin at `latest` or earlier. If
+        # this machine's clock was ahead when it issued the current one, that one may begin later.
+        latest = (certificates.clock() - BACKDATED).timestamp()
+        revoked[holder] = max(int(latest), int(begins), revoked.get(holder, 0))
+        write_revoked(path, revoked)
+    except CertificateError as error:
+        raise ClusterError(str(error), FAILED) from None
+    _distribute(cluster)
+    return {"name": holder, "revoked_until": revoked[holder], "list": str(path), "elsewhere": cluster.elsewhere}
+
+
+def _revoked(cluster: _Cluster) -> dict[str, int]:
+    revoked, problems = read_revoked(_revocation_list(cluster))
+    if problems:
+        raise ClusterError("; ".join(problems))
+    return revoked
+
+
+def _revocation_list(cluster: _Cluster) -> Path:
+    return cluster.folder / "ca" / REVOKED
+
+
+def _holders(cluster: _Cluster) -> dict[str, Path]:
+    """Return the path of each certificate, by `role/name`."""
+    found = {f"node/{node}": cluster.folder / "nodes" / node / CERTIFICATE for node in cluster.nodes}
+    for path in sorted((cluster.folder / "clients").glob(f"*/{CERTIFICATE}")):
+        found[f"client/{path.parent.name}"] = path
+    return found
+
+
+def _find(name: str, holders: dict[str, Path]) -> str:
+    matches = [holder for holder in holders if name in (holder, holder.partition("/")[2])]
+    if len(matches) == 1:
+        return matches[0]
+    if matches:
+        raise ClusterError(f"{name!r} is ambiguous; write {' or '.join(matches)}")
+    raise ClusterError(f"there is no node or client {name!r}; there are: {', '.join(holders)}")
+
+
+def _entry(name: str, path: Path, revoked: dict[str, int]) -> dict[str, Any]:
+    begins, ends = certificates.life_of(path)
+    left = (ends - datetime.now(UTC).timestamp()) / 86_400
+    return {
+        "name": name,
+        "days_left": math.floor(left),
+        "not_before": datetime.fromtimestamp(begins, UTC).isoformat(),
+        "not_after": datetime.fromtimestamp(ends, UTC).isoformat(),
+        "revoked": begins <= revoked.get(name, -math.inf),
+        "path": str(path),
+    }

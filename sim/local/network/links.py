@@ -1,0 +1,131 @@
+"""The interface for faults on the network links of a local cluster, and the counts of their effects.
+
+`Links` has two implementations. `sim.local.network.relay.Relay` forwards bytes between sockets and needs no privileges.
+`sim.local.network.namespaces.NamespaceLinks` gives every node its own network and drops packets. Each fault has a label. Its
+effects are counted by label and direction (`Toll`), so that a report can tell whether a fault had any effect.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, fields
+from typing import Any, Final, Protocol
+
+import trio
+
+OUTSIDE: Final = "outside"
+"""Endpoint of all clients and browsers. Belongs to no power domain (the nodes with a common power supply)."""
+
+Pair = tuple[str, str]
+"""A direction: (sender, receiver), each a node or `OUTSIDE`."""
+
+
+def now_us() -> int:
+    """Return the time in microseconds of CLOCK_MONOTONIC, which can be compared between processes of one machine."""
+    return time.monotonic_ns() // 1000
+
+
+@dataclass(slots=True)
+class Toll:
+    """Effects of one fault on one direction. Some counts stay 0: a relay cannot count packets, and a packet filter cannot count
+    connections."""
+
+    dropped_bytes: int = 0
+    """Bytes that were sent but not delivered. A packet filter also counts headers and retransmissions."""
+    dropped_packets: int = 0
+    connections_killed: int = 0
+    """Connections that can never again transmit in this direction."""
+    dials_swallowed: int = 0
+    """Connections that the sender opened, but that the relay never connected to the receiver."""
+    ends_swallowed: int = 0
+    """Ends of connections (FIN or reset) that were not forwarded."""
+    delayed_bytes: int = 0
+
+    def add(self, other: Toll) -> None:
+        """Add the counts of another toll to this one."""
+        for name in TOLLS:
+            setattr(self, name, getattr(self, name) + getattr(other, name))
+
+    def as_json(self) -> dict[str, int]:
+        """Return the counts that are not 0."""
+        return {name: getattr(self, name) for name in TOLLS if getattr(self, name)}
+
+
+TOLLS: Final = tuple(item.name for item in fields(Toll))
+
+
+class Ledger:
+    """Stores one `Toll` for each label and direction."""
+
+    def __init__(self) -> None:
+        self._tolls: dict[str, dict[Pair, Toll]] = {}
+
+    def toll(self, label: str, pair: Pair) -> Toll:
+        """Return the counts of a fault in a direction. The caller adds to them."""
+        return self._tolls.setdefault(label, {}).setdefault(pair, Toll())
+
+    def of(self, label: str) -> dict[Pair, Toll]:
+        """Return the tolls of a fault in all directions that it affected."""
+        return self._tolls.get(label, {})
+
+
+def total(tolls: Mapping[Pair, Toll]) -> Toll:
+    """Return the sum over all directions."""
+    result = Toll()
+    for toll in tolls.values():
+        result.add(toll)
+    return result
+
+
+class LinksError(Exception):
+    """A fault cannot be started, or this machine does not support this kind of links. The message says why."""
+
+
+class Links(Protocol):
+    """The links of one cluster. Methods that start or end a fault return the time (`now_us`) from which the change is in
+    effect.
+
+    Labels are free text. A label can apply to several directions, and a direction can have several labels.
+    """
+
+    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Provide the links until cancelled. Raises OSError or LinksError."""
+
+    def silence(self, domain: str, cause: str = "power") -> int:
+        """Block every direction that starts or ends in the domain. `cause`: a short text that says why. A domain can be silent
+        for several causes at once. Raises ValueError, with a list of the domains, if this one is unknown."""
+
+    def restore(self, domain: str, cause: str = "power") -> int:
+        """Remove one cause of a domain's silence. The domain stays silent while there is another."""
+
+    def is_silent(self, domain: str, cause: str = "power") -> bool:
+        """True between `silence` and `restore` of this domain for this cause."""
+
+    def dropped(self, domain: str) -> int:
+        """Return the number of bytes dropped so far in directions that start or end in the domain."""
+
+    def block(self, label: str, pairs: Iterable[Pair]) -> int:
+        """Block these directions. Raises ValueError for a direction without a link."""
+
+    def delay(self, label: str, pairs: Iterable[Pair], delay_us: int, jitter_us: int = 0, seed: int = 0) -> int:
+        """Delay everything sent in these directions by `delay_us` plus a random time up to `jitter_us`.
+
+        The random stream depends on `seed`, label and direction. The order within a connection is kept. Raises
+        ValueError, or LinksError if delays are not supported.
+        """
+
+    def limit(self, label: str, pairs: Iterable[Pair], bytes_per_s: int) -> int:
+        """Limit the rate of each of these directions. Raises LinksError or ValueError."""
+
+    def lift(self, label: str) -> int:
+        """End all faults with this label, if there are any."""
+
+    def tolls(self, label: str) -> dict[Pair, Toll]:
+        """Return the effects of a fault so far, even if it has ended."""
+
+    def describe(self) -> list[dict[str, Any]]:
+        """Return the counts so far as plain data: for each link (relay), or for each active fault (namespaces)."""
+
+    def prefix(self, node: str) -> Sequence[str]:
+        """Return the words to put before the command line of a node's process to connect it to its links."""

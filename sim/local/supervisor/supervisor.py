@@ -1,0 +1,450 @@
+"""The supervisor of a local cluster. It starts and stops the nodes' processes, runs the network links, and cuts power.
+
+Power is cut for a whole domain, that is, for all nodes with a common power supply. A cut has three steps, in this order:
+
+1. All links of the domain fall silent (`sim.local.network.relay`). This is the time `cut_at`.
+2. Every process of the domain gets SIGKILL. The supervisor waits until all of them have ended.
+3. Data that was not durable at that moment may be lost or torn. A seed decides what happens to it (`sim.local.power_loss`).
+
+With a trap, the supervisor first waits (at most `TRAP_SECONDS`) until a node of the domain is between a write and its
+fsync, and cuts the power then.
+
+Times are microseconds of CLOCK_MONOTONIC (`sim.local.network.links.now_us`), so they can be compared between processes of one
+machine."""
+
+from __future__ import annotations
+
+import contextlib
+import random
+import secrets
+import signal
+from collections.abc import AsyncIterator, Sequence
+from pathlib import Path
+from typing import Any, Final, TextIO
+
+import trio
+
+from sim.local.folder.layout import BATTERY, FAILED, Cluster, ClusterError, load
+from sim.local.network.links import Links, now_us
+from sim.local.network.relay import Relay
+from sim.local.power_loss import Disks, damage_journal, erase_disk
+from sim.local.supervisor.event_log import EventLog
+from sim.local.supervisor.netfaults import LinkFaults
+from sim.local.supervisor.node_processes import Command, Node, NodeProcesses
+from sim.local.supervisor.phases import Phase
+from sim.local.supervisor.process import ended, is_stopped
+from sim.scenario.targets import ALL
+
+TRAP_SECONDS: Final = 0.3
+_ELECTION_SECONDS: Final = 0.5
+_TRAP_POLL_SECONDS: Final = 0.001
+
+PARTITION: Final = "partition"
+"""Cause of silence for a domain that is cut off from the network but still has power."""
+
+
+class Supervisor:
+    """Operations on a running cluster. Each returns plain data and raises ClusterError if it fails."""
+
+    def __init__(
+        self, cluster: Cluster, command: Command, disks: Disks, events: TextIO | None = None, links: Links | None = None,
+        newest: Command | None = None,
+    ) -> None:  # fmt: skip
+        """`command`: returns a node's command line. `disks`: simulates what a power cut does to disks. `events`: file for the
+        events. `links`: the links between the nodes; None creates a relay. `newest`: returns the command line of a node after
+        `upgrade`; None: as before."""
+        self.cluster = cluster
+        self.links: Links = links or Relay(cluster.relay_links(), {place.id: place.domain for place in cluster.nodes})
+        self.events = EventLog(events)
+        self._emit = self.events.emit
+        self.faults = LinkFaults(self.links, self._emit)
+        self.stopping = trio.Event()
+        self._processes = NodeProcesses(cluster, self.links, command, self._emit, newest)
+        self.nodes = self._processes.nodes
+        self._disks = disks
+        self._started_at = now_us()
+        self._dark: dict[str, int] = {}
+        """Domain without power -> when it was cut."""
+        self._locks = {domain: trio.Lock() for domain in cluster.domains}
+
+    # Running the cluster
+
+    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Run the links and watch the processes until cancelled. Nodes run only after `start_all`. All are killed before
+        this returns."""
+        async with trio.open_nursery() as nursery:
+            await nursery.start(self.links.run)
+            await nursery.start(self._processes.run)
+            task_status.started()
+
+    def start_all(self) -> None:
+        """Start every node."""
+        for node in self.nodes.values():
+            self._processes.start(node)
+
+    def _node(self, name: str) -> Node:
+        return self.nodes[self.cluster.node(name).id]
+
+    def _nodes_of(self, domain: str) -> list[Node]:
+        return [self.nodes[place.id] for place in self.cluster.of_domain(domain)]
+
+    @contextlib.asynccontextmanager
+    async def _locked(self, domain: str) -> AsyncIterator[None]:
+        """Hold the lock of a domain, or, with `ALL`, of all domains. List nodes only inside the `async with` block: while this
+        waits, `reload` may change them. Raises ClusterError if there is no such domain."""
+        if domain != ALL:
+            self._nodes_of(domain)
+        async with contextlib.AsyncExitStack() as held:
+            for name in sorted(self._locks) if domain == ALL else [domain]:  # always in this order, to avoid deadlocks
+                await held.enter_async_context(self._locks[name])
+            if domain != ALL:
+                self._nodes_of(domain)  # `reload` may have removed it meanwhile
+            yield
+
+    async def start(self, node: str, wait: float = 0.0) -> dict[str, Any]:
+        """Start a stopped node, and wait up to `wait` seconds until it serves. Raises ClusterError if it ends instead."""
+        async with self._locks[self._node(node).place.domain]:
+            self._refuse_if_stopping()
+            state = self._node(node)  # `reload` may have removed it meanwhile
+            if state.process is not None:
+                raise ClusterError(f"node {node} is already running (pid {state.process.pid})")
+            if state.place.domain in self._dark:
+                raise ClusterError(f"node {node}: domain {state.place.domain} has no power; `restore {state.place.domain}` first")
+            process = self._processes.start(state)
+        await self._processes.settled([state], wait)
+        if state.phase is Phase.EXITED and state.last_exit is not None:
+            raise ClusterError(f"node {node} {ended(state.last_exit)}", FAILED)
+        return {"node": node, "pid": process.pid, "started_at": process.started_at, "ready_at": state.ready_at}
+
+    async def stop(self, node: str) -> dict[str, Any]:
+        """Stop a node with SIGTERM, or with SIGKILL if it does not stop in time."""
+        state = self._node(node)
+        async with self._locks[state.place.domain]:
+            killed = await self._processes.stop([state])
+            return {"node": node, "killed": bool(killed), "exit": state.last_exit}
+
+    async def upgrade(self, node: str) -> dict[str, Any]:
+        """Stop a node with SIGTERM, and start it with the newest program."""
+        await self.stop(node)
+        self._processes.upgraded.add(node)
+        return await self.start(node)
+
+    async def kill(self, node: str) -> dict[str, Any]:
+        """Kill a node's process with SIGKILL. This is a crash, not a power cut: the kernel closes its connections and keeps
+        its writes."""
+        state = self._node(node)
+        async with self._locks[state.place.domain]:
+            pid, at = state.running().pid, now_us()
+            await self._processes.kill([state])
+            return {"node": node, "pid": pid, "killed_at": at}
+
+    async def pause(self, node: str, quiet: bool = False) -> dict[str, Any]:
+        """Stop a node's process with SIGSTOP. Its connections stay open but silent, and its clock continues. `quiet`: emit
+        no event."""
+        state = self._node(node)
+        async with self._locks[state.place.domain]:
+            self._refuse_if_stopping()
+            process = state.running()
+            if state.phase is Phase.PAUSED:
+                raise ClusterError(f"node {node} is already paused; `resume {node}` first")
+            process.signal_group(signal.SIGSTOP)
+            while process.alive and not is_stopped(process.pid):
+                await trio.sleep(_TRAP_POLL_SECONDS)
+            at = now_us()
+            state.enter(Phase.PAUSED)
+            if not quiet:
+                self._emit("pause", at, node=node, domain=state.place.domain)
+            return {"node": node, "pid": process.pid, "paused_at": at}
+
+    async def resume(self, node: str, quiet: bool = False) -> dict[str, Any]:
+        """Continue a paused node. `quiet`: emit no event."""
+        state = self._node(node)
+        async with self._locks[state.place.domain]:
+            if state.phase is not Phase.PAUSED:
+                raise ClusterError(f"node {node} is not paused ({state.phase})")
+            state.running().signal_group(signal.SIGCONT)
+            state.enter(Phase.STARTING if state.ready_at is None else Phase.SERVING)
+            at = now_us()
+            if not quiet:
+                self._emit("resume", at, node=node, domain=state.place.domain)
+            return {"node": node, "resumed_at": at}
+
+    # Disks
+
+    async def hang(self, node: str) -> dict[str, Any]:
+        """Let a node's disk hang: nothing that it writes becomes durable until `unhang`."""
+        return self._set_hanging(node, True, "hung_at")
+
+    async def unhang(self, node: str) -> dict[str, Any]:
+        """End `hang`."""
+        return self._set_hanging(node, False, "released_at")
+
+    def _set_hanging(self, node: str, on: bool, time_key: str) -> dict[str, Any]:
+        state = self._node(node)
+        state.running()
+        self._disks.hang(self._platter(state), on)
+        at = now_us()
+        self._emit("hang" if on else "unhang", at, node=node, domain=state.place.domain)
+        return {"node": node, time_key: at}
+
+    async def damage(self, node: str, seed: int) -> dict[str, Any]:
+        """Change a bit in the journal of a stopped node. `seed` decides which one."""
+        data = self._stopped(node)
+        try:
+            name, offset = await trio.to_thread.run_sync(damage_journal, data, random.Random(f"{seed}/{node}"))
+        except ValueError as error:
+            raise ClusterError(str(error), FAILED) from None
+        self._emit("damage", node=node, file=name, offset=offset)
+        return {"node": node, "file": name, "offset": offset}
+
+    async def erase(self, node: str, seed: int = 0) -> dict[str, Any]:
+        """Delete all files in the data folder of a stopped node, which can then never start again. `seed` is ignored."""
+        erase_disk(self._stopped(node), self._platter(self._node(node)))
+        self._emit("erase", node=node)
+        return {"node": node}
+
+    def _stopped(self, node: str) -> Path:
+        """Return the data folder of a node. Raises ClusterError if its process runs."""
+        state = self._node(node)
+        if state.process is not None:
+            raise ClusterError(f"node {node} is running; `kill {node}` first")
+        return self.cluster.node_folder(node) / "data"
+
+    def _refuse_if_stopping(self) -> None:
+        if self.stopping.is_set():
+            raise ClusterError("the cluster is being stopped", FAILED)
+
+    # Power
+
+    async def cut(self, domain: str, trap: bool = False, seed: int | None = None) -> dict[str, Any]:
+        """Cut the power of one domain, or, with `ALL`, of all domains at once. `trap`: see the module docstring. `seed` decides
+        what happens to unsynced bytes; None: a random seed. Returns the losses and other counts."""
+        async with self._locked(domain):
+            self._refuse_if_stopping()
+            domains = self.cluster.domains if domain == ALL else (domain,)
+            nodes = [node for name in domains for node in self._nodes_of(name)]
+            for name in domains:
+                if name in self._dark:
+                    raise ClusterError(f"domain {name} already has no power; `restore {name}` first")
+            seed = secrets.randbits(32) if seed is None else seed
+            running = [node for node in nodes if node.process is not None]
+            if trap:
+                await self._await_trap(running)
+            dropped_before = sum(map(self.links.dropped, domains))
+            for name in domains:
+                self._dark[name] = self.links.silence(name)
+            for node in nodes:
+                node.enter(Phase.DARK)
+                node.cuts += 1
+            pids = await self._processes.kill(running)
+            dead_at = now_us()
+            # The other nodes now elect a leader over links that run in this process. Do no heavy work in the meantime.
+            await trio.sleep(_ELECTION_SECONDS)
+            # Check again after the processes have ended: a node may have entered the trap at the last moment.
+            held = self._held(running) if trap else []
+            losses = {}
+            for node in nodes:
+                if node.place.id in pids:
+                    _require_no_process(node)
+                # The first node that was in the trap certainly loses its unsynced bytes. For the others it is random.
+                losses[node.place.id] = await self._lose_power(node, seed, sure=node.place.id in held[:1])
+            result: dict[str, Any] = {
+                "domain": domain,
+                "cut_at": self._dark[domains[0]],
+                "dead_at": dead_at,
+                "seed": seed,
+                "pids": pids,
+                "trap": trap,
+                "held": held,
+                "losses": losses,
+                "relay_bytes_dropped": sum(map(self.links.dropped, domains)) - dropped_before,
+            }
+            self._emit("cut", result["cut_at"], **result)
+            return result
+
+    async def _await_trap(self, nodes: Sequence[Node]) -> None:
+        """Wait until a node is between a write and its fsync, for at most `TRAP_SECONDS`."""
+        for node in nodes:
+            self._disks.arm_trap(self._platter(node))
+        with trio.move_on_after(TRAP_SECONDS):
+            while not self._held(nodes):
+                await trio.sleep(_TRAP_POLL_SECONDS)
+
+    def _held(self, nodes: Sequence[Node]) -> list[str]:
+        return [node.place.id for node in nodes if self._disks.is_held(self._platter(node))]
+
+    def _platter(self, node: Node) -> Path:
+        return self.cluster.node_folder(node.place.id) / "platter"
+
+    async def _lose_power(self, node: Node, seed: int, sure: bool) -> dict[str, Any]:
+        data = self.cluster.node_folder(node.place.id) / "data"
+        rng = random.Random(f"{seed}/{node.place.id}/{node.cuts}")
+        return await trio.to_thread.run_sync(self._disks.cut_power, data, self._platter(node), rng, sure)
+
+    async def restore(self, domain: str, wait: float = 0.0) -> dict[str, Any]:
+        """Restore the power of one domain, or, with `ALL`, of all domains without power, and start their nodes.
+        With `wait`, waits up to that many seconds until each node serves or has ended. In the result, `ended` says how
+        nodes ended, and `dark_us` is the longest time without power."""
+        domains = [name for name in self.cluster.domains if name in self._dark] if domain == ALL else [domain]
+        if not domains:
+            raise ClusterError("every domain has power; nothing to restore")
+        nodes = [node for name in domains for node in self._nodes_of(name)]
+        pids: dict[str, int] = {}
+        restore_times: list[int] = []
+        dark_times: list[int] = []
+        for name in domains:
+            async with self._locks[name]:
+                self._refuse_if_stopping()
+                if name not in self._dark:
+                    hint = f"; its network is cut: `unsilence {name}`" if self._partitioned(name) else ""
+                    raise ClusterError(f"domain {name} has power; nothing to restore{hint}")
+                restore_times.append(self.links.restore(name))
+                dark_times.append(restore_times[-1] - self._dark.pop(name))
+                for node in self._nodes_of(name):
+                    node.enter(Phase.STOPPED)
+                self._emit("restore", restore_times[-1], domain=name, dark_us=dark_times[-1])
+                pids |= {node.place.id: self._processes.start(node).pid for node in self._nodes_of(name)}
+        await self._processes.settled(nodes, wait)
+        return {
+            "domain": domain,
+            "restored_at": restore_times[0],
+            "dark_us": max(dark_times),
+            "pids": pids,
+            "ready_at": {node.place.id: node.ready_at for node in nodes},
+            "ended": {
+                node.place.id: ended(node.last_exit)
+                for node in nodes
+                if node.phase is Phase.EXITED and node.last_exit is not None
+            },
+        }
+
+    async def reload(self, wait: float = 0.0) -> dict[str, Any]:
+        """Read the cluster's folder again. Start the nodes that are new there, and stop those that are gone. The links must be a
+        `Relay`. With `wait`, waits up to that many seconds until the new nodes serve. If some have ended instead, `ended` in the
+        result says how. Raises ClusterError if the domain of a new node has no power or no network; nothing has changed then."""
+        assert isinstance(self.links, Relay)
+        cluster = load(self.cluster.folder)
+        for domain in cluster.domains:  # before waiting, so that whoever waits for all locks behind this gets the new ones, too
+            self._locks.setdefault(domain, trio.Lock())
+        async with self._locked(ALL):
+            self._refuse_if_stopping()
+            for place in cluster.nodes:
+                if place.id not in self.nodes:
+                    self._refuse_if_unreachable(place.domain)
+            places = {place.id: place.domain for place in cluster.nodes}
+            gone = [node for name, node in self.nodes.items() if name not in places]
+            await self._processes.stop([node for node in gone if node.process is not None])
+            self.links.change(cluster.relay_links(), places)
+            for domain in set(self.cluster.domains) - set(cluster.domains):  # a later domain of this name begins without faults
+                self._dark.pop(domain, None)
+                self.links.restore(domain)
+                self.links.restore(domain, PARTITION)
+            self.cluster = cluster
+            new = self._processes.change(cluster)
+            for node in new:
+                self._processes.start(node)
+        await self._processes.settled(new, wait)
+        names: dict[str, Any] = {"added": [node.place.id for node in new], "removed": [node.place.id for node in gone]}
+        self._emit("members", **names)
+        return names | {"ended": {node.place.id: ended(node.last_exit) for node in new if node.last_exit is not None}}
+
+    def _refuse_if_unreachable(self, domain: str) -> None:
+        if domain in self._dark:
+            raise ClusterError(f"domain {domain} has no power; `restore {domain}` first, or give another --domain")
+        if domain in self.cluster.domains and self._partitioned(domain):
+            raise ClusterError(f"domain {domain} has no network; `unsilence {domain}` first, or give another --domain")
+
+    async def battery(self, domain: str, on: bool) -> dict[str, Any]:
+        """Tell the nodes of a domain, or of all with `ALL`, whether they run on battery."""
+        nodes = list(self.nodes.values()) if domain == ALL else self._nodes_of(domain)
+        for node in nodes:
+            flag = self.cluster.node_folder(node.place.id) / BATTERY
+            if on:
+                flag.touch()
+            else:
+                flag.unlink(missing_ok=True)
+        at = now_us()
+        self._emit("battery", at, domain=domain, on=on)
+        return {"at": at}
+
+    async def silence(self, domain: str) -> dict[str, Any]:
+        """Cut a domain's network: its nodes can reach neither other domains, nor clients, nor each other. They keep their
+        power."""
+        async with self._locked(domain):
+            if self._partitioned(domain):
+                raise ClusterError(f"domain {domain} is already cut off from the network; `unsilence {domain}` first")
+            at = self.links.silence(domain, PARTITION)
+            self._emit("silence", at, domain=domain)
+            return {"domain": domain, "silenced_at": at}
+
+    async def unsilence(self, domain: str) -> dict[str, Any]:
+        """Undo `silence`. Old connections stay dead."""
+        async with self._locked(domain):
+            if not self._partitioned(domain):
+                hint = f"; it has no power: `restore {domain}`" if domain in self._dark else ""
+                raise ClusterError(f"domain {domain} is not cut off from the network{hint}")
+            at = self.links.restore(domain, PARTITION)
+            self._emit("unsilence", at, domain=domain)
+            return {"domain": domain, "unsilenced_at": at}
+
+    def _partitioned(self, domain: str) -> bool:
+        return self.links.is_silent(domain, PARTITION)
+
+    # The whole cluster
+
+    async def status(self, links: bool = False) -> dict[str, Any]:
+        """Return the state of all domains and nodes. With `links`, the result also contains the counts of the links."""
+        result: dict[str, Any] = {
+            "cluster": self.cluster.cluster,
+            "machine": self.cluster.machine,
+            "started_at": self._started_at,
+            "now": now_us(),
+            "domains": {
+                domain: {
+                    "power": "dark" if domain in self._dark else "lit",
+                    "since": self._dark.get(domain),
+                    "silenced": self._partitioned(domain),
+                    "nodes": [place.id for place in self.cluster.of_domain(domain)],
+                }
+                for domain in self.cluster.domains
+            },
+            "nodes": {name: self._describe(node) for name, node in self.nodes.items()},
+            "faults": self.faults.active,
+        }
+        if links:
+            result["links"] = self.links.describe()
+        return result
+
+    def _describe(self, node: Node) -> dict[str, Any]:
+        process = node.process
+        return {
+            "domain": node.place.domain,
+            "power": "dark" if node.place.domain in self._dark else "lit",
+            "phase": node.phase,
+            "pid": None if process is None else process.pid,
+            "started_at": None if process is None else process.started_at,
+            "ready_at": node.ready_at,
+            "cuts": node.cuts,
+            "last_exit": node.last_exit,
+        }
+
+    async def down(self) -> dict[str, Any]:
+        """Stop all nodes for good. Nodes that do not stop in time are killed. Afterwards, the caller ends the supervisor."""
+        self._refuse_if_stopping()
+        self.stopping.set()
+        pids = [node.process.pid for node in self.nodes.values() if node.process is not None]
+        async with self._locked(ALL):  # waits for a running cut or restore; no other one can begin
+            killed = await self._processes.stop([node for node in self.nodes.values() if node.process is not None])
+        exits = {name: node.last_exit["code"] for name, node in self.nodes.items() if node.last_exit}
+        self._emit("down", killed=killed)
+        return {"pids": pids, "killed": killed, "exit_codes": exits}
+
+
+def _require_no_process(node: Node) -> None:
+    """Raises ClusterError if a process of a killed node is still there."""
+    if node.last_exit is not None and not node.last_exit["all_gone"]:
+        raise ClusterError(
+            f"domain {node.place.domain} has no power, but a process of node {node.place.id} could not be killed; "
+            "its disk was not changed",
+            FAILED,
+        )

@@ -1,5 +1,0 @@
-"""Oracles observe a simulated run from outside and stop it when a safety property is violated.
-
-Start with `oracle.py`, their base class, then read `standard.py`. This package may import `workload`, `check`, `faults` and
-`byzantine`, but not `sim.virtual`, whose worlds call the oracles.
-"""

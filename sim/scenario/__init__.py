@@ -1,0 +1,1 @@
+"""Scenarios: drills as data, read from TOML files such as those in `sim/scenarios/`. Start with `scenario.py`."""

@@ -1,0 +1,117 @@
+"""Compares random with guided exploration, which makes new runs from earlier ones. How much processor time does each need to
+catch a mutant (a copy of the source with one safeguard removed)?"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from statistics import median
+from typing import Any
+
+from sim import invocation
+from sim.explore.guided.corpus import load as load_plans
+from sim.explore.request import Request
+from sim.explore.swarm import Options, usual_nodes
+from sim.faults.fault import ScheduleError
+from sim.selfcheck.mutants.catalogue import CORE, LOCAL, Mutant, MutantError, load, pick
+from sim.selfcheck.mutants.findings import Terms
+from sim.selfcheck.mutants.seeds import seeds
+from sim.selfcheck.mutants.worker import GUIDED, RANDOM
+
+
+@dataclass(slots=True)
+class Effort:
+    """What one kind of exploration needed. `cpu_s`: seconds of processor time of all searches together. `runs`: simulated runs.
+    `catches`: searches that caught the mutant. `plan`: the plan of the first run that caught it, as JSON text."""
+
+    cpu_s: float = 0.0
+    runs: int = 0
+    catches: int = 0
+    plan: str = ""
+
+    @property
+    def each_s(self) -> float:
+        """Seconds of processor time for each catch. Without any catch, the time spent, which is then a lower bound."""
+        return self.cpu_s / max(self.catches, 1)
+
+    def __str__(self) -> str:
+        return f"{'' if self.catches else '> '}{self.each_s:.1f} s ({self.catches} in {self.runs} runs)"
+
+
+@dataclass(slots=True)
+class Comparison:
+    """The efforts for one mutant."""
+
+    mutant: Mutant
+    random: Effort = field(default_factory=Effort)
+    guided: Effort = field(default_factory=Effort)
+
+    def as_json(self) -> dict[str, Any]:
+        found: dict[str, Any] = {"name": self.mutant.name}
+        for name, effort in ((RANDOM, self.random), (GUIDED, self.guided)):
+            found[name] = {"cpu_s": round(effort.cpu_s, 2), "runs": effort.runs, "catches": effort.catches}
+        return found
+
+
+def compare(
+    names: Sequence[str], protocol: str, terms: Terms, jobs: int, corpus: Path | None, on_result: Callable[[str], None]
+) -> list[Comparison]:
+    """Search for each mutant with both kinds of exploration. Each kind starts one search after another, until it has caught the
+    mutant `terms.stop` times or has used `terms.budget` seconds of processor time. `names`: if empty, all mutants of the protocol
+    except those of the test harness. `corpus`: a folder of plans with which guided searches begin. `on_result` is called with a
+    line for each mutant. Raises MutantError if a mutant or the corpus cannot be used."""
+    if protocol == LOCAL:
+        raise MutantError("mutants that run as real processes have no plans, so --guided cannot be used")
+    if corpus is not None:
+        try:
+            load_plans(corpus, Request(Options(protocol, nodes=usual_nodes(protocol))))
+        except ScheduleError as error:
+            raise MutantError(str(error)) from None
+    chosen = pick(names, protocol) if names else [mutant for mutant in load(protocol).values() if mutant.family == CORE]
+    found = []
+    with ThreadPoolExecutor(max(1, jobs)) as pool:
+        for comparison in pool.map(partial(_compare, terms=terms, corpus=corpus), chosen):
+            found.append(comparison)
+            on_result(f"{comparison.mutant.name:38} random {comparison.random!s:26} guided {comparison.guided}")
+    return found
+
+
+def _compare(mutant: Mutant, terms: Terms, corpus: Path | None) -> Comparison:
+    found = Comparison(mutant)
+    for search, effort in ((RANDOM, found.random), (GUIDED, found.guided)):
+        more = {"search": search, "corpus": str(corpus.resolve()) if corpus is not None and search == GUIDED else ""}
+        for row in seeds(mutant.protocol, [mutant.name], "", terms.first, 0, terms.stop, mutant.purpose, terms.budget, **more):
+            effort.cpu_s += row["cpu_s"]
+            effort.runs += row["runs"]
+            effort.catches += bool(row["oracle"])
+            effort.plan = effort.plan or row["plan"]
+    return found
+
+
+def save_plans(folder: Path, found: Sequence[Comparison]) -> Iterator[str]:
+    """Save one plan for each mutant that guided exploration has caught. Yields the commands that replay them. Raises OSError."""
+    for comparison in found:
+        if comparison.guided.plan:
+            folder.mkdir(parents=True, exist_ok=True)
+            path = folder / f"{comparison.mutant.name}.json"
+            path.write_text(comparison.guided.plan + "\n", encoding="utf-8")
+            yield f"{invocation.command('partition')} replay {path} --on-crash go-on --mutant {comparison.mutant.name}"
+
+
+def summary(found: Sequence[Comparison]) -> str:
+    """Returns the result for the median mutant, and how many mutants were caught. A mutant that was not caught counts with the
+    time that was spent on it."""
+    texts = []
+    for name, efforts in ((RANDOM, [one.random for one in found]), (GUIDED, [one.guided for one in found])):
+        caught = sum(effort.catches > 0 for effort in efforts)
+        texts.append(f"{name} {median(effort.each_s for effort in efforts):.1f} s ({caught} of {len(found)} mutants caught)")
+    return f"median mutant: {', '.join(texts)}"
+
+
+def markdown(found: Sequence[Comparison]) -> list[str]:
+    """Returns the table for the documentation."""
+    lines = ["| mutant | random | guided |", "|---|---|---|"]
+    return [*lines, *(f"| `{one.mutant.name}` | {one.random} | {one.guided} |" for one in found), "", summary(found)]

@@ -1,0 +1,98 @@
+"""Reads the files in `tests/mutants/equivalent/`: changes of conditions in the source that are no bugs, each with the reason.
+
+There is one TOML file for each source file that has such changes: `node/queries.toml` for `node/requests/queries.py`. Its tables
+`[[equivalent]]` have these keys: `function`, with the name of its class; `before`, the text of the condition; `nth`, only if the
+function has this condition several times: which one is meant, from 1; `after`, a list of texts that may replace the condition;
+`reason`, why no user and no other node can notice a harmful difference. Line breaks and indentation in the texts do not count.
+
+`python -m sim.selfcheck.mutants.equivalent` writes the page of the documentation that lists them.
+"""
+
+from __future__ import annotations
+
+import tomllib
+from dataclasses import dataclass
+from functools import cache
+from itertools import groupby
+from typing import Final
+
+from sim.installation import ROOT
+from sim.selfcheck.mutants.catalogue import MutantError
+from sim.selfcheck.mutants.conditions import Change
+
+FOLDER: Final = ROOT / "tests" / "mutants" / "equivalent"
+PAGE: Final = ROOT / "docs" / "reference" / "equivalent-changes.md"
+_INTRODUCTION: Final = """\
+# Changes of conditions that are no bugs
+
+No check fails if one of these conditions is changed as shown, and none should. Each row says why. A language model wrote
+and checked these arguments; they are not proofs.
+[Random mutants](random-mutants.md) explains where the changes come from.
+
+`python -m sim.selfcheck.mutants.equivalent` writes this page from the files in `tests/mutants/equivalent/`.
+"""
+
+
+def _plain(text: str) -> str:
+    return " ".join(text.split())
+
+
+@dataclass(slots=True, frozen=True)
+class Equivalent:
+    """A condition, and changes of it that are no bugs."""
+
+    file: str
+    function: str
+    before: str
+    after: tuple[str, ...]
+    reason: str
+    nth: int = 1
+
+    def covers(self, change: Change) -> bool:
+        """Whether `change` is one of these changes."""
+        if (change.file, change.function, change.nth) != (self.file, self.function, self.nth):
+            return False
+        return _plain(change.before) == self.before and _plain(change.after) in self.after
+
+
+@cache
+def _of_file(file: str) -> tuple[Equivalent, ...]:
+    """Returns the list for a source file. Raises MutantError if it is invalid."""
+    path = (FOLDER / file).with_suffix(".toml")
+    try:
+        found = []
+        for row in tomllib.loads(path.read_text(encoding="utf-8"))["equivalent"]:
+            texts = {"before": _plain(row["before"]), "after": tuple(map(_plain, row["after"])), "reason": _plain(row["reason"])}
+            found.append(Equivalent(file, **{**row, **texts}))
+    except FileNotFoundError:
+        return ()
+    except (tomllib.TOMLDecodeError, KeyError, TypeError, AttributeError) as error:
+        raise MutantError(f"{path.relative_to(ROOT)}: {error!r}") from None
+    return tuple(found)
+
+
+def load() -> list[Equivalent]:
+    """Returns the whole list. Raises MutantError if a file is invalid."""
+    files = sorted(path.relative_to(FOLDER).with_suffix(".py").as_posix() for path in FOLDER.rglob("*.toml"))
+    return [item for file in files for item in _of_file(file)]
+
+
+def reason(change: Change) -> str:
+    """Returns why a change is no bug, or an empty string if it is not in the list. Raises MutantError."""
+    return next((item.reason for item in _of_file(change.file) if item.covers(change)), "")
+
+
+def page() -> str:
+    """Returns the text of `PAGE`."""
+    lines = [_INTRODUCTION.rstrip()]
+    for file, items in groupby(load(), lambda item: item.file):
+        lines += ["", f"## {file}", "", "| condition | changed to | why this is no bug |", "|---|---|---|"]
+        for item in items:
+            place = f"`{item.before}` in `{item.function}`" + (f" (occurrence {item.nth})" if item.nth > 1 else "")
+            cells = (place, " or ".join(f"`{text}`" for text in item.after), item.reason)
+            lines.append("| " + " | ".join(cell.replace("|", "\\|") for cell in cells) + " |")
+    return "\n".join(lines) + "\n"
+
+
+if __name__ == "__main__":
+    PAGE.write_text(page(), encoding="utf-8")

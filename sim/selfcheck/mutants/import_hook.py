@@ -1,0 +1,124 @@
+"""An import hook that runs mutants: it loads source text with one safeguard removed (`sim.selfcheck.mutants.catalogue`) instead
+of a module's file. No file is changed.
+
+A process keeps its mutants until it ends. `activate` must be called before anything is imported that a mutant may change. A new
+process without this call serves as the control. `python -m sim.selfcheck.mutants.import_hook NAME[,NAME] SCRIPT ARGUMENTS...`
+runs a script as a mutant.
+"""
+
+from __future__ import annotations
+
+import importlib.abc
+import importlib.machinery
+import importlib.util
+import runpy
+import sys
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from types import CodeType, ModuleType
+from typing import Any
+
+from consensus.moved import SourceLoader
+from sim.installation import ROOT
+from sim.selfcheck.mutants.catalogue import Mutant, MutantError, mutate, pick, random_change
+from sim.selfcheck.mutants.conditions import watched
+
+
+class _Loader(SourceLoader):
+    """Loads a module from changed text. Byte code is neither read nor written."""
+
+    def __init__(self, name: str, path: str, text: str) -> None:
+        super().__init__(name, path)
+        self._text = text
+
+    def get_code(self, fullname: str) -> CodeType:
+        return compile(self._text, self.path, "exec", dont_inherit=True)
+
+
+class Finder(importlib.abc.MetaPathFinder):
+    """Finds only the modules that the mutants change."""
+
+    changes_sources = True
+    """Tells `sim.native.use` not to load compiled modules, which would hide the change."""
+
+    def __init__(self, mutants: Sequence[Mutant], texts: Mapping[str, str] | None = None) -> None:
+        """`texts`: file -> its changed text. If this is not given, the mutants determine the texts. Raises MutantError if a
+        mutant no longer fits the source."""
+        self.mutants = [mutant.name for mutant in mutants]
+        """The names of the mutants, needed to build a replay command."""
+        self._texts = {_module(file): (str(ROOT / file), text) for file, text in (texts or mutate(mutants)).items()}
+
+    @property
+    def modules(self) -> list[str]:
+        """The names of the changed modules."""
+        return list(self._texts)
+
+    def find_spec(
+        self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
+    ) -> importlib.machinery.ModuleSpec | None:
+        found = self._texts.get(fullname)
+        if found is None:
+            return None
+        where, text = found
+        loader: Any = _Loader(fullname, where, text)
+        return importlib.util.spec_from_file_location(fullname, where, loader=loader)
+
+
+def _module(file: str) -> str:
+    return file.removesuffix(".py").removesuffix("/__init__").replace("/", ".")
+
+
+def activate(*names: str) -> Finder | None:
+    """Apply these mutants to the current process. Without names, nothing happens. Raises MutantError if a mutant does not exist
+    or no longer fits, or if a module that it changes is already imported."""
+    if not names:
+        return None
+    finder = Finder(pick(names))
+    for module in finder.modules:
+        if module in sys.modules:
+            raise MutantError(
+                f"{module} was imported before {', '.join(names)} could change it; a mutant needs a fresh process: "
+                "python -m sim.selfcheck.mutants.import_hook NAME SCRIPT ARGUMENTS..."
+            )
+    sys.meta_path.insert(0, finder)
+    return finder
+
+
+def watch(*names: str) -> None:
+    """Record the values of the conditions that random mutants (each changes one condition in the code) would change
+    (`sim.selfcheck.mutants.conditions.noted`). The mutants are not applied, so the behaviour of the code stays the same."""
+    if not names:
+        return
+    spans = defaultdict(list)
+    for change in map(random_change, names):
+        spans[change.file].append(change.span)
+    texts = {file: watched((ROOT / file).read_text(encoding="utf-8"), file, found) for file, found in spans.items()}
+    sys.meta_path.insert(0, Finder([], texts))
+
+
+def without_mutants(words: Sequence[str]) -> list[str]:
+    """Returns the words of a command line without `--mutant NAME` and `--mutant=NAME`."""
+    rest: list[str] = []
+    skip = False
+    for word in words:
+        if skip or word == "--mutant":
+            skip = not skip
+        elif not word.startswith("--mutant="):
+            rest.append(word)
+    return rest
+
+
+def main() -> None:
+    if len(sys.argv) < 3:
+        sys.exit("usage: python -m sim.selfcheck.mutants.import_hook NAME[,NAME...] SCRIPT [ARGUMENTS...]")
+    names, script = sys.argv[1].split(","), sys.argv[2]
+    try:
+        activate(*names)
+    except MutantError as error:
+        sys.exit(f"error: {error}")
+    sys.argv = sys.argv[2:]
+    runpy.run_path(script, run_name="__main__")
+
+
+if __name__ == "__main__":
+    main()

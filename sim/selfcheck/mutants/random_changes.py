@@ -1,0 +1,281 @@
+"""Tests random mutants: copies of the source in which one condition, drawn at random, is changed
+(`sim.selfcheck.mutants.conditions`).
+
+The control comes first: the unchanged source runs a series of seeds (the *general campaign*), and then some seeds with each
+*focus*. A focus is a table that restricts what is drawn from a seed, so that a rare situation becomes frequent. The control also
+reports which values each drawn condition had in each run. So a mutant repeats only the runs in which its change can have an
+effect. All others would be the same as the control's.
+
+Unlike the mutants of the catalogue, a random mutant counts as caught by every kind of failed run, also by a crash. If no seed
+catches a mutant of the protocol itself, it also runs in the *scopes* of `ridethrough partition exhaust`: small clusters whose
+reachable states are all visited. If nothing has caught a mutant, and its change is not known to be harmless, the unit tests run
+with it (`sim.selfcheck.mutants.tests`).
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from itertools import chain
+from typing import Any, Final
+
+from sim import invocation
+from sim.selfcheck.mutants import equivalent
+from sim.selfcheck.mutants.catalogue import ANY, EXPLORE, RANDOM, Mutant, focuses, instrument_of, pick, random_change, show
+from sim.selfcheck.mutants.conditions import Change, Span
+from sim.selfcheck.mutants.findings import CAUGHT, TESTED, Row
+from sim.selfcheck.mutants.seeds import SCOPE_S, run_order
+from sim.selfcheck.mutants.tests import failing_test, tests_of
+from sim.selfcheck.mutants.worker import HANGS
+
+Run = tuple[str, int]
+"""(focus, seed). An empty focus stands for the general campaign."""
+SURVIVED, EQUIVALENT = "survived", "equivalent"
+SAME, NOT_RUN = "same behaviour", "never evaluated"
+RESULTS: Final = (CAUGHT, TESTED, SURVIVED, EQUIVALENT, SAME, NOT_RUN)
+"""The results of a random mutant. `only by a test`: no run failed, but a unit test did. `survived`: some runs differ from the
+control's, but no check failed. `equivalent`: no run failed, and it is known why the change is no bug
+(`sim.selfcheck.mutants.equivalent`). `same behaviour`: on all seeds, every message and answer was the same as in the control.
+`never evaluated`: no seed evaluated the condition."""
+LONGEST_S: Final = 6.0
+"""Limit on the processor time of each run of the control, in seconds. Slower runs are left out. After `MOST_HANGS` slower runs
+(`sim.selfcheck.mutants.worker`), a worker process also leaves out the rest of its runs."""
+MOST_MISSING: Final = 0.5
+"""A campaign fails if more runs of the control took too long than this share of those that ended."""
+SLOWER: Final = 4
+"""Limit on the processor time of each run of a mutant, as a multiple of that of the control's slowest run. If that run took less
+than a second, it counts as a second."""
+
+
+@dataclass(slots=True)
+class Fate:
+    """The result of one random mutant."""
+
+    mutant: Mutant
+    result: str = NOT_RUN
+    by: str = ""
+    """What caught it: an oracle, a final check, `crash`, `hangs`, a scope of `ridethrough partition exhaust`, or a unit test."""
+    text: str = ""
+    """The error that was reported, or why the mutant is equivalent."""
+    replay: str = ""
+    """The command for the run that caught it, or for the first one that differs from the control's."""
+    evaluated: int = 0
+    """In how many runs of the control the condition was evaluated."""
+    runs: int = 0
+    """How many runs of the control the mutant has repeated. It skips those in which its change can have no effect."""
+    different: int = 0
+    """How many of these runs differed from the control's."""
+    cpu_s: float = 0.0
+    """Processor time of the mutant's runs, in seconds."""
+    truncated: bool = False
+    """Whether the time ran out before all runs were repeated, or before the unit tests ended."""
+
+    def as_json(self) -> Row:
+        names = ("result", "by", "text", "replay", "evaluated", "runs", "different", "truncated")
+        row = {name: getattr(self, name) for name in names}
+        return {"name": self.mutant.name, **row, "cpu_s": round(self.cpu_s, 1), "change": show(self.mutant)}
+
+
+@dataclass(slots=True)
+class Control:
+    """The runs of the unchanged source."""
+
+    hashes: dict[Run, str] = field(default_factory=dict)
+    """Run -> hash of all messages and answers."""
+    values: dict[Run, set[tuple[str, Span, bool]]] = field(default_factory=dict)
+    """Run -> (file, position, value) for each value of a drawn condition."""
+    slowest_s: float = 0.0
+    red: list[str] = field(default_factory=list)
+    """Runs that did not pass, with the reported error."""
+
+    def take(self, row: Row) -> None:
+        """Add the result of a run."""
+        if row["outcome"] == HANGS:
+            return
+        run = row["focus"], row["seed"]
+        self.hashes[run] = row["trace_hash"]
+        self.values[run] = {(file, (start, end), value) for file, (start, end), value in row["values"]}
+        self.slowest_s = max(self.slowest_s, row["cpu_s"])
+        if row["outcome"] != "ok":
+            self.red.append(f"{row['focus']} seed {row['seed']}: {row['outcome']} {row['oracle']}: {row['text'][:200]}")
+
+    def relevant(self, change: Change) -> tuple[dict[str, list[int]], int]:
+        """Returns the runs in which a change may have an effect, as focus -> seeds, and the number of runs in which its condition
+        is evaluated."""
+        relevant: dict[str, list[int]] = {}
+        evaluated = 0
+        for (focus, seed), values in sorted(self.values.items()):
+            had = {value for value in (True, False) if (change.file, change.span, value) in values}
+            evaluated += bool(had)
+            if had and change.only_if in (None, *had):
+                relevant.setdefault(focus, []).append(seed)
+        return relevant, evaluated
+
+
+@dataclass(slots=True, frozen=True)
+class Draw:
+    """Which random mutants are tested, and how. `draw`: the number of the draw, which determines the order of all possible
+    changes (`sim.selfcheck.mutants.conditions`). `count`: how many changes are tested, from the first on. `first`: the first
+    seed. `budget`: time limit in seconds for the seeds of a mutant. Its unit tests may take three times as long."""
+
+    protocol: str
+    draw: int
+    count: int
+    first: int = 0
+    seeds: int = 200
+    """Seeds of the general campaign. Each focus runs a twentieth of this number."""
+    budget: float = 120.0
+    scope_s: float = SCOPE_S
+    """Seconds for each scope of `ridethrough partition exhaust`; 0: do not search."""
+
+    @property
+    def names(self) -> list[str]:
+        return [f"{RANDOM}{self.protocol}:{self.draw}:{number}" for number in range(1, self.count + 1)]
+
+    @property
+    def runs(self) -> dict[str, range]:
+        """Focus -> its seeds. An empty name stands for the general campaign."""
+        found = {"": range(self.first, self.first + self.seeds)}
+        for name, focus in focuses(self.protocol).items():
+            if instrument_of(focus) == EXPLORE:
+                found[name] = range(self.first, self.first + self.seeds // 20)
+        return found
+
+
+def run_control(draw: Draw, pool: ThreadPoolExecutor, jobs: int) -> Control:
+    """Run the unchanged source. Returns the results, with the values of the drawn conditions."""
+    control = Control()
+
+    def run(part: int) -> list[Row]:
+        runs = [(focus, seeds[part::jobs]) for focus, seeds in draw.runs.items()]
+        return list(run_order(draw.protocol, runs, 1e9, watched=draw.names, patience=LONGEST_S))
+
+    for rows in pool.map(run, range(jobs)):
+        for row in rows:
+            control.take(row)
+    return control
+
+
+def run_mutant(mutant: Mutant, draw: Draw, control: Control) -> Fate:
+    """Repeat runs of the control with a mutant until one catches it or the time is up. If the change is in the protocol
+    itself, also search the scopes of `ridethrough partition exhaust`. If nothing catches the mutant, run the unit tests, unless
+    the change is known to be no bug."""
+    change = random_change(mutant.name)
+    relevant, evaluated = control.relevant(change)
+    fate = Fate(mutant, SAME if evaluated else NOT_RUN, evaluated=evaluated)
+    searched = mutant.files[0].startswith("consensus/")
+    order: Mapping[str, Any] = {"mutants": [mutant.name], "stop": 1, "purpose": ANY}
+    patience = SLOWER * max(1.0, control.slowest_s)
+    runs = run_order(draw.protocol, relevant.items(), draw.budget, patience=patience, **order) if relevant else ()
+    # Each scope has its own time limit, so the seeds' limit does not apply.
+    searches = run_order(draw.protocol, (), 1e9, scopes=draw.scope_s, **order) if searched and draw.scope_s else ()
+    for row in chain(runs, searches):
+        # The control does not search the scopes of `ridethrough partition exhaust`, so it has no hash for them.
+        known = control.hashes.get((row["focus"], row["seed"]))
+        fate.cpu_s += row["cpu_s"]
+        fate.runs += known is not None
+        if known is None and row["outcome"] != "violation":
+            continue  # the mutant may prevent the election that the scope begins with, which need not be a bug
+        if row["outcome"] != "ok":
+            fate.result, fate.by, fate.text = CAUGHT, row["oracle"] or row["outcome"], row["text"]
+            fate.replay = _replay(mutant, row, searched=known is None)
+            return fate
+        if known is not None and row["trace_hash"] != known:
+            fate.result = SURVIVED
+            fate.different += 1
+            fate.replay = fate.replay or _replay(mutant, row)
+    fate.truncated = fate.runs < sum(map(len, relevant.values()))
+    argument = equivalent.reason(change)
+    if argument:
+        fate.result, fate.text = EQUIVALENT, argument
+        return fate
+    test = failing_test(mutant.name, 3 * draw.budget, tests_of(draw.protocol))
+    if test:
+        fate.result, fate.by = TESTED, test
+    fate.truncated = fate.truncated or test is None
+    return fate
+
+
+def _replay(mutant: Mutant, row: Row, searched: bool = False) -> str:
+    """Returns the command that repeats a run of a mutant, or the search of a scope."""
+    if searched:
+        return f"{invocation.command('partition')} exhaust {row['seed']} --mutant {mutant.name}"
+    focus = f":{row['focus']}" if row["focus"] else ""
+    return f"{invocation.command('partition')} replay {row['seed']} --mutant {mutant.name}{focus}"
+
+
+@dataclass(slots=True)
+class Results:
+    """The results of a draw."""
+
+    draw: Draw
+    control: Control
+    fates: list[Fate] = field(default_factory=list)
+
+    @property
+    def missing(self) -> int:
+        """How many runs of the control took too long. No mutant repeats them."""
+        return sum(map(len, self.draw.runs.values())) - len(self.control.hashes)
+
+    @property
+    def green(self) -> bool:
+        """Whether enough runs of the control ended and all of these passed, and no mutant has the result `survived`."""
+        enough = self.missing <= MOST_MISSING * len(self.control.hashes)
+        return enough and not self.control.red and all(fate.result != SURVIVED for fate in self.fates)
+
+    @property
+    def counts(self) -> dict[str, int]:
+        """Result -> number of mutants."""
+        return {result: sum(fate.result == result for fate in self.fates) for result in RESULTS}
+
+    def as_json(self) -> dict[str, Any]:
+        draw = {"protocol": self.draw.protocol, "draw": self.draw.draw, "seeds": self.draw.seeds}
+        control = {"red": self.control.red, "missing": self.missing}
+        return {**draw, "mutants": [fate.as_json() for fate in self.fates], "counts": self.counts, **control}
+
+    def text(self) -> list[str]:
+        """Returns the table for a terminal: a line for each mutant, the changes that no check noticed, and a summary."""
+        lines = [line(fate) for fate in self.fates]
+        for result in RESULTS[2:]:
+            for fate in self.fates:
+                if fate.result == result:
+                    lines += ["", f"{fate.mutant.name}: {result}", *filter(None, (fate.text, fate.replay))]
+                    lines += show(fate.mutant).splitlines()
+        counts = ", ".join(f"{count} {result}" for result, count in self.counts.items())
+        seconds = sum(fate.cpu_s for fate in self.fates)
+        red = [f"control: RED: {words}" for words in self.control.red[:3]]
+        if self.missing:
+            red.append(f"control: {self.missing} runs took too long, so no mutant was tested with them")
+        return [*lines, "", *red, f"{len(self.fates)} random mutants: {counts}; {seconds:.0f} s of processor time"]
+
+
+def campaign(draw: Draw, jobs: int, on_result: Callable[[str], None]) -> Results:
+    """Run the control and all mutants of a draw. `on_result` is called with a line of text for each result. Raises
+    MutantError."""
+    mutants = pick(draw.names, draw.protocol)
+    with ThreadPoolExecutor(jobs) as pool:
+        began = time.monotonic()
+        results = Results(draw, run_control(draw, pool, jobs))
+        red = results.control.red
+        on_result(f"control: {len(results.control.hashes)} runs in {time.monotonic() - began:.0f} s, {len(red) or 'none'} red")
+        for fate in pool.map(lambda mutant: run_mutant(mutant, draw, results.control), mutants):
+            results.fates.append(fate)
+            on_result(line(fate))
+    return results
+
+
+def line(fate: Fate) -> str:
+    """Returns a line with the result of a mutant."""
+    change = random_change(fate.mutant.name)
+    if fate.result == CAUGHT:
+        words = f"by {fate.by}, after {fate.runs} runs"
+    elif fate.result == TESTED:
+        words = f"{fate.by}; {fate.different} of {fate.runs} runs differ"
+    elif fate.result == NOT_RUN:
+        words = "in all runs"
+    else:
+        words = f"{fate.different} of {fate.runs} runs differ; evaluated in {fate.evaluated}"
+    late = "; its time was up" if fate.truncated else ""
+    return f"{fate.mutant.name:20} {fate.result:15} {words}{late}; {fate.cpu_s:.1f} s  {change.file}:{change.line}"

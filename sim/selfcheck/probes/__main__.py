@@ -1,0 +1,50 @@
+"""Attack a cluster of real nodes with one probe, and report the problem that it finds.
+
+Exit codes: 0 no problem found, 1 a problem, 2 the probe is unknown or could not run."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+
+import trio
+
+from sim.local.supervisor.process import adopt_orphans
+from sim.selfcheck.probes.catalogue import PROBES, find
+from sim.selfcheck.probes.probe import ProbeError, carry_out
+
+NO_PROBLEM, PROBLEM, COULD_NOT_RUN = 0, 1, 2
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m sim.selfcheck.probes", description=__doc__)
+    parser.add_argument("name", nargs="?", help="name of a probe; without it, all probes are listed")
+    parser.add_argument(
+        "--mutant", action="append", default=[], metavar="NAME", help="attack nodes that have this planted bug; may be repeated"
+    )
+    parser.add_argument(
+        "--json",
+        action="store_true",
+        help="print a JSON object: `objection` is the problem found, `error` is why the probe could not run",
+    )
+    args = parser.parse_args()
+    if args.name is None:
+        for probe in PROBES.values():
+            print(f"{probe.name:32}  {probe.demands}")
+        return
+    adopt_orphans()
+    objection = error = ""
+    try:
+        objection = trio.run(carry_out, find(args.name), args.mutant)
+    except ProbeError as failure:
+        error = str(failure)
+    if args.json:
+        print(json.dumps({"objection": objection, "error": error}))
+    else:
+        print(f"the probe could not run: {error}" if error else objection or "no problem found")
+    sys.exit(COULD_NOT_RUN if error else PROBLEM if objection else NO_PROBLEM)
+
+
+if __name__ == "__main__":
+    main()

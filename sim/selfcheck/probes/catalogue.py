@@ -1,0 +1,18 @@
+"""All probes, by name. A probe is an attack on real nodes."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sim.selfcheck.probes import connections, load, trust
+from sim.selfcheck.probes.probe import Probe, ProbeError
+from sim.typed_table import suggest
+
+PROBES: Final[dict[str, Probe]] = {probe.name: probe for module in (connections, trust, load) for probe in module.PROBES}
+
+
+def find(name: str) -> Probe:
+    """Returns the probe with this name. Raises ProbeError if there is none."""
+    if name in PROBES:
+        return PROBES[name]
+    raise ProbeError(f"no probe {name!r}; {suggest(name, PROBES)}")

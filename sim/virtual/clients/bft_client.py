@@ -1,0 +1,377 @@
+"""Simulated clients of the BFT log. They sign their requests and send their public key to every node. If r nodes may be
+Byzantine, a client accepts a result only when r + 1 nodes have reported it, because one of these must be honest.
+"""
+
+from __future__ import annotations
+
+from random import Random
+from typing import TYPE_CHECKING, Any, Final
+
+from consensus.hashing import BLAKE3, SHA256
+from node.protocol import (
+    Answer,
+    Consistency,
+    Introduce,
+    OpenSession,
+    Outcome,
+    Query,
+    QueryRefused,
+    Refused,
+    SessionOpened,
+    SignedOpen,
+    SignedSubmit,
+    Submit,
+)
+from node.requests.pinned_queries import Lead, TargetEntry
+from node.requests.signed import KEYS_A_CONNECTION
+from node.state.signed_requests import SUFFIXES, open_statement, submit_statement
+from sim.check.history import Operation
+from sim.faults.byzantine.keys import Notary, Signer
+from sim.virtual.clients.client import CONSISTENCIES, UNKNOWN_SESSION, Client, Load
+from sim.virtual.clients.connection import Connection
+from sim.virtual.host import CLUSTER
+from sim.virtual.streams import pick
+
+if TYPE_CHECKING:
+    from sim.virtual.world import World
+
+QUERY_ATTEMPTS: Final = 4
+"""How often a query is sent before its client gives up. Several attempts may be needed, because nodes that have applied different
+numbers of entries give different answers."""
+QUERY_WAIT: Final = 60_000
+"""Microseconds between two attempts of a query. Longer if the links are so slow that answers cannot arrive in this time."""
+_HOPS: Final = 5
+"""Message delays to allow for an answer: client to node, node to peers and back, node to client, and one spare."""
+_KEPT_REQUESTS: Final = 64
+"""How many of its own signed requests a client keeps, to send an old one again."""
+ROOMY: Final = 1_000
+"""If the nodes allow at least this many sessions (numbered series of a client's commands), one client cannot use up all of them
+within a run. If they allow fewer, `open_idle` does nothing, because the other clients might then make no progress."""
+
+
+class Asked:
+    """One attempt to get a query answered. `message`: the request that was sent. `said`: node -> its answer. `target` chooses the
+    log entry from whose state all nodes should answer the next attempt. `tries`: number of this attempt, from 1."""
+
+    __slots__ = ("message", "operation", "refused", "said", "target", "tries")
+
+    def __init__(self, operation: Operation, message: Query, target: TargetEntry) -> None:
+        self.operation, self.message, self.target = operation, message, target
+        self.said: dict[str, Answer] = {}
+        self.refused: dict[str, None] = {}
+        self.tries = 1
+
+
+class BftClient(Client):
+    """Sends a query to all nodes. Sends any other request to one node, and to several if it is not answered. Accepts a result
+    when several nodes have reported the same one (`enough`: how many)."""
+
+    def __init__(self, world: World, name: str, load: Load, notary: Notary, enough: int) -> None:
+        super().__init__(world, name, load)
+        self._notary = notary
+        self.signer = notary.client(name)
+        self.enough = enough
+        weather = world.plan.weather
+        self._query_wait = max(QUERY_WAIT, _HOPS * (weather.low + weather.spread))
+        self._opened_reports: dict[str, tuple[int, int, int, bytes]] = {}
+        """Node -> the new session, as this node has reported it."""
+        self._outcomes: dict[int, dict[str, tuple[int, int, bytes, bytes]]] = {}
+        """Sequence number -> node -> the outcome of this write, as the node has reported it."""
+        self._unknown: dict[str, None] = {}
+        """Nodes that have reported that they do not know the session."""
+        self._queries: dict[int, Asked] = {}
+        """Request number -> the attempt of a query that waits for answers."""
+        self._old_requests: list[SignedSubmit] = []
+        self._leads = [Lead() for _ in CONSISTENCIES]
+        """One `Lead` for each consistency level. It estimates how many entries the nodes apply while a repeated query is on its
+        way. The query's target entry must be that far ahead."""
+
+    # ------------------------------------------------------------------------------------------ sending requests
+
+    def _send_key(self) -> None:
+        """Send this client's public key to every node. Restarted nodes have forgotten it, and earlier messages may be lost."""
+        for name in self.world.names:
+            self._connection(name).to_node(Introduce(self.signer.public))
+
+    def _nodes_to_ask(self, again: bool) -> list[str]:
+        """Returns the nodes to which a request is sent: one at first, and as many as `enough` says if it is sent `again`."""
+        first = self._node_to_ask()
+        if not again:
+            return [first]
+        # At least one of `enough` nodes is honest.
+        return self.rng.sample(self.world.names, min(self.enough, len(self.world.names)))
+
+    def _send_open(self, nonce: int, again: bool) -> None:
+        signature = self.signer.sign(open_statement(CLUSTER, self.signer.public, nonce))
+        message = SignedOpen(self.signer.public, nonce, signature)
+        self.world.signed[signature] = (self.signer.public, nonce)
+        self._send_key()
+        for name in self._nodes_to_ask(again):
+            self._connection(name).to_node(message)
+
+    def _try_open(self, request: int, again: bool = False) -> None:
+        if request == self.opening_request and self.opening is not None:
+            self._opened_reports.clear()
+            self._send_open(request, False)
+            self.world.timeline.after(self.rng.randint(*self.load.patience), self._open_again, request)
+
+    def _open_again(self, request: int) -> None:
+        if request == self.opening_request and self.opening is not None:
+            self.leader = self.rng.choice(self.world.names)
+            self._send_open(request, True)
+            wait = self.rng.randint(*self.load.patience) + self.load.patience_most // 2
+            self.world.timeline.after(wait, self._open_again, request)
+
+    def _signed_submit(self, session: int, low: int, seqs: list[int], commands: list[bytes]) -> SignedSubmit:
+        hash = self.world.settings.hash if sum(seqs) % 3 else SHA256  # like a client that does not know the cluster's setting
+        signature = self.signer.sign(submit_statement(CLUSTER, session, low, seqs, commands, hash)) + SUFFIXES[hash]
+        self.world.signed[signature] = (self.signer.public, session, low, tuple(seqs), tuple(commands))
+        made = SignedSubmit(session, low, seqs, commands, self.signer.public, signature)
+        self._old_requests.append(made)
+        del self._old_requests[:-_KEPT_REQUESTS]
+        return made
+
+    def _send_writes(self, seqs: list[int], again: bool) -> None:
+        commands = [self.open[seq].command or b"" for seq in seqs]
+        message = self._signed_submit(self.session or 0, self.low, seqs, commands)
+        self._send_key()
+        for name in self._nodes_to_ask(again):
+            self._connection(name).to_node(message)
+
+    def _submit(self, sent: tuple[int, list[int], int]) -> None:
+        session, seqs, patience = sent
+        seqs = [seq for seq in seqs if seq in self.open]
+        if session != self.session or not seqs:
+            return
+        again = any(self.open[seq].attempts > 1 for seq in seqs)
+        self._send_writes(seqs, again)
+        longer = min(2 * patience, self.load.patience_most)
+        self.world.timeline.after(patience, self._submit_again, (session, seqs, longer))
+
+    def _query(self) -> None:
+        rng = self.rng
+        consistency = rng.randrange(3)
+        age = rng.choice((10_000, 100_000, 400_000))
+        self._ask(consistency, age, rng.choice((50_000, 500_000)))
+
+    def ask(self, name: str, consistency: Consistency = Consistency.ANY, patience: int = 0) -> Operation:
+        """Send a query to all nodes. `name` is ignored, because the answer of a single node is not trusted."""
+        return self._ask(int(consistency), 0, patience)
+
+    def _ask(self, consistency: int, age: int, patience: int) -> Operation:
+        self.request += 1
+        query = self.workload.query()
+        operation = self._record(
+            "query", consistency=CONSISTENCIES[consistency], max_age_us=age if consistency == 1 else None, query=query
+        )
+        message = Query(self.request, consistency, age, patience, query)
+        self._send_query(self.request, Asked(operation, message, TargetEntry(self.enough, self._leads[consistency])))
+        return operation
+
+    def _send_query(self, request: int, asked: Asked) -> None:
+        self._queries[request] = asked
+        for name in self.world.names:
+            self._connection(name).to_node(asked.message)
+        self.world.timeline.after(self._query_wait, self._retry_query, request)
+
+    def _retry_query(self, request: int) -> None:
+        asked = self._queries.pop(request, None)
+        if asked is None:
+            return
+        if asked.tries == QUERY_ATTEMPTS:
+            return  # give up: the outcome stays `unknown`
+        self.request += 1
+        old, entry = asked.message, asked.target.entry()
+        message = Query(self.request, old.consistency, old.max_age, old.patience, old.query, entry)
+        fresh = Asked(asked.operation, message, asked.target)
+        fresh.tries = asked.tries + 1
+        asked.operation.attempts += 1
+        self._send_query(self.request, fresh)
+
+    def ask_many(self, rng: Random, count: int) -> None:
+        for _ in range(count):
+            self._ask(rng.randrange(3), rng.choice((1_000, 30_000)), 200_000)
+
+    def send_invalid(self, rng: Random) -> None:
+        """Send something that a correct client never sends: requests that are unsigned, or signed with another key, for another
+        cluster or for other content; old requests; more public keys than allowed; the same key from every client; or requests for
+        sessions that are never used."""
+        connection = self._connection(rng.choice(self.world.names))
+        session, public, sign = self.session or 7, self.signer.public, self.signer.sign
+        good = self.workload.command(0, 0)
+        low = self.low
+        self._ignored_request += 1
+        forged = rng.randbytes(64)
+        other_cluster = sign(submit_statement("elsewhere", session, low, [low + 300], [good]))
+        other_content = sign(submit_statement(CLUSTER, session, low, [low + 301], [good]))
+        choices: list[Any] = [
+            Submit(session, low, [low + 1], [good]),
+            OpenSession(10**9),
+            SignedSubmit(session, low, [low + 300], [good], public, forged),
+            SignedSubmit(session, low, [low + 300], [good], public, other_cluster),
+            SignedSubmit(session, low, [low + 300], [good], public, other_content),
+            SignedSubmit(session, low, [low + 300], [good], public, other_content + SUFFIXES[BLAKE3]),
+            SignedSubmit(session, low, [low + 300], [good], rng.randbytes(32), other_cluster),
+            SignedSubmit(session, low, [low + 300], [good], b"", b""),
+            SignedOpen(public, 1 << 40, forged),
+            Introduce(b"short"),
+            self._signed_submit(session, low, [low + 10**6], [good]),
+            self._signed_submit(session, low, [low + 200], [b"\xc1" + rng.randbytes(9)]),
+            self._signed_submit(session, low, [], []),
+            Query(self._ignored_request, 3, 0, 10**9, b""),
+            Query(self._ignored_request, 0, 0, 10**9, rng.randbytes(5)),
+        ]
+        if len(self._old_requests) > 8:
+            choices.append(self._old_requests[0])
+        # Write in another client's session, with a sequence number that it will need soon.
+        theirs = [client for client in self.world.clients if client is not self and client.session is not None]
+        if theirs:
+            victim = rng.choice(theirs)
+            seqs = [victim.low + rng.randint(1, 12)]
+            choices += 3 * [self._signed_submit(victim.session or 0, victim.low, seqs, [good])]
+        draw = rng.random()
+        stranger = self._notary.client(f"stranger {rng.randrange(1_000)}")
+        if draw < 0.03:
+            for _ in range(KEYS_A_CONNECTION + 1):
+                connection.to_node(Introduce(rng.randbytes(32)))
+        elif draw < 0.1:
+            for client in self.world.clients:
+                client._connection(connection.host.name).to_node(Introduce(stranger.public))
+        elif draw < 0.3:
+            for _ in range(4):
+                connection.to_node(self._open_for(self._notary.client(f"stranger {rng.randrange(1_000)}"), rng))
+        else:
+            connection.to_node(rng.choice(choices))
+
+    def _open_for(self, stranger: Signer, rng: Random) -> SignedOpen:
+        """Returns a signed request for a session that is never used. Its nonce is higher than those of normal requests."""
+        nonce = rng.randrange(1 << 40, 1 << 41)
+        signature = stranger.sign(open_statement(CLUSTER, stranger.public, nonce))
+        self.world.signed[signature] = (stranger.public, nonce)
+        return SignedOpen(stranger.public, nonce, signature)
+
+    def flood(self, rng: Random, count: int) -> None:
+        """Send one node `count` requests with invalid signatures."""
+        connection = self._connection(pick(rng, self.world.names))
+        session, low, public = self.session or 7, self.low, self.signer.public
+        command = self.workload.command(0, 0)
+        for number in range(count):
+            connection.to_node(SignedSubmit(session, low, [low + 300 + number], [command], public, rng.randbytes(64)))
+
+    def open_idle(self, rng: Random, count: int) -> bool:
+        if self.world.settings.max_sessions < ROOMY:
+            return False
+        connection = self._connection(self.leader)
+        for _ in range(count):
+            connection.to_node(self._open_for(self.signer, rng))
+        return True
+
+    def _write_in(self, session: int, low: int, seqs: list[int], commands: list[bytes]) -> None:
+        self._connection(self.leader).to_node(self._signed_submit(session, low, seqs, commands))
+
+    def quit(self) -> None:
+        super().quit()
+        self._queries.clear()
+
+    # ------------------------------------------------------------------------------------------- receiving replies
+
+    def hear(self, carried: tuple[Connection, Any]) -> None:
+        connection, message = carried
+        if connection.closed:
+            return
+        name = connection.host.name
+        kind = type(message)
+        if kind is Outcome:
+            self._outcome_from(name, message)
+        elif kind is Answer:
+            self._answer_from(name, message)
+        elif kind is SessionOpened:
+            self._opened_from(name, message)
+        elif kind is Refused:
+            self._refused_from(name, message)
+        elif kind is QueryRefused:
+            asked = self._queries.get(message.request)
+            if asked is not None:
+                asked.refused[name] = None
+                if len(asked.refused) == len(self.world.names):
+                    del self._queries[message.request]
+                    self._return(asked.operation, "refused")
+
+    def _enough_equal(self, said: dict[str, Any], value: Any) -> bool:
+        """Returns whether at least `enough` nodes have reported `value`. `said`: node -> what it has reported."""
+        return sum(1 for other in said.values() if other == value) >= self.enough
+
+    def _opened_from(self, name: str, message: SessionOpened) -> None:
+        if self.opening is None or message.request != self.opening_request:
+            return
+        said = (message.request, message.session, message.index, message.chain)
+        self._opened_reports[name] = said
+        if self._enough_equal(self._opened_reports, said):
+            self._opened_reports.clear()
+            self._outcomes.clear()
+            self._unknown.clear()
+            self._opened(message)
+
+    def _outcome_from(self, name: str, message: Outcome) -> None:
+        if message.session != self.session:
+            return
+        for seq, place, result in zip(message.seqs, message.places, message.results, strict=False):
+            if seq not in self.open:
+                continue
+            said = self._outcomes.setdefault(seq, {})
+            said[name] = (message.index, place, message.chain, result)
+            if self._enough_equal(said, said[name]):
+                del self._outcomes[seq]
+                self._outcome(Outcome(message.session, message.index, message.chain, [seq], [place], [result]))
+                self._unknown.clear()
+
+    def _refused_from(self, name: str, message: Refused) -> None:
+        self.refusal = f"{name}: {message.reason}"
+        if name == self.leader and message.code != UNKNOWN_SESSION:
+            self.leader = self.rng.choice(self.world.names)
+        if message.code == UNKNOWN_SESSION and message.session == self.session:
+            self._unknown[name] = None
+            if len(self._unknown) >= self.enough:
+                self._unknown.clear()
+                self._outcomes.clear()
+                # Unanswered writes keep the outcome `unknown`.
+                self.session, self.open = None, {}
+
+    def _answer_from(self, name: str, message: Answer) -> None:
+        asked = self._queries.get(message.request)
+        if asked is None or not self._plausible(asked, message):
+            return
+        asked.said[name] = message
+        asked.target.heard(name, message.index, asked.message.entry)
+        same = [
+            other
+            for other in asked.said.values()
+            if (other.index, other.chain, other.result) == (message.index, message.chain, message.result)
+        ]
+        if len(same) < self.enough:
+            return
+        del self._queries[message.request]
+        # At least one of these nodes is honest, so the answer is at most as old as the highest reported age.
+        oldest = max(same, key=lambda other: (other.age is None, other.age or 0))
+        operation = asked.operation
+        operation.source = "model"
+        operation.index, operation.chain, operation.result = message.index, message.chain, message.result
+        operation.age_us, operation.tier = oldest.age, oldest.tier
+        operation.node = name
+        self._return(operation, "ok")
+
+    def _plausible(self, asked: Asked, message: Answer) -> bool:
+        """Whether the age of an answer agrees with its tier (`fresh` or `stale`) and with what the query allows."""
+        age = message.age
+        fresh = age is not None and age <= self.world.settings.fresh
+        if message.tier != ("fresh" if fresh else "stale"):
+            return False
+        return asked.message.consistency != 1 or (age is not None and age <= asked.message.max_age)
+
+    def explain(self) -> str:
+        waiting = f"{len(self.open)} writes" if self.session is not None else "a session"
+        heard = {seq: sorted(said) for seq, said in list(self._outcomes.items())[:3]}
+        return (
+            f"{self.name}: waits for {waiting}; needs {self.enough} equal replies; replies so far: {heard or 'none'}; "
+            f"last refusal: {self.refusal or 'none'}"
+        )

@@ -1,0 +1,167 @@
+"""Connects the project's own client (`node.io.client`) to simulated nodes. A `Dialler` takes the place of its network code."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager
+from typing import TYPE_CHECKING, Any, cast
+
+import trio
+
+from consensus import wire
+from node.io.client.client import Client as ProjectClient
+from node.io.client.client import open_client
+from node.io.client.types import EventHook, Signing
+from node.io.config.config import Address, Member
+from node.io.security.direct import Direct
+from node.protocol import Ping, Pong, SignedOpen, SignedSubmit
+from sim.faults.byzantine.committee import notary
+from sim.virtual.clients.connection import HANG_UP, Connection
+from sim.virtual.host import CLUSTER
+
+if TYPE_CHECKING:
+    from sim.virtual.clients.client import Client
+    from sim.virtual.trio_clock import WorldClock
+    from sim.virtual.world import World
+
+
+class Frames:
+    """Implements `node.io.net.frames.Frames` over a simulated connection."""
+
+    max_frame: int = wire.MAX_FRAME
+    direct: Direct | None = None
+    read_at = 0.0
+    """When a part of a message last arrived. Always 0 here, because messages arrive as a whole."""
+
+    def __init__(self, dialler: Dialler, connection: Connection) -> None:
+        self.ended: str | None = None
+        self._dialler = dialler
+        self._connection = connection
+        self._received: list[Any] = []
+        self._event: trio.Event | None = None
+
+    def is_slow(self) -> bool:
+        """Always False: long messages take no longer than others here."""
+        return False
+
+    def arrive(self, message: Any) -> None:
+        """Receive a message from the node."""
+        self._received.append(message)
+        self._notify()
+
+    def break_off(self, why: str) -> None:
+        """Close the connection. `why`: the reason that the client sees."""
+        self.ended = why
+        self._notify()
+
+    def _notify(self) -> None:
+        if self._event is not None:
+            self._event.set()
+            self._event = None
+            self._dialler.clock.wake()
+
+    async def receive(self) -> list[Any]:
+        """Wait for messages from the node, and return all that have arrived. The list is empty if the connection has ended."""
+        while not self._received and self.ended is None:
+            self._event = event = trio.Event()
+            await event.wait()
+        came, self._received = self._received, []
+        return came
+
+    async def send(self, bodies: Sequence[bytes]) -> None:
+        """Send encoded messages to the node."""
+        signed = self._dialler.world.signed  # requests that nodes may apply; an oracle (a check of the run) reports others
+        for body in bodies:
+            message = wire.decode(body)
+            kind = type(message)
+            if kind is SignedSubmit:
+                signed[message.signature] = (
+                    message.key, message.session, message.low, tuple(message.seqs), tuple(message.commands),
+                )  # fmt: skip
+            elif kind is SignedOpen:
+                signed[message.signature] = (message.key, message.nonce)
+            self._connection.to_node(message)
+
+    @property
+    def stream(self) -> Frames:
+        """The raw byte stream of the connection. It only supports `send_all`."""
+        return self
+
+    async def send_all(self, data: bytes) -> None:
+        """Raw bytes are not a valid message, so the node closes the connection."""
+        self._connection.to_node(HANG_UP)
+        self.break_off("sent invalid data")
+
+    async def aclose(self) -> None:
+        """Close the connection."""
+        if not self._connection.closed:
+            self._connection.closed = True
+            self._connection.to_node(HANG_UP)
+        self._dialler.forget(self._connection)
+
+
+class Dialler:
+    """The network endpoint of one client: opens connections to nodes and passes their messages on. In `World.clients` it takes
+    the place of a `sim.virtual.clients.client.Client`."""
+
+    def __init__(self, world: World, name: str) -> None:
+        self.world, self.name = world, name
+        self.clock: WorldClock
+        """Runs the client's tasks on virtual time. Must be woken when a message has arrived for one of them. Set by the code that
+        creates the clock."""
+        self.active = True
+        self.done = 0
+        """Number of acknowledged writes, if the user of this class counts them."""
+        self._open: dict[Connection, Frames] = {}
+        for node in world.names:
+            world.network.links[node, name].deliver = self._hear
+
+    def members(self) -> list[Member]:
+        """Returns the nodes in the form of a client's configuration."""
+        paths = self.world.power.paths
+        return [Member(node, path.split("/")[1], Address("virtual", 1)) for node, path in paths.items()]
+
+    def open_client(self, name: str, seed: int, events: EventHook | None = None) -> AbstractAsyncContextManager[ProjectClient]:
+        """Open the project's own client so that it uses this endpoint. See `node.io.client.client.open_client`."""
+        world = self.world
+        signing = None
+        if world.protocol.requests is not None:
+            # The client only signs with its key, so a simulated signer is enough.
+            key: Any = notary(tuple(world.names), world.plan.clients).client(name)
+            signing = Signing(world.may_lie, key, clock=lambda: world.timeline.now * 1000, hash=world.settings.hash)
+        return open_client(self.members(), cluster=CLUSTER, name=name, seed=seed, events=events, dial=self.dial, signing=signing)
+
+    async def dial(self, member: Member) -> Frames:
+        """Connect to a node. Waits forever if the node does not answer, for example because it has no power. See
+        `node.io.client.link.Dial`."""
+        connection = Connection(cast("Client", self), self.world.hosts[member.id])
+        frames = self._open[connection] = Frames(self, connection)
+        try:
+            connection.to_node(Ping(0))  # one round trip, like the handshake on a real connection
+            while not any(type(message) is Pong for message in await frames.receive()):
+                if frames.ended is not None:  # the node's process has ended meanwhile
+                    raise ConnectionResetError(frames.ended)
+        except BaseException:
+            self.forget(connection)
+            raise
+        return frames
+
+    def forget(self, connection: Connection) -> None:
+        """Remove a closed connection."""
+        self._open.pop(connection, None)
+
+    def reset(self, node: str) -> None:
+        """Close all connections to a node without delay, because its process has ended while its machine still runs."""
+        for connection, frames in list(self._open.items()):
+            if connection.host.name == node:
+                frames.break_off("reset by the other side")
+
+    def explain(self) -> str:
+        """Returns one line about the client, for the description of a run that makes no progress."""
+        return f"{self.name}: {len(self._open)} connections"
+
+    def _hear(self, carried: tuple[Connection, Any]) -> None:
+        connection, message = carried
+        frames = self._open.get(connection)
+        if frames is not None:
+            frames.arrive(message)

@@ -1,0 +1,171 @@
+"""Reads and verifies blocks, certificates (signed votes of a quorum) and signatures of the BFT log, for the oracles that check
+simulated runs.
+
+This module knows the same wire format as the code under test, but uses none of its functions.
+"""
+
+from __future__ import annotations
+
+import struct
+from dataclasses import dataclass
+from hashlib import sha256
+from typing import Any, Final
+
+import msgpack
+
+from sim.faults.byzantine.committee import CLUSTER, EPOCH, liars, notary
+
+_TAG: Final = b"ridethrough/bft/1"
+PROPOSAL: Final = 1
+VOTE: Final = 2
+TIMEOUT: Final = 3
+CHECKPOINT: Final = 4
+"""The types of signed statements."""
+
+BATCH_RECORD: Final = 1
+BLOCK_RECORD: Final = 2
+SAFETY_RECORD: Final = 3
+BASE_RECORD: Final = 4
+"""The kinds of journal records: a batch of commands, a block, the state that keeps a node from voting twice, and the block up to
+which a snapshot covers the log."""
+
+
+class Bad(Exception):
+    """The data is invalid. The text says why."""
+
+
+@dataclass(slots=True, frozen=True)
+class SeenBlock:
+    """The fields of a block that the oracles need. `justify`: the encoded certificate of its parent. `payload`: a digest for each
+    of its log entries with commands. `index`: the log index of its last entry."""
+
+    digest: bytes
+    epoch: int
+    round: int
+    height: int
+    author: str
+    justify: bytes
+    payload: tuple[bytes, ...]
+    index: int
+    parent: bytes
+    parent_round: int
+
+
+def statement(what: int, body: bytes) -> bytes:
+    """Returns the bytes that a member of the simulated cluster signs. `what`: the type of the statement, such as `VOTE`."""
+    name = CLUSTER.encode()
+    return _TAG + struct.pack(">BQ", len(name), EPOCH) + name + bytes([what]) + body
+
+
+def _u64(number: int) -> bytes:
+    return struct.pack(">Q", number)
+
+
+class Reader:
+    """Reads data of one simulated cluster. Caches blocks and valid certificates by their bytes."""
+
+    def __init__(self, members: list[str], clients: int, lie: int | None = None) -> None:
+        """`clients`: how many clients have keys. `lie`: how many members may be Byzantine. None: as many as a cluster of this
+        size tolerates."""
+        self.members = tuple(members)
+        n, r = len(members), liars(len(members)) if lie is None else lie
+        # Two quorums share at least 2q - n members. That must be more than can be Byzantine.
+        self.quorum = next(q for q in range(1, n + 1) if 2 * q - n > r)
+        self._notary = notary(self.members, clients)
+        self._blocks: dict[bytes, SeenBlock] = {}
+        self._qcs: dict[bytes, tuple[int, bytes]] = {}
+        self._tcs: dict[bytes, int] = {}
+
+    def signed(self, who: str, what: int, body: bytes, signature: bytes) -> bool:
+        """Returns whether a member has signed a statement."""
+        return self._notary.verify(who, statement(what, body), signature)
+
+    def vote(self, who: str, round: int, block: bytes, signature: bytes) -> bool:
+        """Returns whether a vote carries the member's signature."""
+        return self.signed(who, VOTE, _u64(round) + block, signature)
+
+    def timeout(self, who: str, round: int, high: int, signature: bytes) -> bool:
+        """Returns whether a timeout message, with which a member gives up a round, carries its signature. `high`: the round of
+        the highest certificate that the member names."""
+        return self.signed(who, TIMEOUT, _u64(round) + _u64(high), signature)
+
+    def proposal(self, who: str, round: int, block: bytes, signature: bytes) -> bool:
+        """Returns whether a proposal carries the member's signature."""
+        return self.signed(who, PROPOSAL, _u64(round) + block, signature)
+
+    def block(self, data: bytes) -> SeenBlock:
+        """Decode a block. Raises Bad."""
+        known = self._blocks.get(data)
+        if known is None:
+            try:
+                value: Any = msgpack.unpackb(data, raw=False)
+                _, epoch, round, height, author, justify, payload, index = value[:8]
+                parent_round, parent, _ = msgpack.unpackb(justify, raw=False)
+            except Exception as error:
+                raise Bad(f"not a block: {error}") from None
+            digest = sha256(_TAG + b"/block" + data).digest()
+            known = self._blocks[data] = SeenBlock(
+                digest, epoch, round, height, author, justify, tuple(payload), index, parent, parent_round
+            )
+        return known
+
+    def _check_signers(self, rows: list[Any], what: str) -> None:
+        names = [row[0] for row in rows]
+        if len(dict.fromkeys(names)) != len(names):
+            raise Bad(f"it contains two {what} of one member: {names}")
+        if any(name not in self.members for name in names):
+            raise Bad(f"it contains {what} of nodes that are not members: {names}")
+        if len(names) < self.quorum:
+            raise Bad(f"it contains {len(names)} {what}, but a quorum is {self.quorum}")
+
+    def qc(self, data: bytes) -> tuple[int, bytes]:
+        """Returns (round, digest of the block) of a valid quorum certificate. Raises Bad."""
+        known = self._qcs.get(data)
+        if known is None:
+            try:
+                round, block, votes = msgpack.unpackb(data, raw=False)
+            except Exception as error:
+                raise Bad(f"not a quorum certificate: {error}") from None
+            if round > 0:
+                self._check_signers(votes, "votes")
+                for name, signature in votes:
+                    if not self.vote(name, round, block, signature):
+                        raise Bad(f"{name} has not signed the vote of round {round}")
+            elif votes:
+                raise Bad("the certificate of round 0 contains votes; it must be empty")
+            known = self._qcs[data] = (round, block)
+        return known
+
+    def tc(self, data: bytes) -> int:
+        """Returns the round of a valid timeout certificate (the timeout messages of a quorum). Raises Bad."""
+        known = self._tcs.get(data)
+        if known is None:
+            try:
+                round, rows, high_qc = msgpack.unpackb(data, raw=False)
+            except Exception as error:
+                raise Bad(f"not a timeout certificate: {error}") from None
+            self._check_signers(rows, "timeouts")
+            for name, high, signature in rows:
+                if not self.timeout(name, round, high, signature):
+                    raise Bad(f"{name} has not signed the timeout of round {round}")
+            highest = max(high for _, high, _ in rows)
+            if self.qc(high_qc)[0] != highest or highest >= round:
+                raise Bad(f"it must carry the certificate of the highest round that its signers name ({highest})")
+            known = self._tcs[data] = round
+        return known
+
+    def checkpoint(self, data: bytes) -> list[Any]:
+        """Returns the fields of a checkpoint (a description of the replicated state) that a quorum has signed. Raises Bad."""
+        try:
+            body, header, rows = msgpack.unpackb(data, raw=False)
+            fields: list[Any] = msgpack.unpackb(body, raw=False)
+        except Exception as error:
+            raise Bad(f"not a checkpoint certificate: {error}") from None
+        self._check_signers(rows, "checkpoints")
+        for name, signature in rows:
+            if not self.signed(name, CHECKPOINT, sha256(body).digest(), signature):
+                raise Bad(f"{name} has not signed the checkpoint")
+        block = self.block(header)
+        if (block.height, block.round, block.digest, block.index) != tuple(fields[:4]):
+            raise Bad("its header is not the block that the checkpoint names")
+        return fields

@@ -1,0 +1,460 @@
+"""Oracles (checks that watch a simulated run) for every replicated log, whatever its protocol."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, ClassVar, Final
+
+import msgpack
+
+from consensus.core import NEVER, CoreView, Record
+from node.protocol import Answer, Code, Consistency, DigestReport, Outcome, Query
+from node.replica.repair import FILE
+from node.requests.queries import LONGEST_PATIENCE
+from sim.check.history import Operation
+from sim.virtual.oracles.needless_work import BusyLoop, ClosedConnections
+from sim.virtual.oracles.oracle import Oracle
+
+if TYPE_CHECKING:
+    from sim.virtual.host import Host
+    from sim.virtual.world import World
+
+MANY_RESULTS: Final = 1 << 20
+"""No client in a simulated run causes more bytes of results than this."""
+ONE_REQUEST: Final = 64 << 10
+"""No single request causes more bytes of results than this. A session may exceed its limit by the results of one request."""
+
+
+class ElectionSafety(Oracle):
+    """There is at most one leader per term (Raft paper, figure 3)."""
+
+    name = "election safety"
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world)
+        self._leaders: dict[int, str] = {}
+
+    def changed(self, host: Host, view: CoreView) -> None:
+        if view.role != "leader":
+            return
+        other = self._leaders.setdefault(view.term, host.name)
+        if other != host.name:
+            self.violated(f"{other} and {host.name} both lead term {view.term}", other, host.name)
+
+
+class Monotonic(Oracle):
+    """Until a node restarts, its term, commit index and applied index never decrease, and its vote within a term never
+    changes."""
+
+    name = "monotonic state"
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world)
+        # (node, number of its process) identifies a node until it restarts.
+        self._terms: dict[tuple[str, int], int] = {}
+        self._votes: dict[tuple[str, int, int], str] = {}
+        """(node, number of its process, term) -> vote."""
+        self._commits: dict[tuple[str, int], int] = {}
+        self._applied: dict[tuple[str, int], int] = {}
+
+    def changed(self, host: Host, view: CoreView) -> None:
+        life = (host.name, host.life)
+        known = self._commits.get(life, 0)
+        if view.commit_index < known:
+            self.violated(f"{host.name}'s commit index fell from {known} to {view.commit_index}", host.name)
+        self._commits[life] = view.commit_index
+        # A restart may lose a term that was not synced. An oracle of the protocol checks that no other node knew of it.
+        term = self._terms.get(life, 0)
+        if view.term < term:
+            self.violated(f"{host.name}'s term fell from {term} to {view.term}", host.name)
+        self._terms[life] = view.term
+        # Within a term, a vote is neither changed nor withdrawn (paper 5.2).
+        ballot = (host.name, host.life, view.term)
+        vote = self._votes.get(ballot)
+        if vote is not None and vote != view.voted_for:
+            self.violated(f"{host.name} voted for {vote} in term {view.term}, now for {view.voted_for or 'nobody'}", host.name)
+        if view.voted_for is not None:
+            self._votes[ballot] = view.voted_for
+
+    def applied(self, host: Host, index: int, chain: bytes) -> None:
+        life = (host.name, host.life)
+        # A node whose state diverged may replace it with an older, correct one.
+        if index < self._applied.get(life, 0) and host.name not in self.world.harmed:
+            self.violated(f"{host.name} went back from index {self._applied[life]} to {index}", host.name)
+        self._applied[life] = index
+
+
+class OneHistory(Oracle):
+    """State machine safety: all nodes that apply an index have the same chain value (a hash of the log up to there) and the same
+    state digest (a hash of the state machine's state)."""
+
+    name = "state-machine safety"
+    listens: ClassVar[tuple[type, ...]] = (DigestReport,)
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world)
+        self._chains: dict[int, tuple[bytes, str]] = {}
+        """Index -> (chain value, first node that reported it)."""
+        self._digests: dict[int, tuple[bytes, str]] = {}
+        """Index -> (state digest, first node that reported it)."""
+
+    def applied(self, host: Host, index: int, chain: bytes) -> None:
+        known, other = self._chains.setdefault(index, (chain, host.name))
+        if known != chain:
+            self.violated(
+                f"{host.name} has another history at index {index} than {other}: {chain.hex()[:12]}, {known.hex()[:12]}",
+                host.name,
+                other,
+            )
+
+    def said(self, host: Host, dest: str, message: Any) -> None:
+        if host.name in self.world.diverged:
+            return
+        index = message.index
+        known, other = self._digests.setdefault(index, (message.digest, host.name))
+        if known != message.digest:
+            self.violated(
+                f"{host.name} has another state at index {index} than {other}, though the history is the same", host.name, other
+            )
+        chain, other = self._chains.setdefault(index, (message.chain, host.name))
+        if chain != message.chain:
+            self.violated(f"{host.name} reports another chain value at {index} than {other} has", host.name, other)
+
+
+class Replies(Oracle):
+    """Exactly once: every reply to a command names the same position, chain value and result, whichever node sends it. Each
+    position belongs to one command."""
+
+    name = "exactly-once replies"
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world)
+        self._replies: dict[tuple[int, int], tuple[int, int, bytes, bytes]] = {}
+        """Command (session, sequence number) -> (index, place within the entry, chain value, result) in its first reply."""
+        self._commands: dict[tuple[int, int], tuple[int, int]] = {}
+        """(index, place within the entry) -> command."""
+
+    def replied(self, host: Host, message: Any) -> None:
+        if type(message) is not Outcome or host.name in self.world.diverged:
+            return
+        for seq, place, result in zip(message.seqs, message.places, message.results, strict=True):
+            command = (message.session, seq)
+            said = (message.index, place, message.chain, result)
+            known = self._replies.setdefault(command, said)
+            if known != said:
+                self.violated(
+                    f"command {message.session}:{seq} was answered with index {known[0]} place {known[1]} result "
+                    f"{known[3]!r}; now {host.name} says index {said[0]} place {said[1]} result {said[3]!r}",
+                    host.name,
+                )
+            owner = self._commands.setdefault((message.index, place), command)
+            if owner != command:
+                self.violated(
+                    f"commands {owner} and {command} were both answered with index {message.index} place {place}", host.name
+                )
+
+
+class FreshReads(Oracle):
+    """A linearizable read sees every write that was acknowledged before it was invoked, and every write that an earlier
+    linearizable read has seen. A new write comes after all of these in the log. A bounded read, which may return an old state, is
+    not older than its client allows."""
+
+    name = "fresh reads"
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world)
+        self._highest = 0
+        """The highest index that any client has learned of from a write or a linearizable read."""
+        self._floors: dict[int, int] = {}
+        """`id` of an operation -> the value of `_highest` when it was invoked."""
+
+    def invoked(self, operation: Operation) -> None:
+        if self._highest and (operation.op != "query" or operation.consistency == "linearizable"):
+            self._floors[id(operation)] = self._highest
+
+    def returned(self, operation: Operation) -> None:
+        floor = self._floors.pop(id(operation), 0)
+        index = operation.index
+        if operation.outcome != "ok" or index is None:
+            return
+        strong = operation.op != "query" or operation.consistency == "linearizable"
+        if strong and index < floor:
+            what = "read" if operation.op == "query" else operation.op
+            self.violated(
+                f"a {what} of {operation.client}, invoked at {operation.invoke} us, was answered from index {index}, but a "
+                f"client had learned of index {floor} before",
+                operation.node or "",
+            )
+        if operation.op == "query" and operation.consistency == "bounded":
+            age, most = operation.age_us, operation.max_age_us
+            if age is None or (most is not None and age > most):
+                self.violated(
+                    f"a bounded read was answered with an age of {age} us; its limit is {most} us", operation.node or ""
+                )
+        if strong and index > self._highest:
+            self._highest = index
+
+
+class AnswersSayTheirIndex(Oracle):
+    """An answer names an index that its node had applied, with the chain value (a hash of the log) up to that index."""
+
+    name = "answers name their state"
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world)
+        self._chains: dict[int, bytes] = {}
+
+    def applied(self, host: Host, index: int, chain: bytes) -> None:
+        self._chains.setdefault(index, chain)
+
+    def replied(self, host: Host, message: Any) -> None:
+        if type(message) is Answer and message.index:
+            known = self._chains.get(message.index)
+            if known is not None and known != message.chain:
+                self.violated(f"{host.name} answers from another history at index {message.index}", host.name)
+            if message.index > host.applied:
+                self.violated(f"{host.name} answers from index {message.index}, but has only applied {host.applied}", host.name)
+
+
+class Quarantined(Oracle):
+    """A node that has found its own state to be wrong sends no replies until it reports that it is repaired. This also holds
+    after a restart, if the finding was on its disk."""
+
+    name = "quarantine"
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world)
+        self._wrong: dict[str, tuple[int, int]] = {}
+        """Node -> (the index at which its state was found to be wrong, the time at which the node found that out)."""
+
+    def event(self, host: Host, name: str, fields: dict[str, Any]) -> None:
+        if name == "diverged" and fields["node"] == host.name:
+            self._wrong[host.name] = fields["index"], self.world.timeline.now
+        elif name == "repaired":
+            self._wrong.pop(host.name, None)
+
+    def recovered(self, host: Host, records: Sequence[Record]) -> None:
+        if FILE not in host.disk.names():  # the finding was not on the disk yet
+            self._wrong.pop(host.name, None)
+
+    def replied(self, host: Host, message: Any) -> None:
+        index, since = self._wrong.get(host.name, (0, NEVER))
+        if since < self.world.timeline.now:  # replies of this very moment may be older than the finding
+            self.violated(f"{host.name} replies, although it has found its state to be wrong at index {index}", host.name)
+
+
+class ResultsFitIntoMemory(Oracle):
+    """No client session uses more than a quarter of the memory for results (`node.state.sessions.OWNERS_SHARE`), whatever its
+    client does."""
+
+    name = "memory for results"
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world)
+        limit = world.settings.max_result_bytes
+        # 0: not checked, because no client of a run could reach a limit that high.
+        self._most = limit // 4 + ONE_REQUEST if limit <= MANY_RESULTS else 0
+
+    def applied(self, host: Host, index: int, chain: bytes) -> None:
+        if not self._most or index % 32 or host.replica is None or host.name in self.world.diverged:
+            return
+        for row in msgpack.unpackb(host.replica.state.sessions.dump()):
+            size = sum(len(result) for *_, result in row[4])
+            if size > self._most:
+                self.violated(
+                    f"{host.name} stores {size} bytes of results for session {row[0]}; at most {self._most} are allowed",
+                    host.name,
+                )
+
+
+class UndamagedStart(Oracle):
+    """A node starts if its disk was not damaged, and it starts from what the disk has."""
+
+    name = "recovery"
+
+    def recovered(self, host: Host, records: Sequence[Record]) -> None:
+        for name in host.disk.listing():
+            for hole in host.disk.file(name).holes:
+                if hole.clean and hole.counted:
+                    self.violated(
+                        f"{host.name} takes bytes {hole.start} to {hole.stop} of {name} for durable, but their fsync has failed, "
+                        "and only the kernel's cache has them",
+                        host.name,
+                    )
+
+    def lost(self, host: Host, why: str) -> None:
+        if host.name not in self.world.excused:
+            self.violated(f"{host.name} refuses to start, though its disk was not damaged: {why}", host.name)
+
+
+class AnswersContainOwnWrites(Oracle):
+    """An answer comes from a state that contains the log entry which the query demands (`Query.min_index`)."""
+
+    name = "own writes"
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world)
+        self._demands: dict[tuple[Any, int], int] = {}
+        """(connection, request) -> the log entry that the answer must contain."""
+
+    def queried(self, host: Host, connection: Any, message: Any) -> None:
+        asked = (connection, message.request)
+        if type(message) is Query:
+            if message.min_index:
+                self._demands[asked] = message.min_index
+            return
+        least = self._demands.pop(asked, 0)
+        if type(message) is Answer and message.index < least:
+            self.violated(f"{host.name} answers from index {message.index} a query that demands entry {least}", host.name)
+
+
+REFUSED_WITHIN: Final = 500_000
+"""Microseconds that a slow and busy node may take to refuse a query after its deadline."""
+
+
+class QueriesInTime(Oracle):
+    """A query that any node may answer is refused as busy only if the queue for such queries is full. Linearizable queries wait
+    for a quorum in another queue. After its deadline, a query is never answered, but soon refused. Not checked if the settings of
+    the run disable this behaviour (`node.settings.Settings.refuse_late`)."""
+
+    name = "queries in time"
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world)
+        self._open: dict[tuple[str, int], dict[tuple[Any, int], tuple[int, int, int]]] = {}
+        """(node, number of its process) -> (connection, request) -> (deadline by the node's clock, deadline in virtual time,
+        consistency)."""
+
+    def queried(self, host: Host, connection: Any, message: Any) -> None:
+        if not self.world.settings.refuse_late:
+            return
+        life = (host.name, host.life)
+        now = self.world.timeline.now
+        local = host.clock.read(now)
+        asked = (connection, message.request)
+        if type(message) is Query:
+            patience = min(message.patience, LONGEST_PATIENCE)
+            kind = message.consistency
+            if message.min_index and kind == Consistency.ANY:
+                # The query may have to wait for this entry in the other queue, and is refused as busy if that is full. So treat
+                # it like a bounded query: it waits for an answer of any node, but refusing it as busy is no violation.
+                kind = Consistency.BOUNDED
+            self._open.setdefault(life, {})[asked] = (local + patience, now + patience, kind)
+            return
+        until, true_until, consistency = self._open.get(life, {}).pop(asked, (NEVER, NEVER, Consistency.LINEARIZABLE))
+        if type(message) is Answer:
+            if local > until:
+                late = local - until
+                self.violated(f"{host.name} answers a query {late} us after its deadline", host.name)
+            return
+        # The node's clock may have jumped ahead, which gave the node no time to refuse the query. So compare true times.
+        late = now - max(true_until, host.paused_until)
+        if late > REFUSED_WITHIN:
+            self.violated(f"{host.name} refuses a query {late} us after its deadline", host.name)
+        if message.code == Code.BUSY and consistency == Consistency.ANY and local <= until:
+            others = sum(kind != Consistency.LINEARIZABLE for _, _, kind in self._open[life].values())
+            if others + 1 < self.world.settings.queries_in_queue:
+                self.violated(
+                    f"{host.name} refuses a query that any node may answer, although only {others} others wait", host.name
+                )
+
+    def finished(self) -> None:
+        now = self.world.timeline.now
+        for host in self.world.hosts.values():
+            for (connection, _), (_, until, _) in self._open.get((host.name, host.life), {}).items():
+                connected = not connection.closed and connection.life == host.life
+                if connected and host.running and not host.lied and now > until + REFUSED_WITHIN:
+                    self.violated(f"{host.name} has not replied to a query {now - until} us after its deadline", host.name)
+
+
+SLOW: Final = 1_000_000
+"""Microseconds that committing a proposed entry may take on slow disks."""
+
+
+class IdleSessions(Oracle):
+    """An unused session is removed after at most about twice its time to live, if one node has led and accepted writes for all of
+    that time. Otherwise unused sessions would fill every node's memory."""
+
+    name = "idle sessions"
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world)
+        self._ttl = world.settings.session_ttl
+        self._reached = [0]
+        """Index -> when the first node applied it."""
+        self._leads: dict[str, int] = {}
+        """Node -> since when it leads."""
+        self._next_check = 2 * self._ttl
+
+    def changed(self, host: Host, view: CoreView) -> None:
+        if view.role == "leader":
+            self._leads.setdefault(host.name, self.world.timeline.now)
+        else:
+            self._leads.pop(host.name, None)
+
+    def went_down(self, host: Host) -> None:
+        self._leads.pop(host.name, None)
+
+    def applied(self, host: Host, index: int, chain: bytes) -> None:
+        now, reached = self.world.timeline.now, self._reached
+        while len(reached) <= index:
+            if now - reached[-1] > SLOW:  # nothing could be written, for example because all disks were full
+                self._leads = dict.fromkeys(self._leads, now)
+            reached.append(now)
+        if now < self._next_check or host.name not in self._leads or host.replica is None or host.name in self.world.diverged:
+            return
+        self._next_check = now + self._ttl // 8
+        # A leader looks at the sessions at least twice per time to live, and counts idle time from the first look after the last
+        # use. So removal takes at most twice the time to live. `SLOW` allows for slow clocks and disks.
+        until = now - 2 * self._ttl - SLOW
+        if self._leads[host.name] > until:
+            return
+        for session, last_index in host.replica.state.sessions.last_used().items():
+            if last_index < len(reached) and reached[last_index] < until:
+                idle = now - reached[last_index]
+                self.violated(
+                    f"session {session} has been idle for {idle / 1e6:.1f} s and was not removed; its time to live is "
+                    f"{self._ttl / 1e6:g} s, and {host.name} has led for more than twice that time plus {SLOW / 1e6:g} s",
+                    host.name,
+                )
+
+
+class FatalEntry(Oracle):
+    """No single log entry crashes more nodes than the cluster tolerates. If applying an entry raises an exception, every node
+    crashes at it, and again after each restart, until nothing can be committed any more."""
+
+    name = "fatal entry"
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world)
+        self._victims: dict[int, dict[str, str]] = {}
+        """Index of an entry -> node that crashed when it applied the entry -> the exception."""
+
+    def crashed(self, host: Host, why: str) -> None:
+        assert host.replica is not None
+        index = host.replica.state.applied_index
+        if index <= host.applied:
+            return  # it crashed before it applied anything new, so this entry is not the cause
+        victims = self._victims.setdefault(index, {})
+        victims[host.name] = why
+        if len(victims) > self.world.budget:
+            self.violated(f"entry {index} has stopped {', '.join(victims)}: {why}", *victims)
+
+
+STANDARD: Final[tuple[type[Oracle], ...]] = (
+    ElectionSafety,
+    Monotonic,
+    OneHistory,
+    Replies,
+    FreshReads,
+    AnswersSayTheirIndex,
+    AnswersContainOwnWrites,
+    Quarantined,
+    ResultsFitIntoMemory,
+    QueriesInTime,
+    IdleSessions,
+    FatalEntry,
+    UndamagedStart,
+    BusyLoop,
+    ClosedConnections,
+)

@@ -1,0 +1,120 @@
+"""Tests that an import records every row exactly once, whatever becomes of its commands."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+import trio
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from trio.testing import MockClock
+
+from node.admin.importing import PATIENCE_S, Importer, ImportStopped
+from node.io.client.client import Client
+from node.io.client.pending import Pending
+from node.io.client.types import ClientError, NotDone, OutcomeUnknown, QueryFailed, SessionLost
+from node.ranking import RankingMachine, RankingSettings, commands
+
+ROWS = [(number % 90, f"item {number % 70}", 1 + number % 5) for number in range(3000)]
+CHUNKS = [ROWS[start : start + 1000] for start in range(0, len(ROWS), 1000)]
+
+DONE, LOST, UNKNOWN, LATE, SESSION_LOST = "done", "lost", "unknown", "late", "session lost"
+FATES = (DONE, LOST, UNKNOWN, LATE, SESSION_LOST)
+"""What may happen to a command. Only with `done` does the client get a result; otherwise it gets an error. `lost` commands are
+never applied, and `late` ones only after the next query. All others are applied at once."""
+
+
+class Cluster:
+    """Stands in for a client and its cluster. `fates`: what happens to each command, in order. All further commands are
+    `done`."""
+
+    def __init__(self, fates: list[str]) -> None:
+        self.machine = RankingMachine(RankingSettings(factors=1, history=1, window=1, negatives=0))
+        self.recorded: Counter[Any] = Counter()
+        self.index = 0
+        self.silent = False
+        """Whether queries get no answer."""
+        self._fates = fates[::-1]
+        self._late: list[bytes] = []
+
+    def begin(self, command: bytes, deadline_s: float = 30, callback: Callable[[Pending], None] | None = None) -> Pending:
+        pending = Pending(command, 0, callback)
+        fate = self._fates.pop() if self._fates else DONE
+        errors: dict[str, ClientError] = {
+            LOST: NotDone("lost"), UNKNOWN: OutcomeUnknown("?"), LATE: OutcomeUnknown("?"), SESSION_LOST: SessionLost("?"),
+        }  # fmt: skip
+        if fate == LATE:
+            self._late.append(command)  # a copy in the network, which the leader gets after the client has given up
+        elif fate != LOST:
+            pending.result = self._apply(command)
+        if fate == DONE:
+            pending.index, pending.place, pending.chain = self.index, 0, b""
+            pending.settle()
+        else:
+            pending.fail(errors[fate])
+        return pending
+
+    async def query(self, query: bytes, *_: Any, **__: Any) -> Any:
+        await trio.lowlevel.checkpoint()
+        if self.silent:
+            raise QueryFailed("no majority", {})
+        answer = self.machine.query(query)
+        while self._late:
+            self._apply(self._late.pop(0))
+        return SimpleNamespace(result=answer, index=self.index)
+
+    def _apply(self, command: bytes) -> bytes:
+        self.index += 1
+        (result,) = self.machine.apply([command])
+        if commands.decode_result(result).fields[0]:
+            _, _, first, users, items, values = commands.decode(command, self.machine.settings)
+            assert first == self.recorded.total()
+            self.recorded.update(zip(users, items, values, strict=True))
+        return result
+
+
+def run(cluster: Cluster, chunks: list[Any] = CHUNKS) -> Importer:
+    async def main() -> Importer:
+        importer = Importer(cast(Client, cluster), "a file")
+        await importer.begin()
+        await importer.add(iter(chunks))
+        return importer
+
+    return trio.run(main, clock=MockClock(autojump_threshold=0))
+
+
+@settings(max_examples=30, deadline=None)
+@given(st.lists(st.sampled_from(FATES), max_size=60))
+def test_every_row_is_recorded_once_whatever_becomes_of_the_commands(fates: list[str]) -> None:
+    cluster = Cluster(fates)
+    assert run(cluster).recorded == len(ROWS)
+    assert cluster.recorded == Counter(ROWS)
+
+
+def test_a_new_process_continues_where_the_last_one_stopped() -> None:
+    cluster = Cluster([])
+    run(cluster, [ROWS[:300], ROWS[300:1100]])
+    before = cluster.index
+    run(cluster)
+    assert cluster.recorded == Counter(ROWS)
+    assert cluster.index - before == 8  # 1,900 rows, which begin within the second chunk
+    assert run(cluster).recorded == len(ROWS)
+    assert cluster.recorded == Counter(ROWS)
+
+
+def test_an_import_gives_up_when_there_is_no_progress_for_long() -> None:
+    cluster = Cluster([])
+    cluster.silent = True
+    with pytest.raises(ImportStopped, match=f"no progress for {PATIENCE_S:g} s: no majority"):
+        run(cluster)
+
+
+def test_an_import_stops_when_the_model_is_full() -> None:
+    cluster = Cluster([])
+    cluster.machine = RankingMachine(RankingSettings(max_users=50))
+    with pytest.raises(ImportStopped, match=r"refused the rows from number 1 on: .* new users do not fit"):
+        run(cluster)

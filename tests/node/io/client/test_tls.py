@@ -1,0 +1,218 @@
+"""Tests of the client with real sockets and mutual TLS, and of the blocking client."""
+
+from __future__ import annotations
+
+import signal
+import sys
+import threading
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+import trio
+from client_peer import CLUSTER, World
+
+from node.io.client.client import ClientError, NodeUnavailable, NotDone, OutcomeUnknown, open_client
+from node.io.client.sync import SyncClient
+from node.io.config.config import Address, Member, TlsFiles
+from node.io.net import frames
+from node.io.net.reactor import HOST, run_hosted
+from node.io.security import certificates
+from node.io.security.certificates import CertificateError
+from node.protocol import Consistency, Submit
+
+
+class Served:
+    """A `World` with two nodes behind real listening sockets, in its own thread."""
+
+    def __init__(self, folder: Path) -> None:
+        certificates.create_authority(folder / "ca", CLUSTER)
+        client = certificates.issue_client(folder / "ca", folder / "client", CLUSTER, "test")
+        self.tls = TlsFiles(folder / "ca" / "ca.pem", client.certificate, client.key)
+        self.world = World("A", "B")
+        self.members: list[Member] = []
+        self._folder = folder
+        self._ready = threading.Event()
+        self._thread = threading.Thread(target=trio.run, args=(self._main,))
+        self._thread.start()
+        assert self._ready.wait(10)
+
+    async def _main(self) -> None:
+        async with trio.open_nursery() as nursery:
+            for member in self.world.members:
+                issued = certificates.issue_node(self._folder / "ca", self._folder / member.id, CLUSTER, member.id)
+                context = frames.server_context(self._folder / "ca" / "ca.pem", issued.certificate, issued.key)
+                peer = self.world.peers[member.id]
+
+                async def handle(stream: trio.SocketStream, context=context, peer=peer) -> None:  # type: ignore[no-untyped-def]
+                    try:
+                        accepted = await frames.accept(stream, context, cluster=CLUSTER)
+                    except frames.HandshakeError:
+                        return
+                    assert accepted.identity is not None
+                    await peer.serve(accepted)
+
+                listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
+                nursery.start_soon(trio.serve_listeners, handle, listeners)
+                port = listeners[0].socket.getsockname()[1]
+                self.members.append(replace(member, address=Address("127.0.0.1", port)))
+            self._token, self._stop = trio.lowlevel.current_trio_token(), trio.Event()
+            self._ready.set()
+            await self._stop.wait()
+            nursery.cancel_scope.cancel()
+
+    def close(self) -> None:
+        self._token.run_sync_soon(self._stop.set)
+        self._thread.join(10)
+        assert not self._thread.is_alive()
+
+
+@pytest.fixture
+def served(tmp_path: Path) -> Iterator[Served]:
+    served = Served(tmp_path)
+    yield served
+    served.close()
+
+
+async def test_commands_and_queries_go_over_tls(served: Served) -> None:
+    async with open_client(served.members, served.tls, cluster=CLUSTER) as client:
+        await client.wait_connected(leader=True)
+        results = await client.submit_many([b"%d" % i for i in range(500)])
+        assert [result.index for result in results] == list(range(1, 501))
+        assert (await client.query(b"q", Consistency.LINEARIZABLE)).index == 7
+        assert await client.status("n2") == {"node": "n2"}
+
+
+def test_a_hosted_client_reads_in_the_reactor_and_connects_again_after_a_loss(served: Served) -> None:
+    async def main() -> None:
+        in_a_task: list[bool] = []
+        async with open_client(served.members, served.tls, cluster=CLUSTER) as client:
+            for _ in range(2):
+                await client.wait_connected(leader=True)
+                await client.begin(b"x", callback=lambda _: in_a_task.append(trio.lowlevel.in_trio_task())).wait()
+                before = [link.channel for link in client.links]
+                for channel in before:
+                    await channel.outbox._frames.stream.hang_up()
+                with trio.fail_after(10):
+                    while any(link.channel in before for link in client.links):
+                        await client._changed.wait()
+        assert in_a_task == [False, False]
+        assert not HOST.get()._handlers, "no socket is watched any more"
+
+    run_hosted(main)
+
+
+def test_an_exit_in_a_callback_of_a_hosted_client_ends_its_tasks_in_order(served: Served) -> None:
+    ended = []
+
+    async def main() -> None:
+        try:
+            async with open_client(served.members, served.tls, cluster=CLUSTER) as client:
+                client.begin(b"x", callback=lambda _: sys.exit(3))
+                await trio.sleep(10)
+        finally:
+            ended.append(True)
+
+    with pytest.raises(BaseExceptionGroup) as caught:
+        run_hosted(main)
+    assert caught.group_contains(SystemExit)
+    assert ended
+
+
+async def test_a_wrong_certificate_and_a_wrong_address_are_reported(served: Served, tmp_path: Path) -> None:
+    certificates.create_authority(tmp_path / "other", CLUSTER)
+    stranger = certificates.issue_client(tmp_path / "other", tmp_path / "stranger", CLUSTER, "x")
+    swapped = [
+        replace(served.members[0], address=served.members[1].address),
+        replace(served.members[1], address=served.members[0].address),
+    ]
+    async with open_client(swapped, served.tls, cluster=CLUSTER) as client:
+        with pytest.raises(NodeUnavailable, match="node 'n2' answers at this address"):
+            await client.wait_connected(timeout_s=0.5)
+    other = TlsFiles(served.tls.ca, stranger.certificate, stranger.key)
+    async with open_client(served.members, other, cluster=CLUSTER) as client:
+        with pytest.raises(NodeUnavailable, match="does not know the authority of our certificate"):
+            await client.wait_connected(timeout_s=0.5)
+    async with open_client(served.members, served.tls, cluster="abcdef") as client:
+        with pytest.raises(NodeUnavailable, match=f"belongs to cluster {CLUSTER}, not to abcdef"):
+            await client.wait_connected(timeout_s=0.5)
+    with pytest.raises(CertificateError, match="no such file"):
+        async with open_client(served.members, TlsFiles(tmp_path / "x", tmp_path / "y", tmp_path / "z"), cluster=CLUSTER):
+            pass
+
+
+def test_the_blocking_client_does_the_same(served: Served) -> None:
+    with SyncClient(served.members, served.tls, cluster=CLUSTER) as client:
+        client.wait_connected(leader=True)
+        assert client.submit(b"a").result == b"did a"
+        assert [result.result for result in client.submit_many([b"b", b"c"])] == [b"did b", b"did c"]
+        assert client.query(b"q", prefer="n2").node == "n2"
+        assert client.status("n1") == {"node": "n1"}
+        assert (client.leader, client.connected) == ("n1", ("n1", "n2"))
+    assert served.world.log == [(101, 1, b"a"), (101, 2, b"b"), (101, 3, b"c")]
+    with pytest.raises(ClientError, match="closed"):
+        client.submit(b"d")
+    client.close()
+    assert not any(thread.name.startswith("ridethrough-client") for thread in threading.enumerate())
+
+
+def test_the_blocking_client_raises_the_same_errors(served: Served, tmp_path: Path) -> None:
+    served.world.peers["n1"].scripts[Submit] = lambda peer, message: []
+    with SyncClient(served.members, served.tls, cluster=CLUSTER) as client:
+        with pytest.raises(OutcomeUnknown, match="deadline"):
+            client.submit(b"a", deadline_s=0.2)
+        served.world.lead(None, tell=False)
+        with pytest.raises(NodeUnavailable, match="n9 is not a member"):
+            client.status("n9")
+    with pytest.raises(CertificateError):
+        SyncClient(served.members, TlsFiles(tmp_path, tmp_path, tmp_path), cluster=CLUSTER)
+
+
+def test_closing_ends_calls_of_other_threads(served: Served) -> None:
+    served.world.peers["n1"].scripts[Submit] = lambda peer, message: []
+    client = SyncClient(served.members, served.tls, cluster=CLUSTER)
+    client.wait_connected(leader=True)
+    caught: list[Exception] = []
+
+    def submit() -> None:
+        try:
+            client.submit(b"a")
+        except ClientError as error:
+            caught.append(error)
+
+    thread = threading.Thread(target=submit)
+    thread.start()
+    while not any(type(message) is Submit for message in served.world.peers["n1"].heard):
+        thread.join(0.01)
+    client.close()
+    thread.join(5)
+    assert not thread.is_alive()
+    assert isinstance(caught[0], ClientError)
+    assert not isinstance(caught[0], NotDone)
+
+
+def test_ctrl_c_ends_a_call_and_leaves_the_client_usable(served: Served) -> None:
+    held = threading.Event()
+    main = threading.main_thread().ident
+    assert main is not None
+
+    def hold(peer, message):  # type: ignore[no-untyped-def]
+        held.set()
+        return []
+
+    with SyncClient(served.members, served.tls, cluster=CLUSTER) as client:
+        client.wait_connected(leader=True)
+        served.world.peers["n1"].scripts[Submit] = hold
+
+        def press() -> None:
+            held.wait(10)
+            signal.pthread_kill(main, signal.SIGINT)
+
+        thread = threading.Thread(target=press)
+        thread.start()
+        with pytest.raises(KeyboardInterrupt):
+            client.submit(b"a")
+        thread.join()
+        served.world.peers["n1"].scripts.clear()
+        assert client.submit(b"b").result == b"did b"

@@ -1,0 +1,179 @@
+"""Tests that a node answers rank requests with popular items when it has no time to compute a ranking."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import struct
+from typing import Any
+
+import pytest
+import trio
+from http_world import FakeNode, Reply, ask_for, request
+
+from node.io.http.api import App, Limits
+from node.io.http.popular import FETCH_INTERVAL_S, LIST_SIZE, REUSE_S
+from node.io.http.rank_overload import BEHIND_S
+from node.io.http.wire import Head
+from node.protocol import Code, QueryRefused
+
+INFER = "/v2/models/feed/infer"
+
+
+async def _busy(node: FakeNode, *, fetched: bool = True) -> App:
+    """Returns an HTTP application that is already handling as many requests as it may. `fetched`: it has the popular items."""
+    app = App(node, limits=Limits(reads=1, queue=0))
+    app.state.reads.take("")
+    if fetched:
+        assert app.overload.popular is not None
+        await app.overload.popular.fetch()
+    return app
+
+
+def _overload_response(app: App, body: dict[str, Any], *, waited: float = 0.0, caller: str = "", **headers: str) -> bytes:
+    data = json.dumps(body).encode()
+    head = Head("POST", INFER, "", {"host": "127.0.0.1", **headers}, len(data))
+    return app.overload.response(head, data, waited, caller)
+
+
+async def test_a_client_with_fewer_requests_than_others_gets_a_ranking_although_the_node_is_busy() -> None:
+    app = App(FakeNode(), limits=Limits(reads=2, queue=0))
+    for _ in range(2):
+        app.state.reads.take("client/many")
+    assert _overload_response(app, ask_for(1), caller="client/many").startswith(b"HTTP/1.1 503 ")
+    assert _overload_response(app, ask_for(1), caller="client/few") == b""
+
+
+def _read(response: bytes) -> Any:
+    return json.loads(response.partition(b"\r\n\r\n")[2])
+
+
+async def test_a_busy_node_answers_with_popular_items_and_says_so() -> None:
+    node = FakeNode()
+    app = await _busy(node)
+    reply = await request(app, "POST", INFER, {"id": "a", **ask_for(5, 6, k=2)})
+    assert reply.status == 200
+    assert reply.json["id"] == "a"
+    said = {key: reply.json["parameters"][key] for key in ("tier", "source", "node_tier", "node")}
+    assert said == {"tier": "popularity", "source": "popularity", "node_tier": "fresh", "node": "n1"}
+    outputs = {output["name"]: output["data"] for output in reply.json["outputs"]}
+    assert (outputs["items"], outputs["scores"]) == ([30, 20, 30, 20], [9, 8, 9, 8])
+    assert node.asked == [], "no ranking was computed"
+    assert reply.json == _read(_overload_response(app, {"id": "a", **ask_for(5, 6, k=2)})), (
+        "the overload response has the same content"
+    )
+
+
+async def test_binary_tensors_and_compressed_requests_get_popular_items_too() -> None:
+    """Standard clients send and want binary tensors by default. An overloaded node must not refuse all of them."""
+    app = await _busy(FakeNode())
+    assert app.overload.popular is not None
+    for identity in ("a", "longer"):
+        tensor = {"name": "user", "shape": [1], "datatype": "INT64", "parameters": {"binary_data_size": 8}}
+        described = {"id": identity, "inputs": [tensor], "parameters": {"k": 2, "binary_data_output": True}}
+        size = len(json.dumps(described))
+        body = gzip.compress(json.dumps(described).encode() + bytes(8))
+        headers = {"inference-header-content-length": str(size), "content-encoding": "gzip"}
+        reply = await request(app, "POST", INFER, body, headers)
+        assert reply.status == 200
+        end = int(reply.headers["inference-header-content-length"])
+        assert json.loads(reply.body[:end])["id"] == identity
+        assert struct.unpack("<qqqq", reply.body[end : end + 32]) == (30, 20, 9, 8)
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        ask_for(1, fallback=False),
+        ask_for(1, strict=True),
+        ask_for(1, exclude_seen=True),
+        ask_for(1, consistency="linearizable"),
+        ask_for(1, candidates=[10]),
+        ask_for(1, k=LIST_SIZE + 1),
+        ask_for(*range(20), k=LIST_SIZE),
+        {**ask_for(1), "nonsense": 1},
+        {"inputs": []},
+    ],
+)
+async def test_requests_for_which_popular_items_are_no_answer_are_refused(body: dict[str, Any]) -> None:
+    app = await _busy(FakeNode())
+    assert _overload_response(app, body).startswith(b"HTTP/1.1 503 ")
+    assert (await request(app, "POST", INFER, body)).status == 503
+
+
+async def test_foreign_web_pages_get_no_popular_items() -> None:
+    app = await _busy(FakeNode())
+    assert _overload_response(app, ask_for(1), origin="http://evil.example").startswith(b"HTTP/1.1 503 ")
+    assert _overload_response(app, ask_for(1)).startswith(b"HTTP/1.1 200 ")
+
+
+async def test_requests_that_were_read_late_get_popular_items_even_if_slots_are_free() -> None:
+    """This lets a node catch up. If no request is in progress, the delay was caused by a busy machine, and the request is handled
+    normally."""
+    app = App(FakeNode())
+    assert app.overload.popular is not None
+    await app.overload.popular.fetch()
+    late = BEHIND_S * 1.1
+    assert _overload_response(app, ask_for(1), waited=late) == b""
+    app.state.reads.take("")
+    assert _overload_response(app, ask_for(1), waited=BEHIND_S) == b""
+    assert _overload_response(app, ask_for(1), waited=late).startswith(b"HTTP/1.1 200 ")
+    assert _overload_response(app, ask_for(1, fallback=False), waited=late) == b"", "without the fallback, a ranking is computed"
+
+
+async def test_popular_items_of_a_quarantined_replica_are_not_used(autojump_clock: Any) -> None:
+    node = FakeNode()
+    app = await _busy(node)
+    assert app.overload.popular is not None
+    for code, status in ((Code.BUSY, 200), (Code.QUARANTINED, 503)):
+        node.refusal = QueryRefused(1, code, "no", None)
+        await app.overload.popular.fetch()
+        assert (await request(app, "POST", INFER, ask_for(1))).status == status
+    node.refusal = None
+    await app.overload.popular.fetch()
+    assert (await request(app, "POST", INFER, ask_for(1))).status == 200
+
+
+async def test_the_age_of_popular_items_grows_while_the_replica_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
+    now = 100.0
+    monkeypatch.setattr("node.io.http.popular.time.monotonic", lambda: now)
+    node = FakeNode()
+    node.age = 2_000_000
+    app = await _busy(node)
+    ages = []
+    for _ in range(3):
+        ages.append((await request(app, "POST", INFER, ask_for(1))).json["parameters"]["age_ms"])
+        now += 5
+    kept = REUSE_S * 1000
+    assert ages == pytest.approx([2000 + kept, 7000 + kept, 12_000 + kept])
+
+
+async def test_popular_items_are_marked_stale_when_they_have_become_too_old(monkeypatch: pytest.MonkeyPatch) -> None:
+    now = 100.0
+    monkeypatch.setattr("node.io.http.popular.time.monotonic", lambda: now)
+    node = FakeNode()
+    node.age, node.fresh_us = 500_000, 1_000_000
+    app = await _busy(node)
+    tiers = []
+    for _ in range(3):
+        tiers.append((await request(app, "POST", INFER, ask_for(1))).json["parameters"]["node_tier"])
+        now += 0.35
+    assert tiers == ["fresh", "fresh", "stale"]
+
+
+async def test_a_replica_that_hangs_is_asked_for_popular_items_again(autojump_clock: Any) -> None:
+    class Hanging(FakeNode):
+        fetches = 0
+
+        async def query(self, *_: Any) -> Any:
+            self.fetches += 1
+            await trio.sleep_forever()
+
+    node = Hanging()
+    app = await _busy(node, fetched=False)
+    assert app.overload.popular is not None
+    with trio.move_on_after(10 * FETCH_INTERVAL_S):
+        await app.overload.popular.run()
+    assert node.fetches >= 5
+    reply: Reply = await request(app, "POST", INFER, ask_for(1))
+    assert (reply.status, reply.json["code"]) == (503, "busy")

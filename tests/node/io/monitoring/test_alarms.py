@@ -1,0 +1,170 @@
+"""Tests of alarms: each is raised in time and only when it should be, in Prometheus and in drills alike."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+import subprocess
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from node.io.monitoring import files as monitoring
+from node.io.monitoring.alarms import ALARMS, UP, Alarm, Watch
+from node.io.monitoring.metrics import Metrics, samples
+
+SHIPPED = Path(__file__).parents[4] / "docs/monitoring"
+CALM: dict[str, Any] = {
+    "role": "leader", "leader": "n1", "term": 3, "age_us": 120_000, "silent": [], "missed": [], "spare": 1,
+    "storage_stalled": False, "tier": "fresh",
+    "quarantined": None, "disk_scarce": False, "certificates": {"own": 90, "authority": 900}, "on_battery": False,
+    "match_index": {"n2": 5, "n3": 5}, "disk_free_bytes": 1 << 40, "commands_applied": 7, "uptime_us": 9_000_000,
+    "rolled_back_from_index": 0, "conflict_index": 0,
+}  # fmt: skip
+WRONG: dict[str, dict[str, Any]] = {
+    "OnBattery": {"on_battery": True},
+    "ClientsMissMember": {"missed": ["n2"]},
+    "MemberSilent": {"silent": ["n2"]},
+    "NoSpareMember": {"spare": 0},
+    "NoLeader": {"leader": None, "role": "follower"},
+    "StateGrowsOld": {"age_us": 800_000},
+    "StateIsStale": {"tier": "stale", "age_us": None},
+    "DiskHangs": {"storage_stalled": True},
+    "Diverged": {"quarantined": "digest differs"},
+    "DiskRolledBack": {"rolled_back_from_index": 9},
+    "CommittedEntriesLost": {"conflict_index": 9},
+    "DiskNearlyFull": {"disk_scarce": True},
+    "CertificateEnds": {"certificates": {"own": 13, "authority": 900}},
+}
+"""Name of an alarm -> what must change in `CALM` to raise it."""
+
+
+def names(changes: list[tuple[Alarm, bool]]) -> list[tuple[str, bool]]:
+    return [(alarm.name, raised) for alarm, raised in changes]
+
+
+def test_a_calm_node_raises_nothing() -> None:
+    watch = Watch()
+    assert not [change for now in range(0, 10_000_000, 100_000) for change in watch.look("n1", CALM, now)]
+
+
+@pytest.mark.parametrize("alarm", ALARMS, ids=lambda alarm: alarm.name)
+def test_each_alarm_is_raised_when_its_cause_has_lasted_long_enough_and_cleared_when_the_cause_ends(alarm: Alarm) -> None:
+    watch = Watch()
+    status = None if alarm.metric == UP else {**CALM, **WRONG[alarm.name]}
+    lasts = alarm.lasts_ms * 1000
+    if lasts:
+        assert not watch.look("n1", status, 0)
+        assert not watch.look("n1", status, lasts - 1)
+    assert names(watch.look("n1", status, lasts)) == [(alarm.name, True)]
+    assert not watch.look("n1", status, lasts + 1)
+    assert names(watch.look("n1", CALM, lasts + 2)) == [(alarm.name, False)]
+    assert not watch.raised
+
+
+def test_a_short_problem_raises_no_alarm_however_often_it_recurs() -> None:
+    watch = Watch()
+    leaderless = {**CALM, **WRONG["NoLeader"]}
+    for now in range(0, 10_000_000, 400_000):
+        assert not watch.look("n1", leaderless, now)
+        assert not watch.look("n1", CALM, now + 300_000)
+
+
+def test_the_shipped_files_are_up_to_date_with_the_alarms(tmp_path: Path) -> None:
+    monitoring.write(tmp_path)
+    for name in (monitoring.RULES, monitoring.DASHBOARD):
+        assert (tmp_path / name).read_text() == (SHIPPED / name).read_text(), "run `python -m node.io.monitoring docs/monitoring`"
+
+
+def test_every_metric_of_rules_and_dashboard_is_one_that_a_node_shows() -> None:
+    metrics = Metrics("n1", "c")
+    metrics.update(CALM)
+    metrics.fsync(0.001)
+    metrics.query("client", "any", "ok", 0.001)
+    shown = set(re.findall(r"^(ridethrough_\w+)", metrics.render().decode(), re.MULTILINE))
+    text = (SHIPPED / monitoring.RULES).read_text() + (SHIPPED / monitoring.DASHBOARD).read_text()
+    wanted = set(re.findall(r"ridethrough_\w+", text))
+    assert len(wanted) > 12
+    assert wanted <= shown
+
+
+needs_promtool = pytest.mark.skipif(not shutil.which("promtool"), reason="promtool comes with Debian's package prometheus")
+
+
+def promtool_passes(tests: list[dict[str, Any]], folder: Path) -> None:
+    file = folder / "test.yml"
+    file.write_text(json.dumps({"rule_files": [str(SHIPPED / monitoring.RULES)], "evaluation_interval": "5s", "tests": tests}))
+    done = subprocess.run(["promtool", "test", "rules", str(file)], capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.slow
+@needs_promtool
+def test_prometheus_raises_the_same_alarms_from_the_same_metrics(tmp_path: Path) -> None:
+    """For each alarm, give Prometheus the metrics of a node with that problem. After two minutes this alarm must fire, and no
+    other."""
+    tests = []
+    for alarm in ALARMS:
+        status = None if alarm.metric == UP else {**CALM, **WRONG[alarm.name]}
+        values = samples(status) if status is not None else {}
+        values[UP] = [float(status is not None)]
+        series = [
+            {"series": f'{name}{{job="{monitoring.JOB}",number="{place}"}}', "values": f"{value:g}x8"}
+            for name, found in values.items()
+            for place, value in enumerate(found)
+        ]
+        expected = [{"eval_time": "2m", "alertname": other.name, "exp_alerts": []} for other in ALARMS if other != alarm]
+        query = {"expr": f'count(ALERTS{{alertstate="firing",alertname="{alarm.name}"}})', "eval_time": "2m"}
+        tests.append(
+            {
+                "interval": "15s",
+                "input_series": series,
+                "alert_rule_test": expected,
+                "promql_expr_test": [{**query, "exp_samples": [{"labels": "{}", "value": 1}]}],
+            }
+        )
+    promtool_passes(tests, tmp_path)
+
+
+@pytest.mark.slow
+@needs_promtool
+@pytest.mark.parametrize(
+    ("happens", "shown", "alert"),
+    [
+        pytest.param(lambda metrics: metrics.fsync(0.6), [{}], "DiskHangs", id="a write hangs"),
+        pytest.param(lambda metrics: metrics.fsync(0.3), [{}], None, id="a write is slow"),
+        pytest.param(lambda metrics: metrics.event("diverged", {"node": "n1"}), [{}], "Diverged", id="the node diverges"),
+        pytest.param(lambda metrics: metrics.event("diverged", {"node": "n2"}), [{}], None, id="another node diverges"),
+        pytest.param(None, [{"uptime_us": 5}], "NodeUnreachable", id="a restart"),
+        pytest.param(None, [None, {}], "NodeUnreachable", id="the replica does not answer"),
+        pytest.param(None, [{"on_battery": True}, {}], "OnBattery", id="one scrape on battery"),
+        pytest.param(None, [{"term": term} for term in (4, 5, 6)], None, id="three elections"),
+        pytest.param(None, [{"term": term} for term in (4, 5, 6, 7)], "LeaderChangesOften", id="four elections"),
+    ],
+)
+def test_prometheus_reports_what_was_over_at_once_for_long_enough(happens, shown, alert, tmp_path: Path) -> None:
+    """Something `happens` between two scrapes, and the next ones see the changes of the status in `shown`, of which the last
+    stays. 40 s later, when Alertmanager has notified, the alert must still fire. In the end, none does."""
+    metrics = Metrics("n1", "c", process=False)
+    scrapes = []
+    for number in range(90):
+        metrics.fsync(0.001)
+        if number == 4 and happens:
+            happens(metrics)
+        change = {} if number < 4 else shown[min(number - 4, len(shown) - 1)]
+        metrics.update({} if change is None else {**CALM, **change})
+        lines = [line.rsplit(" ", 1) for line in metrics.render().decode().splitlines() if not line.startswith("#")]
+        scrapes.append({"up": "1", **dict(lines)})
+    series = []
+    for name in scrapes[0]:
+        metric, _, labels = name.rstrip("}").partition("{")
+        values = " ".join(scrape.get(name, "stale") for scrape in scrapes)
+        series.append({"series": f'{metric}{{job="{monitoring.JOB}",instance="n1",{labels}}}', "values": values})
+    firing = 'count by (alertname) (ALERTS{alertstate="firing"})'
+    checks = [
+        {"expr": firing, "eval_time": at, "exp_samples": [{"labels": f'{{alertname="{name}"}}', "value": 1}] if name else []}
+        for at, name in (("15s", None), ("60s", alert), ("440s", None))
+    ]
+    promtool_passes([{"interval": "5s", "input_series": series, "promql_expr_test": checks}], tmp_path)

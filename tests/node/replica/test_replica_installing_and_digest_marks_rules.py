@@ -1,0 +1,151 @@
+"""Tests of how a replica fetches and installs snapshots, and of what it does while its state is wrong."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from replica_bench import MEMBERS, Bench
+
+from consensus.core import EntryKind
+from node.effects import Effects
+from node.protocol import Chunk, ChunkRequest, DigestReport, StateOffer, StateWanted
+from node.state.blocks import open_group
+from node.storage.snapshot import Manifest, make_manifest, snapshot_indexes
+from node.storage.transfer import PATIENCE
+
+
+def hear(bench: Bench, sender: str, *messages: Any) -> Effects:
+    for message in messages:
+        bench.replica.receive_peer(sender, message, bench.now)
+    return bench.turn()
+
+
+def mark(bench: Bench) -> DigestReport:
+    """Commit a digest mark. Returns the replica's report."""
+    return bench.commit(kind=EntryKind.DIGEST).peers[0][1]
+
+
+def other(report: DigestReport) -> DigestReport:
+    return DigestReport(report.index, bytes(32), report.chain)
+
+
+def diverge(bench: Bench, report: DigestReport) -> str:
+    """Let the majority contradict the report. Returns the peer that the replica then asks for a snapshot."""
+    hear(bench, "n2", other(report))
+    ((source, wanted),) = hear(bench, "n3", other(report)).peers
+    assert type(wanted) is StateWanted
+    return source
+
+
+def snapshot_of(marks: int) -> tuple[Manifest, list[Chunk]]:
+    """Returns a peer's snapshot of a log that consists of digest marks, and its pieces."""
+    peer = Bench()
+    for _ in range(marks):
+        mark(peer)
+    chunks = peer.state.snapshot()
+    manifest = make_manifest(peer.identity, marks, 1, peer.state.chain, MEMBERS, chunks)
+    pieces = [manifest.encode(), *chunks]
+    return manifest, [Chunk(marks, number, len(pieces), piece) for number, piece in enumerate(pieces)]
+
+
+def offer_of(manifest: Manifest) -> StateOffer:
+    meta = manifest.meta
+    return StateOffer(meta.index, meta.term, meta.chain, [*meta.members], meta.root, meta.size)
+
+
+def leader_offers(bench: Bench, manifest: Manifest) -> None:
+    bench.core_says(lambda out: setattr(out, "install", ("n2", manifest.meta)))
+
+
+def begin_snapshot(bench: Bench) -> None:
+    bench.replica.set_battery(True)
+    bench.replica.set_battery(False)
+    bench.turn()
+
+
+def finish_jobs(bench: Bench) -> list[str]:
+    """Finish all disk jobs. Returns the names of the events that result."""
+    names = []
+    while bench.jobs:
+        names += [name for name, _ in bench.finish(bench.jobs[0]).events]
+    return names
+
+
+@pytest.mark.parametrize(("committed", "told"), [(1, "installed"), (2, "taken")])
+def test_a_fetched_snapshot_replaces_the_state_unless_the_log_reaches_it_while_it_is_written(committed: int, told: str) -> None:
+    bench, (manifest, pieces) = Bench(), snapshot_of(2)
+    leader_offers(bench, manifest)
+    hear(bench, "n2", *pieces)
+    for _ in range(committed):
+        mark(bench)
+    assert ("installed" in finish_jobs(bench)) is (told == "installed")
+    assert (told, 2) in bench.core.heard
+    assert bench.state.applied_index == 2
+
+
+def test_a_lost_piece_is_requested_again_without_a_search_for_disk_space() -> None:
+    bench, (manifest, _) = Bench(), snapshot_of(1)
+    leader_offers(bench, manifest)
+    bench.now += PATIENCE
+    effects = bench.turn()
+    assert (effects.bulk, effects.jobs) == ([("n2", ChunkRequest(1, 0))], [])
+    assert bench.replica.deadline == bench.now + 2 * PATIENCE
+
+
+def test_a_stray_piece_starts_no_repair_of_a_correct_state() -> None:
+    bench = Bench()
+    bench.follow("n2")
+    deadline = bench.replica.deadline
+    assert hear(bench, "n2", Chunk(1, 0, 0, b"")).peers == []
+    assert bench.replica.deadline == deadline
+
+
+def test_a_diverged_replica_asks_again_at_once_if_the_peers_snapshot_is_gone_but_not_while_pieces_arrive() -> None:
+    bench, (manifest, pieces) = Bench(), snapshot_of(1)
+    source = diverge(bench, mark(bench))
+    hear(bench, source, offer_of(manifest))
+    for _ in range(2):  # a piece that was requested twice arrives twice
+        assert hear(bench, source, pieces[0]).peers == []
+    assert [message for _, message in hear(bench, source, Chunk(1, 1, 0, b"")).peers] == [StateWanted(1)]
+
+
+def test_entries_that_wait_for_a_repair_cause_no_turns() -> None:
+    bench = Bench()
+    diverge(bench, mark(bench))
+    entry = bench.entry(open_group("elsewhere", 1))
+    bench.core_says(lambda out: out.committed.append(entry))
+    assert not bench.record(1).again
+    assert bench.replica.idle_until(bench.now) > bench.now
+
+
+def test_a_diverged_replica_still_logs_that_another_one_differed_at_an_earlier_mark() -> None:
+    bench = Bench()
+    earlier = mark(bench)
+    diverge(bench, mark(bench))
+    hear(bench, "n2", earlier)
+    assert hear(bench, "n3", other(earlier)).events == [("diverged", {"node": "n3", "index": 1, "forked": False})]
+
+
+def test_the_own_snapshot_of_a_diverged_replica_repairs_nothing_and_removes_no_earlier_one() -> None:
+    bench = Bench()
+    mark(bench)
+    begin_snapshot(bench)
+    bench.finish_all()
+    report = mark(bench)
+    begin_snapshot(bench)
+    diverge(bench, report)
+    assert finish_jobs(bench) == ["snapshot"]
+    assert bench.replica.quarantined
+    assert snapshot_indexes(bench.disk.names()) == [1, 2]
+
+
+def test_a_snapshot_that_repairs_the_state_removes_the_earlier_one_and_does_not_move_the_cores_log() -> None:
+    bench, (manifest, pieces) = Bench(), snapshot_of(2)
+    mark(bench)
+    begin_snapshot(bench)
+    bench.finish_all()
+    hear(bench, diverge(bench, mark(bench)), offer_of(manifest), *pieces)
+    assert "installed" in finish_jobs(bench)
+    assert snapshot_indexes(bench.disk.names()) == [2]
+    assert [heard for heard in bench.core.heard if heard[0] in ("taken", "installed")] == [("taken", 1), ("taken", 2)]

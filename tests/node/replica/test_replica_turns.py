@@ -1,0 +1,124 @@
+"""Tests of `Replica.idle_until` and `Replica.deadline`, which decide when a turn has work to do."""
+
+from __future__ import annotations
+
+import pytest
+from replica_bench import Bench
+
+from consensus.core import ENTRY_HEADER_SIZE, NEVER, EntryKind, Out, encode_entry
+from node.kv import get, put
+from node.protocol import Consistency, OpenSession, Query, StateWanted, StatusRequest
+from node.replica.digest_marks import LONGEST, PART, PORTION_PAUSE
+from node.replica.replica import Settings
+from node.replica.unapplied import LONG_ENTRY
+from node.state.blocks import PLACES, commands_group, open_group
+
+
+def test_the_deadline_is_the_earliest_of_all_parts_of_the_replica() -> None:
+    """This includes parts that are added to the replica later and have a `deadline`."""
+    bench = Bench()
+    bench.lead()
+    bench.finish_all()
+    replica, due = bench.replica, bench.now + 5
+    parts = {name: part for name, part in vars(replica).items() if type(getattr(part, "deadline", None)) is int}
+    del parts["core"]  # its deadline is that of the `CoreDriver`
+    assert len(parts) == 5
+    replica._idle.deadline = replica._idle.due = NEVER
+    assert replica.deadline == NEVER
+    for name, part in parts.items():
+        part.deadline = due
+        assert (replica.deadline, replica.idle_until(due - 1), replica.idle_until(due)) == (due, due, 0), name
+        part.deadline = NEVER
+
+
+def test_a_turn_does_no_work_that_idle_until_does_not_report(monkeypatch: pytest.MonkeyPatch) -> None:
+    """So if a new kind of work is missing in `idle_until`, it is never done, and the tests of it fail."""
+    bench = Bench()
+    bench.replica.receive_client("client", OpenSession(1), bench.now)
+    bench.replica.receive_client("client", StatusRequest(2), bench.now)
+    with monkeypatch.context() as patch:
+        patch.setattr(type(bench.replica), "idle_until", lambda self, now: NEVER)
+        assert not bench.turn().clients
+        assert not bench.core.proposed
+    assert bench.turn().clients
+    assert bench.core.proposed
+
+
+def test_no_turn_is_due_while_a_later_entry_waits_for_a_query_and_the_query_for_the_busy_model() -> None:
+    bench = Bench(Settings(barrier=NEVER, digest=NEVER, model=1_000))
+    bench.commit(open_group("elsewhere", 1))
+    for request in (1, 2):
+        bench.replica.receive_client("client", Query(request, Consistency.ANY, 0, 100_000, get(b"a"), entry=2), bench.now)
+    bench.turn()
+    entries = [bench.entry(open_group("elsewhere", nonce)) for nonce in (2, 3)]
+    effects = bench.core_says(lambda out: out.committed.extend(entries))
+    assert [(answer.request, answer.index) for _, answer in effects.clients] == [(1, 2)]
+    assert not effects.again
+    assert bench.replica.idle_until(bench.now) == bench.now + 1_000
+    bench.now += 1_000
+    effects = bench.turn()
+    assert [(answer.request, answer.index) for _, answer in effects.clients] == [(2, 2)]
+    assert effects.again
+    bench.turn()
+    assert bench.state.applied_index == 3
+
+
+@pytest.mark.parametrize(("keys", "intervals"), [(1, 1), (2_000, 3), (9_000, LONGEST)])
+def test_a_large_state_is_hashed_over_several_turns_and_compared_less_often(keys: int, intervals: int) -> None:
+    interval = 2_000 * PART // 3
+    bench = Bench(Settings(barrier=NEVER, digest=interval, digest_parts=1_000))
+    bench.commit(open_group("elsewhere", 1))
+    bench.commit(commands_group(PLACES, 0, list(range(1, keys + 1)), [put(b"%d" % key, b"") for key in range(keys)]))
+    effects = bench.commit(kind=EntryKind.DIGEST)
+    turns = 1
+    while not effects.peers:
+        assert not effects.again
+        if turns > 1:
+            assert not bench.turn().peers
+            assert bench.replica.idle_until(bench.now) == bench.now + 1_000 * PORTION_PAUSE, "others get the processor meanwhile"
+        bench.now = max(bench.now, bench.replica.deadline)
+        effects = bench.turn()
+        turns += 1
+    assert turns == -(-keys // 1_000)
+    assert not effects.again
+    assert bench.replica._marks.deadline == bench.now + intervals * interval
+    bench.replica.receive_peer("n2", StateWanted(0), bench.now)
+    assert bench.replica._marks.deadline == bench.now + interval, "n2 waits for the next comparison"
+
+
+def test_the_portions_of_a_long_digest_grow_and_no_further_mark_is_proposed_meanwhile() -> None:
+    bench = Bench(Settings(barrier=NEVER, digest=1, digest_parts=1))
+    bench.commit(open_group("elsewhere", 1))
+    bench.commit(commands_group(PLACES, 0, list(range(1, 1_001)), [put(b"%d" % key, b"") for key in range(1_000)]))
+    bench.commit(kind=EntryKind.DIGEST)
+    turns = 0
+    while bench.state.digest_unfinished:
+        assert not bench.replica._may_mark()
+        bench.now += PORTION_PAUSE
+        bench.turn()
+        turns += 1
+    assert 100 < turns < 300
+
+
+@pytest.mark.parametrize(
+    ("size", "output", "waits"),
+    [(LONG_ENTRY, "now", True), (LONG_ENTRY, "records", True), (LONG_ENTRY, "", False), (LONG_ENTRY - 1, "now", False)],
+)
+def test_each_long_entry_waits_for_one_turn_if_there_is_something_to_send_or_write(size: int, output: str, waits: bool) -> None:
+    bench = Bench()
+
+    def turn(*committed: bytes) -> bool:
+        def fill(out: Out) -> None:
+            out.committed += committed
+            out.now += [("n2", "a message")] * (output == "now")
+            out.records += [(2, b"a record")] * (output == "records")
+
+        bench.core.then(fill)
+        bench.replica.receive_peer("n2", object(), bench.now)
+        return bench.turn().again
+
+    for index in (1, 2):
+        assert turn(encode_entry(index, 1, EntryKind.NOOP, bytes(size - ENTRY_HEADER_SIZE))) is waits
+        assert bench.state.applied_index == index - waits
+        turn()
+        assert bench.state.applied_index == index

@@ -1,0 +1,137 @@
+"""Tests of the limits of the session table: which session is forgotten, and how much memory an owner gets. A command is
+*settled* when its client has the outcome and will not repeat it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from session_table import Tally, apply, chain
+
+from node.hash_tree import MOST_CHANGED
+from node.limits import Limits
+from node.protocol import Code, Outcome, Refused, SessionOpened
+from node.state.blocks import commands_group
+from node.state.sessions import ROW, SLICE, Sessions
+
+_use = st.one_of(
+    st.tuples(st.just("open"), st.sampled_from([b"", b"a" * 32, b"b" * 32])),
+    st.tuples(st.just("use"), st.integers(0, 9)),
+    st.tuples(st.just("expire"), st.integers(0, 9)),
+    st.tuples(st.just("reload")),
+)
+
+
+@settings(max_examples=200, deadline=None)
+@given(st.integers(1, 5), st.lists(_use, max_size=120))
+def test_a_full_table_always_forgets_the_least_recently_used_session(most: int, steps: list) -> None:
+    table, tally = Sessions(Limits(sessions=most)), Tally()
+    model: dict[int, tuple[int, bytes]] = {}
+    for index, step in enumerate(steps, 1):
+        names = list(model)
+        if step[0] == "open":
+            key = step[1]
+            if len(model) == most:
+                del model[min(model, key=lambda name: (model[name][0], name))]
+            opened = table.open_signed(index, 0, chain(index), key, index) if key else table.open(index, 0, chain(index), index)
+            assert isinstance(opened, SessionOpened)
+            model[opened.session] = (index, key)
+        elif step[0] == "use" and names:
+            name = names[step[1] % len(names)]
+            group = commands_group(name, 0, [index], [b"x"])
+            table.apply(group, index, 0, chain(index), tally, model[name][1] or "")
+            model[name] = (index, model[name][1])
+        elif step[0] == "expire" and names:
+            name = names[step[1] % len(names)]
+            table.expire(name, model.pop(name)[0])
+        elif step[0] == "reload":
+            data, table = table.dump(), Sessions(Limits(sessions=most))
+            table.load(data)
+        assert table.last_used() == {name: used for name, (used, _) in model.items()}
+        # `model` contains the sessions in the order in which they were opened.
+        newest = {key: name for name, (_, key) in model.items() if key}
+        for key in (b"a" * 32, b"b" * 32):
+            known = table.recall_opening(key, 1 << 40)
+            assert known is None
+            assert table._newest.get(key) == newest.get(key)
+        assert len(table._idle) <= 2 * len(table) + 65 + index
+
+
+def test_commands_of_another_client_are_refused_and_use_up_no_numbers_of_the_session() -> None:
+    table, tally = Sessions(Limits()), Tally()
+    name = table.open(1, 0, chain(1), 5, "client/ann").session
+    guessed = commands_group(name, 9, [10], [b"guessed"], "client/eve")
+    (refused,) = table.apply(guessed, 2, 0, chain(2), tally, "client/eve")
+    assert isinstance(refused, Refused)
+    assert refused.code == Code.UNKNOWN_SESSION
+    (outcome,) = table.apply(commands_group(name, 0, [1], [b"ann's"]), 3, 0, chain(3), tally, "client/ann")
+    assert isinstance(outcome, Outcome)
+    assert tally.taken == [b"ann's"]
+
+
+def test_an_owner_with_its_share_of_the_table_loses_its_own_longest_idle_session() -> None:
+    table = Sessions(Limits(sessions=8))
+    anns = [table.open(index, 0, chain(index), 0, "client/ann").session for index in (1, 2)]
+    eves = [table.open(index, 0, chain(index), 0, "client/eve").session for index in range(3, 20)]
+    assert list(table.last_used()) == [*anns, *eves[-2:]]
+
+
+def test_an_owner_that_opens_sessions_without_end_uses_no_more_memory_than_its_share() -> None:
+    table = Sessions(Limits(sessions=8))
+    for index in range(1, MOST_CHANGED + 1000):
+        table.open(index, 0, chain(index), 0, "client/eve")
+    assert len(table) == 2
+    assert len(table._idle) <= 2 * len(table) + 65
+    assert len(table._tree.changed) <= MOST_CHANGED
+
+
+def test_commands_whose_results_do_not_fit_into_memory_are_refused_until_earlier_ones_are_settled() -> None:
+    limits = Limits(sessions=4, results=400_000)
+    table, taken = Sessions(limits), list[bytes]()
+
+    def long_results(commands: Sequence[bytes]) -> list[bytes]:
+        taken.extend(commands)
+        return [bytes(1_000)] * len(commands)
+
+    name = table.open(1, 0, chain(1), 5).session
+    seqs = list(range(1, 2_001))
+    group = commands_group(name, 0, seqs, [b"%d" % seq for seq in seqs])
+    outcome, refused = table.apply(group, 2, 0, chain(2), long_results)
+    assert isinstance(outcome, Outcome)
+    assert isinstance(refused, Refused)
+    assert refused.code == Code.FULL
+    assert outcome.seqs + refused.seqs == seqs
+    assert len(taken) == len(outcome.seqs)
+    assert table.remembered_bytes() <= limits.results + SLICE * (ROW + 1_000)
+    rest = commands_group(name, outcome.seqs[-1], refused.seqs[:5], [b"again"] * 5)
+    (outcome,) = table.apply(rest, 3, 0, chain(3), long_results)
+    assert isinstance(outcome, Outcome)
+    assert outcome.seqs == refused.seqs[:5]
+    (late,) = table.apply(group, 4, 0, chain(4), long_results)[-1:]
+    assert isinstance(late, Refused), "settled commands are not applied again"
+
+
+def test_a_session_without_memory_still_applies_the_lowest_unsettled_command() -> None:
+    table, tally = Sessions(Limits(sessions=4, results=40 * ROW)), Tally()
+    name = table.open(1, 0, chain(1), 5).session
+    apply(table, tally, 2, name, range(2, 40))
+    (refused,) = apply(table, tally, 3, name, [50])
+    assert isinstance(refused, Refused)
+    done, refused = apply(table, tally, 4, name, [1, 50])
+    assert isinstance(done, Outcome)
+    assert (done.seqs, refused.seqs) == ([1], [50])
+    (done,) = apply(table, tally, 5, name, [50], low=39)
+    assert isinstance(done, Outcome)
+
+
+def test_a_new_session_works_although_others_use_up_the_memory_for_results() -> None:
+    table, tally = Sessions(Limits(sessions=8, results=8 * 3 * ROW)), Tally()
+    greedy = [table.open(1, place, chain(1), 5).session for place in range(7)]
+    for index in range(2, 30):
+        for name in greedy:
+            apply(table, tally, index, name, [index])
+    modest = table.open(40, 0, chain(1), 5).session
+    for index in range(1, 9):
+        (outcome,) = apply(table, tally, 40 + index, modest, [index], low=index - 1)
+        assert isinstance(outcome, Outcome)

@@ -1,0 +1,246 @@
+"""Tests of fetching a snapshot from another replica, piece by piece."""
+
+from __future__ import annotations
+
+import pytest
+
+from consensus.core import NEVER, SnapshotMeta
+from node.disk import Remove
+from node.protocol import Chunk, ChunkRequest
+from node.storage.segment import Identity
+from node.storage.snapshot import SnapshotCorrupt, make_manifest, snapshot_name, write_ops
+from node.storage.transfer import PATIENCE, PIECE_TIME, SERVED_EVERY, STALLED, Transfer
+from sim.virtual.disk.memory_disk import MemoryDisk
+
+ME = Identity("c", "me")
+CHUNKS = [b"first" * 100, b"second" * 200, b""]
+
+
+def source(index: int = 9, chunks: list[bytes] = CHUNKS) -> tuple[Transfer, SnapshotMeta, MemoryDisk]:
+    """Returns the `Transfer` of a node that has a snapshot, a description of the snapshot, and the node's disk."""
+    disk = MemoryDisk()
+    manifest = make_manifest(Identity("c", "you"), index, 3, bytes(32), ["me", "you"], chunks)
+    disk.perform(write_ops(manifest, chunks))
+    return Transfer(disk, ME), manifest.meta, disk
+
+
+def served(far: Transfer, request: ChunkRequest) -> Chunk:
+    piece = far.serve("me", request, 0)
+    assert piece is not None
+    return piece
+
+
+def receiver() -> Transfer:
+    return Transfer(MemoryDisk(), ME)
+
+
+def test_a_snapshot_is_requested_piece_by_piece_until_it_is_complete() -> None:
+    far, meta, _ = source()
+    here = receiver()
+    asked = here.fetch("you", meta, 0)
+    pieces = []
+    while asked:
+        ((dest, request),) = asked
+        assert dest == "you"
+        pieces.append(request.piece)
+        asked = here.receive("you", served(far, request), 1)
+    assert pieces == [0, 1, 2, 3]
+    whole = here.complete()
+    assert whole is not None
+    assert whole.chunks == CHUNKS
+    assert here.deadline == NEVER
+    here.stop()
+    assert here.complete() is None
+
+
+def test_a_repeated_offer_of_the_leader_causes_no_further_request() -> None:
+    far, meta, _ = source()
+    here = receiver()
+    first = here.fetch("you", meta, 0)
+    assert here.fetch("you", meta, 1) == []
+    here.receive("you", served(far, first[0][1]), 2)
+    assert here.fetch("you", meta, 3) == []
+    assert here.assembly is not None
+    assert here.assembly.wanted == 1
+
+
+def test_a_piece_that_does_not_come_is_asked_for_again_after_a_while() -> None:
+    _, meta, _ = source()
+    here = receiver()
+    first = here.fetch("you", meta, 0)
+    assert here.deadline == PATIENCE
+    assert here.timeout(PATIENCE - 1) == []
+    assert here.timeout(PATIENCE) == first
+    assert here.deadline == 3 * PATIENCE, "the link may be slow, so the next wait is twice as long"
+
+
+def test_the_wait_for_a_piece_adapts_to_the_speed_of_the_link() -> None:
+    far, meta, _ = source()
+    here = receiver()
+    here.fetch("you", meta, 0)
+    here.timeout(PATIENCE)
+    now = 5 * PATIENCE
+    here.receive("you", served(far, ChunkRequest(9, 0)), now)
+    assert here.deadline == now + 2 * 5 * PATIENCE
+    here.receive("you", served(far, ChunkRequest(9, 1)), now + 1)
+    assert here.deadline == now + 1 + PATIENCE
+
+
+@pytest.mark.parametrize("returns", ["you", "another"])
+def test_after_an_outage_the_next_offer_is_answered_at_once_and_the_waits_are_short_again(returns: str) -> None:
+    far, meta, _ = source()
+    here = receiver()
+    here.fetch("you", meta, 0)
+    here.receive("you", served(far, ChunkRequest(9, 0)), 1)
+    now = 1
+    while now < 60 * PATIENCE:
+        now = here.deadline
+        here.timeout(now)
+    now += PATIENCE // 2
+    assert here.fetch(returns, meta, now) == [(returns, ChunkRequest(9, 1))]
+    assert here.deadline == now + PATIENCE
+    here.receive(returns, served(far, ChunkRequest(9, 1)), now + 5)
+    assert here.deadline == now + 5 + PATIENCE, "the outage does not count as a slow link"
+
+
+def test_repeated_late_and_foreign_pieces_change_nothing() -> None:
+    far, meta, _ = source()
+    here = receiver()
+    here.fetch("you", meta, 0)
+    manifest = served(far, ChunkRequest(9, 0))
+    assert here.receive("stranger", manifest, 1) == []
+    assert here.receive("you", Chunk(8, 0, 4, manifest.data), 1) == []
+    assert here.receive("you", served(far, ChunkRequest(9, 2)), 1) == []
+    assert here.receive("you", manifest, 1) == [("you", ChunkRequest(9, 1))]
+    assert here.receive("you", manifest, 1) == []
+
+
+def test_a_piece_that_does_not_match_its_hash_ends_the_transfer() -> None:
+    far, meta, _ = source()
+    here = receiver()
+    here.fetch("you", meta, 0)
+    here.receive("you", served(far, ChunkRequest(9, 0)), 1)
+    good = served(far, ChunkRequest(9, 1))
+    forged = Chunk(9, 1, 4, good.data[:-1] + b"!")
+    with pytest.raises(SnapshotCorrupt, match="does not match its hash"):
+        here.receive("you", forged, 2)
+    assert here.assembly is None
+    assert here.fetch("you", meta, 3) == [("you", ChunkRequest(9, 0))], "the next offer starts another transfer"
+
+
+def test_the_transfer_ends_if_the_peer_no_longer_has_the_snapshot() -> None:
+    far, meta, disk = source()
+    here = receiver()
+    (request,) = here.fetch("you", meta, 0)
+    disk.perform([Remove(snapshot_name(9))])
+    gone = served(far, request[1])
+    assert (gone.pieces, gone.data) == (0, b"")
+    assert here.receive("you", gone, 1) == []
+    assert (here.assembly, here.deadline) == (None, NEVER)
+
+
+def test_the_offer_of_a_newer_snapshot_replaces_the_transfer_and_that_of_an_older_one_does_not() -> None:
+    _, old, _ = source(9)
+    _, new, _ = source(12)
+    here = receiver()
+    here.fetch("you", old, 0)
+    assert here.fetch("you", new, 1) == [("you", ChunkRequest(12, 0))]
+    assert here.fetch("you", old, 2) == []
+    assert here.assembly is not None
+    assert here.assembly.meta == new
+
+
+def test_when_another_leader_offers_the_snapshot_the_missing_pieces_are_requested_from_it() -> None:
+    far, meta, _ = source()
+    here = receiver()
+    here.fetch("you", meta, 0)
+    here.receive("you", served(far, ChunkRequest(9, 0)), 1)
+    assert here.fetch("other", meta, 2) == [("other", ChunkRequest(9, 1))]
+    late = served(far, ChunkRequest(9, 1))
+    assert here.receive("you", late, 3) == [], "only the peer that was asked last may send pieces"
+    assert here.receive("other", late, 3) == [("other", ChunkRequest(9, 2))]
+
+
+def test_pieces_of_a_damaged_file_are_not_sent() -> None:
+    far, _, disk = source()
+    name = snapshot_name(9)
+    data = disk.read(name)
+    disk._files[name].data[-3] ^= 1
+    assert disk.read(name) != data
+    pieces = [served(far, ChunkRequest(9, piece)).pieces for piece in range(4)]
+    assert 0 in pieces
+    assert served(far, ChunkRequest(9, 99)).pieces == 0
+    assert served(far, ChunkRequest(8, 0)).pieces == 0
+
+
+def test_if_peers_may_be_byzantine_each_of_them_gets_a_limited_number_of_bytes_in_an_interval() -> None:
+    _, _, disk = source(chunks=[bytes(1 << 20)])
+    far = Transfer(disk, ME, distrust=True)
+    request = ChunkRequest(9, 1)
+    given = [far.serve("greedy", request, 5) is not None for _ in range(40)]
+    assert 8 <= sum(given) <= 9
+    assert given == sorted(given, reverse=True)
+    assert far.serve("modest", request, 5) is not None
+    assert far.serve("greedy", request, 4 + SERVED_EVERY) is None
+    assert far.serve("greedy", request, 5 + SERVED_EVERY) is not None
+
+
+def test_requests_for_snapshots_that_do_not_exist_count_towards_that_limit() -> None:
+    far = Transfer(MemoryDisk(), ME, distrust=True)
+    answers = [far.serve("greedy", ChunkRequest(7, 0), 5) for _ in range(10_000)]
+    assert answers[0] is not None
+    assert answers[-1] is None
+
+
+def test_if_peers_may_be_byzantine_a_newer_snapshot_replaces_only_a_transfer_that_has_stalled() -> None:
+    """In a BFT cluster under load, checkpoints are certified faster than a large state can be fetched."""
+    far, meta, _ = source()
+    here = Transfer(MemoryDisk(), ME, distrust=True)
+    asked = here.fetch("you", meta, 0)
+    for number in range(1, 5):
+        now = number * PIECE_TIME + STALLED - PIECE_TIME - 1
+        assert here.fetch("you", source(9 + number)[1], now) == []
+        asked = here.receive("you", served(far, asked[0][1]), now)
+    assert here.complete() is not None
+    here.stop()
+    (_, request), *_ = here.fetch("you", meta, 0)
+    here.receive("you", served(far, request), 1)  # one piece extends the time only a little
+    newer = source(20)[1]
+    here.fetch("you", newer, STALLED + PIECE_TIME)
+    assert here.assembly is not None
+    assert here.assembly.meta == newer
+
+
+def test_over_a_slow_link_one_snapshot_is_complete_in_the_end_although_a_newer_one_is_offered_every_second() -> None:
+    chunks = [b"piece"] * 20
+    here = Transfer(MemoryDisk(), ME, distrust=True)
+    asked: list[tuple[str, ChunkRequest]] = []
+    for second in range(1, 60):
+        now = second * 1_000_000
+        asked = here.fetch("you", source(second, chunks)[1], now) or asked
+        ((_, request),) = asked
+        asked = here.receive("you", served(source(request.index, chunks)[0], request), now)
+        if not asked:
+            break
+    assert here.complete() is not None
+
+
+def test_if_peers_may_be_byzantine_pieces_are_accepted_from_every_peer_that_was_asked() -> None:
+    """The core regularly names another peer to fetch from. On a link on which a piece takes longer than that, the transfer would
+    otherwise never finish."""
+    far, meta, _ = source()
+    here = Transfer(MemoryDisk(), ME, distrust=True)
+    peers = ["you", "he", "she"]
+    under_way: list[tuple[str, ChunkRequest]] = []
+    for turn in range(30):
+        # Each reply arrives after the next peer has already been asked.
+        under_way += here.fetch(peers[turn % 3], meta, turn)
+        if turn and under_way:
+            peer, request = under_way.pop(0)
+            under_way += here.receive(peer, served(far, request), turn)
+        if here.complete() is not None:
+            break
+    assert here.complete() is not None
+    stranger = Transfer(MemoryDisk(), ME, distrust=True)
+    stranger.fetch("you", meta, 0)
+    assert stranger.receive("nobody asked", served(far, ChunkRequest(9, 0)), 1) == []

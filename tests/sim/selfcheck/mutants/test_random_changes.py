@@ -1,0 +1,286 @@
+"""Tests of random mutants (copies of the source with one randomly chosen condition changed): a draw can be repeated, harmful
+changes are caught, harmless ones are told apart, and a mutant that hangs ends soon."""
+
+from __future__ import annotations
+
+import ast
+import json
+from collections import defaultdict
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+
+from sim.cli.partition.mutants import mutants
+from sim.installation import ROOT
+from sim.selfcheck.mutants import conditions, equivalent, random_changes
+from sim.selfcheck.mutants.catalogue import ANY, PROTOCOLS, MutantError, mutate, pick, random_change, show
+from sim.selfcheck.mutants.conditions import Change, in_source
+from sim.selfcheck.mutants.random_changes import Control, Draw, Fate, Results
+from sim.selfcheck.mutants.seeds import run_order
+from sim.selfcheck.mutants.tests import failing_test
+
+pytestmark = pytest.mark.process
+
+SOURCE = """
+from __future__ import annotations
+
+LATE = 3 if __debug__ else 4
+
+class Node:
+    def vote(self, term: int) -> bool:
+        if term < self.term or not self.ready:
+            return False
+        if term > self.term:
+            sometimes("a later term")
+        return self.log_is_current()
+"""
+
+
+def named(function: str, before: str, after: str) -> str:
+    """Returns the name of the random mutant with this change."""
+    drawn = conditions.draw(ROOT, "raft", 0)
+    (number,) = [
+        number
+        for number, change in enumerate(drawn, 1)
+        if (change.function, change.before, change.after) == (function, before, after)
+    ]
+    return f"random:raft:0:{number}"
+
+
+# ------------------------------------------------------------------------------------------------- which changes exist
+
+
+def test_conditions_are_negated_removed_or_shifted_and_only_in_functions() -> None:
+    found = [(change.before, change.after, change.only_if) for change in in_source(SOURCE, "node.py")]
+    whole = "term < self.term or not self.ready"
+    assert found == [
+        (whole, f"not ({whole})", None),
+        (whole, "True", False),
+        (whole, "False", True),
+        ("term < self.term", "not (term < self.term)", None),
+        ("term < self.term", "False", True),
+        ("not self.ready", "not (not self.ready)", None),
+        ("not self.ready", "False", True),
+        ("term < self.term", "term <= self.term", None),
+        ("False", "not (False)", None),
+        ("self.log_is_current()", "not (self.log_is_current())", None),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("condition", "only_if"),
+    [
+        ("len(self.log) > 3", False),
+        ("self.take_room(3)", None),
+        ("(room := self.room)", None),
+        ("any(map(self.tick, peers))", None),
+    ],
+)
+def test_a_condition_whose_evaluation_may_do_more_matters_whatever_its_value_is(condition: str, only_if: bool | None) -> None:
+    source = f"def add(self):\n    if {condition}:\n        return 1\n"
+    (removed,) = [change for change in in_source(source, "node.py") if change.after == "True"]
+    assert removed.only_if is only_if
+
+
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+def test_a_random_mutant_changes_one_place_and_compiles(protocol: str) -> None:
+    for number in range(1, 31):
+        (mutant,) = pick([f"random:{protocol}:5:{number}"], protocol)
+        assert mutant.purpose == ANY
+        ((file, text),) = mutate([mutant]).items()
+        assert ast.dump(ast.parse(text)) != ast.dump(ast.parse((ROOT / file).read_text()))
+        assert show(mutant).count("\n@@") == 1
+
+
+def test_a_draw_repeats_exactly_and_does_not_depend_on_line_numbers(tmp_path: Path) -> None:
+    def names(draw: int) -> list[tuple[str, str]]:
+        conditions.draw.cache_clear()
+        return [(change.before, change.after) for change in conditions.draw(tmp_path, "raft", draw)]
+
+    (tmp_path / "node").mkdir()
+    (tmp_path / "node" / "vote.py").write_text(SOURCE)
+    first = names(1)
+    assert names(1) == first
+    assert names(2) != first
+    (tmp_path / "node" / "vote.py").write_text(SOURCE.replace("class Node", "# A comment.\n\nclass Node"))
+    assert names(1) == first
+    conditions.draw.cache_clear()
+
+
+def test_the_name_of_a_random_mutant_must_be_complete() -> None:
+    for name in ("random:7:1", "random:raft:7", "random:raft:x:1", "random:raft:7:0", "random:raft:7:999999"):
+        with pytest.raises(MutantError, match=r"random mutants are named random:PROTOCOL:DRAW:NUMBER|there are the numbers 1 to"):
+            pick([name])
+    with pytest.raises(MutantError, match="no mutant 'random:bft:1:1'"):
+        pick(["random:bft:1:1"], "raft")
+
+
+# ------------------------------------------------------------------------------------------------- runs
+
+
+def test_a_watched_condition_reports_its_values_and_the_run_stays_the_same() -> None:
+    names = [f"random:raft:0:{number}" for number in range(1, 21)]
+    plain, watched = (list(run_order("raft", [("", [1])], 60, watched=what)) for what in ([], names))
+    assert watched[0]["trace_hash"] == plain[0]["trace_hash"] != ""
+    assert plain[0]["values"] == []
+    changed = {(change.file, change.span) for change in map(random_change, names)}
+    reported = {(file, tuple(span)) for file, span, _ in watched[0]["values"]}
+    assert reported
+    assert reported <= changed
+
+
+@pytest.mark.slow
+def test_a_harmful_change_is_caught_and_the_result_says_how() -> None:
+    enough = "quorum.is_quorum(self._state.log.membership.quorums, granted)"
+    name = named("Election._has_quorum", enough, f"not ({enough})")
+    (mutant,) = pick([name])
+    control = Control()
+    for row in run_order("raft", [("", range(4))], 60, watched=[name]):
+        control.take(row)
+    fate = random_changes.run_mutant(mutant, Draw("raft", 0, 1, seeds=4, scope_s=0), control)
+    assert (fate.result, fate.by) == ("caught", "votes on disk")
+    assert fate.replay.endswith(f"--mutant {name}")
+    assert fate.cpu_s > 0
+
+
+def test_a_mutant_that_hangs_ends_after_its_processor_time() -> None:
+    name = named("written_bytes", "end > 0 and data.endswith(zeros, 0, end)", "True")
+    (row,) = run_order("raft", [("", range(9))], 60, mutants=[name], stop=1, purpose=ANY, patience=2)
+    assert (row["outcome"], row["text"]) == ("hangs", "more than 2.0 s of processor time")
+    assert row["cpu_s"] < 4
+
+
+# ------------------------------------------------------------------------------------------------- results
+
+CHANGE = Change("node/a.py", 3, "vote", "x", "False", (10, 11), only_if=True)
+
+
+def rows(values: dict[int, list[bool]]) -> Control:
+    control = Control()
+    for seed, had in values.items():
+        found = [["node/a.py", [10, 11], value] for value in had]
+        control.take({"focus": "", "seed": seed, "trace_hash": f"hash {seed}", "values": found, "cpu_s": 0.1, "outcome": "ok"})
+    return control
+
+
+def test_a_mutant_runs_only_the_seeds_in_which_its_change_can_have_an_effect() -> None:
+    control = rows({0: [], 1: [False], 2: [True], 3: [False, True]})
+    assert control.relevant(CHANGE) == ({"": [2, 3]}, 3)
+
+
+@pytest.mark.parametrize(
+    ("values", "outcome", "trace", "test", "result"),
+    [
+        ([], "ok", "", "", "never evaluated"),
+        ([False], "ok", "", "", "same behaviour"),
+        ([True], "ok", "hash 0", "", "same behaviour"),
+        ([True], "ok", "another", "", "survived"),
+        ([True], "ok", "another", None, "survived"),
+        ([True], "ok", "another", "tests/test_a.py::test_a", "only by a test"),
+        ([], "ok", "", "tests/test_a.py::test_a", "only by a test"),
+        ([True], "crash", "another", "", "caught"),
+        ([True], "liveness", "another", "", "caught"),
+    ],
+)
+def test_survivors_are_told_apart(
+    monkeypatch: pytest.MonkeyPatch, values: list[bool], outcome: str, trace: str, test: str | None, result: str
+) -> None:
+    def run(_protocol: str, runs: Any, _budget: float, **_order: Any) -> Iterator[dict[str, Any]]:
+        for seed in dict(runs)[""]:
+            yield {"focus": "", "seed": seed, "outcome": outcome, "oracle": "", "text": "", "trace_hash": trace, "cpu_s": 0.1}
+
+    monkeypatch.setattr(random_changes, "run_order", run)
+    monkeypatch.setattr(random_changes, "random_change", lambda _name: CHANGE)
+    monkeypatch.setattr(random_changes, "failing_test", lambda *_: test)
+    draw = Draw("raft", 1, 1, seeds=1, scope_s=0)
+    fate = random_changes.run_mutant(pick(["random:raft:1:1"])[0], draw, rows({0: values}))
+    assert fate.result == result
+    assert fate.truncated is (test is None)
+    assert Results(draw, rows({0: values}), [fate]).green is (result != "survived")
+
+
+def test_a_campaign_whose_control_took_too_long_is_not_green() -> None:
+    draw = Draw("raft", 1, 1, seeds=4)
+    slow = {"focus": "", "seed": 3, "outcome": "hangs"}
+    for ended, green in ((4, True), (3, True), (1, False), (0, False)):
+        control = rows({seed: [] for seed in range(ended)})
+        control.take(slow)
+        results = Results(draw, control)
+        assert (results.missing, results.green) == (4 - ended, green)
+        assert any(f"{4 - ended} runs took too long" in line for line in results.text()) is (ended < 4)
+
+
+def test_every_scope_is_searched_even_if_the_seeds_have_used_up_their_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    def run(_protocol: str, runs: Any, budget: float, **order: Any) -> Iterator[dict[str, Any]]:
+        """Each row takes a second."""
+        found = [(seed, "ok") for _, seeds in runs for seed in seeds]
+        found += [("elections", "ok"), ("figure-8", "violation")] if order.get("scopes") else []
+        for seed, outcome in found[: int(budget)]:
+            row = {"focus": "", "seed": seed, "outcome": outcome, "oracle": "", "text": ""}
+            yield {**row, "trace_hash": f"hash {seed}", "cpu_s": 1.0}
+
+    enough = "quorum.is_quorum(self._state.log.membership.quorums, granted)"
+    (mutant,) = pick([named("Election._has_quorum", enough, f"not ({enough})")])
+    monkeypatch.setattr(random_changes, "run_order", run)
+    monkeypatch.setattr(random_changes, "random_change", lambda _name: CHANGE)
+    monkeypatch.setattr(random_changes, "failing_test", lambda *_: "")
+    fate = random_changes.run_mutant(mutant, Draw("raft", 0, 1, budget=3), rows({0: [True], 1: [True], 2: [True]}))
+    assert fate.replay == f"ridethrough partition exhaust figure-8 --mutant {mutant.name}"
+
+
+@pytest.mark.slow
+def test_a_unit_test_that_fails_because_of_a_mutant_is_found() -> None:
+    tests = ["tests/consensus/test_quorum.py"]
+    enough = "votes >= majority(members)"
+    found = failing_test(named("has_majority", enough, f"not ({enough})"), 60, tests)
+    assert found is not None
+    assert found.startswith(f"{tests[0]}::test_")
+    assert failing_test("", 60, tests) == ""
+    assert failing_test("", 0.01, tests) is None
+
+
+@pytest.mark.slow
+def test_the_command_lists_each_mutant_with_its_change(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(random_changes, "failing_test", lambda *_: "")
+    done = CliRunner().invoke(
+        mutants, ["--random", "2", "--draw", "3", "--seeds", "1", "--exhaust", "0", "--jobs", "1", "--json"]
+    )
+    found = json.loads(done.stdout)
+    assert [row["name"] for row in found["mutants"]] == ["random:raft:3:1", "random:raft:3:2"]
+    assert all(row["change"].startswith("--- a/") for row in found["mutants"])
+    assert sum(found["counts"].values()) == 2
+    assert done.exit_code == (1 if found["counts"]["survived"] else 0)
+
+
+def test_random_mutants_cannot_be_combined_with_named_ones() -> None:
+    done = CliRunner().invoke(mutants, ["--random", "2", "--only", "votes-twice"])
+    assert done.exit_code == 2
+    assert "to run a random mutant again, use --only with its name and without --random" in done.output
+
+
+# ------------------------------------------------------------------------------------------------- equivalent changes
+
+
+def test_every_equivalent_change_is_still_possible() -> None:
+    possible = defaultdict(list)
+    for protocol in PROTOCOLS:
+        for change in conditions.changes(ROOT, protocol):
+            possible[change.file].append(change)
+    for item in equivalent.load():
+        covered = {" ".join(change.after.split()) for change in possible[item.file] if item.covers(change)}
+        assert covered == set(item.after), f"{item.file}: {item.before}"
+
+
+def test_the_documentation_has_the_list_of_equivalent_changes() -> None:
+    page = equivalent.PAGE.read_text()
+    assert page == equivalent.page(), "write it with: python -m sim.selfcheck.mutants.equivalent"
+
+
+def test_an_equivalent_change_is_reported_with_its_argument(monkeypatch: pytest.MonkeyPatch) -> None:
+    (item, *_) = equivalent.load()
+    change = next(change for change in conditions.in_source((ROOT / item.file).read_text(), item.file) if item.covers(change))
+    assert equivalent.reason(change) == item.reason
+    assert Fate(pick(["random:raft:1:1"])[0]).as_json()["result"] == "never evaluated"

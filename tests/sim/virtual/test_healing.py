@@ -1,0 +1,73 @@
+"""Tests of the last parts of a simulated run, in which everything is repaired and must then work."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from node.effects import Effects
+from node.protocol import Answer
+from sim.faults.fault import Fault
+from sim.virtual.clients.connection import Connection
+from sim.virtual.final_checks import committed
+from sim.virtual.healing import Healing
+from sim.virtual.observed import observed
+from sim.virtual.oracles.oracle import Violation
+from sim.virtual.plan import Plan
+from sim.virtual.world import World
+
+
+def begun() -> World:
+    """Returns a run of three nodes with a leader."""
+    world = observed(Plan(0, nodes=3, clients=2))
+    world.begin()
+    world.timeline.run(700_000)
+    return world
+
+
+def test_a_divergence_that_was_noticed_and_repaired_does_not_count_as_the_detection_of_a_later_one() -> None:
+    world = begun()
+    first, second = world.hosts["n1"], world.hosts["n2"]
+    world.state_diverged(first, 3, "test")
+    world.replica_event(second, "diverged", {"node": "n1", "index": 5, "forked": False})
+    assert Healing(world).divergence_is_detected()
+    world.diverged.clear()
+    world.state_diverged(second, 9, "test")
+    assert not Healing(world).divergence_is_detected()
+    assert not world.diverged
+
+
+def test_a_node_may_reply_in_the_turn_that_ends_its_quarantine_but_not_before() -> None:
+    world = begun()
+    host = world.hosts["n1"]
+    connection = Connection(world.clients[0], host)
+    reply: list[tuple[Any, Any]] = [(connection, Answer(1, 0, b"", None, "stale", b""))]
+    world.replica_event(host, "diverged", {"node": "n1", "index": 5, "forked": False})
+    host.sender.to_clients(reply)  # made before the finding, in the same turn
+    world.timeline.run(world.timeline.now + 1)
+    with pytest.raises(Violation, match="n1 replies, although"):
+        host.sender.to_clients(reply)
+    effects = Effects()
+    effects.events, effects.clients = [("repaired", {"index": 7})], reply
+    assert host.replica is not None
+    host.replica.turn = lambda now: effects  # type: ignore[method-assign]
+    host.handle([])
+
+
+def test_the_repair_ends_every_fault_also_a_hostile_client() -> None:
+    world = begun()
+    attack = world.inject(Fault(1, "hostile client", 0, 0, {"variant": "never reads"}))
+    assert attack.course is not None
+    Healing(world).heal()
+    assert attack.course is None
+
+
+def test_after_a_handover_every_node_applies_the_whole_log_so_that_the_final_checks_compare_all_states() -> None:
+    world = begun()
+    healing = Healing(world)
+    assert healing.check_full_recovery()
+    healing.check_handover()
+    log = committed(world)
+    assert log is not None
+    assert [host.replica and host.replica.state.applied_index for host in world.hosts.values()] == [len(log)] * 3
