@@ -5,6 +5,17 @@ Start with `replica/`. The modules at this level are the contracts between the p
 time.
 """
 
-from consensus import moved as _moved
+from typing import TYPE_CHECKING
 
+from consensus import moved as _moved
+from consensus.lazy_exports import export_lazily
+
+if TYPE_CHECKING:
+    from node.disk import Disk
+    from node.machine import Machine, QueryError
+    from node.protocol import Consistency
+
+__all__ = ["Consistency", "Disk", "Machine", "QueryError"]
+
+export_lazily(__name__)
 _moved.install()

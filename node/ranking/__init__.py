@@ -7,8 +7,9 @@ numpy and the compiled arithmetic of the model. This package may import `consens
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
+from consensus.lazy_exports import export_lazily
 from node.ranking import commands, queries
 from node.ranking.settings import RankingSettings
 
@@ -17,13 +18,7 @@ if TYPE_CHECKING:
 
 __all__ = ["RankingMachine", "RankingSettings", "commands", "queries", "warm"]
 
-
-def __getattr__(name: str) -> Any:
-    if name == "RankingMachine":
-        from node.ranking.machine import RankingMachine
-
-        return RankingMachine
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+export_lazily(__name__)
 
 
 def warm() -> None:

@@ -2,3 +2,17 @@
 
 Start with `all_checks.py`, which runs all of them. `verdict.py` combines their results.
 """
+
+from typing import TYPE_CHECKING
+
+from consensus.lazy_exports import export_lazily
+
+if TYPE_CHECKING:
+    from sim.check.audit.audit import audit_folders
+    from sim.check.formats import load as load_history
+    from sim.check.general import check_history
+    from sim.check.history import Operation, read_history
+
+__all__ = ["Operation", "audit_folders", "check_history", "load_history", "read_history"]
+
+export_lazily(__name__)

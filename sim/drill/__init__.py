@@ -7,7 +7,7 @@ results of all checks), then read `program.py` (the run itself). `cluster.py` de
 
 from typing import TYPE_CHECKING
 
-from sim.lazy_exports import export_lazily
+from consensus.lazy_exports import export_lazily
 
 if TYPE_CHECKING:
     from sim.drill.launch import DrillResult, run_drill
@@ -15,4 +15,4 @@ if TYPE_CHECKING:
 
 __all__ = ["DrillResult", "ScenarioError", "run_drill"]
 
-export_lazily(__name__, {"sim.drill.launch": "DrillResult run_drill", "sim.scenario.scenario": "ScenarioError"})
+export_lazily(__name__)

@@ -6,11 +6,11 @@ Start with `campaign.py` and `worker.py`. `swarm.py` draws the plan of a seed.
 
 from typing import TYPE_CHECKING
 
-from sim.lazy_exports import export_lazily
+from consensus.lazy_exports import export_lazily
 
 if TYPE_CHECKING:
     from sim.explore.launch import CampaignResult, Failure, run_campaign
 
 __all__ = ["CampaignResult", "Failure", "run_campaign"]
 
-export_lazily(__name__, {"sim.explore.launch": "CampaignResult Failure run_campaign"})
+export_lazily(__name__)

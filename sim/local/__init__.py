@@ -7,7 +7,7 @@ Programs use `LocalCluster` (`local_cluster.py`); `commands/` puts it on the com
 
 from typing import TYPE_CHECKING
 
-from sim.lazy_exports import export_lazily
+from consensus.lazy_exports import export_lazily
 
 if TYPE_CHECKING:
     from sim.local.folder.folder import ClusterError
@@ -16,11 +16,4 @@ if TYPE_CHECKING:
 
 __all__ = ["ClusterError", "ClusterStatus", "LocalCluster", "WaitTimeout"]
 
-export_lazily(
-    __name__,
-    {
-        "sim.local.folder.folder": "ClusterError",
-        "sim.local.local_cluster": "LocalCluster WaitTimeout",
-        "sim.local.results": "ClusterStatus",
-    },
-)
+export_lazily(__name__)

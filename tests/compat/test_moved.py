@@ -62,7 +62,7 @@ def test_what_never_existed_is_still_missing():
 @pytest.mark.process
 def test_the_hook_imports_nothing_that_the_table_names():
     loaded = python("import sys, node; print(*sorted(name for name in sys.modules if name.startswith(('consensus', 'sim'))))")
-    assert loaded.split() == ["consensus", "consensus.moved"]
+    assert loaded.split() == ["consensus", "consensus.lazy_exports", "consensus.moved"]
 
 
 @pytest.mark.process

@@ -2,3 +2,33 @@
 
 Start with `client.py`. `feed.py` adds a method for each command and query of the ranking model.
 """
+
+from typing import TYPE_CHECKING
+
+from consensus.lazy_exports import export_lazily
+
+if TYPE_CHECKING:
+    from node.io.client.client import Client, open_client
+    from node.io.client.feed import Declined, Feed, Ranking, SyncFeed, open_feed
+    from node.io.client.sync import SyncClient
+    from node.io.client.types import (
+        BadCommand,
+        BadQuery,
+        ClientError,
+        NoDiskSpace,
+        NotDone,
+        OutcomeUnknown,
+        Overloaded,
+        QueryFailed,
+        SessionLost,
+        Settings,
+        Signing,
+    )
+
+__all__ = [
+    "BadCommand", "BadQuery", "Client", "ClientError", "Declined", "Feed", "NoDiskSpace", "NotDone", "OutcomeUnknown",
+    "Overloaded", "QueryFailed", "Ranking", "SessionLost", "Settings", "Signing", "SyncClient", "SyncFeed", "open_client",
+    "open_feed",
+]  # fmt: skip
+
+export_lazily(__name__)

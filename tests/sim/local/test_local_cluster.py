@@ -149,7 +149,7 @@ def test_the_package_and_the_pytest_plugin_import_only_what_finds_their_names():
     plugin = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["entry-points"]["pytest11"]["ridethrough"]
     program = f"import sys, pytest; before = set(sys.modules); import {plugin}; print(*sorted(set(sys.modules) - before))"
     done = subprocess.run([sys.executable, "-c", program], env=ENVIRONMENT, capture_output=True, text=True, check=True)
-    needed = ["consensus", "consensus.moved", "sim", "sim.lazy_exports", "sim.local", "sim.local.pytest_plugin"]
+    needed = ["consensus", "consensus.lazy_exports", "consensus.moved", "sim", "sim.local", "sim.local.pytest_plugin"]
     assert done.stdout.split() == needed
 
 
