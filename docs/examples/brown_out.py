@@ -4,8 +4,9 @@ run slow. Some of the nodes restart when the voltage comes back."""
 from random import Random
 from typing import TYPE_CHECKING
 
-from sim.faults.kind import UNTIL_THE_END, Kind, Params, Terrain
-from sim.faults.running import Course, Running
+from sim.faults.fault import Params, Topology
+from sim.virtual.faults.kind import UNTIL_THE_END, Kind
+from sim.virtual.faults.running import Course, Running
 from sim.virtual.host import TURN
 
 if TYPE_CHECKING:
@@ -26,7 +27,7 @@ def brown_out(world: "World", running: Running) -> Course:
             host.clock.set_drift(-params["ppm"], now)
             host.rearm()  # set its timer again, because its clock has changed
             if host.running:
-                running.bite("nodes dimmed")
+                running.took_effect("nodes dimmed")
         yield UNTIL_THE_END
     finally:  # undo the fault, even if the run ends early
         for host, drift in zip(nodes, drifts, strict=True):
@@ -38,9 +39,9 @@ def brown_out(world: "World", running: Running) -> Course:
                 host.boot()
 
 
-def draw(rng: Random, terrain: Terrain) -> Params:
+def draw(rng: Random, topology: Topology) -> Params:
     return {
-        "place": rng.choice(list(terrain.places)[1:]),  # any place except the root, which supplies all nodes
+        "place": rng.choice(list(topology.places)[1:]),  # any place except the root, which supplies all nodes
         "cost": rng.choice((200, 2_000)),
         "times": rng.choice((3, 20)),
         "ppm": rng.randint(1_000, 50_000),

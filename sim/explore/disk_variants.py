@@ -6,8 +6,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from sim.faults.fault import Fault
-from sim.faults.kind import Terrain
+from sim.faults.fault import Fault, Topology
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.faults.older_disk import OLDER_DISK
 from sim.virtual.plan import Plan
@@ -31,15 +30,15 @@ def with_process_restarts(plan: Plan) -> Plan:
     return replace(plan, schedule=tuple(schedule))
 
 
-def with_older_disk(plan: Plan, terrain: Terrain, earliest: int) -> Plan:
+def with_older_disk(plan: Plan, topology: Topology, earliest: int) -> Plan:
     """In a share of the runs, give one of the nodes that may be damaged an older disk. The fault waits for a suitable moment,
     so it lasts from `earliest` or later until the end of the schedule."""
     rng = Streams(plan.seed).fresh("older disk")
-    if rng.random() >= OLDER_DISK_SHARE or not terrain.damageable:
+    if rng.random() >= OLDER_DISK_SHARE or not topology.damageable:
         return plan
-    if any(KINDS[fault.kind].damages and fault.params.get("node") not in terrain.damageable for fault in plan.schedule):
+    if any(KINDS[fault.kind].damages and fault.params.get("node") not in topology.damageable for fault in plan.schedule):
         return plan  # a theme damages another node, and one more may be too many
     number = max((fault.number for fault in plan.schedule), default=-1) + 1
     at = rng.randrange(earliest, plan.duration // 2)
-    fault = Fault(number, OLDER_DISK, at, plan.duration, KINDS[OLDER_DISK].draw(rng, terrain))
+    fault = Fault(number, OLDER_DISK, at, plan.duration, KINDS[OLDER_DISK].draw(rng, topology))
     return replace(plan, schedule=tuple(sorted((*plan.schedule, fault), key=lambda fault: fault.at)))

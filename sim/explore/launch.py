@@ -14,7 +14,7 @@ from sim.explore.replay import replay_line
 from sim.explore.request import Request, check
 from sim.explore.summary import EXIT_OK
 from sim.explore.swarm import Options, usual_nodes
-from sim.faults.kind import FaultError
+from sim.faults.fault import FaultError
 from sim.virtual.plan import Plan
 
 

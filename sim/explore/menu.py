@@ -11,8 +11,7 @@ from typing import Final
 
 from sim.explore import coverage_marks
 from sim.explore.swarm import Options, drawable
-from sim.faults.fault import Fault
-from sim.faults.running import label
+from sim.faults.fault import Fault, label
 from sim.virtual.faults import catalogue
 
 

@@ -19,7 +19,7 @@ import click
 
 from node.io.config import plugins
 from node.io.config.plugins import PluginError
-from sim.faults.kind import Kind
+from sim.virtual.faults.kind import Kind
 from sim.virtual.faults.themes import Theme
 from sim.virtual.oracles.oracle import Oracle
 

@@ -13,9 +13,10 @@ from typing import Final
 
 from node.io.config import plugins
 from sim.explore.swarm import Options, draw, drawable, usual_nodes
-from sim.faults.kind import FaultError, Kind
+from sim.faults.fault import FaultError
 from sim.virtual import subjects
 from sim.virtual.faults import catalogue
+from sim.virtual.faults.kind import Kind
 from sim.virtual.observed import observed, oracles_of
 from sim.virtual.plan import Plan
 from sim.virtual.result import CRASH, Result
@@ -38,7 +39,7 @@ class Request:
     plugins: tuple[str, ...] = ()
     """Modules to import before anything runs."""
     faults: tuple[str, ...] = ()
-    """Additional kinds of faults: `module:name` of a `sim.faults.kind.Kind`."""
+    """Additional kinds of faults: `module:name` of a `sim.virtual.faults.kind.Kind`."""
     on_crash: str = "stop"
     """If a node raises an exception: `stop` ends the run, `go_on` ends only that node's process."""
     project_client: bool = False
@@ -130,7 +131,7 @@ def prepare(request: Request) -> None:
     for spec in request.faults:
         kind = plugins.load(spec, "fault")
         if not isinstance(kind, Kind):
-            raise SubjectError(f"--plugin-fault {spec}: expected a sim.faults.kind.Kind, found a {type(kind).__name__}")
+            raise SubjectError(f"--plugin-fault {spec}: expected a sim.virtual.faults.kind.Kind, found a {type(kind).__name__}")
         catalogue.enter(kind)
     _prepared.add(key)
 

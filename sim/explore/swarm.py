@@ -14,8 +14,7 @@ from typing import Final
 from consensus.hashing import BLAKE3, SHA256
 from consensus.quorum import most_witnesses
 from sim.explore.disk_variants import with_older_disk, with_process_restarts
-from sim.faults.fault import Fault
-from sim.faults.kind import FaultError, Terrain
+from sim.faults.fault import Fault, FaultError, Topology
 from sim.typed_table import suggest
 from sim.virtual import subjects
 from sim.virtual.clients.client import Load
@@ -97,10 +96,10 @@ def draw(seed: int, options: Options = Options(), mixed_share: float = MIXED_SHA
     subject = subjects.protocol(options.protocol)
     nodes = options.nodes or subject.nodes(Streams(seed).fresh("nodes"))
     plan = Plan(seed, options.protocol, options.machine, nodes, options.clients, oracles=options.oracles)
-    terrain = _terrain(rng, plan, options)
+    topology = _topology(rng, plan, options)
     plan = dataclasses.replace(
         plan,
-        schedule=tuple(_schedule(rng, terrain, _enabled(rng, terrain, options))),
+        schedule=tuple(_schedule(rng, topology, _enabled(rng, topology, options))),
         duration=CALM + WINDOWS * SPAN,
         quorum=rng.choice((700_000, 1_500_000)),
         timing=subject.timing(rng),
@@ -136,16 +135,16 @@ def draw(seed: int, options: Options = Options(), mixed_share: float = MIXED_SHA
     )
     plan = with_process_restarts(_with_shortcuts(plan))
     if options.themes:
-        return _themed(plan, rng, terrain, Themes(1.0, tuple(map(subjects.theme, options.themes))))
+        return _themed(plan, rng, topology, Themes(1.0, tuple(map(subjects.theme, options.themes))))
     all_faults = _all_faults(options, nodes)
     themes = subject.themes or THEMES
-    if all_faults and terrain.damageable and rng.random() < themes.share:  # most themes damage a node
-        plan = _themed(plan, rng, terrain, themes)
+    if all_faults and topology.damageable and rng.random() < themes.share:  # most themes damage a node
+        plan = _themed(plan, rng, topology, themes)
     if not subject.changes_members:
         return plan
     if not all_faults:
         return _with_changes_of_members(plan, options.members, False)
-    plan = with_older_disk(_with_lonely_hub(plan), terrain, CALM)
+    plan = with_older_disk(_with_lonely_hub(plan), topology, CALM)
     rng = Streams(seed).fresh("mixed")
     if rng.random() < mixed_share:
         return _mixed(plan, rng, options.members)
@@ -156,7 +155,7 @@ def drawable(options: Options) -> list[str]:
     """Returns the kinds of faults that can be drawn with these options."""
     subject = subjects.protocol(options.protocol)
     nodes = options.nodes or subject.nodes(Random(0))
-    found = _allowed(_terrain(Random(0), Plan(0, nodes=nodes), options), options)
+    found = _allowed(_topology(Random(0), Plan(0, nodes=nodes), options), options)
     if not subject.changes_members:
         return found
     if options.members:
@@ -173,7 +172,7 @@ def _all_faults(options: Options, nodes: int) -> bool:
     return not (options.kinds or options.without or subjects.protocol(options.protocol).vital) and nodes > 2
 
 
-def _terrain(rng: Random, plan: Plan, options: Options) -> Terrain:
+def _topology(rng: Random, plan: Plan, options: Options) -> Topology:
     """Returns the cluster of a plan. The nodes that faults may damage are drawn."""
     subject = subjects.protocol(options.protocol)
     names = [f"n{number}" for number in range(1, plan.nodes + 1)]
@@ -183,7 +182,7 @@ def _terrain(rng: Random, plan: Plan, options: Options) -> Terrain:
     expendable = names[subject.vital :]
     damageable = rng.sample(expendable, min(most_damaged, len(expendable)))
     # Byzantine nodes are chosen among the damageable nodes, so both count towards the same budget.
-    return Terrain(names, places, damageable, damageable[: subject.liars(plan.nodes)])
+    return Topology(names, places, damageable, damageable[: subject.liars(plan.nodes)])
 
 
 def _with_shortcuts(plan: Plan) -> Plan:
@@ -282,17 +281,17 @@ def _with_changes_of_members(plan: Plan, always: bool, sometimes: bool, **params
     others = [fault for fault in plan.schedule if fault.kind != "memory"]
     names = [f"n{number}" for number in range(1, plan.nodes + 1)]
     damaged = _damaged(plan)
-    changes = Fault(number, MEMBERS, CALM, plan.duration, {**KINDS[MEMBERS].draw(rng, Terrain(names, (), damaged)), **params})
+    changes = Fault(number, MEMBERS, CALM, plan.duration, {**KINDS[MEMBERS].draw(rng, Topology(names, (), damaged)), **params})
     schedule = tuple(sorted((*others, changes), key=lambda fault: fault.at))
     founders = [count for count in range(1, plan.nodes + 1) if is_sound(names[:count], damaged, plan)]
     # With too many damaged nodes (`over_budget`), they are a majority of any members. All nodes are then members.
     return dataclasses.replace(plan, founders=rng.choice(founders or [plan.nodes]), schedule=schedule)
 
 
-def _themed(plan: Plan, rng: Random, terrain: Terrain, themes: Themes) -> Plan:
+def _themed(plan: Plan, rng: Random, topology: Topology, themes: Themes) -> Plan:
     """Replace the plan's schedule by a theme: a combination of faults and settings that random schedules produce too rarely."""
     begins = [CALM + window * SPAN for window in range(WINDOWS)]
-    theme = rng.choice(themes.draws)(rng, terrain, begins)
+    theme = rng.choice(themes.draws)(rng, topology, begins)
     return dataclasses.replace(
         plan,
         schedule=tuple(sorted(theme.faults, key=lambda fault: fault.at)),
@@ -303,27 +302,27 @@ def _themed(plan: Plan, rng: Random, terrain: Terrain, themes: Themes) -> Plan:
     )
 
 
-def _enabled(rng: Random, terrain: Terrain, options: Options) -> list[str]:
+def _enabled(rng: Random, topology: Topology, options: Options) -> list[str]:
     """Choose the kinds of faults for one seed: about half of those that are allowed. If any are allowed, at least one is
     chosen."""
-    known = _allowed(terrain, options)
+    known = _allowed(topology, options)
     return [name for name in known if rng.random() < 0.5] or [rng.choice(known)] if known else []
 
 
-def _allowed(terrain: Terrain, options: Options) -> list[str]:
+def _allowed(topology: Topology, options: Options) -> list[str]:
     """Returns the kinds of faults that the options and the protocol allow in the schedule of a plan. Changes of the members and
     older disks are among them only if the user asks for these kinds."""
     known = [name for name in (options.kinds or KINDS) if name not in options.without]
     if not (options.kinds and subjects.protocol(options.protocol).changes_members):
         known = [name for name in known if name not in (MEMBERS, OLDER_DISK)]
-    if not terrain.liars:
+    if not topology.liars:
         known = [name for name in known if not KINDS[name].lies]
-    if not terrain.damageable:
+    if not topology.damageable:
         known = [name for name in known if not KINDS[name].damages]
     return known
 
 
-def _schedule(rng: Random, terrain: Terrain, enabled: list[str]) -> list[Fault]:
+def _schedule(rng: Random, topology: Topology, enabled: list[str]) -> list[Fault]:
     """Draw one to three faults for each window, from the enabled kinds. Returns them in order of time."""
     faults: list[Fault] = []
     if not enabled:
@@ -334,5 +333,5 @@ def _schedule(rng: Random, terrain: Terrain, enabled: list[str]) -> list[Fault]:
             kind = KINDS[rng.choices(enabled, [WEIGHTS.get(name, 1) for name in enabled])[0]]
             at = begin + rng.choice((0, rng.randrange(400_000)))
             until = at + rng.randrange(500_000, 2_200_000)
-            faults.append(Fault(len(faults), kind.name, at, until, kind.draw(rng, terrain)))
+            faults.append(Fault(len(faults), kind.name, at, until, kind.draw(rng, topology)))
     return sorted(faults, key=lambda fault: fault.at)

@@ -11,6 +11,26 @@ from sim.json_checks import read_json, shown
 MOST_NUMBER: Final = 1 << 62
 """Highest allowed value of `Fault.number`."""
 
+Params = dict[str, Any]
+
+
+class FaultError(ValueError):
+    """The kind of fault does not exist, or a parameter is invalid."""
+
+
+@dataclass(slots=True, frozen=True)
+class Topology:
+    """The cluster for which a fault's parameters are drawn."""
+
+    nodes: Sequence[str]
+    places: Sequence[str]
+    """Places where power can be cut, such as `site/A` (see `sim.virtual.power`). The one that supplies all nodes comes first."""
+    damageable: Sequence[str]
+    """Nodes whose disks may be damaged permanently. They are a minority, unless a run deliberately damages more nodes than the
+    protocol tolerates."""
+    liars: Sequence[str] = ()
+    """Nodes of `damageable` that may be Byzantine, if the protocol tolerates Byzantine nodes. They count as damaged."""
+
 
 @dataclass(slots=True, frozen=True)
 class Fault:
@@ -25,11 +45,17 @@ class Fault:
     kind: str
     at: int
     until: int
-    params: dict[str, Any] = field(default_factory=dict)
+    params: Params = field(default_factory=dict)
 
     def __str__(self) -> str:
         words = " ".join(f"{key}={_as_text(value)}" for key, value in self.params.items())
         return f"#{self.number} {self.kind} {self.at / 1e6:.3f}-{self.until / 1e6:.3f} s {words}".rstrip()
+
+
+def label(fault: Fault) -> str:
+    """Returns the label under which a fault is counted: its kind, with its variant or the shape of a partition if it has one."""
+    variant = fault.params.get("shape") or fault.params.get("variant")
+    return f"{fault.kind} {variant}" if variant else fault.kind
 
 
 def _as_text(value: Any) -> str:

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from sim import json_checks
 from sim.faults import shapes
+from sim.faults.fault import Params, Topology
 from sim.json_checks import Check, shown
-
-if TYPE_CHECKING:
-    from sim.faults.kind import Params, Terrain
 
 MOST_US: Final = 10**10
 """The longest time in the plan of a simulated run, in microseconds: almost three hours."""
@@ -22,13 +20,13 @@ else."""
 
 @dataclass(slots=True, frozen=True)
 class Rule:
-    """The rule for one parameter. `wrong(value, params, terrain)` returns what is wrong with the value, or an empty string.
-    `params`: all parameters of the fault. `terrain`: the cluster; if it is None, `wrong` does not check whether the named nodes
+    """The rule for one parameter. `wrong(value, params, topology)` returns what is wrong with the value, or an empty string.
+    `params`: all parameters of the fault. `topology`: the cluster; if it is None, `wrong` does not check whether the named nodes
     and places of the power tree exist. `needed`: whether the parameter is required. `fitted(value, nodes)` adapts the value to a
     smaller cluster, and `nodes` is the size of that cluster. `fitted` is None if the value does not depend on the number of
     nodes."""
 
-    wrong: Callable[[Any, Params, Terrain | None], str]
+    wrong: Callable[[Any, Params, Topology | None], str]
     needed: bool = True
     fitted: Callable[[Any, int], Any] | None = None
 
@@ -38,7 +36,7 @@ Rules = Mapping[str, Rule]
 
 def plain(check: Check) -> Rule:
     """Returns a rule that checks only the value itself."""
-    return Rule(lambda value, params, terrain: check(value))
+    return Rule(lambda value, params, topology: check(value))
 
 
 def optional(rule: Rule) -> Rule:
@@ -90,7 +88,7 @@ LINKS: Final = plain(lambda value: "" if value in ("all", "clients") else _shape
 """`all`, `clients`, or a partition shape, which stands for the links that it would cut."""
 
 
-def _at_most_high(value: Any, params: Params, terrain: Terrain | None) -> str:
+def _at_most_high(value: Any, params: Params, topology: Topology | None) -> str:
     high = params.get("high", 0)
     wrong = json_checks.whole(0, MOST_US)(value)
     return wrong or (f"{value:,} is above high, {high:,}" if type(high) is int and value > high else "")
@@ -104,8 +102,8 @@ def _node(expected: str, numbers: bool, names: bool, leader: bool) -> Rule:
     """Returns a rule for a node. `numbers`, `names`, `leader`: which ways to name a node are allowed. `expected` says the same in
     words, for error texts."""
 
-    def wrong(value: Any, params: Params, terrain: Terrain | None) -> str:
-        nodes = terrain.nodes if terrain else None
+    def wrong(value: Any, params: Params, topology: Topology | None) -> str:
+        nodes = topology.nodes if topology else None
         if type(value) is int and numbers and value >= 0 and (nodes is None or value < len(nodes)):
             return ""
         if type(value) is str and ((leader and value == "leader") or (names and (nodes is None or value in nodes))):
@@ -122,12 +120,12 @@ NUMBER_OR_LEADER: Final = _node("the number of a node, from 0, or 'leader'", num
 NODE: Final = _node("the name of a node, its number, from 0, or 'leader'", numbers=True, names=True, leader=True)
 
 
-def _place(value: Any, params: Params, terrain: Terrain | None) -> str:
+def _place(value: Any, params: Params, topology: Topology | None) -> str:
     if type(value) is not str:
         return f"{shown(value)} is not a place"
-    if value == "leader" or terrain is None or value in terrain.places or value in terrain.nodes:
+    if value == "leader" or topology is None or value in topology.places or value in topology.nodes:
         return ""
-    known = ", ".join((*terrain.places, *terrain.nodes))
+    known = ", ".join((*topology.places, *topology.nodes))
     return f"{shown(value)} is not a place of the power tree, a node or 'leader'; known: {known}"
 
 
@@ -137,11 +135,11 @@ PLACE: Final = Rule(_place)
 def _by_node(check: Check, expected: str) -> Rule:
     """Returns a rule for a list with at most one value for each node. `expected` describes the list in error texts."""
 
-    def wrong(value: Any, params: Params, terrain: Terrain | None) -> str:
+    def wrong(value: Any, params: Params, topology: Topology | None) -> str:
         if not isinstance(value, list):
             return f"{shown(value)} is not {expected}"
-        if terrain is not None and len(value) > len(terrain.nodes):
-            return f"{len(value)} values for {len(terrain.nodes)} nodes"
+        if topology is not None and len(value) > len(topology.nodes):
+            return f"{len(value)} values for {len(topology.nodes)} nodes"
         return next((f"[{place}]: {wrong}" for place, one in enumerate(value) if (wrong := check(one))), "")
 
     return Rule(wrong, fitted=lambda value, nodes: value[:nodes] if isinstance(value, list) else value)
@@ -152,14 +150,14 @@ RATES_OF_CLOCKS: Final = _by_node(
 )
 
 
-def objection(rules: Rules, params: Params, terrain: Terrain | None) -> str:
-    """Check the parameters of a fault. `terrain`: see `Rule`. Returns the first error, with the name of the parameter, or an
+def objection(rules: Rules, params: Params, topology: Topology | None) -> str:
+    """Check the parameters of a fault. `topology`: see `Rule`. Returns the first error, with the name of the parameter, or an
     empty string."""
     for name, value in params.items():
         if name not in rules:
             known = f"known: {', '.join(rules)}" if rules else "this kind has no parameters"
             return f"params: unknown {shown(name)}; {known}"
-        wrong = rules[name].wrong(value, params, terrain)
+        wrong = rules[name].wrong(value, params, topology)
         if wrong:
             return f"params.{name}: {wrong}"
     missing = [name for name, rule in rules.items() if rule.needed and name not in params]

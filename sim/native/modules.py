@@ -44,7 +44,6 @@ _PACKAGES: Final = {
     "node.storage": "compaction durability_gate journal journal_reader segment snapshot space",
     "sim.check": "history",
     "sim.check.run": "acknowledged_writes claims linear replicated",
-    "sim.faults": "running",
     "sim.faults.byzantine": "keys",
     "sim.virtual": (
         "clock healing host instrumented network observers power recovery result streams timeline trace turn_schedule "
@@ -52,6 +51,7 @@ _PACKAGES: Final = {
     ),
     "sim.virtual.clients": "bft_client client connection lasting_attack",
     "sim.virtual.disk": "file lanes memory_disk rot",
+    "sim.virtual.faults": "running",
     "sim.virtual.oracles": (
         "bft bft_promises bft_reader bft_reads bft_rules committed divergence leader_stability needless_work oracle raft "
         "raft_members raft_quorums raft_reads raft_rollback raft_rules standard"

@@ -30,11 +30,11 @@ from sim.check.history import Operation
 from sim.faults.byzantine.committee import CLUSTER, EPOCH, notary
 from sim.faults.byzantine.lie_counts import LIES_FILE
 from sim.faults.byzantine.naming import strategy_name
-from sim.faults.running import Running
 from sim.scenario import targets
 from sim.scenario.scenario import Scenario, ScenarioError
 from sim.virtual.clients.dialling import Dialler
 from sim.virtual.cluster_control import ClusterControl
+from sim.virtual.faults.running import Running
 from sim.virtual.host import Host
 from sim.virtual.observed import oracles_of
 from sim.virtual.oracles.leader_stability import LeaderStability
@@ -225,7 +225,7 @@ class VirtualCluster:
                 path = self._folder / "cluster" / "nodes" / node.id / LIES_FILE
                 path.write_text(json.dumps(counts) + "\n", encoding="utf-8")
         for running in self._lying:
-            self.control.end(running.fault, sum(running.bites.values()))
+            self.control.end(running.fault, sum(running.effects.values()))
         return {
             "real_s": round(self._real_s, 2),
             "surprises": [f"a process ended by itself: {world.core_error}"] if world.core_error else [],

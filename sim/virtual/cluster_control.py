@@ -15,12 +15,12 @@ import trio
 from consensus.core import NEVER
 from sim.faults.fault import Fault
 from sim.faults.journal_damage import place_to_damage
-from sim.faults.running import Running
 from sim.scenario.planned_faults import OUTSIDE
 from sim.scenario.targets import ALL, Undrawable
 from sim.virtual.clients.dialling import Dialler
 from sim.virtual.disk.faults import overwrite
 from sim.virtual.disk.unsynced_bytes import FATES, LOST
+from sim.virtual.faults.running import Running
 from sim.virtual.host import CLUSTER, Host
 from sim.virtual.network import Condition, Link
 from sim.virtual.trio_clock import WorldClock
@@ -46,7 +46,10 @@ class PairFault(Running):
 
     def counts(self) -> dict[str, int]:
         """Returns the numbers of `dropped_messages` and `delayed_messages`, without those that are 0."""
-        found = {"dropped_messages": self.bites["dropped"], "delayed_messages": self.bites["delayed"] + self.bites["queued"]}
+        found = {
+            "dropped_messages": self.effects["dropped"],
+            "delayed_messages": self.effects["delayed"] + self.effects["queued"],
+        }
         return {name: count for name, count in found.items() if count}
 
 
@@ -353,7 +356,7 @@ class ClusterControl:
             for link in self._world.network.between(*pair_fault.pair):
                 link.mend(pair_fault)
                 link.lift(pair_fault)
-        self.end(link_fault.fault, sum(sum(pair_fault.bites.values()) for pair_fault in link_fault.pair_faults))
+        self.end(link_fault.fault, sum(sum(pair_fault.effects.values()) for pair_fault in link_fault.pair_faults))
         done = self._effects(label)
         self.note("heal", label=label, **done)
         return {"healed_at": self._timeline.now, **done}

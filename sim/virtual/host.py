@@ -30,7 +30,7 @@ from sim.virtual.turn_schedule import Input, TurnSchedule
 from sim.virtual.watched_sender import WatchedSender
 
 if TYPE_CHECKING:
-    from sim.faults.running import Running
+    from sim.virtual.faults.running import Running
     from sim.virtual.oracles.oracle import Forgotten
     from sim.virtual.trace import Trace
     from sim.virtual.world import World
@@ -173,7 +173,7 @@ class Host:
         if self.no_reboot is None:
             self.cut_power()
         else:
-            self.no_reboot.bite("restarts without a reboot")
+            self.no_reboot.took_effect("restarts without a reboot")
             self.kill()
         self.world.timeline.after(RESTART_DELAY, lambda host: host.boot(), self)
 
@@ -207,7 +207,7 @@ class Host:
         loss = self.disk.cut(self._power_rng)
         if by is not None:
             if self.replica is not None:
-                by.bite("nodes without power")
+                by.took_effect("nodes without power")
             for what, count in (
                 ("cut with unsynced bytes", loss.unsynced_bytes),
                 ("cut that dropped bytes", loss.dropped_bytes),
@@ -215,7 +215,7 @@ class Host:
                 ("cut that undid names", loss.entries_undone),
             ):
                 if count:
-                    by.bite(what)
+                    by.took_effect(what)
         if self.replica is not None:
             self._process_ended("power", loss.unsynced_bytes)
         return loss
@@ -226,7 +226,7 @@ class Host:
         if self.replica is None:
             return
         if by is not None:
-            by.bite("killed")
+            by.took_effect("killed")
         self._process_ended("kill")
 
     def leave(self) -> None:
@@ -267,7 +267,7 @@ class Host:
         if self.trap is None or self.trap[0] != moment:
             return False
         _, by, how = self.trap
-        by.bite(f"died {moment}")
+        by.took_effect(f"died {moment}")
         if how == "power":
             self.cut_power(by)
         else:

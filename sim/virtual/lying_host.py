@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     from sim.faults.byzantine.strategy import Strategy
-    from sim.faults.running import Running
+    from sim.virtual.faults.running import Running
     from sim.virtual.host import Host
 
 BY_ITSELF: Final = "of its own accord"
@@ -45,7 +45,7 @@ class Lies:
             before = strategy.lies
             sent = strategy.say(dest, message, now)
             if strategy.lies != before:
-                self._by.bite("lies to nodes")
+                self._by.took_effect("lies to nodes")
                 self.counts[type(message).__name__] += strategy.lies - before
             self._send(sent)
 
@@ -57,7 +57,7 @@ class Lies:
             for sent in strategy.answer(message, now):
                 connection.to_client(sent)
             if strategy.lies != before:
-                self._by.bite("lies to clients")
+                self._by.took_effect("lies to clients")
                 self.counts[type(message).__name__] += strategy.lies - before
 
     def _prompt(self, _nothing: None) -> None:
@@ -71,7 +71,7 @@ class Lies:
         if host.running and now >= host.paused_until:
             self._send(sent)
             if strategy.lies != before:
-                self._by.bite(f"lies {BY_ITSELF}")
+                self._by.took_effect(f"lies {BY_ITSELF}")
                 self.counts[BY_ITSELF] += strategy.lies - before
         host.world.timeline.after(strategy.every, self._prompt, None)
 

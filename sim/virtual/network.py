@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from consensus import wire
 from node.protocol import Chunk
-from sim.faults.running import Running
+from sim.virtual.faults.running import Running
 from sim.virtual.streams import between
 
 if TYPE_CHECKING:
@@ -250,7 +250,7 @@ class Link:
                 continue
             kind, by = condition.kind, condition.by
             if kind == "clog":
-                by.bite("held")
+                by.took_effect("held")
                 self.delayed.append(message)
                 return False
             if kind == "loss":
@@ -260,7 +260,7 @@ class Link:
                 # As if the bit had flipped before TLS protected it. The snapshot's own hashes must reject the piece.
                 data = bytearray(message.data)
                 data[condition.rng.randrange(len(data))] ^= 1 << condition.rng.randrange(8)
-                by.bite("corrupted")
+                by.took_effect("corrupted")
                 self._carry(Chunk(message.index, message.piece, message.pieces, bytes(data)), number, late, bulk)
                 return False
             if kind == "corrupt":
@@ -273,7 +273,7 @@ class Link:
                     return False
                 late += waits
                 continue
-            by.bite(_BITES[kind])
+            by.took_effect(_BITES[kind])
             drawn = between(condition.rng, (condition.low, condition.high))
             if kind == "duplicate":
                 self._deliver_at(message, number, self._timeline.now + self._low + drawn)
@@ -299,7 +299,7 @@ class Link:
             waits += size_of(message) * 1_000_000 // condition.bytes_per_s
         condition.free_at = now + waits + condition.low
         if waits:
-            condition.by.bite("queued")
+            condition.by.took_effect("queued")
         return waits
 
     def _corrupt(self, message: Any, number: int, condition: Condition) -> None:
@@ -313,14 +313,14 @@ class Link:
             try:
                 wire.decode(bytes(data))
             except wire.WireError:
-                condition.by.bite("corrupted, unreadable")
+                condition.by.took_effect("corrupted, unreadable")
         self._drop(message, number, "corrupt", condition.by, "corrupted")
 
     def _drop(self, message: Any, number: int, why: str, by: Running | None, bite: str) -> None:
         """Count a message that is not delivered. `why`: the reason, for the trace. `by`: the fault that caused the loss, if any.
         It counts the effect under the name `bite`."""
         if by is not None:
-            by.bite(bite)
+            by.took_effect(bite)
         world = self.world
         world.dropped += 1
         if world.trace is not None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Hashable
 from typing import Any
 
-from sim.faults.running import Running
+from sim.virtual.faults.running import Running
 
 
 class Overrides:

@@ -20,7 +20,7 @@ from sim.virtual.oracles.oracle import Oracle
 from sim.virtual.streams import below
 
 if TYPE_CHECKING:
-    from sim.faults.kind import Terrain
+    from sim.faults.fault import Topology
     from sim.virtual.faults.themes import Draw, Theme, Themes
     from sim.virtual.plan import Plan
 
@@ -229,9 +229,9 @@ def theme(spec: str) -> Draw:
     if not callable(function):
         raise SubjectError(f"theme {spec!r}: expected a function, found a {type(function).__name__}")
 
-    def draw(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
+    def draw(rng: Random, topology: Topology, begins: list[int]) -> Theme:
         try:
-            found = function(rng, terrain, begins)
+            found = function(rng, topology, begins)
         except Exception as error:
             raise SubjectError(f"theme {spec!r}: it raised {type(error).__name__}: {error}") from error
         if not isinstance(found, Theme):

@@ -22,15 +22,15 @@ from consensus import marks
 from consensus.core import Core
 from node.replica.replica import Settings
 from sim.check.history import Operation
-from sim.faults.fault import Fault
-from sim.faults.kind import UNTIL_THE_END, Terrain
-from sim.faults.running import Running
+from sim.faults.fault import Fault, Topology
 from sim.virtual import subjects
 from sim.virtual.clients.client import Client
 from sim.virtual.clock import Clock
 from sim.virtual.explain import explain
 from sim.virtual.faults import catalogue
+from sim.virtual.faults.kind import UNTIL_THE_END
 from sim.virtual.faults.members import MEMBERS
+from sim.virtual.faults.running import Running
 from sim.virtual.final_checks import check_run
 from sim.virtual.healing import Healing, Stuck
 from sim.virtual.host import Host
@@ -92,7 +92,7 @@ class World:
         """How many nodes must be healthy for progress, how many may be lost, and how many may be Byzantine."""
         self.power = PowerTree({name: plan.domains[k % len(plan.domains)] for k, name in enumerate(self.names)})
         self._begin_records()
-        self.terrain = Terrain(self.names, self.power.places(), self.names)
+        self.topology = Topology(self.names, self.power.places(), self.names)
         """The nodes and the places in the power supply that the parameters of faults may name."""
         self._check_plan()
         self.observers = Observers([oracle(self) for oracle in oracles])
@@ -136,7 +136,7 @@ class World:
 
     def _check_plan(self) -> None:
         """Raise an exception if the faults or the protocol's options are invalid."""
-        catalogue.check(self.plan.schedule, self.terrain)
+        catalogue.check(self.plan.schedule, self.topology)
         # Create one core only to check the options. Invalid ones would otherwise look like nodes that cannot start.
         self.protocol.core(self.names[0], self.names, Random(0), self.plan)
 
@@ -254,7 +254,7 @@ class World:
     def inject(self, fault: Fault) -> Running:
         """Start a fault now. Its times `at` and `until` are ignored: it lasts until `end_fault`, unless it ends by itself. Has no
         effect after the first part of the run, the one with faults. Raises FaultError if the fault is invalid."""
-        catalogue.check([fault], self.terrain)
+        catalogue.check([fault], self.topology)
         running = Running(self, fault)
         self.running.append(running)
         self._begin(running)
@@ -424,10 +424,10 @@ class World:
         result.operations = len(self.history)
         result.acknowledged = sum(operation.outcome == "ok" for operation in self.history)
         for running in self.running:
-            total = sum(running.bites.values())
+            total = sum(running.effects.values())
             result.bites[running.label] = result.bites.get(running.label, 0) + total
             result.by_number[running.fault.number] = total
-            for what, count in sorted(running.bites.items()):
+            for what, count in sorted(running.effects.items()):
                 key = f"{running.label}: {what}"
                 result.details[key] = result.details.get(key, 0) + count
         result.marks = dict(marks.reached())

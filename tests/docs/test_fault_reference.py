@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from sim.explore.strategies.draws import terrain
+from sim.explore.strategies.draws import topology
 from sim.faults import shapes
 from sim.faults.fault import decode
 from sim.virtual.faults.catalogue import KINDS
@@ -30,7 +30,7 @@ def test_the_page_lists_exactly_the_kinds_with_their_title_and_whether_they_dama
 @pytest.mark.parametrize("name", KINDS)
 def test_the_row_of_a_kind_lists_exactly_the_parameters_that_are_drawn(name: str) -> None:
     (row,) = [row for row in ROWS if len(row) == 4 and row[0] == f"`{name}`"]
-    keys = {key for seed in range(300) for key in KINDS[name].draw(Random(seed), terrain())}
+    keys = {key for seed in range(300) for key in KINDS[name].draw(Random(seed), topology())}
     keys |= {"learners"} if name == "members" else set()  # `sim.explore.swarm` adds it to a drawn fault
     said = set(names(row[2])) - {"power", "kill"}  # these two are values of a parameter
     assert said == keys, f"docs/reference/faults.md, row of {name!r}"

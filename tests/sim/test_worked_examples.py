@@ -115,7 +115,7 @@ def test_everything_is_restored_after_a_brown_out() -> None:
     world.timeline.run(1_400_000)
     world.end_fault(running)
     assert look() == before
-    assert running.bites == {"nodes dimmed": 2, "nodes without power": 2}
+    assert running.effects == {"nodes dimmed": 2, "nodes without power": 2}
     world.settle()
 
 

@@ -3,8 +3,8 @@ effect."""
 
 from __future__ import annotations
 
-from sim.faults.kind import UNTIL_THE_END, Kind
-from sim.faults.running import Course, Running
+from sim.virtual.faults.kind import UNTIL_THE_END, Kind
+from sim.virtual.faults.running import Course, Running
 from sim.virtual.host import Host
 from sim.virtual.oracles.oracle import Oracle
 from sim.virtual.world import World
@@ -23,4 +23,4 @@ def _idle(world: World, running: Running) -> Course:
     yield UNTIL_THE_END
 
 
-IDLE = Kind("idle", "nothing happens", _idle, lambda rng, terrain: {"node": rng.randrange(len(terrain.nodes))})
+IDLE = Kind("idle", "nothing happens", _idle, lambda rng, topology: {"node": rng.randrange(len(topology.nodes))})

@@ -3,7 +3,7 @@
 from random import Random
 
 from consensus.core import CoreView
-from sim.faults.kind import Terrain
+from sim.faults.fault import Topology
 from sim.virtual.faults.themes import Theme
 from sim.virtual.host import Host
 from sim.virtual.oracles.oracle import Oracle
@@ -28,7 +28,7 @@ class ShortElections(Oracle):
             self.violated(f"no leader since term {self.last}, and {host.name} is already in term {view.term}", host.name)
 
 
-def lost_leaders(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
+def lost_leaders(rng: Random, topology: Topology, begins: list[int]) -> Theme:
     """The leader is cut off from all others, and so is the next one."""
     theme = Theme(weather={"low": rng.choice((150, 1_000)), "loss": 0.0})
     for begin in begins:

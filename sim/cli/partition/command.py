@@ -42,8 +42,7 @@ from sim.explore.request import Request, check
 from sim.explore.seed_table import seed_table
 from sim.explore.sources import OtherSources, fingerprint
 from sim.explore.summary import EXIT_BAD_INPUT, EXIT_CLOSED, EXIT_INTERRUPTED, Summary
-from sim.faults.fault import ScheduleError
-from sim.faults.kind import FaultError
+from sim.faults.fault import FaultError, ScheduleError
 from sim.finite import Finite
 from sim.selfcheck.mutants.catalogue import MutantError
 from sim.selfcheck.mutants.script import add_mutant_option, run_script

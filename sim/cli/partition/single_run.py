@@ -24,8 +24,7 @@ from sim.explore.shrink import HarnessFailed, Neighbour, NotFailing, Shrinker, S
 from sim.explore.simplify import size
 from sim.explore.summary import EXIT_CRASH, EXIT_OK, EXITS
 from sim.explore.worker import run_plan
-from sim.faults.fault import ScheduleError
-from sim.faults.kind import FaultError
+from sim.faults.fault import FaultError, ScheduleError
 from sim.finite import Finite
 from sim.json_checks import read_text, shown
 from sim.report import terminal

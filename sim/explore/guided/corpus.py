@@ -14,8 +14,7 @@ from pathlib import Path
 
 from sim.explore.guided.changes import CLIENTS, sizes
 from sim.explore.request import Request, check_plan
-from sim.faults.fault import ScheduleError
-from sim.faults.kind import FaultError
+from sim.faults.fault import FaultError, ScheduleError
 from sim.json_checks import read_text
 from sim.virtual import plan as plans
 from sim.virtual.faults.catalogue import KINDS

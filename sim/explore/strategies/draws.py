@@ -11,10 +11,10 @@ from typing import Final
 from hypothesis import strategies as st
 
 from sim.explore.swarm import budget
-from sim.faults.fault import Fault
-from sim.faults.kind import FaultError, Kind, Params, Terrain
+from sim.faults.fault import Fault, FaultError, Params, Topology
 from sim.typed_table import suggest
 from sim.virtual.faults.catalogue import KINDS
+from sim.virtual.faults.kind import Kind
 from sim.virtual.observed import observed
 from sim.virtual.plan import Plan, dumps
 from sim.virtual.power import PowerTree
@@ -26,16 +26,16 @@ EARLIEST: Final = 500_000
 """Microseconds from the start of a run to the earliest fault. By then a leader has been elected."""
 
 
-def terrain(nodes: int = 5, domains: Sequence[str] = Plan(0).domains) -> Terrain:
+def topology(nodes: int = 5, domains: Sequence[str] = Plan(0).domains) -> Topology:
     """Returns a cluster of nodes n1, n2 and so on, for which parameters of faults can be drawn. `domains`: where each node is
     attached to the power supply, see `Plan.domains`. Faults may damage only the last nodes, as many as a majority protocol can
     lose."""
     names = [f"n{number}" for number in range(1, nodes + 1)]
     paths = {name: domains[place % len(domains)] for place, name in enumerate(names)}
-    return Terrain(names, PowerTree(paths).places(), names[nodes - budget(nodes) :])
+    return Topology(names, PowerTree(paths).places(), names[nodes - budget(nodes) :])
 
 
-def _possible(kinds: Sequence[str], where: Terrain) -> list[Kind]:
+def _possible(kinds: Sequence[str], where: Topology) -> list[Kind]:
     """Returns those of `kinds` (if empty, of all kinds) that this cluster allows. Raises FaultError for an unknown name."""
     unknown = [name for name in kinds if name not in KINDS]
     if unknown:
@@ -72,7 +72,7 @@ class Drawn(Random):
 
 
 @st.composite
-def _params(draw: st.DrawFn, kind: Kind, where: Terrain) -> Params:
+def _params(draw: st.DrawFn, kind: Kind, where: Topology) -> Params:
     return kind.draw(Drawn(draw), where)
 
 
@@ -88,7 +88,7 @@ def faults(
 ) -> Fault:
     """Draws a fault of `kind`, of one of `kinds`, or of any kind. It lies within the first `duration` microseconds of a run.
     `nodes`: the size of the cluster. `number`: see `Fault.number`. Raises FaultError for an unknown kind."""
-    where = terrain(nodes)
+    where = topology(nodes)
     chosen = draw(st.sampled_from(_possible([kind] if kind is not None else kinds, where)))
     steps = max(1, (duration - EARLIEST) // STEP)
     at = EARLIEST + STEP * draw(st.integers(0, steps - 1))

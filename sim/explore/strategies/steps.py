@@ -13,7 +13,7 @@ from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, initial
 from sim.explore.strategies.draws import faults
 from sim.faults import shapes
 from sim.faults.fault import Fault
-from sim.faults.running import Running
+from sim.virtual.faults.running import Running
 from sim.virtual.observed import observed
 from sim.virtual.oracles.oracle import Violation
 from sim.virtual.plan import Plan

@@ -1,6 +1,6 @@
 """Themes for protocols that tolerate Byzantine nodes. A theme is a combination of faults that random schedules produce too rarely
 (`themes.py`). In most of these themes a Byzantine node acts while other faults affect the honest nodes. A theme has several
-groups of faults. In all functions, `begins` are the virtual times at which the groups begin, and `terrain` describes the cluster.
+groups of faults. In all functions, `begins` are the virtual times at which the groups begin, and `topology` is the cluster.
 """
 
 from __future__ import annotations
@@ -8,24 +8,24 @@ from __future__ import annotations
 from random import Random
 from typing import Final
 
-from sim.faults.kind import Terrain
+from sim.faults.fault import Topology
 from sim.virtual.faults.themes import Theme, Themes, crowd, hard_starts
 
 _BUSY: Final = {"pause": (130_000, 400_000), "beat": 0, "batch": 5, "window": 12, "sleep": 0.0}
 """Fields of `sim.virtual.clients.client.Load` for clients that write often."""
 
 
-def _add_byzantine(theme: Theme, rng: Random, terrain: Terrain, begins: list[int], variants: tuple[str, ...]) -> str:
+def _add_byzantine(theme: Theme, rng: Random, topology: Topology, begins: list[int], variants: tuple[str, ...]) -> str:
     """Make a node Byzantine, if the protocol tolerates that, from the first group of faults until after the last. `variants`: the
     strategies to draw from. Returns the node's name."""
-    node = rng.choice(terrain.liars or terrain.damageable)
+    node = rng.choice(topology.liars or topology.damageable)
     variant = rng.choice(variants)
-    if terrain.liars:
+    if topology.liars:
         theme.add("byzantine", begins[0], begins[-1] + 2_500_000 - begins[0], node=node, variant=variant)
     return node
 
 
-def blackouts(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
+def blackouts(rng: Random, topology: Topology, begins: list[int]) -> Theme:
     """All nodes lose power repeatedly, while a Byzantine node votes for everything or proposes conflicting or old blocks. A block
     is a part of the log on which the nodes vote."""
     theme = Theme(
@@ -34,7 +34,7 @@ def blackouts(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
         # In this protocol the log says when to take snapshots, so even a small value must have no effect.
         settings={"snapshot_bytes": rng.choice((1_000, 8 << 20))},
     )
-    _add_byzantine(theme, rng, terrain, begins, ("equivocate", "stale", "replay", "hasty", "whimsical"))
+    _add_byzantine(theme, rng, topology, begins, ("equivocate", "stale", "replay", "hasty", "whimsical"))
     for begin in begins:
         for at in range(begin, begin + 2_000_000, 800_000):
             theme.add(
@@ -45,7 +45,7 @@ def blackouts(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
     return theme
 
 
-def behind_a_liar(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
+def behind_a_liar(rng: Random, topology: Topology, begins: list[int]) -> Theme:
     """Honest nodes restart far behind the others and fetch states, blocks and payload (the commands of blocks), sometimes from a
     Byzantine node."""
     theme = Theme(
@@ -54,9 +54,9 @@ def behind_a_liar(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
         weather={"bulk": rng.choice((10, 100_000)), "loss": 0.0},
     )
     byzantine = _add_byzantine(
-        theme, rng, terrain, begins, ("state liar", "bad payload", "forge", "lies about reads", "whimsical")
+        theme, rng, topology, begins, ("state liar", "bad payload", "forge", "lies about reads", "whimsical")
     )
-    others = [node for node in terrain.nodes if node != byzantine]
+    others = [node for node in topology.nodes if node != byzantine]
     for begin in begins:
         behind = rng.choice(others)
         theme.add("outage", begin, rng.randrange(500_000, 1_200_000), place=behind)
@@ -65,7 +65,7 @@ def behind_a_liar(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
     return theme
 
 
-def forked_rounds(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
+def forked_rounds(rng: Random, topology: Topology, begins: list[int]) -> Theme:
     """In each round, one node leads and proposes a block. A Byzantine node proposes two blocks in one round, or invalid ones, or
     ones that branch off an old block, or it delays or withholds messages. Meanwhile the connections between nodes change and
     leaders are killed."""
@@ -74,7 +74,7 @@ def forked_rounds(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
         timing={"round": 60_000, "backoff_most": 400_000, "exile": 8, "turns": 4, "mark_heights": 2,
                 "snapshot_bytes": rng.choice((1_500, 8 << 20))},
     )  # fmt: skip
-    _add_byzantine(theme, rng, terrain, begins, ("equivocate", "fabulist", "stale", "late", "silent", "slow leader"))
+    _add_byzantine(theme, rng, topology, begins, ("equivocate", "fabulist", "stale", "late", "silent", "slow leader"))
     for begin in begins:
         theme.add("partition", begin, 2_200_000, shape="grudge", again=rng.randrange(60_000, 250_000))
         theme.add("duplicate", begin, 2_200_000, links="all", rate=0.3, low=0, high=rng.choice((200_000, 1_900_000)))
@@ -82,7 +82,7 @@ def forked_rounds(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
     return theme
 
 
-def torn_fetches(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
+def torn_fetches(rng: Random, topology: Topology, begins: list[int]) -> Theme:
     """A node restarts far behind the others and loses power again while it fetches a newer state from them. Another node has a
     slow disk, so its snapshots are late. Nodes delete old blocks only after a snapshot, so the slow node still has blocks that
     the others have deleted."""
@@ -92,12 +92,12 @@ def torn_fetches(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
         weather={"bulk": rng.choice((10, 10, 30_000, 100_000)), "loss": 0.0},
     )
     for begin in begins:
-        place = rng.randrange(len(terrain.nodes))
-        slow = (place + rng.randrange(1, len(terrain.nodes))) % len(terrain.nodes)
+        place = rng.randrange(len(topology.nodes))
+        slow = (place + rng.randrange(1, len(topology.nodes))) % len(topology.nodes)
         theme.add("disk slow", begin, 2_400_000, node=slow, times=rng.choice((40, 300)))
         if rng.random() < 0.5:  # write the fetched state slowly, so that blocks arrive meanwhile
             theme.add("disk slow", begin + 1_000_000, 1_400_000, node=place, times=rng.choice((40, 300)))
-        theme.add("outage", begin, rng.randrange(500_000, 1_000_000), place=terrain.nodes[place])
+        theme.add("outage", begin, rng.randrange(500_000, 1_000_000), place=topology.nodes[place])
         theme.add(
             "trap", begin + 1_000_000, 1_200_000, node=place, how="power", again=True, rest=rng.randrange(3_000, 9_000),
             variant=rng.choice(("before the sync", "after the sync", "before the messages")),
@@ -105,7 +105,7 @@ def torn_fetches(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
     return theme
 
 
-def unsigned_states(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
+def unsigned_states(rng: Random, topology: Topology, begins: list[int]) -> Theme:
     """Nodes sign their states, and delete old blocks only after a quorum has signed the same state. Here one node has a wrong
     state, because its memory is faulty, while another has no power. So there is often no such quorum. Messages are duplicated,
     and the copies arrive late."""
@@ -115,8 +115,8 @@ def unsigned_states(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
         settings={"digest": 200_000},
         weather={"bulk": rng.choice((10, 100_000)), "loss": 0.0},
     )
-    faulty = rng.choice(terrain.damageable)
-    others = [node for node in terrain.nodes if node != faulty]
+    faulty = rng.choice(topology.damageable)
+    others = [node for node in topology.nodes if node != faulty]
     theme.add("memory", begins[0], begins[-1] + 2_400_000 - begins[0], node=faulty, rest=200_000, leader=True)
     for begin in begins:
         theme.add("outage", begin, rng.randrange(700_000, 1_600_000), place=rng.choice(others))

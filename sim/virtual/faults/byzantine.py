@@ -6,9 +6,10 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from sim.faults.byzantine.client_lies import STRATEGIES
-from sim.faults.kind import UNTIL_THE_END, FaultError, Kind, Params, Terrain
+from sim.faults.fault import FaultError, Params, Topology
 from sim.faults.rules import NAME, one_of
-from sim.faults.running import Course, Running
+from sim.virtual.faults.kind import UNTIL_THE_END, Kind
+from sim.virtual.faults.running import Course, Running
 
 if TYPE_CHECKING:
     from sim.virtual.world import World
@@ -27,7 +28,7 @@ def _byzantine(world: World, running: Running) -> Course:
         return  # the node does not exist in this run, or is Byzantine already
     others = [name for name in world.liars if name != host.name]
     if len(others) >= world.may_lie:
-        running.bite("no effect: no more nodes may be Byzantine")
+        running.took_effect("no effect: no more nodes may be Byzantine")
         return
     host.lie(make(world, host.name, params["variant"], running.rng), running)
     try:
@@ -36,8 +37,8 @@ def _byzantine(world: World, running: Running) -> Course:
         host.stop_lying()
 
 
-def _draw(rng: Random, terrain: Terrain) -> Params:
-    return {"node": rng.choice(terrain.liars or terrain.damageable), "variant": rng.choice(list(STRATEGIES))}
+def _draw(rng: Random, topology: Topology) -> Params:
+    return {"node": rng.choice(topology.liars or topology.damageable), "variant": rng.choice(list(STRATEGIES))}
 
 
 KINDS: Final = (

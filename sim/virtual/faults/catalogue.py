@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from sim.faults.fault import Fault
-from sim.faults.kind import FaultError, Kind, Terrain
+from sim.faults.fault import Fault, FaultError, Topology
 from sim.faults.rules import objection
 from sim.json_checks import shown
 from sim.typed_table import suggest
 from sim.virtual.faults import byzantine, clocks, configuration, disks, hostile, links, load, members, older_disk, power
+from sim.virtual.faults.kind import Kind
 
 KINDS: Final[dict[str, Kind]] = {
     kind.name: kind
@@ -29,14 +29,14 @@ def enter(kind: Kind) -> None:
     KINDS[kind.name] = kind
 
 
-def check(schedule: Sequence[Fault], terrain: Terrain | None = None) -> None:
+def check(schedule: Sequence[Fault], topology: Topology | None = None) -> None:
     """Raise FaultError, with the position of the mistake, if a schedule contains an unknown kind or invalid parameters.
-    `terrain`: the cluster; if it is None, the names of nodes and of places in the power supply are not checked."""
+    `topology`: the cluster; if it is None, the names of nodes and of places in the power supply are not checked."""
     for place, fault in enumerate(schedule):
         if fault.kind not in KINDS:
             raise FaultError(f"schedule[{place}].kind: no fault {shown(fault.kind)}; {suggest(fault.kind, KINDS)}")
         rules = KINDS[fault.kind].params
-        wrong = "" if rules is None else objection(rules, fault.params, terrain)
+        wrong = "" if rules is None else objection(rules, fault.params, topology)
         if wrong:
             raise FaultError(f"schedule[{place}].{wrong} (fault #{fault.number}, {fault.kind!r})")
 

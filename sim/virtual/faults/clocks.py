@@ -5,9 +5,10 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from sim.faults.kind import UNTIL_THE_END, Kind, Params, Terrain
+from sim.faults.fault import Params, Topology
 from sim.faults.rules import NUMBER, PACE_OR_ZERO, RATES_OF_CLOCKS, WAIT
-from sim.faults.running import Course, Running
+from sim.virtual.faults.kind import UNTIL_THE_END, Kind
+from sim.virtual.faults.running import Course, Running
 
 if TYPE_CHECKING:
     from sim.virtual.world import World
@@ -27,7 +28,7 @@ def _drift(world: World, running: Running) -> Course:
                 host.clock.set_drift(world.overrides.begin(("drift", name), running, ppm, host.clock.drift), now)
                 host.rearm()
                 if host.clock.read(now + 1_000_000) != expected:
-                    running.bite("clocks off")
+                    running.took_effect("clocks off")
         yield UNTIL_THE_END
     finally:
         for name in changed:
@@ -35,9 +36,9 @@ def _drift(world: World, running: Running) -> Course:
             world.hosts[name].rearm()
 
 
-def _draw_drift(rng: Random, terrain: Terrain) -> Params:
+def _draw_drift(rng: Random, topology: Topology) -> Params:
     most = rng.choice((200, 20_000, 300_000))
-    return {"ppm": [rng.randint(-most, most) if rng.random() < 0.6 else 0 for _ in terrain.nodes]}
+    return {"ppm": [rng.randint(-most, most) if rng.random() < 0.6 else 0 for _ in topology.nodes]}
 
 
 def _jump(world: World, running: Running) -> Course:
@@ -50,13 +51,13 @@ def _jump(world: World, running: Running) -> Course:
         host.clock.jump(params["ahead"], world.timeline.now)
         host.rearm()
         if host.clock.read(world.timeline.now) > before:
-            running.bite("jumps")
+            running.took_effect("jumps")
         yield params["every"] or UNTIL_THE_END
 
 
-def _draw_jump(rng: Random, terrain: Terrain) -> Params:
+def _draw_jump(rng: Random, topology: Topology) -> Params:
     return {
-        "node": rng.randrange(len(terrain.nodes)),
+        "node": rng.randrange(len(topology.nodes)),
         "ahead": rng.choice((5_000, 100_000, 900_000)),
         "every": rng.choice((0, 50_000, 300_000)),
     }

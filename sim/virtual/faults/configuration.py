@@ -6,10 +6,11 @@ import dataclasses
 from random import Random
 from typing import TYPE_CHECKING
 
-from sim.faults.kind import UNTIL_THE_END, Kind, Params, Terrain
+from sim.faults.fault import Params, Topology
 from sim.faults.rules import NODE, whole
-from sim.faults.running import Course, Running
+from sim.virtual.faults.kind import UNTIL_THE_END, Kind
 from sim.virtual.faults.power import victim
+from sim.virtual.faults.running import Course, Running
 
 if TYPE_CHECKING:
     from sim.virtual.world import World
@@ -27,7 +28,7 @@ def _other_limits(world: World, running: Running) -> Course:
         host.kill()
         yield 20_000
         host.boot()
-        running.bite("started with other limits")
+        running.took_effect("started with other limits")
         yield UNTIL_THE_END
     finally:
         host.settings = world.overrides.end(("settings", host.name), running)
@@ -35,8 +36,8 @@ def _other_limits(world: World, running: Running) -> Course:
         host.boot()
 
 
-def _draw(rng: Random, terrain: Terrain) -> Params:
-    return {"node": rng.randrange(len(terrain.nodes)), "sessions": rng.choice((1, 3)), "bytes": 5_000}
+def _draw(rng: Random, topology: Topology) -> Params:
+    return {"node": rng.randrange(len(topology.nodes)), "sessions": rng.choice((1, 3)), "bytes": 5_000}
 
 
 KINDS = (

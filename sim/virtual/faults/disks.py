@@ -7,13 +7,14 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from sim.faults.kind import UNTIL_THE_END, Kind, Params, Terrain
+from sim.faults.fault import Params, Topology
 from sim.faults.rules import FLAG, NODE, PACE, SHARE, WAIT, one_of, optional, whole
-from sim.faults.running import Course, Running
 from sim.virtual.disk.faults import DiskFault, FullDisk, MisdirectedWrite, ReadError, SyncError, WriteError, overwrite
 from sim.virtual.disk.memory_disk import UNLIMITED_SPACE
 from sim.virtual.disk.rot import PARTS, in_window, places
+from sim.virtual.faults.kind import UNTIL_THE_END, Kind
 from sim.virtual.faults.power import draw_node, victim
+from sim.virtual.faults.running import Course, Running
 
 if TYPE_CHECKING:
     from sim.virtual.host import Host
@@ -36,8 +37,8 @@ def _stall(world: World, running: Running) -> Course:
             host.unstall()
 
 
-def _draw_stall(rng: Random, terrain: Terrain) -> Params:
-    return {"node": draw_node(rng, terrain), "journal": rng.random() < 0.4}
+def _draw_stall(rng: Random, topology: Topology) -> Params:
+    return {"node": draw_node(rng, topology), "journal": rng.random() < 0.4}
 
 
 def _slow(world: World, running: Running) -> Course:
@@ -45,7 +46,7 @@ def _slow(world: World, running: Running) -> Course:
     kind overlap on a node, the factor of the one that began last applies, and all of them end when that one ends."""
     host = victim(world, running)
     host.slowed_by, host.slowness = running, running.fault.params["times"]
-    running.bite("slowed")
+    running.took_effect("slowed")
     try:
         yield UNTIL_THE_END
     finally:
@@ -53,8 +54,8 @@ def _slow(world: World, running: Running) -> Course:
             host.slowness = 1
 
 
-def _draw_slow(rng: Random, terrain: Terrain) -> Params:
-    return {"node": draw_node(rng, terrain), "times": rng.choice((5, 40, 300))}
+def _draw_slow(rng: Random, topology: Topology) -> Params:
+    return {"node": draw_node(rng, topology), "times": rng.choice((5, 40, 300))}
 
 
 # ------------------------------------------------------------------------------------------------------------ errors
@@ -88,13 +89,13 @@ def _lay(make: MakeCondition) -> Callable[[World, Running], Course]:
     return course
 
 
-def _draw_error(rng: Random, terrain: Terrain) -> Params:
+def _draw_error(rng: Random, topology: Topology) -> Params:
     rate = rng.choice((0.05, 0.3, 1.0))
-    return {"node": draw_node(rng, terrain), "rate": rate, "restart": rng.random() < 0.4}
+    return {"node": draw_node(rng, topology), "rate": rate, "restart": rng.random() < 0.4}
 
 
-def _draw_read_error(rng: Random, terrain: Terrain) -> Params:
-    return {"node": draw_node(rng, terrain), "rate": rng.choice((0.05, 0.3, 1.0)), "restart": True}
+def _draw_read_error(rng: Random, topology: Topology) -> Params:
+    return {"node": draw_node(rng, topology), "rate": rng.choice((0.05, 0.3, 1.0)), "restart": True}
 
 
 FULL: Final = ("one", "majority", "all")
@@ -116,7 +117,7 @@ def _full(world: World, running: Running) -> Course:
     try:
         while True:
             for host in hosts:
-                full = FullDisk(running.rng, 0, by=running.bite, greedy=params.get("greedy", False))
+                full = FullDisk(running.rng, 0, by=running.took_effect, greedy=params.get("greedy", False))
                 full.capacity = full.used(host.disk) + params["room"]
                 full.stays = params.get("stays", False)
                 if full.stays and host.disk.free() < UNLIMITED_SPACE:
@@ -146,9 +147,9 @@ def _lift(laid: list[tuple[Host, FullDisk]]) -> None:
     laid.clear()
 
 
-def _draw_full(rng: Random, terrain: Terrain) -> Params:
+def _draw_full(rng: Random, topology: Topology) -> Params:
     params: Params = {
-        "node": draw_node(rng, terrain),
+        "node": draw_node(rng, topology),
         "room": rng.choice((0, 300, 30_000)),
         "disks": rng.choice(FULL),
         "greedy": rng.random() < 0.5,
@@ -195,32 +196,32 @@ def _rot(world: World, running: Running) -> Course:
         return
     world.excused[host.name] = f"rot in {place.name}"
     overwrite(host.disk, place.name, at, data, f"rot ({place.part})")
-    running.bite(f"rotten {place.part}")
+    running.took_effect(f"rotten {place.part}")
     yield 20_000
     host.boot()
     if host.lost:
-        running.bite("refused to start")
+        running.took_effect("refused to start")
     elif host.healing:
-        running.bite("healed")
+        running.took_effect("healed")
 
 
 ROTTING: Final = tuple(part for part in PARTS if part != "archived segment")
 
 
-def _draw_rot(rng: Random, terrain: Terrain) -> Params:
-    return {"node": rng.choice(terrain.damageable), "variant": rng.choice(ROTTING)}
+def _draw_rot(rng: Random, topology: Topology) -> Params:
+    return {"node": rng.choice(topology.damageable), "variant": rng.choice(ROTTING)}
 
 
 def _misdirected(running: Running, host: Host) -> DiskFault:
     """Parts of snapshots are written to wrong places. As with `_rot`, damage that looks like a torn write is avoided."""
     running.world.excused[host.name] = "misdirected writes"
-    fault = MisdirectedWrite(running.rng, running.fault.params["rate"], ("snapshot",), running.bite)
+    fault = MisdirectedWrite(running.rng, running.fault.params["rate"], ("snapshot",), running.took_effect)
     fault.spares = partial(in_window, before_cut=True)
     return fault
 
 
-def _draw_misdirected(rng: Random, terrain: Terrain) -> Params:
-    return {"node": rng.choice(terrain.damageable), "rate": 0.5}
+def _draw_misdirected(rng: Random, topology: Topology) -> Params:
+    return {"node": rng.choice(topology.damageable), "rate": 0.5}
 
 
 def _memory(world: World, running: Running) -> Course:
@@ -243,18 +244,18 @@ def _memory(world: World, running: Running) -> Course:
                 yield 1_000  # the command changed nothing, for example a compare-and-set that failed
                 continue
             world.state_diverged(host, replica.state.applied_index, "its memory was at fault")
-            running.bite("rogue commands")
+            running.took_effect("rogue commands")
             yield running.fault.params["rest"]
         else:
             yield 20_000
         if replica is not None and replica.quarantined:
-            running.bite("quarantined")
+            running.took_effect("quarantined")
             return
 
 
-def _draw_memory(rng: Random, terrain: Terrain) -> Params:
+def _draw_memory(rng: Random, topology: Topology) -> Params:
     rest = rng.randrange(200_000, 900_000)
-    return {"node": rng.choice(terrain.damageable), "rest": rest, "leader": rng.random() < 0.3}
+    return {"node": rng.choice(topology.damageable), "rest": rest, "leader": rng.random() < 0.3}
 
 
 _ERROR: Final = {"node": NODE, "rate": SHARE, "restart": optional(FLAG)}
@@ -267,15 +268,15 @@ KINDS: Final = (
     }),
     Kind(
         "write error", "writes fail with EIO",
-        _lay(lambda run, host: WriteError(run.rng, run.fault.params["rate"], by=run.bite)), _draw_error, params=_LOSING,
+        _lay(lambda run, host: WriteError(run.rng, run.fault.params["rate"], by=run.took_effect)), _draw_error, params=_LOSING,
     ),
     Kind(
         "sync error", "an fsync fails, and the unsynced data is lost",
-        _lay(lambda run, host: SyncError(run.rng, run.fault.params["rate"], by=run.bite)), _draw_error, params=_LOSING,
+        _lay(lambda run, host: SyncError(run.rng, run.fault.params["rate"], by=run.took_effect)), _draw_error, params=_LOSING,
     ),
     Kind(
         "read error", "reads fail with EIO when a node starts",
-        _lay(lambda run, host: ReadError(run.rng, run.fault.params["rate"], by=run.bite)), _draw_read_error,
+        _lay(lambda run, host: ReadError(run.rng, run.fault.params["rate"], by=run.took_effect)), _draw_read_error,
         params=_ERROR,
     ),
     Kind("full disk", "disks are full for some time", _full, _draw_full, params={

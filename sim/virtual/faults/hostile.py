@@ -8,9 +8,10 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
-from sim.faults.kind import Kind, Params, Terrain
+from sim.faults.fault import Params, Topology
 from sim.faults.rules import one_of
-from sim.faults.running import Course, Running
+from sim.virtual.faults.kind import Kind
+from sim.virtual.faults.running import Course, Running
 from sim.virtual.network import Condition
 
 if TYPE_CHECKING:
@@ -33,9 +34,9 @@ def _greedy(world: World, running: Running, client: Client) -> None:
     client.workload.sizes("long results")
     rng = running.rng
     client.ask_and_ignore(rng.choice(world.names), 60)
-    running.bite("queries by the dozen")
+    running.took_effect("queries by the dozen")
     if client.open_idle(rng, rng.choice((3, 3, 3, 70))):
-        running.bite("idle sessions")
+        running.took_effect("idle sessions")
 
 
 def _links_to(client: Client) -> list[Link]:
@@ -58,23 +59,23 @@ def _guessing(world: World, running: Running, client: Client) -> None:
     if client.session is None:
         return  # it might guess the number of its own session, and would write there without a record in the history
     if client.write_in_session_of(running.rng.choice(world.clients), running.rng):
-        running.bite("used the session of another client")
+        running.took_effect("used the session of another client")
     else:
         client.write_in_future_sessions()
-        running.bite("used sessions before they were opened")
+        running.took_effect("used sessions before they were opened")
 
 
 def _flooding(world: World, running: Running, client: Client) -> None:
     """Send many invalid requests."""
     client.flood(running.rng, 15)
-    running.bite("invalid requests by the dozen")
+    running.took_effect("invalid requests by the dozen")
 
 
 def _bulky(world: World, running: Running, client: Client) -> None:
     """Write very large commands, or commands with long results."""
     sizes = running.rng.choice(("huge", "long results"))
     client.workload.sizes(sizes)
-    running.bite(f"{sizes} from now on")
+    running.took_effect(f"{sizes} from now on")
 
 
 ATTACKS: Final[dict[str, tuple[Callable[[World, Running, Client], None], dict[str, Any]]]] = {
@@ -118,7 +119,7 @@ def _hostile(world: World, running: Running) -> Course:
             link.lift(running)
 
 
-def _draw(rng: Random, terrain: Terrain) -> Params:
+def _draw(rng: Random, topology: Topology) -> Params:
     return {"variant": rng.choice(list(ATTACKS))}
 
 

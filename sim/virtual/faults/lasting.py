@@ -12,7 +12,7 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from sim.faults.fault import Fault
-from sim.faults.running import Running
+from sim.virtual.faults.running import Running
 from sim.virtual.network import Condition
 
 if TYPE_CHECKING:

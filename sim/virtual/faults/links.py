@@ -9,10 +9,11 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from sim.faults import shapes
-from sim.faults.kind import UNTIL_THE_END, Kind, Params, Terrain
+from sim.faults.fault import Params, Topology
 from sim.faults.rules import LINKS, LOW, NUMBER, PACE, PACE_OR_ZERO, SHAPE, SHARE, WAIT, optional
-from sim.faults.running import Course, Running
 from sim.faults.shapes import Setting
+from sim.virtual.faults.kind import UNTIL_THE_END, Kind
+from sim.virtual.faults.running import Course, Running
 from sim.virtual.network import OUTSIDE, Condition, Link
 
 if TYPE_CHECKING:
@@ -53,12 +54,12 @@ def _partition(world: World, running: Running) -> Course:
             link.mend(running)
 
 
-def _draw_partition(rng: Random, terrain: Terrain) -> Params:
+def _draw_partition(rng: Random, topology: Topology) -> Params:
     name = rng.choice(shapes.common())
     direction = rng.choice(("", "", ":out", ":in")) if name != "grudge" else ""
     params: Params = {"shape": name + direction}
     if rng.random() < 0.2:
-        params["deaf"] = rng.randrange(len(terrain.nodes))
+        params["deaf"] = rng.randrange(len(topology.nodes))
     if rng.random() < 0.2:
         params["again"] = rng.randrange(200_000, 800_000)
     return params
@@ -103,26 +104,26 @@ def _draw_links(rng: Random) -> str:
     return rng.choice(("all", "all", "clients", rng.choice(shapes.common())))
 
 
-def _rates(low: float, high: float) -> Callable[[Random, Terrain], Params]:
-    return lambda rng, terrain: {"links": _draw_links(rng), "rate": round(rng.uniform(low, high), 3)}
+def _rates(low: float, high: float) -> Callable[[Random, Topology], Params]:
+    return lambda rng, topology: {"links": _draw_links(rng), "rate": round(rng.uniform(low, high), 3)}
 
 
-def _draw_delay(rng: Random, terrain: Terrain) -> Params:
+def _draw_delay(rng: Random, topology: Topology) -> Params:
     low = rng.choice((2_000, 10_000, 40_000))
     return {"links": _draw_links(rng), "rate": rng.choice((0.3, 1.0)), "low": low, "high": low * rng.choice((1, 3))}
 
 
-def _draw_duplicate(rng: Random, terrain: Terrain) -> Params:
+def _draw_duplicate(rng: Random, topology: Topology) -> Params:
     high = rng.choice((1_000, 50_000, 400_000))
     return {"links": _draw_links(rng), "rate": round(rng.uniform(0.05, 0.4), 3), "low": 0, "high": high}
 
 
-def _draw_reorder(rng: Random, terrain: Terrain) -> Params:
+def _draw_reorder(rng: Random, topology: Topology) -> Params:
     high = rng.choice((3_000, 30_000, 300_000))
     return {"links": _draw_links(rng), "rate": round(rng.uniform(0.1, 0.6), 3), "low": 0, "high": high}
 
 
-def _draw_capacity(rng: Random, terrain: Terrain) -> Params:
+def _draw_capacity(rng: Random, topology: Topology) -> Params:
     """`low`: microseconds that each message takes. `high`: longest wait in the queue, in microseconds."""
     return {"links": _draw_links(rng), "low": rng.choice((500, 3_000, 12_000)), "high": rng.choice((5_000, 60_000))}
 
@@ -160,7 +161,7 @@ def _swizzle(world: World, running: Running) -> Course:
                 link.lift(running)
 
 
-def _draw_swizzle(rng: Random, terrain: Terrain) -> Params:
+def _draw_swizzle(rng: Random, topology: Topology) -> Params:
     return {"step": rng.randrange(60_000, 300_000)}
 
 
@@ -183,9 +184,9 @@ def _jam(world: World, running: Running) -> Course:
             link.lift(running)
 
 
-def _draw_jam(rng: Random, terrain: Terrain) -> Params:
+def _draw_jam(rng: Random, topology: Topology) -> Params:
     on = rng.randrange(30_000, 260_000)
-    return {"node": rng.randrange(len(terrain.nodes)), "on": on, "off": rng.randrange(5_000, 150_000)}
+    return {"node": rng.randrange(len(topology.nodes)), "on": on, "off": rng.randrange(5_000, 150_000)}
 
 
 _SHARE: Final = {"links": optional(LINKS), "rate": optional(SHARE)}
@@ -207,7 +208,7 @@ KINDS: Final = (
     ),
     Kind(
         "clog", "links delay all messages until the fault ends", _condition("clog"),
-        lambda rng, terrain: {"links": _draw_links(rng)}, params={"links": optional(LINKS)},
+        lambda rng, topology: {"links": _draw_links(rng)}, params={"links": optional(LINKS)},
     ),
     Kind(
         "swizzle", "half the nodes are clogged one by one, and unclogged in another order", _swizzle, _draw_swizzle,

@@ -6,9 +6,10 @@ import dataclasses
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from sim.faults.kind import UNTIL_THE_END, Kind, Params, Terrain
+from sim.faults.fault import Params, Topology
 from sim.faults.rules import one_of, whole
-from sim.faults.running import Course, Running
+from sim.virtual.faults.kind import UNTIL_THE_END, Kind
+from sim.virtual.faults.running import Course, Running
 from sim.virtual.network import Condition
 
 if TYPE_CHECKING:
@@ -33,7 +34,7 @@ def _storm(world: World, running: Running) -> Course:
             client.workload.sizes(variant)
         client.load = world.overrides.begin(("load", client.name), running, load, client.load)
         world.timeline.after(running.rng.randrange(20_000), lambda who: who.act_once(), client)
-        running.bite(variant)
+        running.took_effect(variant)
     rng = running.rng
     try:
         while variant in ("queries", "nonsense"):
@@ -54,7 +55,7 @@ def _storm(world: World, running: Running) -> Course:
 STORMS: Final = ("burst", "retry", "hang-up", "huge", "empty", "queries", "nonsense")
 
 
-def _draw_storm(rng: Random, terrain: Terrain) -> Params:
+def _draw_storm(rng: Random, topology: Topology) -> Params:
     return {"variant": rng.choice(STORMS)}
 
 
@@ -84,7 +85,7 @@ KINDS: Final = (
         "deaf client",
         "a client receives nothing for a while",
         _deaf,
-        lambda rng, terrain: {"client": rng.randrange(8)},
+        lambda rng, topology: {"client": rng.randrange(8)},
         params={"client": whole(0, 63)},
     ),
 )

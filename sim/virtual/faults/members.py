@@ -9,10 +9,11 @@ from typing import TYPE_CHECKING, Any, Final
 from consensus.quorum import most_witnesses
 from node.protocol import ChangeMembers, MembersAnswer
 from node.replica.replica import Replica
-from sim.faults.kind import Kind, Params, Terrain
+from sim.faults.fault import Params, Topology
 from sim.faults.rules import PACE, SHARE, optional, plain
-from sim.faults.running import Course, Running
 from sim.json_checks import texts
+from sim.virtual.faults.kind import Kind
+from sim.virtual.faults.running import Course, Running
 from sim.virtual.oracles.raft_quorums import can_work, names_of, voters_of
 
 if TYPE_CHECKING:
@@ -50,7 +51,7 @@ class Operator:
     def to_client(self, message: Any) -> None:
         """Called with the node's answer."""
         if self._running is not None and type(message) is MembersAnswer:
-            self._running.bite("refused a change" if message.code else "began a change")
+            self._running.took_effect("refused a change" if message.code else "began a change")
 
 
 def is_sound(voters: Sequence[str], damaged: Sequence[str], plan: Plan) -> bool:
@@ -88,8 +89,8 @@ def _members(world: World, running: Running) -> Course:
         yield params["pace"]
 
 
-def _draw(rng: Random, terrain: Terrain) -> Params:
-    return {"pace": rng.choice((30_000, 150_000, 500_000)), "damaged": list(terrain.damageable)}
+def _draw(rng: Random, topology: Topology) -> Params:
+    return {"pace": rng.choice((30_000, 150_000, 500_000)), "damaged": list(topology.damageable)}
 
 
 KINDS: Final = (

@@ -21,10 +21,11 @@ from typing import TYPE_CHECKING, Any, Final
 from consensus.raft import RaftCore
 from consensus.raft.messages import AppendEntries, Confirmed, InstallSnapshot
 from consensus.raft.records import Position
-from sim.faults.kind import Kind, Params, Terrain
+from sim.faults.fault import Params, Topology
 from sim.faults.rules import NAME, WAIT
-from sim.faults.running import Course, Running
 from sim.virtual.disk.memory_disk import Image
+from sim.virtual.faults.kind import Kind
+from sim.virtual.faults.running import Course, Running
 from sim.virtual.oracles.raft_quorums import is_quorum, voters_of
 
 if TYPE_CHECKING:
@@ -108,7 +109,7 @@ def _older_disk(world: World, running: Running) -> Course:
     newest = host.disk.image()
     host.restore(older, (now.leader, now.term, now.position[1]))
     host.hears_only = can_only_remind
-    running.bite("restored")
+    running.took_effect("restored")
     reminded = False
     try:
         yield params["rest"]
@@ -120,17 +121,17 @@ def _older_disk(world: World, running: Running) -> Course:
     finally:
         host.hears_only = None
         if reminded:
-            running.bite("reminded")
+            running.took_effect("reminded")
         elif not host.lost:
             host.kill()
             host.restore(newest, None)
             host.boot()
-            running.bite("undone")
+            running.took_effect("undone")
 
 
-def _draw(rng: Random, terrain: Terrain) -> Params:
+def _draw(rng: Random, topology: Topology) -> Params:
     age, rest = rng.choice((10_000, 200_000, 900_000)), rng.choice((1_000, 100_000, 1_200_000))
-    return {"node": rng.choice(terrain.damageable), "age": age, "rest": rest}
+    return {"node": rng.choice(topology.damageable), "age": age, "rest": rest}
 
 
 KINDS: Final = (

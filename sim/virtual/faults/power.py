@@ -11,11 +11,12 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
 from node.disk import Append, Create, Remove, Rename, Reserve, Sync, SyncDirectory, Truncate
-from sim.faults.kind import UNTIL_THE_END, Kind, Params, Terrain
+from sim.faults.fault import Params, Topology
 from sim.faults.rules import FLAG, NAME, NUMBER_OR_LEADER, PACE, PLACE, WAIT, one_of, optional, whole
-from sim.faults.running import Course, Running
 from sim.virtual.disk.faults import DiskFault
 from sim.virtual.disk.memory_disk import Handler, MemoryDisk
+from sim.virtual.faults.kind import UNTIL_THE_END, Kind
+from sim.virtual.faults.running import Course, Running
 from sim.virtual.host import AMID_THE_START, TRAPS
 
 if TYPE_CHECKING:
@@ -27,7 +28,7 @@ def _cut(world: World, place: str, running: Running) -> None:
     """Cut the power of a place. `running`: the fault that counts the effects."""
     for name in world.power.cut(place):
         world.hosts[name].cut_power(running)
-        running.bite("nodes dark")
+        running.took_effect("nodes dark")
 
 
 def _restore(world: World, place: str) -> None:
@@ -72,8 +73,8 @@ def _outage(world: World, running: Running) -> Course:
         _boot(world, names, params.get("stagger", 0))
 
 
-def _draw_outage(rng: Random, terrain: Terrain) -> Params:
-    place = rng.choice([*terrain.places, "leader", "leader"])
+def _draw_outage(rng: Random, topology: Topology) -> Params:
+    place = rng.choice([*topology.places, "leader", "leader"])
     stagger = rng.choice((0, 0, 20_000, 200_000))
     return {"place": place, "wait": rng.choice((0, 20_000)), "stagger": stagger, "reverse": rng.random() < 0.3}
 
@@ -96,8 +97,8 @@ def _flap(world: World, running: Running) -> Course:
             _restore(world, place)
 
 
-def _draw_flap(rng: Random, terrain: Terrain) -> Params:
-    place = rng.choice(list(terrain.places)[1:] or list(terrain.places))
+def _draw_flap(rng: Random, topology: Topology) -> Params:
+    place = rng.choice(list(topology.places)[1:] or list(topology.places))
     return {"place": place, "off": rng.randrange(20_000, 250_000), "on": rng.randrange(30_000, 400_000)}
 
 
@@ -122,7 +123,7 @@ def _rolling(world: World, running: Running) -> Course:
             _restore(world, current)
 
 
-def _draw_rolling(rng: Random, terrain: Terrain) -> Params:
+def _draw_rolling(rng: Random, topology: Topology) -> Params:
     return {"level": rng.choice((1, 2)), "dark": rng.randrange(100_000, 500_000), "gap": rng.randrange(20_000, 300_000)}
 
 
@@ -151,9 +152,9 @@ def victim(world: World, running: Running) -> Host:
     return world.hosts[node if node in world.hosts else world.names[node % len(world.names)]]
 
 
-def draw_node(rng: Random, terrain: Terrain) -> int | str:
+def draw_node(rng: Random, topology: Topology) -> int | str:
     """Draw a value for the parameter `node`: `leader` or a number."""
-    return rng.choice(("leader", rng.randrange(len(terrain.nodes))))
+    return rng.choice(("leader", rng.randrange(len(topology.nodes))))
 
 
 def _kill(world: World, running: Running) -> Course:
@@ -172,8 +173,8 @@ def _kill(world: World, running: Running) -> Course:
         host.boot()
 
 
-def _draw_kill(rng: Random, terrain: Terrain) -> Params:
-    return {"node": draw_node(rng, terrain), "times": rng.randint(1, 4), "rest": rng.randrange(5_000, 400_000)}
+def _draw_kill(rng: Random, topology: Topology) -> Params:
+    return {"node": draw_node(rng, topology), "times": rng.randint(1, 4), "rest": rng.randrange(5_000, 400_000)}
 
 
 def _trap(world: World, running: Running) -> Course:
@@ -216,7 +217,7 @@ def _amid_the_start(world: World, running: Running, host: Host) -> Course:
             host.boot()
             host.disk.lift(halt)
             if halt.halted:
-                running.bite(f"died {AMID_THE_START}")
+                running.took_effect(f"died {AMID_THE_START}")
             host.boot()
             if not running.fault.params["again"]:
                 yield UNTIL_THE_END
@@ -246,9 +247,9 @@ class Halt(DiskFault):
         onward(op)
 
 
-def _draw_trap(rng: Random, terrain: Terrain) -> Params:
+def _draw_trap(rng: Random, topology: Topology) -> Params:
     return {
-        "node": draw_node(rng, terrain),
+        "node": draw_node(rng, topology),
         "variant": rng.choice(TRAPS),
         "how": rng.choice(("power", "power", "kill")),
         "rest": rng.randrange(5_000, 300_000),
@@ -265,7 +266,7 @@ def _leave(world: World, running: Running) -> Course:
     try:
         if leaving:
             host.leave()
-            running.bite("left")
+            running.took_effect("left")
             for _ in range(50):
                 yield params["linger"]
                 if host.replica is None or not host.replica.busy:
@@ -281,9 +282,9 @@ def _leave(world: World, running: Running) -> Course:
         host.boot()
 
 
-def _draw_leave(rng: Random, terrain: Terrain) -> Params:
+def _draw_leave(rng: Random, topology: Topology) -> Params:
     rest = rng.randrange(5_000, 400_000)
-    return {"node": draw_node(rng, terrain), "linger": rng.choice((2_000, 20_000)), "rest": rest}
+    return {"node": draw_node(rng, topology), "linger": rng.choice((2_000, 20_000)), "rest": rest}
 
 
 def _pause(world: World, running: Running) -> Course:
@@ -294,30 +295,30 @@ def _pause(world: World, running: Running) -> Course:
         while True:
             if host.running:
                 host.pause(world.timeline.now + params["on"])
-                running.bite("paused")
+                running.took_effect("paused")
             yield params["on"] + params["off"]
     finally:
         host.resume()
 
 
-def _draw_pause(rng: Random, terrain: Terrain) -> Params:
+def _draw_pause(rng: Random, topology: Topology) -> Params:
     on = rng.choice((60_000, 200_000, 700_000))
-    return {"node": draw_node(rng, terrain), "on": on, "off": rng.randrange(20_000, 500_000)}
+    return {"node": draw_node(rng, topology), "on": on, "off": rng.randrange(20_000, 500_000)}
 
 
 def _slow(world: World, running: Running) -> Course:
     """The CPU is slow: a node needs `cost` microseconds for each *turn*, in which it handles the messages that have arrived."""
     host = victim(world, running)
     host.turn_cost = world.overrides.begin(("turn cost", host.name), running, running.fault.params["cost"], host.turn_cost)
-    running.bite("slowed")
+    running.took_effect("slowed")
     try:
         yield UNTIL_THE_END
     finally:
         host.turn_cost = world.overrides.end(("turn cost", host.name), running)
 
 
-def _draw_slow(rng: Random, terrain: Terrain) -> Params:
-    return {"node": draw_node(rng, terrain), "cost": rng.choice((1_000, 6_000, 30_000))}
+def _draw_slow(rng: Random, topology: Topology) -> Params:
+    return {"node": draw_node(rng, topology), "cost": rng.choice((1_000, 6_000, 30_000))}
 
 
 def _battery(world: World, running: Running) -> Course:
@@ -328,7 +329,7 @@ def _battery(world: World, running: Running) -> Course:
     try:
         while True:
             host.set_battery(True)
-            running.bite("on battery")
+            running.took_effect("on battery")
             yield params["on"]
             host.set_battery(False)
             yield params["off"]
@@ -336,9 +337,9 @@ def _battery(world: World, running: Running) -> Course:
         host.set_battery(False)
 
 
-def _draw_battery(rng: Random, terrain: Terrain) -> Params:
+def _draw_battery(rng: Random, topology: Topology) -> Params:
     on = rng.choice((100_000, 400_000, 1_000_000))
-    return {"node": draw_node(rng, terrain), "on": on, "off": rng.randrange(20_000, 500_000)}
+    return {"node": draw_node(rng, topology), "on": on, "off": rng.randrange(20_000, 500_000)}
 
 
 def _wipe(world: World, running: Running) -> Course:
@@ -348,15 +349,15 @@ def _wipe(world: World, running: Running) -> Course:
     host.cut_power(running)
     world.excused[host.name] = "wiped"
     host.wipe()
-    running.bite("wiped")
+    running.took_effect("wiped")
     yield 50_000
     host.boot()
     if host.lost:
-        running.bite("refused to start")
+        running.took_effect("refused to start")
 
 
-def _draw_wipe(rng: Random, terrain: Terrain) -> Params:
-    return {"node": rng.choice(terrain.damageable)}
+def _draw_wipe(rng: Random, topology: Topology) -> Params:
+    return {"node": rng.choice(topology.damageable)}
 
 
 def _gone(world: World, running: Running) -> Course:
@@ -367,7 +368,7 @@ def _gone(world: World, running: Running) -> Course:
     world.power.cut(host.name)
     world.excused[host.name] = "gone for good"
     host.lost = "gone for good"
-    running.bite("gone")
+    running.took_effect("gone")
 
 
 _NODE: Final = {"node": NUMBER_OR_LEADER}
@@ -384,7 +385,7 @@ KINDS: Final = (
     }),
     Kind(
         "blackout", "all nodes lose power at once", _blackout,
-        lambda rng, terrain: {"stagger": rng.choice((0, 30_000, 250_000))}, params={"stagger": WAIT},
+        lambda rng, topology: {"stagger": rng.choice((0, 30_000, 250_000))}, params={"stagger": WAIT},
     ),
     Kind("kill", "a process is killed and restarted", _kill, _draw_kill, params={
         **_NODE, "times": whole(1, 1_000), "rest": WAIT,

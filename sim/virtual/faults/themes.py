@@ -2,7 +2,7 @@
 random schedule. Each theme reaches branches of the code that random schedules missed.
 
 A theme has several groups of faults, like a random schedule. `begins` are the virtual times at which the groups begin, in
-microseconds. `terrain` describes the cluster.
+microseconds. `topology` describes the cluster.
 
 Runs with themes are expensive: most have many snapshots, restarts or commands, and take two to five times as long as others. So
 each theme is drawn only as often as is necessary to reach its rarest branches.
@@ -15,8 +15,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any, Final
 
-from sim.faults.fault import Fault
-from sim.faults.kind import Terrain
+from sim.faults.fault import Fault, Topology
 
 
 @dataclass(slots=True)
@@ -45,7 +44,7 @@ def _small_log(rng: Random) -> Theme:
     )
 
 
-def slow_fetch(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
+def slow_fetch(rng: Random, topology: Topology, begins: list[int]) -> Theme:
     """A node restarts far behind the others and fetches a snapshot slowly. Meanwhile another leader takes over, the log
     is compacted further, or late copies of old messages arrive."""
     theme = _small_log(rng)
@@ -53,8 +52,8 @@ def slow_fetch(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
     if written_slowly:
         theme.weather["bulk"] = 10
     for begin in begins:
-        place = rng.randrange(len(terrain.nodes))
-        node = terrain.nodes[place]
+        place = rng.randrange(len(topology.nodes))
+        node = topology.nodes[place]
         theme.add("outage", begin, 1_000_000, place=node)
         if written_slowly:
             theme.add("disk slow", begin, 2_400_000, node=place, times=300)
@@ -77,7 +76,7 @@ def slow_fetch(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
     return theme
 
 
-def overtaken_fetch(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
+def overtaken_fetch(rng: Random, topology: Topology, begins: list[int]) -> Theme:
     """Nodes take snapshots at different times while leaders fail, so a new leader still sends log entries that the old one had
     compacted. Either disks are very slow, or messages of earlier leaders arrive late."""
     late = rng.random() < 0.5
@@ -87,7 +86,7 @@ def overtaken_fetch(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
         weather={"loss": 0.0, "bulk": 10},
         load={"beat": 0, "pause": (200_000, 600_000), "wander": 0.3, "sleep": 0.0, "batch": 5, "window": 12},
     )
-    nodes = range(len(terrain.nodes))
+    nodes = range(len(topology.nodes))
     for begin in begins:
         for at in range(begin, begin + 2_000_000, 900_000):
             shape = rng.choice(("one", "follower", "leader", "minority-third"))
@@ -103,27 +102,27 @@ def overtaken_fetch(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
     return theme
 
 
-def snapshot_before_journal(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
+def snapshot_before_journal(rng: Random, topology: Topology, begins: list[int]) -> Theme:
     """Writes to a node's journal stall, so a new term is not durable yet. The node fetches a snapshot in that term and then loses
     power."""
     theme = _small_log(rng)
     theme.weather["bulk"] = 10
     for begin in begins:
-        place = rng.randrange(len(terrain.nodes))
-        theme.add("outage", begin, 1_000_000, place=terrain.nodes[place])
+        place = rng.randrange(len(topology.nodes))
+        theme.add("outage", begin, 1_000_000, place=topology.nodes[place])
         theme.add("kill", begin + 300_000, 500_000, node="leader", times=1, rest=200_000)
         theme.add("disk stall", begin + 1_010_000, 700_000, node=place, journal=True)
-        theme.add("outage", begin + 1_100_000 + rng.randrange(400_000), 500_000, place=terrain.nodes[place])
+        theme.add("outage", begin + 1_100_000 + rng.randrange(400_000), 500_000, place=topology.nodes[place])
     return theme
 
 
-def two_leaders_snapshots(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
+def two_leaders_snapshots(rng: Random, topology: Topology, begins: list[int]) -> Theme:
     """A leader with faulty memory sends snapshots of a wrong state until the nodes detect the error. Then another leader takes
     over."""
     theme = _small_log(rng)
     theme.settings["digest"] = rng.choice((50_000, 300_000, 1_000_000))
-    faulty = rng.choice(terrain.damageable)
-    others = [node for node in terrain.nodes if node != faulty]
+    faulty = rng.choice(topology.damageable)
+    others = [node for node in topology.nodes if node != faulty]
     for begin in begins:
         theme.add("outage", begin, 900_000, place=rng.choice(others))
         theme.add("kill", begin + 100_000, 700_000, node="leader", times=2, rest=300_000)
@@ -132,25 +131,25 @@ def two_leaders_snapshots(rng: Random, terrain: Terrain, begins: list[int]) -> T
     return theme
 
 
-def caught_while_giving(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
+def caught_while_giving(rng: Random, topology: Topology, begins: list[int]) -> Theme:
     """A leader's memory fails while another node fetches its snapshot. The comparison of state digests reveals the error before
     the transfer ends."""
     theme = _small_log(rng)
     theme.settings["digest"] = 300_000
     theme.weather["bulk"] = rng.choice((200_000, 500_000))
-    for begin in begins[: len(terrain.damageable)][:2]:  # each time another node is damaged
-        theme.add("outage", begin, 900_000, place=rng.choice(terrain.nodes))
+    for begin in begins[: len(topology.damageable)][:2]:  # each time another node is damaged
+        theme.add("outage", begin, 900_000, place=rng.choice(topology.nodes))
         at = begin + 900_000 + rng.randrange(300_000)
         theme.add("memory", at, 100_000, node="leader", rest=2_000_000, leader=True)
     return theme
 
 
-def hard_starts(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
+def hard_starts(rng: Random, topology: Topology, begins: list[int]) -> Theme:
     """Nodes lose power repeatedly, while they write and while they read their disks at a restart."""
     theme = Theme(load={"beat": 0, "pause": (300_000, 700_000)}, settings={"snapshot_bytes": 8 << 20})
     for begin in begins:
         theme.add("storm", begin, 250_000, variant=rng.choice(("huge", "burst")))
-        for node in rng.sample(range(len(terrain.nodes)), 2):
+        for node in rng.sample(range(len(topology.nodes)), 2):
             theme.add(
                 "trap", begin + rng.randrange(100_000), 500_000,
                 node=node, variant="before the sync", how="power", rest=20_000, again=False,
@@ -162,17 +161,17 @@ def hard_starts(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
     return theme
 
 
-def crowd(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
+def crowd(rng: Random, topology: Topology, begins: list[int]) -> Theme:
     """Very many queries at once, to nodes that learn of commits late."""
     theme = Theme(settings={"queries_in_queue": 512}, load={"beat": 0})
     for begin in begins:
         theme.add("storm", begin, 700_000, variant="queries")
-        theme.add("slow", begin, 2_400_000, node=rng.randrange(len(terrain.nodes)), cost=rng.choice((1_000, 6_000)))
+        theme.add("slow", begin, 2_400_000, node=rng.randrange(len(topology.nodes)), cost=rng.choice((1_000, 6_000)))
         theme.add("delay", begin, 2_400_000, links="all", rate=0.5, low=2_000, high=20_000)
     return theme
 
 
-def full_disks(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
+def full_disks(rng: Random, topology: Topology, begins: list[int]) -> Theme:
     """The disks of a majority fill up under load. Meanwhile leaders have entries that no node can store, or a slow disk writes a
     snapshot while many entries arrive."""
     theme = Theme(
@@ -181,7 +180,7 @@ def full_disks(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
         load={"beat": 0, "pause": (200_000, 500_000), "batch": 6, "window": 12, "sleep": 0.0},
     )
     for begin in begins:
-        node = rng.randrange(len(terrain.nodes))
+        node = rng.randrange(len(topology.nodes))
         at = begin + rng.randrange(400_000)
         disks, room = rng.choice(("majority", "all")), rng.choice((0, 300, 30_000))
         greedy = rng.random() < 0.7
@@ -191,19 +190,19 @@ def full_disks(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
     return theme
 
 
-def slow_elections(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
+def slow_elections(rng: Random, topology: Topology, begins: list[int]) -> Theme:
     """Leaders fail while messages take about as long as election timeouts, so that several candidates compete."""
     theme = Theme()
     for begin in begins:
         theme.add("delay", begin, 2_400_000, links="all", rate=0.6, low=10_000, high=rng.choice((90_000, 200_000)))
         theme.add("kill", begin, 2_300_000, node="leader", times=4, rest=rng.randrange(150_000, 350_000))
-        theme.add("disk slow", begin, 2_400_000, node=rng.randrange(len(terrain.nodes)), times=rng.choice((40, 300)))
+        theme.add("disk slow", begin, 2_400_000, node=rng.randrange(len(topology.nodes)), times=rng.choice((40, 300)))
         if rng.random() < 0.5:
             theme.add("partition", begin, 2_000_000, shape="grudge", again=250_000)
     return theme
 
 
-def stalled_leaders(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
+def stalled_leaders(rng: Random, topology: Topology, begins: list[int]) -> Theme:
     """A leader pauses for about as long as others need to start an election, and then continues. Slow disks delay a candidate's
     own vote, so its log may have fallen behind when it asks for votes."""
     theme = Theme(
@@ -213,14 +212,14 @@ def stalled_leaders(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
         load={"beat": 0, "pause": (150_000, 400_000), "wander": 0.2, "sleep": 0.0},
     )
     for begin in begins:
-        for node in rng.sample(range(len(terrain.nodes)), (len(terrain.nodes) - 1) // 2):
+        for node in rng.sample(range(len(topology.nodes)), (len(topology.nodes) - 1) // 2):
             theme.add("disk slow", begin, 2_400_000, node=node, times=rng.choice((300, 500, 800)))
         on = rng.randrange(130_000, 250_000)
         theme.add("pause", begin, 2_300_000, node="leader", on=on, off=rng.randrange(30_000, 150_000))
     return theme
 
 
-Draw = Callable[[Random, Terrain, list[int]], Theme]
+Draw = Callable[[Random, Topology, list[int]], Theme]
 """Draws a theme: (random number generator, the cluster, `begins`) -> theme."""
 
 

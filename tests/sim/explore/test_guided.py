@@ -26,8 +26,7 @@ from sim.explore.guided.search import Guide
 from sim.explore.request import Request, play
 from sim.explore.swarm import Options, budget
 from sim.explore.worker import Batch
-from sim.faults.fault import Fault, ScheduleError
-from sim.faults.kind import Terrain
+from sim.faults.fault import Fault, ScheduleError, Topology
 from sim.selfcheck.mutants.comparison import compare, save_plans, summary
 from sim.selfcheck.mutants.findings import Terms
 from sim.virtual.faults import catalogue
@@ -118,7 +117,7 @@ def test_a_changed_plan_is_valid_and_damages_no_more_nodes_than_the_protocol_tol
         guide.add(result_of(plan))
         names = [f"n{place}" for place in range(1, plan.nodes + 1)]
         places = PowerTree({name: plan.domains[place % len(plan.domains)] for place, name in enumerate(names)}).places()
-        catalogue.check(plan.schedule, Terrain(names, places, names))
+        catalogue.check(plan.schedule, Topology(names, places, names))
         damaged = {fault.params["node"] for fault in plan.schedule if KINDS[fault.kind].damages or KINDS[fault.kind].lies}
         assert len(damaged) <= (budget(5) if protocol == "raft" else 1)
         assert all(fault.until <= plan.duration for fault in plan.schedule)

@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from sim.explore import run_campaign
-from sim.faults.kind import FaultError
+from sim.faults.fault import FaultError
 
 
 def command(line: str) -> dict:

@@ -36,7 +36,8 @@ new = "return {new}"
 """
 CODE = """
 from random import Random
-from sim.faults.kind import Kind, Terrain
+from sim.faults.fault import Topology
+from sim.virtual.faults.kind import Kind
 from sim.virtual.oracles.oracle import Oracle
 from sim.virtual.faults.themes import Theme
 
@@ -47,7 +48,7 @@ class FirstTermOnly(Oracle):
         if view.term > 1:
             self.violated(f"{host.name} is in term {view.term}")
 
-def lonely_leaders(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
+def lonely_leaders(rng: Random, topology: Topology, begins: list[int]) -> Theme:
     theme = Theme()
     for begin in begins:
         theme.add("partition", begin, 1_000_000, shape="leader")
@@ -56,7 +57,7 @@ def lonely_leaders(rng: Random, terrain: Terrain, begins: list[int]) -> Theme:
 def helper() -> int:
     return 1
 
-NAP = Kind("nap", "nothing happens", lambda world, running: iter(()), lambda rng, terrain: {})
+NAP = Kind("nap", "nothing happens", lambda world, running: iter(()), lambda rng, topology: {})
 """
 
 

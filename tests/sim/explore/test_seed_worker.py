@@ -19,7 +19,7 @@ from sim.explore import worker
 from sim.explore.request import HARNESS, Request, check, play
 from sim.explore.sources import OtherSources, fingerprint
 from sim.explore.swarm import Options
-from sim.faults.kind import FaultError
+from sim.faults.fault import FaultError
 from sim.virtual import plan as plans
 from sim.virtual.faults import catalogue
 from sim.virtual.result import CRASH
@@ -130,7 +130,7 @@ def test_the_fingerprint_covers_plugin_modules(tmp_path: Path, monkeypatch: pyte
         (Request(Options(kinds=("kill",), without=("kill",))), FaultError, "--fault kill: this fault is impossible"),
         (Request(Options(oracles=("sim.virtual.oracles.standard:Nothing",))), SubjectError, "Nothing"),
         (Request(plugins=("nowhere_at_all",)), SubjectError, "--plugin nowhere_at_all"),
-        (Request(faults=("picky_oracle:NobodyDies",)), SubjectError, "expected a sim.faults.kind.Kind"),
+        (Request(faults=("picky_oracle:NobodyDies",)), SubjectError, "expected a sim.virtual.faults.kind.Kind"),
         (Request(Options(protocol="bft", nodes=1)), SubjectError, "bft needs at least 2 nodes, not 1"),
         (Request(Options(protocol="os:path")), SubjectError, "but it is a module"),
         (Request(Options(protocol="json:JSONDecoder")), SubjectError, r"cannot be made with \(node, members, rng\)"),

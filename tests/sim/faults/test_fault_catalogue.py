@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from sim.faults.fault import Fault, decode, encode
-from sim.faults.kind import FaultError, Kind, Terrain
-from sim.faults.running import Running, label
+from sim.faults.fault import Fault, FaultError, Topology, decode, encode, label
 from sim.virtual.clients.client import Load
 from sim.virtual.faults import catalogue
 from sim.virtual.faults.catalogue import KINDS
+from sim.virtual.faults.kind import Kind
+from sim.virtual.faults.running import Running
 from sim.virtual.observed import observed
 from sim.virtual.plan import Plan
 from sim.virtual.power import PowerTree
@@ -32,14 +32,14 @@ PLAN = Plan(
 """A run with so much load, and such low limits, that snapshots are taken all the time."""
 LIARS = replace(PLAN, protocol="bft", timing={"snapshot_bytes": 3_000})
 """The same for the BFT protocol."""
-TERRAIN = Terrain(NODES, PowerTree(dict(zip(NODES, PLAN.domains, strict=True))).places(), ["n2", "n4"])
+TOPOLOGY = Topology(NODES, PowerTree(dict(zip(NODES, PLAN.domains, strict=True))).places(), ["n2", "n4"])
 
 
 @pytest.mark.parametrize("name", KINDS)
 def test_parameters_are_plain_json_and_depend_only_on_the_random_numbers(name: str) -> None:
     for seed in range(40):
-        params = KINDS[name].draw(Random(seed), TERRAIN)
-        assert params == KINDS[name].draw(Random(seed), TERRAIN)
+        params = KINDS[name].draw(Random(seed), TOPOLOGY)
+        assert params == KINDS[name].draw(Random(seed), TOPOLOGY)
         assert json.loads(json.dumps(params)) == params
         fault = Fault(1, name, 0, 9, params)
         assert decode(encode([fault])) == [fault]
@@ -47,7 +47,7 @@ def test_parameters_are_plain_json_and_depend_only_on_the_random_numbers(name: s
 
 @pytest.mark.parametrize("name", [name for name, kind in KINDS.items() if kind.variants])
 def test_every_variant_of_a_kind_is_drawn_and_counted_under_its_name(name: str) -> None:
-    labels = {label(Fault(0, name, 0, 0, KINDS[name].draw(Random(seed), TERRAIN))).split(":")[0] for seed in range(600)}
+    labels = {label(Fault(0, name, 0, 0, KINDS[name].draw(Random(seed), TOPOLOGY))).split(":")[0] for seed in range(600)}
     assert labels == {f"{name} {variant}" for variant in KINDS[name].variants}
 
 
@@ -100,7 +100,7 @@ def test_a_fault_has_an_effect_and_everything_is_restored_when_it_ends(name: str
     for seed in range(6):
         world = started(seed, LIARS if KINDS[name].lies else PLAN)
         before = changeable_state(world)
-        fault = Fault(0, name, 0, 0, KINDS[name].draw(Random(f"{name}/{seed}"), TERRAIN))
+        fault = Fault(0, name, 0, 0, KINDS[name].draw(Random(f"{name}/{seed}"), TOPOLOGY))
         running = play(world, fault)
         bites |= running.bites
         after = changeable_state(world)
@@ -108,7 +108,7 @@ def test_a_fault_has_an_effect_and_everything_is_restored_when_it_ends(name: str
         assert not left, f"{fault} leaves {left}"
         gone = [host.name for host in world.hosts.values() if host.lost]
         assert not gone or KINDS[name].damages, f"{fault} destroys the disks of {gone}, but `damages` is not set"
-        assert set(gone) <= set(TERRAIN.damageable)
+        assert set(gone) <= set(TOPOLOGY.damageable)
         world.settle()
         if bites:
             break

@@ -12,8 +12,7 @@ import pytest
 from docs.examples.brown_out import BROWN_OUT
 from sim.explore import simplify
 from sim.explore.swarm import Options, draw
-from sim.faults.fault import Fault
-from sim.faults.kind import FaultError, Terrain
+from sim.faults.fault import Fault, FaultError, Topology
 from sim.selfcheck.mutants.catalogue import EXPLORE, PROTOCOLS, focuses, instrument_of
 from sim.selfcheck.mutants.worker import plan_of
 from sim.virtual.faults import catalogue
@@ -24,13 +23,13 @@ from sim.virtual.power import PowerTree
 KEPT = Path(__file__).parents[1] / "virtual" / "plans"
 
 
-def terrain(plan: Plan) -> Terrain:
+def topology(plan: Plan) -> Topology:
     names = [f"n{number}" for number in range(1, plan.nodes + 1)]
     paths = {name: plan.domains[place % len(plan.domains)] for place, name in enumerate(names)}
-    return Terrain(names, PowerTree(paths).places(), names)
+    return Topology(names, PowerTree(paths).places(), names)
 
 
-HERE = terrain(Plan(1))
+HERE = topology(Plan(1))
 WRITTEN_ONLY = {"full disk": {"stays"}}
 """Kind -> parameters that only hand-written schedules contain. With them, a run could not meet the requirements for runs with
 drawn faults."""
@@ -64,7 +63,7 @@ def test_every_drawn_schedule_is_valid(options: Options, monkeypatch: pytest.Mon
     checked = 0
     for seed in range(400):
         plan = draw(seed, options)
-        catalogue.check(plan.schedule, terrain(plan))
+        catalogue.check(plan.schedule, topology(plan))
         checked += len(plan.schedule)
     assert checked > 400
 
@@ -74,7 +73,7 @@ def test_kept_plans_are_valid() -> None:
     assert paths
     for path in paths:
         plan = loads(path.read_text(encoding="utf-8"))
-        catalogue.check(plan.schedule, terrain(plan))
+        catalogue.check(plan.schedule, topology(plan))
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
@@ -83,7 +82,7 @@ def test_the_schedules_for_mutants_are_valid(protocol: str) -> None:
     for focus in focuses(protocol).values():
         for seed in range(5 if instrument_of(focus) == EXPLORE else 0):
             plan = plan_of(focus, seed, protocol)
-            catalogue.check(plan.schedule, terrain(plan))
+            catalogue.check(plan.schedule, topology(plan))
             assert loads(dumps(plan)) == plan
             checked += len(plan.schedule)
     assert checked
@@ -142,7 +141,7 @@ def test_invalid_parameters_are_refused_with_their_place(fault: Fault, words: st
         catalogue.check([good, fault], HERE)
 
 
-def test_without_a_terrain_it_is_not_checked_whether_nodes_and_places_exist() -> None:
+def test_without_a_topology_it_is_not_checked_whether_nodes_and_places_exist() -> None:
     catalogue.check([of("kill", node=30), of("wipe", node="n9"), of("outage", place="elsewhere")])
     with pytest.raises(FaultError):
         catalogue.check([of("kill", node="n9")])
@@ -160,4 +159,4 @@ def test_with_fewer_nodes_too_high_node_numbers_start_again_from_zero_so_that_pl
     assert [fault.params.get("node", fault.params.get("ppm")) for fault in found] == [1, [1, 2, 3], None, None]
     plan = Plan(1, schedule=schedule[:3])
     fewer = [plan for words, plan in simplify.fewer(plan) if words == "3 nodes"]
-    catalogue.check(fewer[0].schedule, terrain(fewer[0]))
+    catalogue.check(fewer[0].schedule, topology(fewer[0]))

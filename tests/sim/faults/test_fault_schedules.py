@@ -9,8 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from sim.faults.fault import Fault, ScheduleError, decode, encode, loads
-from sim.faults.running import label
+from sim.faults.fault import Fault, ScheduleError, decode, encode, label, loads
 
 _values = st.recursive(
     st.none() | st.booleans() | st.integers(-(1 << 40), 1 << 40) | st.text(max_size=6),

@@ -13,8 +13,7 @@ import pytest
 from docs.examples.fixed_leader import FixedLeader
 from sim.explore.swarm import Options, budget, draw
 from sim.faults import shapes
-from sim.faults.kind import FaultError
-from sim.faults.running import label
+from sim.faults.fault import FaultError, label
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.plan import Plan, dumps, loads
 

@@ -21,8 +21,7 @@ from node.protocol import Introduce, Outcome, Refused, SessionOpened, SignedSubm
 from node.state.blocks import PLACES
 from sim.faults.byzantine.client_lies import STRATEGIES
 from sim.faults.byzantine.committee import budget, committee, liars, quorum
-from sim.faults.fault import Fault
-from sim.faults.kind import FaultError
+from sim.faults.fault import Fault, FaultError
 from sim.virtual.clients.bft_client import BftClient
 from sim.virtual.clients.client import Load
 from sim.virtual.observed import observed

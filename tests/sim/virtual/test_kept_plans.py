@@ -16,8 +16,8 @@ from consensus.bft.tree import Placed, Tree
 from consensus.raft import reads
 from consensus.raft.leader import LeaderState
 from sim.faults.fault import Fault
-from sim.faults.running import Running
 from sim.virtual import plan
+from sim.virtual.faults.running import Running
 from sim.virtual.observed import observed
 from sim.virtual.result import LIVENESS, OK, Result
 

@@ -10,7 +10,7 @@ import pytest
 
 from consensus.raft.messages import RequestVoteReply
 from sim.faults.fault import Fault
-from sim.faults.running import Running
+from sim.virtual.faults.running import Running
 from sim.virtual.network import OUTSIDE, Condition, Link, LinkProperties
 from sim.virtual.observed import observed
 from sim.virtual.plan import Plan
@@ -37,7 +37,7 @@ def sent(world: World, link: Link, count: int = 200, gap: int = 100) -> list[tup
 
 
 def laid(world: World, link: Link, kind: str, **more: Any) -> Running:
-    """Put a fault on a link. Returns the fault, which counts its effects in `bites`."""
+    """Put a fault on a link. Returns the fault, which counts its effects."""
     by = Running(world, Fault(9, "loss", 0, 0))
     link.lay(Condition(kind, by, Streams(1).fresh("x"), **more))
     return by
@@ -60,7 +60,7 @@ def test_a_cut_link_drops_new_messages_and_those_on_their_way_and_the_other_dire
     there.cut(by)
     assert sent(world, there, 10) == []
     assert len(sent(world, back, 10)) == 10
-    assert by.bites["dropped"] == 11
+    assert by.effects["dropped"] == 11
     there.mend(by)
     assert sent(world, there, 5) == [], "cut twice, mended once"
     there.mend(by)
@@ -72,7 +72,7 @@ def test_messages_on_a_clogged_link_arrive_when_the_fault_ends() -> None:
     link = world.network.links["n1", "n2"]
     by = laid(world, link, "clog")
     assert sent(world, link, 20) == []
-    assert by.bites["held"] == 20
+    assert by.effects["held"] == 20
     link.lift(by)
     assert [term for _, term in sent(world, link, 1)] == [*range(20), 0]
     assert link.plain
@@ -84,9 +84,9 @@ def test_the_requested_share_of_messages_is_lost_or_corrupted_and_does_not_arriv
     link = world.network.links["n1", "n2"]
     by = laid(world, link, kind, rate=0.3)
     arrived = sent(world, link, 400)
-    assert len(arrived) == 400 - by.bites[bite]
-    assert 80 <= by.bites[bite] <= 160
-    assert world.dropped == by.bites[bite]
+    assert len(arrived) == 400 - by.effects[bite]
+    assert 80 <= by.effects[bite] <= 160
+    assert world.dropped == by.effects[bite]
 
 
 def test_delayed_and_reordered_and_repeated_messages_all_arrive() -> None:
@@ -96,8 +96,8 @@ def test_delayed_and_reordered_and_repeated_messages_all_arrive() -> None:
         by = laid(world, link, kind, rate=0.5, low=0, high=20_000)
         arrived = [term for _, term in sent(world, link)]
         assert set(arrived) == set(range(200))
-        assert len(arrived) == 200 + (by.bites[bite] if kind == "duplicate" else 0)
-        assert 60 <= by.bites[bite] <= 140
+        assert len(arrived) == 200 + (by.effects[bite] if kind == "duplicate" else 0)
+        assert 60 <= by.effects[bite] <= 140
         assert (arrived == sorted(arrived)) is (kind == "delay")
 
 
@@ -108,9 +108,9 @@ def test_a_link_of_small_capacity_delays_messages_and_drops_what_does_not_fit_in
     arrived = sent(world, link, 100, gap=100)
     times = [when for when, _ in arrived]
     assert all(later - earlier >= 999 for earlier, later in pairwise(times))
-    assert by.bites["overflowed"] == 100 - len(arrived)
-    assert by.bites["overflowed"] > 50
-    assert by.bites["queued"] > 0
+    assert by.effects["overflowed"] == 100 - len(arrived)
+    assert by.effects["overflowed"] > 50
+    assert by.effects["queued"] > 0
 
 
 def test_weather_loses_messages_without_any_fault_until_clear_is_called() -> None:

@@ -26,7 +26,7 @@ class Run:
         self.leader = world.hosts[world.leader()]
         self.follower = next(host for host in world.hosts.values() if host is not self.leader)
         self.fault = world.inject(Fault(0, OLDER_DISK, 0, 0, {"node": self.follower.name, "age": 200_000, "rest": rest}))
-        assert world.timeline.run_until(2_000_000, lambda: self.fault.bites["restored"])
+        assert world.timeline.run_until(2_000_000, lambda: self.fault.effects["restored"])
 
     def wait(self, time: int) -> None:
         self.world.timeline.run(self.world.timeline.now + time)
@@ -35,7 +35,7 @@ class Run:
 def test_a_follower_on_an_older_disk_raises_the_alarm_and_catches_up() -> None:
     run = Run(1_000)
     run.wait(300_000)
-    assert (run.fault.bites["reminded"], run.world.notes["rolled_back"]) == (1, 1)
+    assert (run.fault.effects["reminded"], run.world.notes["rolled_back"]) == (1, 1)
     assert run.follower.applied >= run.follower.view.rolled_back_from > 0
     run.world.settle()
 
@@ -56,7 +56,7 @@ def test_the_fault_is_undone_if_the_leader_is_lost_before_it_can_remind_the_node
     acknowledged = run.leader.replica.core.observe().match_index[run.follower.name]
     run.leader.kill()
     run.wait(110_000)
-    assert (run.fault.bites["undone"], run.world.notes["rolled_back"]) == (1, 0)
+    assert (run.fault.effects["undone"], run.world.notes["rolled_back"]) == (1, 0)
     assert run.follower.replica.core.observe().last_index >= acknowledged
     run.world.settle()
 

@@ -8,8 +8,8 @@ import pytest
 from consensus import marks
 from node.protocol import Consistency
 from sim.faults.fault import Fault
-from sim.faults.running import Running
 from sim.virtual.clients.client import Load
+from sim.virtual.faults.running import Running
 from sim.virtual.observed import observed
 from sim.virtual.plan import Plan
 from sim.virtual.world import World

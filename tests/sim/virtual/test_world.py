@@ -16,8 +16,7 @@ from consensus.raft import RaftCore
 from node.kv import KvMachine
 from node.protocol import Code, Refused
 from sim.explore.swarm import Options, draw
-from sim.faults.fault import Fault
-from sim.faults.kind import FaultError
+from sim.faults.fault import Fault, FaultError
 from sim.virtual import final_checks, subjects
 from sim.virtual.clients.client import Load
 from sim.virtual.host import Host

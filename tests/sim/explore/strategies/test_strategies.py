@@ -18,8 +18,7 @@ from consensus.core import CoreView
 from consensus.raft.election import Election
 from sim.explore.strategies import WorldMachine, faults, plans, run, schedules
 from sim.explore.swarm import budget
-from sim.faults.fault import Fault
-from sim.faults.kind import FaultError
+from sim.faults.fault import Fault, FaultError
 from sim.virtual.faults import catalogue
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.observed import observed

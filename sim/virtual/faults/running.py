@@ -7,7 +7,7 @@ from collections.abc import Generator
 from random import Random
 from typing import TYPE_CHECKING
 
-from sim.faults.fault import Fault
+from sim.faults.fault import Fault, label
 
 if TYPE_CHECKING:
     from sim.virtual.world import World
@@ -24,7 +24,7 @@ class Running:
         self.world = world
         self.fault = fault
         self.label = label(fault)
-        self.bites: Counter[str] = Counter()
+        self.effects: Counter[str] = Counter()
         """Effect -> how often it happened."""
         self.course: Course | None = None
         """None before the fault begins and after it has ended."""
@@ -34,14 +34,17 @@ class Running:
         """The fault's own random number generator. Other faults do not influence what it draws."""
         return self.world.streams.of(f"fault/{self.fault.number}")
 
-    def bite(self, what: str) -> None:
+    def took_effect(self, what: str) -> None:
         """Record a real effect of the fault, such as a dropped message or lost bytes."""
-        self.bites[what] += 1
-        if self.world.trace is not None and self.bites[what] == 1:
+        self.effects[what] += 1
+        if self.world.trace is not None and self.effects[what] == 1:
             self.world.trace.tell(self.world.timeline.now, "bite", number=self.fault.number, what=what)
 
+    def bite(self, what: str) -> None:
+        """Another name of `took_effect`."""
+        self.took_effect(what)
 
-def label(fault: Fault) -> str:
-    """Returns the label under which a fault is counted: its kind, with its variant or the shape of a partition if it has one."""
-    variant = fault.params.get("shape") or fault.params.get("variant")
-    return f"{fault.kind} {variant}" if variant else fault.kind
+    @property
+    def bites(self) -> Counter[str]:
+        """Another name of `effects`."""
+        return self.effects

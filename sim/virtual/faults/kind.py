@@ -2,8 +2,8 @@
 
 The main part of a kind is a generator function `course(world, running)`. `world` is the simulated cluster, `running` the active
 fault. The function injects the fault, yields how many microseconds to wait before it continues, and undoes everything in a
-`finally` block when its time is over. Each time the fault has a real effect, it calls `running.bite(what)`. If no fault of a run
-has any effect, the run proves nothing.
+`finally` block when its time is over. Each time the fault has a real effect, it calls `running.took_effect(what)`. If no fault of
+a run has any effect, the run proves nothing.
 
 To add a kind, append it to `KINDS` in a module of `sim/virtual/faults`. `catalogue.py` there collects the kinds of all modules.
 The faults of drill scenarios (scripted outages of a cluster under load) are in `sim/scenario/planned_faults.py` and
@@ -15,40 +15,21 @@ while the fault runs, use `running.rng`, the fault's own random number generator
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from consensus.core import NEVER
+from sim.faults.fault import Params, Topology
 from sim.faults.rules import Rules
-from sim.faults.running import Course, Running
+from sim.virtual.faults.running import Course, Running
 
 if TYPE_CHECKING:
     from sim.virtual.world import World
 
 UNTIL_THE_END: Final = NEVER
 """A course yields this to wait until the fault's time is over."""
-
-Params = dict[str, Any]
-
-
-class FaultError(ValueError):
-    """The kind of fault does not exist, or a parameter is invalid."""
-
-
-@dataclass(slots=True, frozen=True)
-class Terrain:
-    """The cluster for which a fault's parameters are drawn."""
-
-    nodes: Sequence[str]
-    places: Sequence[str]
-    """Places where power can be cut, such as `site/A` (see `sim.virtual.power`). The one that supplies all nodes comes first."""
-    damageable: Sequence[str]
-    """Nodes whose disks may be damaged permanently. They are a minority, unless a run deliberately damages more nodes than the
-    protocol tolerates."""
-    liars: Sequence[str] = ()
-    """Nodes of `damageable` that may be Byzantine, if the protocol tolerates Byzantine nodes. They count as damaged."""
 
 
 @dataclass(slots=True, frozen=True)
@@ -61,7 +42,7 @@ class Kind:
     name: str
     title: str
     course: Callable[[World, Running], Course]
-    draw: Callable[[Random, Terrain], Params]
+    draw: Callable[[Random, Topology], Params]
     variants: tuple[str, ...] = ()
     damages: bool = False
     lies: bool = False
