@@ -25,7 +25,6 @@ from typing import Any, Final
 
 from node.io.config.config import BFT, RAFT
 from node.io.security import keys
-from node.io.security.frequent_keys import FREQUENT, Verifier
 from sim.bench import cluster, etcd, pysyncobj
 from sim.bench.apply import environment
 from sim.bench.loads import Load
@@ -172,11 +171,11 @@ def _python_build() -> str:
 
 
 def _verify_cost_us() -> float:
-    """Returns the median time in microseconds that a node needs to verify a signature of a frequent key."""
-    key, verifier = keys.SigningKey(), Verifier(lambda prepare: prepare())
+    """Returns the median time in microseconds that a node needs to verify a signature."""
+    key = keys.SigningKey()
     signature = key.sign(b"")
-    times = timeit.repeat(lambda: verifier.verify(key.public, b"", signature), number=1, repeat=2 * FREQUENT)
-    return round(1e6 * statistics.median(times[FREQUENT:]))
+    times = timeit.repeat(lambda: keys.verify(key.public, b"", signature), number=1, repeat=100)
+    return round(1e6 * statistics.median(times))
 
 
 def sync_cost_us(folder: Path | None, count: int = 50) -> float:

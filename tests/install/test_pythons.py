@@ -63,8 +63,6 @@ def test_every_module_is_imported_and_the_quick_drill_passes(version: str, packa
     programs = install(python, tmp_path, f"{sources}[{','.join(EXTRAS)}]", *(lowest_packages() if packages == "lowest" else []))
     shutil.rmtree(sources)
     assert "node.ranking.compiled" in run(tmp_path, programs / "python", "-c", IMPORT_ALL).split()
-    # A node only logs that this fails, and goes on with slower signatures.
-    run(tmp_path, programs / "python", "-c", "from node.io.security.curve import Curve; Curve()")
     verdict = json.loads(run(tmp_path, programs / "ridethrough", "drill", "run", "quick", "--out", "run", "--json"))
     assert verdict["passed"] is True
     assert (tmp_path / "run" / "report.html").is_file()

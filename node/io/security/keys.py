@@ -5,13 +5,12 @@ certificates use P-256 keys. Signatures use Ed25519, because these are always 64
 data twice gives the same bytes.
 
 All nodes must verify with the same library. Libraries agree on every signature of an honest signer, but not on all that an
-attacker can construct. With different libraries, nodes could disagree on whether a request is valid. The shortcut in
-`node.io.security.frequent_keys` gives the same verdicts.
+attacker can construct. With different libraries, nodes could disagree on whether a request is valid.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import cache
 from pathlib import Path
 from types import ModuleType
@@ -119,12 +118,9 @@ def verify(key: bytes, data: bytes, signature: bytes) -> bool:
 class MemberKeyring:
     """Signs with this node's key, and verifies signatures of the members. Implements `consensus.bft.signing.Keyring`."""
 
-    def __init__(
-        self, key: SigningKey, members: Mapping[NodeId, bytes], check: Callable[[bytes, bytes, bytes], bool] = verify
-    ) -> None:
-        """`members`: the public key of every member. Raises ValueError if one is malformed. `check`: a function like `verify`."""
+    def __init__(self, key: SigningKey, members: Mapping[NodeId, bytes]) -> None:
+        """`members`: the public key of every member. Raises ValueError if one is malformed."""
         self._key = key
-        self._check = check
         for name, public in members.items():
             if len(public) != PUBLIC_BYTES:
                 raise ValueError(f"the public key of {name} has {len(public)} bytes, not {PUBLIC_BYTES}")
@@ -137,4 +133,4 @@ class MemberKeyring:
     def verify(self, node: NodeId, data: bytes, signature: bytes) -> bool:
         """Whether `signature` is the signature of `data` by the member `node`. Returns False if there is no such member."""
         public = self._publics.get(node)
-        return public is not None and self._check(public, data, signature)
+        return public is not None and verify(public, data, signature)

@@ -10,7 +10,6 @@ from consensus.raft import Timing as RaftTiming
 from node.io.config import plugins
 from node.io.config.config import BFT, NodeConfig
 from node.io.security import keys
-from node.io.security.frequent_keys import Verifier
 from node.machine import Machine
 from node.replica.finality import NoProof, Proof, first_index, prove
 from node.state.signed_requests import RequestCheck
@@ -56,16 +55,13 @@ def _bft(config: NodeConfig, machine: Machine, rng: random.Random) -> tuple[Core
 
     assert config.committee is not None
     key = keys.load_key(config.committee.key)
-    # Members and clients have separate verifiers, so that clients cannot take away the tables of the members.
-    keyring = keys.MemberKeyring(key, {member.id: member.key for member in config.members}, Verifier().verify)
+    keyring = keys.MemberKeyring(key, {member.id: member.key for member in config.members})
     timing = Timing(
         **bft_times(config.timing.round_ms, config.timing.idle_ms),
         snapshot_bytes=config.storage.snapshot_bytes,
         author_bytes=config.limits.max_inflight_bytes,
     )
-    requests = RequestCheck(
-        config.cluster, Verifier().verify, machine.check, config.limits.max_command_bytes, config.storage.hash
-    )
+    requests = RequestCheck(config.cluster, keys.verify, machine.check, config.limits.max_command_bytes, config.storage.hash)
     core = BftCore(config.node, config.bft_committee(), keyring, rng, timing, requests.check)
     return core, requests
 

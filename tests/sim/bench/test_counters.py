@@ -6,7 +6,7 @@ If a change makes a number smaller, lower it here. If it makes one larger, it ne
 from __future__ import annotations
 
 import time
-from collections import Counter, defaultdict, deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -21,7 +21,6 @@ from node.disk import Append, Sync
 from node.io.config import file as config_file
 from node.io.disk.file_disk import FileDisk
 from node.io.security import keys
-from node.io.security.frequent_keys import Verifier
 from node.io.server.recovery import recover
 from node.kv import get, put
 from node.protocol import Answer, Consistency, OpenSession, Outcome, Query, SessionOpened, SignedOpen, SignedSubmit, Submit
@@ -153,24 +152,6 @@ def test_the_work_of_the_bft_protocol_for_an_update(tmp_path: Path, monkeypatch:
         assert {(one["messages"], one["signed"]) for one in work} == {(3 + (6 + 2) + (6 + 9), 2 * (1 + 4))}
         most = {name: max(one[name] for one in work) for name in ("fsyncs", "verified", "wake-ups")}
         assert most == {"fsyncs": 8, "verified": 31, "wake-ups": 35}
-
-
-def test_each_bft_node_asks_one_verifier_about_clients_and_another_about_members(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Only a `Verifier` makes tables for frequent keys. With a shared one, clients could displace those of the members."""
-    key, verify = keys.SigningKey(), Verifier.verify
-    about_client: defaultdict[Verifier, set[bool]] = defaultdict(set)
-
-    def watched(verifier: Verifier, public: bytes, data: bytes, signature: bytes) -> bool:
-        about_client[verifier].add(public == key.public)
-        return verify(verifier, public, data, signature)
-
-    monkeypatch.setattr(Verifier, "verify", watched)
-    with counted(tmp_path, "bft", 4) as nodes:
-        nodes.wait(10_000)
-        nodes.ask("n1", SignedOpen(key.public, 1, key.sign(open_statement(nodes.cluster, key.public, 1))))
-    assert sorted(map(sorted, about_client.values())) == 4 * [[False]] + 4 * [[True]]
 
 
 def reads_and_writes(pids: list[int]) -> int:
