@@ -1,4 +1,5 @@
-"""The interface that every protocol core implements (`Core`), its ordering rules, and the types that cores share.
+"""What every protocol core implements (`Core`), what it may offer in addition (`CoreAbilities`), its ordering rules, and the
+types that cores share.
 
 A core is the state machine of a consensus protocol on one node. Its methods tell it what happened: a message arrived, a
 deadline passed, a write became durable. It answers by filling an `Out`. It never reads a clock, does no I/O, and takes random
@@ -29,7 +30,7 @@ Ordering rules. Comments, tests and documents refer to them by number.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Any, Final, Protocol
@@ -310,3 +311,86 @@ class Core(Protocol):
 
     def observe(self) -> CoreView:
         """Return a read-only view of the state."""
+
+
+# ------------------------------------------------------------------------------------------------ optional abilities
+# A core may implement any of the following protocols. It only needs the member; it does not have to inherit from them.
+
+
+class RecordsPromises(Protocol):
+    """With this, every batch in the journal repeats what the node has promised, so that damage to earlier batches does not make
+    it forget. It is of use together with `RecoversFromDamage`."""
+
+    def promise(self) -> Record:
+        """Return a record of what this node has promised to others, such as its term and vote. The node appends it to every
+        batch of records, and writes one when it starts. `Core.recover` gets these records, too."""
+
+
+class RecoversFromDamage(Protocol):
+    """With this, a node starts although a durable part of its journal, or its snapshot, is damaged. Otherwise it refuses to."""
+
+    def recover_damaged(
+        self, records: Iterable[Record], snapshot: SnapshotMeta | None, after_damage: Sequence[Record], /
+    ) -> None:
+        """Called instead of `Core.recover`. `after_damage`: the intact records after the damaged part. The node keeps the damaged
+        segment as long as `CoreView.lost_up_to` is not 0. Raises ValueError if it is not safe to take part."""
+
+
+class ChangesMembers(Protocol):
+    """With this, an operator can add and remove members. Otherwise the node refuses such requests."""
+
+    def change_members(self, wanted: Any, now: int, out: Out, /) -> Refusal | None:
+        """Begin to change the members to `wanted`, a `consensus.raft.membership.Membership`. Returns None if the change has
+        begun. Raises ValueError if it is not possible."""
+
+
+class KnowsPastMembers(Protocol):
+    """With this, a snapshot names the members at its entry. Otherwise it names those with which the node has started. A core
+    that implements `ChangesMembers` needs it."""
+
+    def members_at(self, index: int, /) -> Sequence[str]:
+        """Return the members after the entry at `index`, as in `SnapshotMeta.members`."""
+
+
+class HasPriority(Protocol):
+    """With this, a core learns how well its node is suited to lead, and can hand over before a battery is empty."""
+
+    def set_priority(self, priority: int, /) -> None:
+        """Called before `Core.start`, and whenever the node has checked its power supply. `priority`: 0 while it runs on battery,
+        else the configured one."""
+
+
+class TracksTransfers(Protocol):
+    """With this, a core learns which older snapshots peers are still fetching, and can keep the entries that follow them.
+    Otherwise a slow peer may need one snapshot after the other."""
+
+    def snapshots_in_transfer(self, indexes: Collection[int], /) -> None:
+        """Called before `Core.snapshot_taken` and `Core.snapshot_installed`. The files of these snapshots stay."""
+
+
+class SnapshotsAtCheckpoints(Protocol):
+    """With this, all replicas take the same snapshots, so that a quorum can sign them. Otherwise each decides by itself when."""
+
+    snapshots_at_marks: bool
+    """If True, snapshots are taken only at entries of kind CHECKPOINT, which the core must put into the log."""
+
+
+def offering(part: object, member: str) -> Any:
+    """Return `part` if it has this optional member, else None. `isinstance` with a runtime protocol is no substitute: from Python
+    3.12 on, it misses the members that a wrapper passes on with `__getattr__`."""
+    return None if getattr(part, member, None) is None else part
+
+
+class CoreAbilities:
+    """Which of the optional protocols a core implements. Each field is the core itself, or None if it lacks that member."""
+
+    def __init__(self, core: Core) -> None:
+        self.promises: RecordsPromises | None = offering(core, "promise")
+        self.healing: RecoversFromDamage | None = offering(core, "recover_damaged")
+        self.member_changes: ChangesMembers | None = offering(core, "change_members")
+        self.past_members: KnowsPastMembers | None = offering(core, "members_at")
+        self.priority: HasPriority | None = offering(core, "set_priority")
+        self.transfers: TracksTransfers | None = offering(core, "snapshots_in_transfer")
+        checkpoints: SnapshotsAtCheckpoints | None = offering(core, "snapshots_at_marks")
+        self.snapshots_at_checkpoints = checkpoints is not None and bool(checkpoints.snapshots_at_marks)
+        """Whether snapshots are taken only at entries of kind CHECKPOINT."""

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
+from consensus.core import offering
+
 
 class Machine(Protocol):
     """A deterministic state machine, driven by the log.
@@ -39,7 +41,8 @@ class Machine(Protocol):
 
 
 class LargeMachine(Protocol):
-    """Optional additions to `Machine`, for a machine whose state may be large, or whose commands may take long."""
+    """Optional additions to `Machine`, for a machine whose state may be large, or whose commands may take long. It may have any
+    of the three members."""
 
     block_bytes: int
     """Number of bytes of commands that the machine applies within about 20 milliseconds. Log entries are limited to this size,
@@ -71,6 +74,17 @@ class HasCheaperQueries(Protocol):
     def cheaper(self, query: bytes) -> bytes | None:
         """Return another query that costs almost nothing and whose answer is an acceptable substitute. Returns None if there is
         none, or if the query is malformed."""
+
+
+class MachineAbilities:
+    """Which of the optional members a machine has. Each field is the machine itself, or None if it lacks that member."""
+
+    def __init__(self, machine: Machine) -> None:
+        self.block_size: LargeMachine | None = offering(machine, "block_bytes")
+        self.size_limit: LargeMachine | None = offering(machine, "limit")
+        self.freezing: LargeMachine | None = offering(machine, "freeze")
+        self.gradual_digest: HasGradualDigest | None = offering(machine, "begin_digest")
+        self.cheaper_queries: HasCheaperQueries | None = offering(machine, "cheaper")
 
 
 class ApplyFailed(Exception):

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from consensus.core import Core, CoreView, Out, SnapshotMeta
+from consensus.core import Core, CoreAbilities, CoreView, Out, SnapshotMeta
 from node.effects import Effects
 from node.replica.clients import Clients
 from node.replica.digests import DigestWatch
@@ -33,7 +33,9 @@ def restore(
         state.restore(newest[1])
     meta = newest[0] if newest else None
     if recovered.after_damage:
-        core.recover_damaged(recovered.records, meta, recovered.after_damage)  # type: ignore[attr-defined]
+        healing = CoreAbilities(core).healing
+        assert healing is not None  # `read_disk` accepts damage only for such a core
+        healing.recover_damaged(recovered.records, meta, recovered.after_damage)
     else:
         core.recover(recovered.records, meta)
     return core.observe()
@@ -55,6 +57,7 @@ class CoreDriver:
         search: SnapshotSearch,
     ) -> None:
         self.core = core
+        self.abilities = CoreAbilities(core)
         self.out = Out()
         self.view: CoreView = core.observe()
         self.deadline = core.deadline

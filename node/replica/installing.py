@@ -29,8 +29,8 @@ class Installer:
         meta = written.meta
         diverged = self._repair.halted
         fetched = () if diverged else self._compaction.fetched_by_peers(now)
-        if (tell := getattr(core, "snapshots_in_transfer", None)) is not None:  # only a Raft leader offers snapshots by itself
-            tell(fetched)
+        if self._driver.abilities.transfers is not None:
+            self._driver.abilities.transfers.snapshots_in_transfer(fetched)
         if written.chunks is not None and meta.index > self._repair.reached:
             try:
                 delivered = self._repair.restore(meta.index, written.chunks, meta.chain)

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
-
-from consensus.core import Core, Out
+from consensus.core import Core, CoreAbilities, Out
 from consensus.raft.membership import read_texts
 from node.protocol import ChangeMembers, Code, MembersAnswer
 from node.requests.writes import CODES
@@ -17,15 +15,15 @@ def change_members(core: Core, message: ChangeMembers, allowed: bool, now: int, 
     if not allowed:
         reason = "only the operator may change the members; `operator` in the node's configuration names the certificate"
         return MembersAnswer(number, Code.BAD_COMMAND, reason, None)
-    raft: Any = core
-    if not hasattr(core, "change_members"):
+    changes = CoreAbilities(core).member_changes
+    if changes is None:
         return MembersAnswer(number, Code.BAD_COMMAND, "only the members of a Raft cluster can change", None)
     view = core.observe()
     if view.role == "leader" and sorted(view.membership) != sorted(message.seen):
         reason = f"the cluster has other members than you have seen: {', '.join(view.membership)}"
         return MembersAnswer(number, Code.BUSY, reason, view.leader)
     try:
-        refusal = raft.change_members(read_texts(message.members), now, out)
+        refusal = changes.change_members(read_texts(message.members), now, out)
     except ValueError as error:
         return MembersAnswer(number, Code.BAD_COMMAND, str(error), view.leader)
     if refusal is not None:

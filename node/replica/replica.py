@@ -16,11 +16,10 @@ entries that are not applied yet), `node.replica.clients` (requests and replies)
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
-from consensus.core import Core, CoreView, EntryKind, NodeId, Record, SnapshotMeta
+from consensus.core import Core, CoreAbilities, CoreView, EntryKind, NodeId, SnapshotMeta
 from consensus.hashing import BLOCK_KINDS
 from consensus.marks import sometimes
 from node.disk import SNAPSHOT, Disk
@@ -90,6 +89,7 @@ class Replica:
         only signed requests are accepted. Raises ValueError if journal and snapshot do not fit together."""
         self.node = node
         self.core = core
+        self.abilities = abilities = CoreAbilities(core)
         self.state = state
         self.settings = settings = settings or Settings()
         state.digest_parts = settings.digest_parts
@@ -102,8 +102,6 @@ class Replica:
         self._returned = Effects()  # what the last turn returned; cleared and reused after the next one
         meta = newest[0] if newest else None
         beginning = [] if newest else state.snapshot()
-        self._promise: Callable[[], Record] | None = getattr(core, "promise", None)
-        """Returns the record that ends every batch in the journal (`consensus.raft.records.PROMISE`). None except with Raft."""
         self._damaged = bool(recovered.after_damage)
         """Whether the journal or the newest snapshot has a damaged part."""
         view = restore(core, state, recovered, newest)
@@ -122,15 +120,13 @@ class Replica:
         )
         compaction.rotate = recovered.outdated
         self.space = Space(disk, gate, compaction, settings.snapshot_bytes)
-        # True for the BFT core: snapshots are taken only at checkpoint entries.
-        self._snapshots_at_checkpoints: bool = getattr(core, "snapshots_at_marks", False)
-        self._backlog = backlog = Backlog(state, beginning, digests, view.last_index, self._snapshots_at_checkpoints)
+        self._backlog = backlog = Backlog(state, beginning, digests, view.last_index, abilities.snapshots_at_checkpoints)
         self._to_apply = backlog.entries
         self._search = search = SnapshotSearch(digests, backlog, compaction)
         self._repair = repair = Repair(disk, digests, backlog, compaction, search)
-        members_at = getattr(core, "members_at", lambda index: view.members)  # only Raft can change its members
+        members_at = abilities.past_members.members_at if abilities.past_members is not None else lambda index: view.members
         self._snapshots = snapshots = SnapshotSchedule(
-            settings, members_at, backlog, gate, self.space, compaction, repair, search, self._snapshots_at_checkpoints
+            settings, members_at, backlog, gate, self.space, compaction, repair, search, abilities.snapshots_at_checkpoints
         )
         self._clients = clients = Clients(node, self.writes, self.signed, self.desk, repair, state.witness)
         clients.set_leader(view, self._effects)
@@ -140,7 +136,6 @@ class Replica:
         self._installer = Installer(driver, compaction, repair, marks)
         self._idle = IdleWatch(settings.session_ttl)
         self._limits = settings.proposed_limits()
-        self._set_priority: Callable[[int], None] | None = getattr(core, "set_priority", None)  # only Raft has priorities
         self.set_battery(False)
 
     # ----------------------------------------------------------------------------------------------- inputs
@@ -153,8 +148,8 @@ class Replica:
         self.core.start(now, self._out)
         if self.quarantined or self.state.witness:
             self.core.resign(now, self._out)
-        if self._promise is not None:
-            self._out.records.append(self._promise())  # so that the first turn writes a batch with it
+        if self.abilities.promises is not None:
+            self._out.records.append(self.abilities.promises.promise())  # so that the first turn writes a batch with it
         self._driver.carry_out(now, self._effects)
         self._compaction.start(self.view.certified_snapshot, self._effects)
         self._update_space(now)
@@ -227,8 +222,8 @@ class Replica:
         if on and not self.on_battery:
             self._snapshots.request()
         self.on_battery = on
-        if self._set_priority is not None:
-            self._set_priority(0 if on else self.settings.priority)
+        if self.abilities.priority is not None:
+            self.abilities.priority.set_priority(0 if on else self.settings.priority)
 
     def leave(self, now: int) -> None:
         """Refuse further requests and give up leadership. The caller then calls `turn` until `busy` is False, and exits."""
@@ -433,8 +428,8 @@ class Replica:
             self._compaction.rotate = True  # the new segment replaces the damaged one
             self._effects.events.append(("healed", {"index": self.state.applied_index}))
         if out.records:
-            if self._promise is not None:
-                out.records.append(self._promise())
+            if self.abilities.promises is not None:
+                out.records.append(self.abilities.promises.promise())
             self._gate.write(out.records, out.ticket, self._effects)
             out.records.clear()
         if self._compaction.rotate:

@@ -70,7 +70,8 @@ class WriteDesk:
         self._state = state
         self._check = state.machine.check
         self._max_command_bytes = max_command_bytes
-        self._block_bytes: int = getattr(state.machine, "block_bytes", BLOCK_BYTES)
+        sized = state.abilities.block_size
+        self._block_bytes = BLOCK_BYTES if sized is None else sized.block_bytes
         self._nonce = first_nonce
         self.term = 0
         """The current term of the protocol core."""

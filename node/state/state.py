@@ -18,7 +18,7 @@ from consensus.hashing import has_commands, hash_of
 from consensus.marks import sometimes
 from node.formats import check_version
 from node.limits import DEFAULT, Limits
-from node.machine import ApplyFailed, Machine
+from node.machine import ApplyFailed, Machine, MachineAbilities
 from node.protocol import Outcome, Refused, SessionOpened
 from node.state import blocks
 from node.state.sessions import Sessions
@@ -140,6 +140,7 @@ class ReplicatedState:
         self.witness = witness
         """Whether this node is a witness."""
         self.machine = machine
+        self.abilities = MachineAbilities(machine)
         self.limits = self._first_limits = limits
         self.sessions = Sessions(limits)
         self._limit_machine()
@@ -171,13 +172,14 @@ class ReplicatedState:
     def _begin_digest(self, index: int, chain: bytes, snapshot: StateCopy | None) -> list[Applied]:
         """Begin to compute the digest of the state at entry `index`. Returns it if little is to be hashed. If the digest of an
         earlier entry is unfinished, completes it and returns it, too."""
-        if not hasattr(self.machine, "begin_digest"):
+        gradual = self.abilities.gradual_digest
+        if gradual is None:
             return [DigestDue(index, self.digest(), chain, snapshot)]
         done: list[Applied] = []
         while self._unfinished is not None:
             sometimes("a digest mark is applied while the digest of an earlier one is unfinished")
             done += self.continue_digest()
-        self._unfinished = _Unfinished(index, chain, snapshot, self._digest_of_rest(), *self.machine.begin_digest())
+        self._unfinished = _Unfinished(index, chain, snapshot, self._digest_of_rest(), *gradual.begin_digest())
         return done + self.continue_digest()
 
     @property
@@ -232,8 +234,8 @@ class ReplicatedState:
         return applied
 
     def _limit_machine(self) -> None:
-        if hasattr(self.machine, "limit"):
-            self.machine.limit(self.limits.state)
+        if self.abilities.size_limit is not None:
+            self.abilities.size_limit.limit(self.limits.state)
 
     def _apply_commands(self, commands: Sequence[bytes]) -> list[bytes]:
         self.commands_applied += len(commands)
@@ -250,8 +252,8 @@ class ReplicatedState:
     def cheaper(self, query: bytes) -> bytes | None:
         """Return a query that costs almost nothing and whose answer is an acceptable substitute, or None
         (`node.machine.HasCheaperQueries`)."""
-        find = getattr(self.machine, "cheaper", None)
-        return None if find is None else find(query)
+        machine = self.abilities.cheaper_queries
+        return None if machine is None else machine.cheaper(query)
 
     def digest(self) -> bytes:
         """Return a 32-byte hash of the state machine, the sessions and the limits."""
@@ -271,8 +273,8 @@ class ReplicatedState:
         position = [self.applied_index, self.applied_term, self.chain]
         limits = self.limits.fields()
         table_of = self.sessions.freeze()
-        if hasattr(self.machine, "freeze"):
-            machine: Callable[[], list[bytes]] = self.machine.freeze()
+        if self.abilities.freezing is not None:
+            machine = self.abilities.freezing.freeze()
         else:
             chunks = self.machine.snapshot()
             machine = chunks.copy

@@ -1,15 +1,15 @@
 """Reads the journal and the newest snapshot when a node starts.
 
 If a part of them is damaged, a Raft node can usually start nevertheless. The journal repeats in each batch what the node has
-promised (`consensus.raft.records.PROMISE`), and the leader sends the lost log entries again. With other protocols, such a node
-does not start."""
+promised (`consensus.raft.records.PROMISE`), and the leader sends the lost log entries again. If the core cannot do that
+(`consensus.core.RecoversFromDamage`), the node does not start."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import Final
 
-from consensus.core import Core, SnapshotMeta
+from consensus.core import Core, CoreAbilities, SnapshotMeta
 from node.disk import Disk, Reload
 from node.storage import snapshot
 from node.storage.journal import SPARE, Journal, Recovered
@@ -37,7 +37,7 @@ def read_disk(disk: Disk, identity: Identity, core: Core, archive: bool, reserve
     # The last process may have ended at a failed fsync. If this one believed the kernel's cache, it would acknowledge writes
     # behind a hole.
     disk.perform([Reload(name) for name in disk.names() if name.startswith(_IN_USE)])
-    heals = hasattr(core, "recover_damaged")
+    heals = CoreAbilities(core).healing is not None
     journal, recovered = Journal.open(disk, identity, archive, reserve, heals)
     notes: list[str] = []
     try:

@@ -130,12 +130,7 @@ def _overdue(world: World, log: list[bytes]) -> dict[str, tuple[int, int]]:
         return found
     for host in world.hosts.values():
         replica = host.replica
-        if (
-            replica is None
-            or replica.quarantined
-            or host.name in world.diverged
-            or getattr(replica.core, "snapshots_at_marks", False)
-        ):
+        if replica is None or replica.quarantined or host.name in world.diverged or replica.abilities.snapshots_at_checkpoints:
             continue
         reached = world.snapshots.get(host.name, 0)
         size = sum([min(len(entry), LONG_ENTRY) for entry in log[reached:]])

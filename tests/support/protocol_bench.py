@@ -17,7 +17,19 @@ from typing import Any
 from protocol_node import LEADERLESS, Life, Node, check_early_timeout, show, stand
 
 from consensus import wire
-from consensus.core import Core, CoreView, EntryKind, NodeId, Out, Record, Refusal, SnapshotMeta, entry_payload, entry_position
+from consensus.core import (
+    Core,
+    CoreAbilities,
+    CoreView,
+    EntryKind,
+    NodeId,
+    Out,
+    Record,
+    Refusal,
+    SnapshotMeta,
+    entry_payload,
+    entry_position,
+)
 
 Make = Callable[[NodeId, Sequence[NodeId], Random], Core]
 
@@ -328,7 +340,7 @@ class Bench:
         """Returns the index at which a node may take a snapshot: its current position or, if the protocol requires it, the last
         checkpoint entry."""
         index = node.handed_out
-        if getattr(node.up, "snapshots_at_marks", False):
+        if CoreAbilities(node.up).snapshots_at_checkpoints:
             while index and entry_position(self.committed[index - 1])[2] != EntryKind.CHECKPOINT:
                 index -= 1
         return index
