@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 from raft_solo import FIVE, Solo, entries
 
-from consensus.core import Role
+from consensus.core import UNLIMITED_SPACE, Role
+from consensus.raft import records
 from consensus.raft.messages import LentEntries, PreVote
 from sim.bench.reproduce.comparison import Tolerance
 from sim.bench.reproduce.partitions import Case, Experiment
@@ -114,3 +115,30 @@ def test_a_server_asks_for_the_lenders_snapshot_only_if_the_unconnected_entries_
     solo = lonely(1, 1, commit=2)
     solo.core.receive("n3", LentEntries(2, previous, 2, entries(2, first=previous + 1)), solo.clock, solo.out)
     assert solo.out.lender == lender
+
+
+def test_borrowed_entries_are_not_replaced_by_a_longer_log_of_an_earlier_term() -> None:
+    solo = Solo()
+    solo.give("n2", LentEntries(3, 0, 0, entries(1, 3)))
+    solo.give("n3", LentEntries(3, 0, 0, entries(1, 2, 2)))
+    assert solo.terms() == [1, 3]
+
+
+@pytest.mark.parametrize(
+    ("previous", "lent", "terms"),
+    [(1, (2,), [1, 2]), (1, (2, 2), [1, 2, 2]), (1, (3,), [1]), (1, (4,), [1, 4]), (0, (2, 2), [1]), (0, (4,), [4])],
+)
+def test_a_server_that_has_lost_entries_borrows_no_log_that_could_take_their_place_for_a_leader_that_counts_on_them(
+    previous: int, lent: tuple[int, ...], terms: list[int]
+) -> None:
+    solo = Solo(journal=[records.hard_state(4, None), (records.ENTRY, entries(1)[0]), records.promise(4, None, (2, 3))])
+    solo.give("n2", LentEntries(4, previous, previous, entries(*lent, first=previous + 1)))
+    assert solo.terms() == terms
+
+
+@pytest.mark.parametrize(("room", "terms"), [(UNLIMITED_SPACE, [1]), (1000, []), (0, [])])
+def test_a_server_borrows_entries_only_if_its_disk_has_plenty_of_space(room: int, terms: list[int]) -> None:
+    solo = Solo()
+    solo.core.disk_space(room, solo.clock, solo.out)
+    solo.give("n2", LentEntries(1, 0, 0, entries(1)))
+    assert solo.terms() == terms

@@ -1,4 +1,5 @@
-"""Compares the in-memory log with a plain list of (term, bytes), under random operations."""
+"""Tests of the in-memory log. It is compared with a plain list of (term, bytes) under random operations, and checked after it
+has dropped entries."""
 
 from __future__ import annotations
 
@@ -7,8 +8,9 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from raft_solo import FIVE, THREE, entries
 
-from consensus.core import encode_entry
+from consensus.core import EntryKind, encode_entry
 from consensus.raft.log import Log
 from consensus.raft.membership import of_names
 
@@ -108,3 +110,30 @@ def test_asking_for_the_term_of_an_entry_that_is_not_in_memory_is_an_error(index
     log.append(encode_entry(1, 1, 0, b""), 1)
     with pytest.raises(IndexError, match=r"not in memory \(1..1\)"):
         log.term_at(index)
+
+
+def compacted(*terms: int, up_to: int) -> Log:
+    log = Log(of_names(THREE))
+    for entry, term in zip(entries(*terms), terms, strict=True):
+        log.append(entry, term)
+    log.compact(up_to)
+    return log
+
+
+def test_dropped_entries_do_not_count_towards_the_size_of_those_in_memory() -> None:
+    assert compacted(1, 1, 2, 2, up_to=2).bytes_between(2, 4) == sum(map(len, entries(2, 2, first=3)))
+
+
+def test_dropping_entries_that_are_gone_already_changes_nothing() -> None:
+    log = compacted(1, 1, 2, 2, up_to=2)
+    log.compact(1)
+    assert (log.base_index, log.base_term, log.slice(3, 4)) == (2, 1, entries(2, 2, first=3))
+
+
+@pytest.mark.parametrize(("up_to", "membership_index"), [(1, 2), (2, 2), (3, 3)])
+def test_the_latest_membership_stays_at_its_entry_until_that_is_dropped(up_to: int, membership_index: int) -> None:
+    log = Log(of_names(THREE))
+    for entry in [*entries(1), encode_entry(2, 1, EntryKind.MEMBERS, of_names(FIVE).encode()), *entries(1, first=3)]:
+        log.append(entry, 1)
+    log.compact(up_to)
+    assert (log.membership_index, log.membership_at(3).names) == (membership_index, FIVE)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import pytest
 from raft_solo import Solo, entries
 
@@ -98,3 +100,19 @@ def test_a_journal_with_an_entry_of_a_later_term_than_the_recorded_one_is_refuse
 def test_a_replayed_log_cannot_continue_a_snapshot_that_ends_before_its_start() -> None:
     with pytest.raises(ValueError, match="the log starts at 6, but the snapshot ends at 4"):
         replay([records.base(5, 1)]).rebase(4, 1)
+
+
+def written(log: Sequence[bytes]) -> list[Record]:
+    return [(records.ENTRY, entry) for entry in log]
+
+
+def test_committed_entries_may_be_written_again_after_the_log_was_dropped() -> None:
+    log = entries(1, 1)
+    assert records.replay([*written(log), records.commit(2), records.dropped(0, 0), *written(log)]).entries == log
+
+
+def test_a_committed_entry_may_be_repeated_in_the_journal_but_not_changed() -> None:
+    journal = [*written(entries(1, 1)), records.commit(2)]
+    assert records.replay([*journal, *written(entries(1, first=2))]).entries == entries(1, 1)
+    with pytest.raises(ValueError, match="entry 2 is replaced"):
+        records.replay([*journal, *written(entries(2, first=2))])

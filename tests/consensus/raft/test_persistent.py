@@ -91,18 +91,6 @@ def test_only_a_membership_after_the_snapshot_shows_that_others_have_the_lost_en
     assert state.lost == (2, 3)
 
 
-def test_committed_entries_may_be_written_again_after_the_log_was_dropped() -> None:
-    log = entries(1, 1)
-    assert records.replay([*written(log), records.commit(2), records.dropped(0, 0), *written(log)]).entries == log
-
-
-def test_a_committed_entry_may_be_repeated_in_the_journal_but_not_changed() -> None:
-    journal = [*written(entries(1, 1)), records.commit(2)]
-    assert records.replay([*journal, *written(entries(1, first=2))]).entries == entries(1, 1)
-    with pytest.raises(ValueError, match="entry 2 is replaced"):
-        records.replay([*journal, *written(entries(2, first=2))])
-
-
 # -- members
 
 
