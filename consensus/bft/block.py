@@ -24,12 +24,12 @@ from consensus.hashing import hash_of
 from consensus.wire import pack, unpack_arrays
 
 VERSION: Final = 1
-MOST_BATCHES: Final = 256
+MAX_BATCHES: Final = 256
 """Maximum number of batches in a block."""
-_MOST_ARRAYS: Final = 512
+_MAX_ARRAYS: Final = 512
 """Maximum number of MessagePack arrays in an encoded block. A block has one for each member, and a few more."""
 _DIGEST: Final = 32
-_MOST_INT: Final = (1 << 63) - 1
+_MAX_INT: Final = (1 << 63) - 1
 
 
 class BlockError(ValueError):
@@ -109,26 +109,26 @@ def batch_digest(kind: int, payload: bytes) -> bytes:
     return hash_of(kind, DOMAIN + b"/batch" + bytes((kind,)), payload)
 
 
-MOST_ENCODED: Final = 64 << 10
+MAX_ENCODED: Final = 64 << 10
 """Longest block that is decoded, in bytes. Decoding comes before any signature check, so it must be cheap. With a committee of 64
 members a block has at most about 14 KiB."""
 
 
 def decode_block(data: bytes) -> Block:
     """Decode a block and check only its format. Raises BlockError if it is malformed."""
-    if len(data) > MOST_ENCODED:
-        raise BlockError(f"a block of {len(data)} bytes; at most {MOST_ENCODED} are allowed")
+    if len(data) > MAX_ENCODED:
+        raise BlockError(f"a block of {len(data)} bytes; at most {MAX_ENCODED} are allowed")
     try:
-        value = unpack_arrays(data, _MOST_ARRAYS)
+        value = unpack_arrays(data, _MAX_ARRAYS)
         (version, epoch, round, height, author, justify, payload, index, weight, mark, marked, standing, schedule) = value
         numbers = [epoch, round, height, index, weight, mark, *marked, *schedule]
         numbers += [number for row in standing for number in row]
         if version != VERSION:
             raise BlockError(f"a block of version {version}; this program reads version {VERSION}")
-        if any(type(number) is not int or not 0 <= number <= _MOST_INT for number in numbers):
+        if any(type(number) is not int or not 0 <= number <= _MAX_INT for number in numbers):
             raise BlockError("a number has the wrong type or is out of range")
-        if any(type(item) is not bytes or len(item) != _DIGEST for item in payload) or len(payload) > MOST_BATCHES:
-            raise BlockError(f"its payload is not a list of at most {MOST_BATCHES} digests")
+        if any(type(item) is not bytes or len(item) != _DIGEST for item in payload) or len(payload) > MAX_BATCHES:
+            raise BlockError(f"its payload is not a list of at most {MAX_BATCHES} digests")
         if len(marked) != 2 or any(len(row) != 2 for row in standing) or type(author) is not str:
             raise BlockError("a field has the wrong type or length")
         if type(justify) is not bytes:

@@ -2,7 +2,7 @@
 block. A *quorum certificate* contains votes for the block. A *timeout certificate* contains timeouts: signed messages that give
 the round up, because its leader takes too long. A *checkpoint certificate* contains signatures of the members' common state.
 
-Certificates are sent and stored as bytes. `votes.CertificateVerifier` caches the verified ones by these bytes.
+Certificates are sent and stored as bytes. `CertificateVerifier` caches the verified ones by these bytes.
 """
 
 from __future__ import annotations
@@ -12,16 +12,18 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, Final
 
-from consensus.bft.committee import MOST_MEMBERS, Committee
+from consensus.bft.committee import MAX_MEMBERS, Committee
 from consensus.bft.signing import Keyring, checkpoint_statement, timeout_statement, vote_statement
 from consensus.core import NodeId, SnapshotMeta
 from consensus.wire import pack, unpack_arrays
 
-MOST_ENCODED: Final = 128 << 10
+MAX_ENCODED: Final = 128 << 10
 """Longest certificate that is decoded, in bytes. Checkpoint certificates are the longest, because they contain a block."""
+MAX_CERTIFICATES: Final = 1 << 9
+"""Number of quorum certificates that are cached. The same number of timeout certificates is cached, too."""
 _SIGNATURE: Final = 64
 _DIGEST: Final = 32
-_MOST_INT: Final = (1 << 63) - 1
+_MAX_INT: Final = (1 << 63) - 1
 
 
 class CertificateError(ValueError):
@@ -149,6 +151,50 @@ class CheckpointCertificate:
                 raise CertificateError(f"{signer}'s checkpoint at {self.checkpoint.index} has an invalid signature")
 
 
+class CertificateVerifier:
+    """Decodes and verifies certificates. Valid ones are cached by their bytes. `genesis` is the digest of the first block."""
+
+    def __init__(self, committee: Committee, keyring: Keyring, genesis: bytes) -> None:
+        self._committee = committee
+        self._keyring = keyring
+        self._genesis = genesis
+        self._qcs: dict[bytes, QuorumCertificate] = {}
+        self._tcs: dict[bytes, TimeoutCertificate] = {}
+
+    def qc(self, encoded: bytes) -> QuorumCertificate:
+        """Decode and verify a quorum certificate. Raises CertificateError if it is invalid."""
+        found = self._qcs.get(encoded)
+        if found is None:
+            found = decode_qc(encoded)
+            found.verify(self._committee, self._keyring, self._genesis)
+            self.cache_qc(encoded, found)
+        return found
+
+    def tc(self, encoded: bytes) -> TimeoutCertificate:
+        """Decode and verify a timeout certificate and the quorum certificate in it. Raises CertificateError if one is
+        invalid."""
+        found = self._tcs.get(encoded)
+        if found is None:
+            found = decode_tc(encoded)
+            found.verify(self._committee, self._keyring, self._genesis)
+            self.cache_tc(encoded, found)
+        return found
+
+    def cache_qc(self, encoded: bytes, qc: QuorumCertificate) -> None:
+        """Cache a valid quorum certificate, for example one that this node has made."""
+        _cache(self._qcs, encoded, qc)
+
+    def cache_tc(self, encoded: bytes, tc: TimeoutCertificate) -> None:
+        """Cache a valid timeout certificate, for example one that this node has made."""
+        _cache(self._tcs, encoded, tc)
+
+
+def _cache(table: dict[bytes, Any], key: bytes, value: Any) -> None:
+    if len(table) >= MAX_CERTIFICATES:
+        del table[next(iter(table))]
+    table[key] = value
+
+
 def _check_signers(committee: Committee, signers: list[NodeId], what: str) -> None:
     """Raise CertificateError unless the signers are distinct members and a quorum. `what` names what they have signed, for the
     error message."""
@@ -163,10 +209,10 @@ def _check_signers(committee: Committee, signers: list[NodeId], what: str) -> No
 
 
 def _decode(data: bytes, what: str, read: Callable[[Any], Any]) -> Any:
-    if len(data) > MOST_ENCODED:
-        raise CertificateError(f"a {what} of {len(data)} bytes; at most {MOST_ENCODED} are allowed")
+    if len(data) > MAX_ENCODED:
+        raise CertificateError(f"a {what} of {len(data)} bytes; at most {MAX_ENCODED} are allowed")
     try:
-        return read(unpack_arrays(data, MOST_MEMBERS + 2))
+        return read(unpack_arrays(data, MAX_MEMBERS + 2))
     except CertificateError:
         raise
     except Exception as error:
@@ -174,7 +220,7 @@ def _decode(data: bytes, what: str, read: Callable[[Any], Any]) -> Any:
 
 
 def _int(value: Any) -> int:
-    if type(value) is not int or not 0 <= value <= _MOST_INT:
+    if type(value) is not int or not 0 <= value <= _MAX_INT:
         raise CertificateError("a number has the wrong type or is out of range")
     return value
 
@@ -192,8 +238,8 @@ def _name(value: Any) -> str:
 
 
 def _signatures(value: Any) -> Signatures:
-    if type(value) is not list or len(value) > MOST_MEMBERS:
-        raise CertificateError(f"the signatures are not a list of at most {MOST_MEMBERS}")
+    if type(value) is not list or len(value) > MAX_MEMBERS:
+        raise CertificateError(f"the signatures are not a list of at most {MAX_MEMBERS}")
     return tuple((_name(signer), _bytes(signature, _SIGNATURE)) for signer, signature in value)
 
 
@@ -215,9 +261,9 @@ def decode_tc(data: bytes) -> TimeoutCertificate:
 
     def read(value: Any) -> TimeoutCertificate:
         round, timeouts, high_qc = value
-        if type(timeouts) is not list or len(timeouts) > MOST_MEMBERS or type(high_qc) is not bytes:
+        if type(timeouts) is not list or len(timeouts) > MAX_MEMBERS or type(high_qc) is not bytes:
             raise CertificateError(
-                f"the timeouts are not a list of at most {MOST_MEMBERS}, or the quorum certificate is not of type bytes"
+                f"the timeouts are not a list of at most {MAX_MEMBERS}, or the quorum certificate is not of type bytes"
             )
         rows = tuple((_name(who), _int(high), _bytes(sig, _SIGNATURE)) for who, high, sig in timeouts)
         return TimeoutCertificate(_int(round), rows, high_qc)

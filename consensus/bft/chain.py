@@ -15,10 +15,10 @@ replica has observed.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
-from consensus.bft.block import MOST_BATCHES, Block, make_block
+from consensus.bft.block import MAX_BATCHES, Block, make_block
 from consensus.bft.certificates import QuorumCertificate, decode_qc
 from consensus.bft.committee import Committee
 from consensus.bft.timing import Timing
@@ -32,6 +32,9 @@ _CHECKPOINT: Final = int(EntryKind.CHECKPOINT)
 _FIELDS: Final = (
     "epoch", "round", "height", "author", "justify", "payload", "index", "weight", "mark", "marked", "standing", "schedule",
 )  # fmt: skip
+
+Leader = Callable[[Block, int], NodeId]
+"""Takes a block and a round. Returns the leader: the only member that may propose a child of that block in that round."""
 
 
 def leader_of(parent: Block, round: int, committee: Committee) -> NodeId:
@@ -64,14 +67,14 @@ def extend(
     `parent`; `batches` are (digest, payload size in bytes) in order.
 
     Raises ValueError if the round is not above the parent's, the author is not a member, or there are more than
-    MOST_BATCHES batches. Raises CertificateError, a subclass, if `justify` is malformed.
+    MAX_BATCHES batches. Raises CertificateError, a subclass, if `justify` is malformed.
     """
     if round <= parent.round:
         raise ValueError(f"round {round} is not above its parent's, {parent.round}")
     if author not in committee.members:
         raise ValueError(f"its author {author!r} is not a member")
-    if len(batches) > MOST_BATCHES:
-        raise ValueError(f"{len(batches)} batches; a block has at most {MOST_BATCHES}")
+    if len(batches) > MAX_BATCHES:
+        raise ValueError(f"{len(batches)} batches; a block has at most {MAX_BATCHES}")
     height = parent.height + 1
     index = parent.index + len(batches)
     weight = parent.weight + sum(size for _, size in batches)

@@ -10,7 +10,7 @@ from typing import Final
 
 from consensus.core import NodeId
 
-MOST_MEMBERS: Final = 64
+MAX_MEMBERS: Final = 64
 """Maximum number of members. A certificate, which proves the votes of a quorum, contains up to one signature for each member, and
 must stay short."""
 
@@ -45,8 +45,8 @@ class Committee:
             raise CommitteeError(
                 f"a committee needs at least one member, and all must be distinct; these are {list(self.members)}"
             )
-        if n > MOST_MEMBERS:
-            raise CommitteeError(f"a committee has at most {MOST_MEMBERS} members, not {n}")
+        if n > MAX_MEMBERS:
+            raise CommitteeError(f"a committee has at most {MAX_MEMBERS} members, not {n}")
         if not 0 <= r <= u:
             raise CommitteeError(f"{u} members may fail, so the number that may be Byzantine is between 0 and {u}, not {r}")
         quorum = (n + r) // 2 + 1

@@ -6,29 +6,19 @@ block, its parent. The signed votes of a quorum are the block's *certificate*. A
 in the next round. If the leader takes too long, the members give up the round by signing *timeouts*. At a *checkpoint*, a log
 entry of kind CHECKPOINT, the members sign the hash of their common state. `rules` has the safety rules and their proof.
 
-`BftCore` creates the parts listed here and passes every input on to them. A part uses only parts that come later in this list:
+`BftCore` runs the rounds: it verifies and counts what the members sign, acts on certificates, and proposes blocks. It leaves the
+rest to these parts:
 
-recovery       rebuilds a core from its journal (`records`)
-receiving      verifies proposals, votes, timeouts and certificates of other members
-reading        read barriers
-proposing      makes a new block when this node leads the round
-certifying     counts votes and timeouts, uses certificates, enters the next round
-batching       accepts batches from clients and members
-placing        verifies blocks and adds them to the tree, requests what is missing
-voting         signs and sends this node's own proposals, votes and timeouts
-committing     commits blocks, hands out their entries to be applied
-checkpointing  certifies checkpoints, deletes old blocks and batches
-serving        answers requests of other members
+ledger     what this node stores. Commits blocks, hands out their entries, and recovers after a restart. It consists of `tree`
+           (verified blocks), `payload` (batches), `checkpoints` and `records` (the journal).
+voter      signs and sends this node's own proposals, votes and timeouts
+votes      collects those of all members, and makes certificates of them
+pacemaker  the current round and its timers
+mempool    accepts batches from clients and members
+sync       fetches what this node lacks, verifies blocks (`chain`), and answers the requests of other members
+reads      read barriers
 
-The parts share this state:
-
-persistent      last signed messages and highest certificates. `rules` decides what may be signed and what is committed.
-rounds          the current round: `pacemaker` has the timers, `votes` the votes and timeouts
-tree            verified blocks. `chain` computes what the fields of a block must be, and who leads a round.
-payload         batches (the payloads of log entries)
-sync            pending blocks (which need something that is missing), and requests for missing blocks and batches
-state_transfer  checkpoints. Fetches the state at a checkpoint if peers have deleted the blocks that this node needs.
-recorder        writes records, and knows which of them are durable
+No part calls the core. They only ask it who leads a round (`BftCore.leader`).
 """
 
 from __future__ import annotations
@@ -38,14 +28,12 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
-from consensus.bft import chain
-from consensus.bft.batching import Batching, Check, accept_all
-from consensus.bft.block import Block, BlockError, genesis
-from consensus.bft.certificates import CertificateError, QuorumCertificate
-from consensus.bft.certifying import Certifying
-from consensus.bft.checkpointing import Checkpointing
+from consensus.bft import chain, rules
+from consensus.bft.block import MAX_BATCHES, Block, BlockError, decode_block
+from consensus.bft.certificates import CertificateError, CertificateVerifier, QuorumCertificate, TimeoutCertificate
 from consensus.bft.committee import Committee
-from consensus.bft.committing import Committing
+from consensus.bft.ledger import Ledger
+from consensus.bft.mempool import Check, Mempool, accept_all
 from consensus.bft.messages import (
     Batch,
     BatchRequest,
@@ -60,24 +48,14 @@ from consensus.bft.messages import (
     Timeout,
     Vote,
 )
-from consensus.bft.payload import Payloads
-from consensus.bft.persistent import PersistentState
-from consensus.bft.placing import Placing
-from consensus.bft.proposing import Proposing
-from consensus.bft.reading import Reading
+from consensus.bft.pacemaker import Pacemaker
 from consensus.bft.reads import Reads
-from consensus.bft.receiving import Receiving
-from consensus.bft.recorder import Recorder
-from consensus.bft.recovery import Recovery
-from consensus.bft.rounds import Rounds
-from consensus.bft.serving import Serving
-from consensus.bft.signing import Keyring
-from consensus.bft.state_transfer import StateTransfer
-from consensus.bft.sync import Sync
+from consensus.bft.signing import CachingKeyring, Keyring, proposal_statement, timeout_statement
+from consensus.bft.sync import PendingBlock, Responder, Synchronizer
 from consensus.bft.timing import Timing
-from consensus.bft.tree import Tree
-from consensus.bft.votes import CachingKeyring, CertificateVerifier
-from consensus.bft.voting import Voting
+from consensus.bft.tree import Placed
+from consensus.bft.voter import Voter
+from consensus.bft.votes import WINDOW, Evidence, Proposals, Timeouts, Votes
 from consensus.core import NEVER, CoreView, NodeId, Out, Record, Refusal, SnapshotMeta, Token
 from consensus.marks import sometimes
 
@@ -86,28 +64,11 @@ INVALID_EVERY: Final = 20_000
 microseconds. Each further invalid message has the same effect. Detecting an invalid message takes up to a millisecond."""
 INVALID_AT_ONCE: Final = 16
 """Number of invalid messages that a member may send in quick succession before it is ignored."""
+_SIGNATURE: Final = 64
+_DIGEST: Final = 32
 
 Handler = Callable[[NodeId, Any, int, Out], None]
 """Handles a message: sender, message, time, output."""
-
-
-def _handlers(
-    receiving: Receiving, batching: Batching, serving: Serving, placing: Placing, reading: Reading, checkpointing: Checkpointing
-) -> dict[type, Handler]:
-    """Return the handler of each type of message."""
-    return {
-        Vote: receiving.on_vote,
-        Proposal: receiving.on_proposal,
-        Batch: batching.on_batch,
-        Timeout: receiving.on_timeout,
-        Certificates: receiving.on_certificates,
-        BatchRequest: serving.on_batch_request,
-        BlockRequest: serving.on_block_request,
-        Blocks: placing.on_blocks,
-        ReadRequest: serving.on_read_request,
-        ReadReply: reading.on_reply,
-        CheckpointVote: checkpointing.on_vote,
-    }
 
 
 class BftCore:
@@ -138,56 +99,49 @@ class BftCore:
         self.deadline = NEVER
         self.rejected: Counter[str] = Counter()
         """Number of messages and blocks that were not used, by reason."""
-        self._peers = peers = tuple(member for member in committee.members if member != node)
         self._ignored: dict[NodeId, int] = {}
         """Member -> time until which all its messages are ignored."""
         self._now = 0
         self._missing_records: list[Record] = []
         """Records that `recover` found to be missing in the journal."""
+        self._resigned = False
+        """While this is true, this node proposes nothing."""
+        self._propose_at = NEVER
+        """When to propose an empty block."""
 
-        # The state that the parts share
         self._keyring = keys = CachingKeyring(keyring, node)
-        first = genesis(committee)
-        verifier = CertificateVerifier(committee, keys, first.digest)
-        self.state = state = PersistentState(committee)
-        self.rounds = rounds = Rounds(committee, keys, timing)
-        self.tree = tree = Tree(first)
-        self.payloads = payloads = Payloads(committee, node, timing.author_bytes)
-        self.sync = sync = Sync(node, committee.members, timing.resend, timing.served_bytes)
-        self.state_transfer = transfer = StateTransfer(node, committee, keys, timing.resend)
-        self._recorder = recorder = Recorder(tree, timing.deferred_bytes)
-        reads = Reads(committee, node, timing.resend, 4 * timing.resend + timing.round, rng.getrandbits(60))
-
-        # The parts, each after those that it uses
-        serving = Serving(committee, state, tree, payloads, sync, transfer)
-        self._checkpointing = Checkpointing(peers, tree, payloads, sync, transfer, recorder, serving)
-        self._committing = committing = Committing(node, timing.resend, tree, payloads, sync, transfer, recorder, rounds)
-        self._recovery = Recovery(committee, state, tree, payloads, transfer, committing)
-        self._voting = voting = Voting(
-            committee, peers, keys, state, rounds.pacemaker, tree, recorder, self.leader, timing.linger
-        )
-        self._placing = placing = Placing(
-            committee, timing, self.leader, verifier, state, tree, payloads, sync, recorder, committing, voting,
-            self.rejected,
-        )  # fmt: skip
-        self._batching = batching = Batching(node, peers, timing, check, payloads, sync, recorder, rounds.pacemaker, placing)
-        self._certifying = certifying = Certifying(
-            node, committee, verifier, state, rounds, tree, payloads, committing, placing, voting
-        )
-        self._proposing = Proposing(
-            node, committee, timing, self.leader, verifier, state, rounds, tree, payloads, recorder, placing, voting
-        )  # fmt: skip
-        self._reading = reading = Reading(node, reads, verifier, state, tree, certifying)
-        receiving = Receiving(
-            committee, keys, verifier, state, rounds, tree, sync, placing, voting, certifying, serving,
-            self._checkpointing,
-        )  # fmt: skip
-        self._handlers = _handlers(receiving, batching, serving, placing, reading, self._checkpointing)
+        self.ledger = ledger = Ledger(node, committee, keys, timing)
+        self.state = ledger.state
+        self.tree = ledger.tree
+        self._verifier = CertificateVerifier(committee, keys, ledger.tree.root.block.digest)
+        self.pacemaker = Pacemaker(timing)
+        self.evidence = Evidence()
+        self.proposals = Proposals(self.evidence)
+        self.votes = Votes(committee, keys, self.evidence)
+        self.timeouts = Timeouts(committee, self.evidence)
+        self._voter = Voter(ledger, keys, self.pacemaker, self.leader)
+        self.sync = Synchronizer(ledger, self._verifier, self.leader, self.rejected)
+        self._responder = responder = Responder(ledger)
+        self._mempool = Mempool(ledger, self.sync, self.pacemaker, check)
+        self._reads = Reads(ledger, rng.getrandbits(60))
+        self._handlers: dict[type, Handler] = {
+            Vote: self._on_vote,
+            Proposal: self._on_proposal,
+            Batch: self._on_batch,
+            Timeout: self._on_timeout,
+            Certificates: self._on_certificates,
+            BatchRequest: responder.on_batch_request,
+            BlockRequest: responder.on_block_request,
+            Blocks: self._on_blocks,
+            ReadRequest: responder.on_read_request,
+            ReadReply: self._on_read_reply,
+            CheckpointVote: self._on_checkpoint_vote,
+        }
 
     @property
     def round(self) -> int:
         """The current round."""
-        return self.rounds.round
+        return self.pacemaker.round
 
     @property
     def high_qc(self) -> QuorumCertificate:
@@ -198,42 +152,42 @@ class BftCore:
         """Return the member that may propose a child of `parent` in `round`."""
         return chain.leader_of(parent, round, self.committee)
 
-    # ------------------------------------------------------------------------------------------ life cycle
+    # ------------------------------------------------------------------------------------------- life cycle
 
     def recover(self, journal: Iterable[Record], snapshot: SnapshotMeta | None) -> None:
         """Rebuild the core from the journal and the newest snapshot. Raises ValueError if they do not fit together."""
-        self._missing_records = self._recovery.recover(journal, snapshot)
+        self._missing_records = self.ledger.recover(journal, snapshot)
 
     def start(self, now: int, out: Out) -> None:
         out.changed = True
         if self._missing_records:
-            self._recorder.record(out, now, *self._missing_records)
+            self.ledger.journal.record(out, now, *self._missing_records)
             self._missing_records = []
-        self._committing.deliver(now, out)
-        self._certifying.restart(now)
-        self._placing.request_highest(now)
-        self._voting.restart(self.tree.committed.block.round)
-        self._voting.resend(out)
-        self._certifying.count_own(now, out)
-        self._batching.set_deadline(now)
-        self.state_transfer.update_deadline(now)
+        self.ledger.deliver(now, out)
+        self._enter(self.state.certified_round + 1, now)
+        self.sync.request_highest(now)
+        self._voter.restart(self.tree.committed.block.round)
+        self._voter.resend(out)
+        self._count_own(now, out)
+        self._mempool.set_deadline(now)
+        self.ledger.transfer.update_deadline(now)
         self._after(now, out)
 
     def resign(self, now: int, out: Out) -> None:
-        if not self._proposing.resigned:
-            self._proposing.resigned = True
-            self._recorder.record_commit(out, now)
+        if not self._resigned:
+            self._resigned = True
+            self.ledger.journal.record_commit(out, now)
         self._after(now, out)
 
     def rejoin(self, now: int, out: Out) -> None:
-        self._proposing.resigned = False
+        self._resigned = False
         self._after(now, out)
 
-    # ---------------------------------------------------------------------------------------------- inputs
+    # ----------------------------------------------------------------------------------------------- inputs
 
     def receive(self, sender: NodeId, message: Any, now: int, out: Out) -> None:
         handler = self._handlers.get(type(message))
-        if handler is None or sender not in self._peers:
+        if handler is None or sender not in self.ledger.peers:
             return
         if self._ignored and now < self._ignored.get(sender, 0):
             self.rejected["the sender has sent too many invalid messages"] += 1
@@ -264,74 +218,412 @@ class BftCore:
     def timeout(self, now: int, out: Out) -> None:
         if now < self.deadline:
             return
-        pacemaker = self.rounds.pacemaker
+        pacemaker = self.pacemaker
         if now >= pacemaker.deadline:
-            self._voting.give_up(now, out)
+            self._voter.give_up(now, out)
         if now >= pacemaker.resend_at:
             pacemaker.resent(now)
-            self._voting.resend(out)
-        if now >= self._voting.deadline:
-            self._voting.spread(out)
-        if now >= self._batching.deadline:
-            self._batching.resend(now, out)
-        if now >= self.state_transfer.deadline:
-            self.state_transfer.timeout(now, self._peers, out)
-        self._reading.timeout(now, out)
+            self._voter.resend(out)
+        if now >= self._voter.deadline:
+            self._voter.spread(out)
+        if now >= self._mempool.deadline:
+            self._mempool.resend(now, out)
+        if now >= self.ledger.transfer.deadline:
+            self.ledger.transfer.timeout(now, self.ledger.peers, out)
+        self._reads.timeout(now, out)
         self._after(now, out)
 
     def propose(self, payloads: Sequence[tuple[int, bytes]], now: int, out: Out) -> Refusal | None:
         self._now = now
-        refusal = self._batching.propose(payloads, now, out)
+        refusal = self._mempool.propose(payloads, now, out)
         if refusal is None:
             self._after(now, out)
         return refusal
 
     def read(self, token: Token, now: int, out: Out, lazy: bool = False) -> None:
-        self._reading.read(token, now, out)
+        self._reads.read(token, now, out)
         self._after(now, out)
 
     def persisted(self, ticket: int, now: int, out: Out) -> None:
-        if not self._recorder.persisted(ticket):
+        if not self.ledger.journal.persisted(ticket):
             return
-        self._certifying.count_own(now, out)
-        self._committing.deliver(now, out)
-        self.state_transfer.persisted(ticket, now, out)
+        self._count_own(now, out)
+        self.ledger.deliver(now, out)
+        self.ledger.transfer.persisted(ticket, now, out)
         self._after(now, out)
 
     def applied(self, index: int, digest: bytes, now: int, out: Out) -> None:
-        self.state_transfer.applied(index, digest)
-        self._checkpointing.prune(now, out)
+        self.ledger.transfer.applied(index, digest)
+        self.ledger.prune(now, out)
 
     def snapshot_taken(self, meta: SnapshotMeta, now: int, out: Out) -> None:
-        self._checkpointing.snapshot_taken(meta, now, out)
+        self.ledger.snapshot_taken(meta, now, out)
         self._after(now, out)
 
     def snapshot_installed(self, meta: SnapshotMeta, now: int, out: Out) -> None:
-        if meta.index <= self._committing.delivered_index:
+        if meta.index <= self.ledger.delivered_index:
             return
-        block = self._committing.install(meta, now, out)
+        block = self.ledger.install(meta, now, out)
+        self._committed(now)
         for digest in self.sync.children(block):
-            self._placing.place(digest, now, out)
-        self._checkpointing.prune(now, out)
-        self._committing.deliver(now, out)
+            self._place(digest, now, out)
+        self.ledger.prune(now, out)
+        self.ledger.deliver(now, out)
         self._after(now, out)
 
     def disk_space(self, room: int, now: int, out: Out) -> None:
-        was_full = self._recorder.full
-        self._recorder.set_room(room)
+        was_full = self.ledger.journal.full
+        self.ledger.journal.set_room(room)
         if was_full and room > 0:
-            self._placing.resume(now, out)
+            # Request the batches and blocks that were not fetched while the disk was full.
+            for digest in list(self.sync.pending):
+                self._place(digest, now, out)
+            self.sync.request_highest(now)
         self._after(now, out)
 
-    # ------------------------------------------------------------------------------------ state and status
+    def _after(self, now: int, out: Out) -> None:
+        """Run the steps that may follow from any input: propose, answer reads, send requests, update `deadline`."""
+        self._now = now
+        self._lead(now, out)
+        reads, sync, pacemaker = self._reads, self.sync, self.pacemaker
+        if not reads.idle:
+            reads.answer(now, out)
+        if now >= sync.deadline:
+            out.now += sync.requests(self.tree.committed.block.height, now)
+        due = pacemaker.deadline
+        # The earliest deadline. `min` of all of them would take five times as long.
+        other = pacemaker.resend_at
+        if other < due:
+            due = other
+        other = self._propose_at
+        if other < due:
+            due = other
+        other = self._voter.deadline
+        if other < due:
+            due = other
+        other = self._mempool.deadline
+        if other < due:
+            due = other
+        other = sync.deadline
+        if other < due:
+            due = other
+        other = self.ledger.transfer.deadline
+        if other < due:
+            due = other
+        other = reads.deadline
+        self.deadline = other if other < due else due
+
+    # --------------------------------------------------------------------------------------------- messages
+
+    # If a message is invalid, its handler raises Rejected, BlockError or CertificateError.
+
+    def _on_proposal(self, sender: NodeId, message: Proposal, now: int, out: Out) -> None:
+        """Handle a proposed block: use its certificates, and vote for it as soon as its parent and its batches are available."""
+        block = decode_block(message.block)
+        if block.author != sender:
+            raise Rejected("a proposal whose sender is not the block's author")
+        if block.epoch != self.committee.epoch:
+            raise Rejected("a proposal of another epoch")
+        vote = self.state.last_signed.vote
+        if vote is not None and vote.block == block.digest:
+            sometimes("a proposal comes again, and its sender gets the same vote again")
+            out.wait.append((sender, vote))
+            return
+        if block.round < max(self.pacemaker.round - WINDOW, self.tree.committed.block.round + 1):
+            sometimes("a proposal comes for a round that is decided or long over")
+            self._responder.help(sender, now, out)
+            return
+        justify, tc = self._verify_proposal(sender, message, block)
+        self._use_qc(justify, block.justify, sender, now, out)
+        if tc is not None:
+            self._use_tc(tc, message.tc, sender, now, out)
+        # With these certificates, this node has entered the round of the block, unless it was already in a later one.
+        if block.round < self.pacemaker.round:
+            self._responder.help(sender, now, out)
+        if not self.proposals.add(sender, block.round, block.digest, message.signature):
+            raise Rejected("a second proposal in one round")
+        placed = self.tree.get(block.digest)
+        if placed is not None:
+            self._voter.vote_if_allowed(placed, tc, now, out)
+            return
+        if justify.round < self.tree.committed.block.round:
+            # The parent is older than the last committed block. An honest leader may send this if the previous round has a
+            # quorum certificate and a timeout certificate, and it knows only the latter. The two lead to different parent blocks,
+            # and so to two leaders of this round. The other leader's block was certified first.
+            self._responder.help(sender, now, out)
+            return
+        if self.sync.left_behind():
+            return
+        self.sync.add_pending(PendingBlock(block, justify, sender, True, tc))
+        self._place(block.digest, now, out)
+
+    def _verify_proposal(
+        self, sender: NodeId, message: Proposal, block: Block
+    ) -> tuple[QuorumCertificate, TimeoutCertificate | None]:
+        """Return the certificate of the block's parent, and the timeout certificate if the parent is not of the previous
+        round. Raises Rejected or CertificateError if the signature or a certificate is invalid."""
+        statement = proposal_statement(self.committee, block.round, block.digest)
+        if not self._keyring.verify(sender, statement, message.signature):
+            raise Rejected("a proposal with an invalid signature")
+        justify = self._verifier.qc(block.justify)
+        tc = None
+        if justify.round >= block.round:
+            raise Rejected("a proposal whose round is not above its parent's")
+        if justify.round + 1 != block.round:
+            tc = self._verifier.tc(message.tc) if message.tc else None
+            if tc is None or tc.round + 1 != block.round:
+                raise Rejected("a proposal without a certificate of the previous round")
+        return justify, tc
+
+    def _on_vote(self, sender: NodeId, message: Vote, now: int, out: Out) -> None:
+        """Count a vote, unless its round is far from the current one."""
+        if message.epoch != self.committee.epoch:
+            raise Rejected("a vote of another epoch")
+        if len(message.block) != _DIGEST or len(message.signature) != _SIGNATURE:
+            raise Rejected("a vote whose digest or signature has the wrong length")
+        round = self.pacemaker.round
+        # The first block (round 0) needs no votes, and a certificate with some would be invalid.
+        if not max(1, self.tree.committed.block.round, round - WINDOW) <= message.round <= round + WINDOW:
+            sometimes("a vote comes for a round far from this one")
+            return
+        self._count_vote(sender, message, now, out)
+
+    def _on_timeout(self, sender: NodeId, message: Timeout, now: int, out: Out) -> None:
+        """Use the certificates in a timeout, and count the timeout if it is of the current round."""
+        if message.epoch != self.committee.epoch:
+            raise Rejected("a timeout of another epoch")
+        round = message.round
+        if round < self.pacemaker.round:
+            self._responder.help(sender, now, out)
+            return
+        if round == self.pacemaker.round and self.timeouts.has(sender, message.signature):
+            return
+        qc = self._verifier.qc(message.high_qc)
+        if qc.round >= round:
+            raise Rejected("a timeout whose quorum certificate is not of an earlier round")
+        statement = timeout_statement(self.committee, round, qc.round)
+        if not self._keyring.verify(sender, statement, message.signature):
+            raise Rejected("a timeout with an invalid signature")
+        tc = None
+        if qc.round + 1 != round and round > self.pacemaker.round:
+            tc = self._verifier.tc(message.tc) if message.tc else None
+            if tc is None or tc.round + 1 != round:
+                raise Rejected("a timeout without a certificate of the previous round")
+        self._use_qc(qc, message.high_qc, sender, now, out)
+        if tc is not None:
+            self._use_tc(tc, message.tc, sender, now, out)
+        if round == self.pacemaker.round:
+            self._count_timeout(sender, message, now, out)
+
+    def _on_certificates(self, sender: NodeId, message: Certificates, now: int, out: Out) -> None:
+        """Use the certificates that a member has sent because it is ahead of this node."""
+        if message.epoch != self.committee.epoch:
+            raise Rejected("certificates of another epoch")
+        if message.high_qc:
+            qc = self._verifier.qc(message.high_qc)
+            self._use_qc(qc, message.high_qc, sender, now, out)
+        if message.high_tc:
+            tc = self._verifier.tc(message.high_tc)
+            self._use_tc(tc, message.high_tc, sender, now, out)
+        if message.checkpoint:
+            self.ledger.transfer.checkpoints.offer(message.checkpoint)
+            self.ledger.prune(now, out)
+            self.sync.fetch_state(sender, now, out)
+
+    def _on_batch(self, sender: NodeId, message: Batch, now: int, out: Out) -> None:
+        for digest in self._mempool.on_batch(sender, message, now, out):
+            self._place(digest, now, out)
+
+    def _on_blocks(self, sender: NodeId, message: Blocks, now: int, out: Out) -> None:
+        for digest in self.sync.on_blocks(sender, message, now):
+            self._place(digest, now, out)
+
+    def _on_read_reply(self, sender: NodeId, message: ReadReply, now: int, out: Out) -> None:
+        """Use the certificate that a member has sent, and count its answer."""
+        if not self._reads.wants(sender, message.nonce):
+            return
+        if message.high_qc != self.state.last_signed.high_qc:
+            self._use_qc(self._verifier.qc(message.high_qc), message.high_qc, sender, now, out)
+        self._reads.answered(sender)
+
+    def _on_checkpoint_vote(self, sender: NodeId, message: CheckpointVote, now: int, out: Out) -> None:
+        """Count a member's vote for a checkpoint. If that checkpoint or a later one is certified already, send the member the
+        newest certificate."""
+        if self.ledger.transfer.checkpoints.vote(sender, message) is not None:
+            self.ledger.prune(now, out)
+        elif self.ledger.transfer.certified(message):
+            self._responder.show_checkpoint(sender, now, out)
+
+    # ----------------------------------------------------------------------------- count votes and timeouts
+
+    def _count_own(self, now: int, out: Out) -> None:
+        """Count this node's votes and timeouts that have become durable."""
+        while True:
+            message = self._voter.next_durable()
+            if message is None:
+                return
+            if type(message) is Vote:
+                if message.round >= self.pacemaker.round - WINDOW:
+                    self._count_vote(self.node, message, now, out, verified=True)
+            elif type(message) is Timeout and message.round == self.pacemaker.round:
+                self._count_timeout(self.node, message, now, out)
+
+    def _count_vote(self, member: NodeId, vote: Vote, now: int, out: Out, verified: bool = False) -> None:
+        """Count a vote. If it completes a quorum certificate, act on that. `verified`: the signature is known to be valid.
+
+        Other signatures are verified only when a certificate needs the vote, or when the member sends a second, different vote in
+        the round. Raises CertificateError if the signature of such a second vote is invalid."""
+        qc = self.votes.add(member, vote.round, vote.block, vote.signature, verified)
+        if qc is not None:
+            encoded = qc.encode()
+            self._verifier.cache_qc(encoded, qc)
+            self._use_qc(qc, encoded, member, now, out)
+
+    def _count_timeout(self, member: NodeId, timeout: Timeout, now: int, out: Out) -> None:
+        """Count a verified timeout of the current round. If it completes a timeout certificate, act on that. If so many members
+        have given up the round that one of them must be honest, this node gives it up, too."""
+        high = self._verifier.qc(timeout.high_qc)
+        if not self.timeouts.add(member, high.round, timeout.signature, timeout.high_qc):
+            return
+        one_is_honest = len(self.timeouts.given) >= self.committee.honest
+        if one_is_honest and self.pacemaker.round > self.state.safety.timeout_round:
+            sometimes("a round is given up because an honest member has done so")
+            self._voter.give_up(now, out)
+        tc = self.timeouts.certificate()
+        if tc is not None:
+            encoded = tc.encode()
+            self._verifier.cache_tc(encoded, tc)
+            self._use_tc(tc, encoded, member, now, out)
+
+    # ------------------------------------------------------------------------------------- use certificates
+
+    def _use_qc(self, qc: QuorumCertificate, encoded: bytes, sender: NodeId, now: int, out: Out) -> None:
+        """Use a verified quorum certificate: keep it if it is the highest so far, commit blocks, enter the next round. `sender`
+        is the member whose message led to it. If the certified block is missing here, it is requested from that member first."""
+        placed = self.tree.get(qc.block)
+        if self.state.see_qc(qc, encoded) and placed is None:
+            self.sync.request(qc, (sender,), now)
+        if placed is not None:
+            self._certify(placed, now, out)
+        self._voter.forget_lingering()
+        if qc.round >= self.pacemaker.round:
+            if qc.round == self.state.safety.timeout_round:
+                self.pacemaker.was_hasty()
+            self._enter(qc.round + 1, now)
+
+    def _use_tc(self, tc: TimeoutCertificate, encoded: bytes, sender: NodeId, now: int, out: Out) -> None:
+        """Use a verified timeout certificate. It contains the latest quorum certificate that its signers knew. That one is used
+        first, because the parent of the next block must have this certificate or a higher one."""
+        self._use_qc(self._verifier.qc(tc.high_qc), tc.high_qc, sender, now, out)
+        self.state.see_tc(tc, encoded)
+        if tc.round >= self.pacemaker.round:
+            self.pacemaker.failed()
+            self._enter(tc.round + 1, now)
+
+    def _enter(self, round: int, now: int) -> None:
+        """Begin a round, and delete the votes and proposals of rounds that ended long ago."""
+        self.pacemaker.enter(round, self._busy(), now)
+        self.timeouts.enter(round)
+        self.proposals.enter(round)
+        self._keep_votes()
+
+    def _busy(self) -> bool:
+        """Whether there are batches to propose, or certified entries to commit."""
+        if self.ledger.payloads.waiting:
+            return True
+        tip = self.tree.get(self.state.high_qc.block)
+        return tip is not None and tip.block.index > self.tree.committed.block.index
+
+    def _keep_votes(self) -> None:
+        round = self.pacemaker.round
+        self.votes.keep(max(self.tree.committed.block.round, round - WINDOW), round + WINDOW)
+
+    # ----------------------------------------------------------------------------------------------- blocks
+
+    def _place(self, digest: bytes, now: int, out: Out) -> None:
+        """Move a pending block into the ledger if it is valid and lacks nothing. Then do the same for its pending descendants.
+        Vote for blocks that were received as proposals, not as replies to requests."""
+        todo = [digest]
+        while todo:
+            digest = todo.pop()
+            pending = self.sync.pending.get(digest)
+            if pending is None:
+                continue
+            parent = self.sync.admit(pending, now)
+            if parent is None:
+                continue
+            placed = self.ledger.add(pending.block, parent, now, out)
+            self._certify(parent, now, out)
+            if digest == self.state.high_qc.block:
+                self._certify(placed, now, out)
+            if pending.proposed:
+                self._voter.vote_if_allowed(placed, pending.tc, now, out)
+            todo += self.sync.children(digest)
+
+    def _certify(self, placed: Placed, now: int, out: Out) -> None:
+        before = self.tree.committed
+        self.ledger.certify(placed, now, out)
+        if self.tree.committed is not before:
+            self._committed(now)
+
+    def _committed(self, now: int) -> None:
+        """Delete what is not needed after a commit, and reset the count of rounds given up."""
+        self.sync.clean_up(now)
+        self.pacemaker.committed()
+        self._keep_votes()
+
+    def _lead(self, now: int, out: Out) -> None:
+        """Propose a block if this node leads the current round and may propose in it. If no batches wait for a block and all
+        entries are committed, an empty block is proposed later, at `_propose_at`."""
+        self._propose_at = NEVER
+        # This method runs after every input. Usually this node has already voted in this round, so check that first.
+        state, tree = self.state, self.tree
+        round, safety = self.pacemaker.round, state.safety
+        if round <= safety.voted_round or self._resigned or not rules.may_propose(safety, round):
+            return
+        high = state.high_qc
+        parent = tree.get(high.block)
+        if parent is None or self.leader(parent.block, round) != self.node:
+            return
+        if parent.block.round < tree.committed.block.round:
+            return  # another member's state was installed, and no later block with votes of a quorum is known yet
+        tc = None
+        if high.round + 1 != round:
+            tc = state.high_tc
+            if tc is None or tc.round + 1 != round:
+                return
+        # With a full disk, the block will be empty. Without a pause, empty blocks would soon use up the space reserved for votes.
+        nothing_to_propose = self.ledger.journal.full or not self.ledger.payloads.waiting
+        if nothing_to_propose and parent.block.index <= tree.committed.block.index:
+            idle_until = self.pacemaker.entered + self.timing.idle
+            if now < idle_until:
+                self._propose_at = idle_until
+                return
+        self._make_proposal(parent, tc, now, out)
+
+    def _make_proposal(self, parent: Placed, tc: TimeoutCertificate | None, now: int, out: Out) -> None:
+        used = {batch for placed in self.tree.uncommitted(parent) for batch in placed.block.payload}
+        # If this node's disk is full, the disks of others may be full, too. An empty block keeps the chain going.
+        batches = []
+        if not self.ledger.journal.full:
+            batches = self.ledger.payloads.pick(self.timing.block_bytes, MAX_BATCHES, used)
+        state, round = self.state, self.pacemaker.round
+        qc = self.votes.with_late_votes(state.high_qc)
+        justify = state.last_signed.high_qc if qc is state.high_qc else qc.encode()
+        self._verifier.cache_qc(justify, qc)
+        block = chain.extend(parent.block, justify, round, self.node, batches, self.committee, self.timing)
+        self.ledger.add(block, parent, now, out)
+        self._voter.propose(block, parent.block.round, tc, now, out)
+
+    # ------------------------------------------------------------------------------------- state and status
 
     def state_records(self) -> list[Record]:
-        return self._recovery.all_records()
+        return self.ledger.all_records()
 
     def observe(self) -> CoreView:
-        tree, high, safety, full = self.tree, self.high_qc, self.state.safety, self._recorder.full
+        tree, high, safety, full = self.tree, self.high_qc, self.state.safety, self.ledger.journal.full
         committed, tip = tree.committed.block, tree.get(high.block)
-        checkpoint_index = self.state_transfer.checkpoints.index
+        checkpoint_index = self.ledger.transfer.checkpoints.index
         return CoreView(
             node=self.node,
             role="replica",
@@ -339,12 +631,12 @@ class BftCore:
             voted_for=None,
             leader=self.node,
             commit_index=committed.index,
-            durable_index=self._committing.delivered_index,
+            durable_index=self.ledger.delivered_index,
             first_index=tree.root.block.index + 1,
-            last_index=max(tree.last_index, self._committing.delivered_index),
+            last_index=max(tree.last_index, self.ledger.delivered_index),
             members=self.committee.members,
             match_index={},
-            storage_stalled=self._recorder.stalled(self._now, self.timing.stall),
+            storage_stalled=self.ledger.journal.stalled(self._now, self.timing.stall),
             lacks_space=full,
             full=(self.node,) if full else (),
             certified_snapshot=checkpoint_index,
@@ -357,44 +649,10 @@ class BftCore:
                 "voted_round": safety.voted_round,
                 "timeout_round": safety.timeout_round,
                 "proposed_round": safety.proposed_round,
-                "view_changes": self.rounds.view_changes,
+                "view_changes": self.pacemaker.view_changes,
                 "schedule": [self.committee.members[number] for number in committed.schedule],
                 "checkpoint_index": checkpoint_index,
-                "evidence": self.rounds.evidence.show() + self.state_transfer.evidence(),
+                "evidence": self.evidence.show() + self.ledger.transfer.evidence(),
                 "rejected": dict(sorted(self.rejected.items())),
             },
         )
-
-    # ----------------------------------------------------------------------------------- after every input
-
-    def _after(self, now: int, out: Out) -> None:
-        """Run the steps that may follow from any input: propose, answer reads, send requests, update `deadline`."""
-        self._now = now
-        self._proposing.propose(now, out)
-        reads, sync, pacemaker = self._reading.reads, self.sync, self.rounds.pacemaker
-        if not reads.idle:
-            self._reading.answer(now, out)
-        if now >= sync.deadline:
-            out.now += sync.requests(self.tree.committed.block.height, now)
-        due = pacemaker.deadline
-        # The earliest deadline. `min` of all of them would take five times as long.
-        other = pacemaker.resend_at
-        if other < due:
-            due = other
-        other = self._proposing.deadline
-        if other < due:
-            due = other
-        other = self._voting.deadline
-        if other < due:
-            due = other
-        other = self._batching.deadline
-        if other < due:
-            due = other
-        other = sync.deadline
-        if other < due:
-            due = other
-        other = self.state_transfer.deadline
-        if other < due:
-            due = other
-        other = reads.deadline
-        self.deadline = other if other < due else due

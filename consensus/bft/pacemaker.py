@@ -9,7 +9,7 @@ from consensus.bft.timing import Timing
 from consensus.core import NEVER
 from consensus.marks import sometimes
 
-_MOST_DOUBLINGS: Final = 20
+_MAX_DOUBLINGS: Final = 20
 
 
 class Pacemaker:
@@ -20,7 +20,7 @@ class Pacemaker:
     could be committed any more if messages took longer than that.
     """
 
-    __slots__ = ("_timing", "deadline", "entered", "given_up", "hasty", "resend_at", "round")
+    __slots__ = ("_timing", "deadline", "entered", "given_up", "hasty", "resend_at", "round", "view_changes")
 
     def __init__(self, timing: Timing) -> None:
         self._timing = timing
@@ -28,6 +28,8 @@ class Pacemaker:
         self.entered = 0
         self.given_up = 0
         """Rounds given up since the last commit."""
+        self.view_changes = 0
+        """Rounds that a quorum has given up since the start."""
         self.hasty = 0
         """Rounds that this node has given up too early since its last vote: a quorum voted for their blocks."""
         self.deadline = NEVER
@@ -38,7 +40,7 @@ class Pacemaker:
     @property
     def duration(self) -> int:
         """How long the leader of this round may take, in microseconds."""
-        longer = self._timing.round << min(self.given_up + self.hasty, _MOST_DOUBLINGS)
+        longer = self._timing.round << min(self.given_up + self.hasty, _MAX_DOUBLINGS)
         return min(longer, max(self._timing.backoff_most, self._timing.round))
 
     def enter(self, round: int, busy: bool, now: int) -> None:
@@ -65,6 +67,7 @@ class Pacemaker:
 
     def failed(self) -> None:
         """Count a round that a quorum has given up."""
+        self.view_changes += 1
         self.given_up += 1
 
     def was_hasty(self) -> None:

@@ -27,11 +27,11 @@ from consensus.marks import sometimes
 
 OVERHEAD: Final = 256
 """Bytes that are added to the payload size of each batch in a queue, so that empty batches cannot fill the memory."""
-MOST_REMEMBERED: Final = 1 << 15
+MAX_REMEMBERED: Final = 1 << 15
 """Number of ordered batches whose digests are remembered even after the batches are deleted."""
 RESEND_BYTES: Final = 1 << 20
 """Payload bytes of this node's own batches that are resent at a time. A single batch may be longer."""
-_MOST_DOUBLINGS: Final = 5
+_MAX_DOUBLINGS: Final = 5
 
 
 @dataclass(slots=True)
@@ -46,7 +46,7 @@ class _StoredBatch:
     sent: int = 0
     """When the batch was last sent, if it is this node's own (microseconds)."""
     resends: int = 0
-    """How often it was resent, up to _MOST_DOUBLINGS."""
+    """How often it was resent, up to _MAX_DOUBLINGS."""
 
 
 class Payloads:
@@ -70,7 +70,7 @@ class Payloads:
         self._ordered: dict[bytes, None] = {}
         """Digests of the stored batches that are in committed blocks, the lowest log index first."""
         self._recently_ordered: dict[bytes, None] = {}
-        """Digests of the last MOST_REMEMBERED batches that were ordered, oldest first."""
+        """Digests of the last MAX_REMEMBERED batches that were ordered, oldest first."""
 
     @property
     def waiting(self) -> bool:
@@ -219,7 +219,7 @@ class Payloads:
             self._fetched.pop(digest, None)
             if stored.queue_count:
                 self._unqueue(digest, stored, index)
-        while len(self._recently_ordered) > MOST_REMEMBERED:
+        while len(self._recently_ordered) > MAX_REMEMBERED:
             del self._recently_ordered[next(iter(self._recently_ordered))]
 
     def forget(self, index: int) -> None:
@@ -265,7 +265,7 @@ class Payloads:
                 break
             room -= size
             stored.sent = now
-            stored.resends = min(stored.resends + 1, _MOST_DOUBLINGS)
+            stored.resends = min(stored.resends + 1, _MAX_DOUBLINGS)
             # `stored.author` may be another member that sent the same batch first.
             found.append((self._node, stored.kind, stored.payload))
         return found

@@ -1,8 +1,9 @@
-"""The records that the BFT core writes to its journal (the node's write-ahead log), and how its state is rebuilt from them. In
-each round, one leader may propose a block."""
+"""The records of the BFT core in its journal: their formats, the signed state that they preserve, and how they are written and
+read."""
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
@@ -10,20 +11,23 @@ from typing import Any, Final, TypeVar
 import msgpack
 
 from consensus import wire
-from consensus.bft.block import Block, BlockError, decode_block
+from consensus.bft import rules
+from consensus.bft.block import Block, BlockError, decode_block, genesis_qc
+from consensus.bft.certificates import QuorumCertificate, TimeoutCertificate, decode_qc, decode_tc
+from consensus.bft.committee import Committee
 from consensus.bft.messages import CheckpointVote, Timeout, Vote
 from consensus.bft.rules import Safety
-from consensus.core import NodeId, Record
+from consensus.bft.tree import Tree
+from consensus.core import UNLIMITED_SPACE, NodeId, Out, Record
+from consensus.marks import sometimes
 
 BATCH: Final = 1
-"""A batch (the payload of one log entry) and its author: kind of the entry (u8), length of the author's name (u8), the name, the
-batch."""
+"""A batch and its author: kind of the entry (u8), length of the author's name (u8), the name, the batch."""
 BLOCK: Final = 2
-"""An encoded block: digests of batches in order. Its parent, the block that it extends, comes earlier in the journal or is the
-block from which the journal starts."""
+"""An encoded block. Its parent comes earlier in the journal or is the block from which the journal starts."""
 SAFETY: Final = 3
-"""`LastSigned`: the last messages that this node signed, and the highest certificates (signatures of a quorum) that it knows.
-All of this is in one record, because a power loss could separate two records."""
+"""`LastSigned`: the last messages that this node signed, and the highest certificates that it knows. All of this is in one
+record, because a power loss could separate two records."""
 BASE: Final = 4
 """The encoded block from which the journal starts. It is the genesis block (the first one), or a snapshot contains the state
 after it."""
@@ -72,6 +76,59 @@ class LastSigned:
         return SAFETY, packed
 
 
+class PersistentState:
+    """The last signed messages and the highest certificates. `last_signed.record()` returns all of it as one journal record.
+
+    `last_signed` contains the certificates as bytes; `high_qc` and `high_tc` are the decoded ones. `high_tc` is the highest
+    timeout certificate, or None if `high_qc` is of the same round or a later one.
+    """
+
+    def __init__(self, committee: Committee) -> None:
+        self.high_qc = genesis_qc(committee)
+        self.high_tc: TimeoutCertificate | None = None
+        self.last_signed = LastSigned(committee.epoch, Safety(), high_qc=self.high_qc.encode())
+
+    @property
+    def safety(self) -> Safety:
+        """For the safety rules (`rules`): the last rounds in which this node voted and proposed, the last round that it gave up,
+        and the highest round of which it has seen a quorum certificate."""
+        return self.last_signed.safety
+
+    @property
+    def certified_round(self) -> int:
+        """The highest round that a quorum or timeout certificate has ended."""
+        return max(self.high_qc.round, self.high_tc.round if self.high_tc else 0)
+
+    def see_qc(self, qc: QuorumCertificate, encoded: bytes) -> bool:
+        """Keep a verified quorum certificate if it is higher than `high_qc`. Return whether it is."""
+        if qc.round <= self.high_qc.round:
+            return False
+        self.high_qc = qc
+        self.last_signed.high_qc = encoded
+        rules.see(self.safety, qc.round)
+        self._drop_old_tc()
+        return True
+
+    def see_tc(self, tc: TimeoutCertificate, encoded: bytes) -> None:
+        """Keep a verified timeout certificate if it is the highest of all certificates."""
+        if tc.round > (self.high_tc or self.high_qc).round:
+            self.high_tc = tc
+            self.last_signed.high_tc = encoded
+
+    def restore(self, last_signed: LastSigned) -> None:
+        """Restore the state from a journal record. Raises CertificateError if a certificate is malformed."""
+        self.last_signed = last_signed
+        self.high_qc = decode_qc(last_signed.high_qc)
+        self.high_tc = decode_tc(last_signed.high_tc) if last_signed.high_tc else None
+        self._drop_old_tc()
+        rules.see(self.safety, self.high_qc.round)
+
+    def _drop_old_tc(self) -> None:
+        """Delete the timeout certificate if the quorum certificate is at least as high."""
+        if self.high_tc is not None and self.high_tc.round <= self.high_qc.round:
+            self.high_tc, self.last_signed.high_tc = None, b""
+
+
 def batch(author: NodeId, kind: int, payload: bytes) -> Record:
     """Return the record of a batch."""
     name = author.encode()
@@ -81,6 +138,95 @@ def batch(author: NodeId, kind: int, payload: bytes) -> Record:
 def own_checkpoint(vote: CheckpointVote) -> Record:
     """Return the record of this node's vote for a checkpoint."""
     return OWN_CHECKPOINT, wire.encode(vote)
+
+
+class JournalWriter:
+    """Passes records to the journal by adding them to `Out.records`. Keeps track of which are durable, and of the free disk
+    space. Times in microseconds."""
+
+    def __init__(self, tree: Tree, deferred_bytes: int = 0) -> None:
+        """`deferred_bytes`: see `Timing`."""
+        self.ticket = 0
+        """Number of the latest write to the journal (`Out.ticket`). Each call of `record` gets the next number."""
+        self.durable = 0
+        """All records up to this ticket are durable."""
+        self._tree = tree
+        self._recorded_commit = b""
+        """Digest of the block in the latest COMMIT record."""
+        self._pending: deque[tuple[int, int]] = deque()
+        """(ticket, start time) of the records that are not durable yet."""
+        self._deferred: list[Record] = []
+        """Records that `record_soon` has left for the next write."""
+        self._deferred_bytes = deferred_bytes
+        self._room = UNLIMITED_SPACE
+        """Bytes of batches that the disk has space for. Blocks, votes and timeouts have reserved space of their own."""
+
+    def record(self, out: Out, now: int, *new: Record) -> None:
+        """Write records. If a block was committed since the last call, add a COMMIT record. That record then needs no disk write
+        of its own."""
+        out.records += self._deferred
+        self._deferred.clear()
+        out.records += new
+        out.records += self._commit_hint()
+        out.ticket += 1
+        self.ticket = out.ticket
+        self._pending.append((out.ticket, now))
+
+    def record_soon(self, out: Out, now: int, *new: Record) -> None:
+        """Write records for which nothing waits yet. If they are short, leave them for the next call of `record`. They come first
+        in that write, so the journal has the same order as without the delay."""
+        self._deferred += new
+        if sum([len(data) for _, data in self._deferred]) > self._deferred_bytes:
+            self.record(out, now)
+        else:
+            sometimes("a short batch is written together with the next record")
+
+    def record_commit(self, out: Out, now: int) -> None:
+        """Write a COMMIT record if a block was committed since the last one."""
+        hint = self._commit_hint()
+        if hint:
+            self.record(out, now, *hint)
+
+    def _commit_hint(self) -> list[Record]:
+        """Return a COMMIT record of the last committed block, or nothing if it is recorded already."""
+        digest = self._tree.committed.block.digest
+        if digest == self._recorded_commit:
+            return []
+        self._recorded_commit = digest
+        return [(COMMIT, digest)]
+
+    def persisted(self, ticket: int) -> bool:
+        """Note that all records up to `ticket` are durable. Return False if that was known already."""
+        if ticket <= self.durable:
+            return False
+        self.durable = ticket
+        pending = self._pending
+        while pending and pending[0][0] <= ticket:
+            pending.popleft()
+        return True
+
+    def stalled(self, now: int, limit: int) -> bool:
+        """Whether a write has taken longer than `limit` microseconds and is still not finished."""
+        return bool(self._pending) and now - self._pending[0][1] > limit
+
+    @property
+    def full(self) -> bool:
+        """Whether the disk has no space for batches."""
+        return self._room <= 0
+
+    def set_room(self, room: int) -> None:
+        """Set the number of bytes of batches for which the disk has space."""
+        self._room = room
+
+    def take_room(self, size: int) -> bool:
+        """Reserve disk space for batches. Returns False if there is too little; all batches are then refused until
+        `set_room`."""
+        if size > self._room:
+            self._room = 0
+            return False
+        if self._room < UNLIMITED_SPACE:
+            self._room -= size
+        return True
 
 
 @dataclass(slots=True)

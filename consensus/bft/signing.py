@@ -9,6 +9,7 @@ contain their epoch.
 from __future__ import annotations
 
 import struct
+from collections import OrderedDict
 from enum import IntEnum
 from hashlib import sha256
 from typing import Final, Protocol
@@ -17,6 +18,8 @@ from consensus.bft.committee import Committee
 from consensus.core import NodeId
 
 DOMAIN: Final = b"ridethrough/bft/1"
+MAX_SIGNATURES: Final = 1 << 13
+"""Number of signatures that are cached."""
 _HEAD: Final = struct.Struct(">BQ")  # length of the cluster's name, epoch
 _U64: Final = struct.Struct(">Q")
 
@@ -29,6 +32,42 @@ class Keyring(Protocol):
 
     def verify(self, node: NodeId, data: bytes, signature: bytes) -> bool:
         """Whether `signature` is `node`'s signature of `data`. False for an unknown node and for malformed signatures."""
+
+
+class CachingKeyring:
+    """A keyring that caches the latest valid signatures, so that they are not verified again."""
+
+    __slots__ = ("_inner", "_known", "_node", "failures")
+
+    def __init__(self, inner: Keyring, node: NodeId) -> None:
+        """`node`: the member as which `inner` signs."""
+        self._inner = inner
+        self._node = node
+        self._known: OrderedDict[tuple[NodeId, bytes, bytes], None] = OrderedDict()
+        self.failures = 0
+        """Number of invalid signatures so far."""
+
+    def sign(self, data: bytes) -> bytes:
+        """See `Keyring.sign`. The signature is cached, because it will come back in certificates."""
+        signature = self._inner.sign(data)
+        self._remember((self._node, data, signature))
+        return signature
+
+    def verify(self, node: NodeId, data: bytes, signature: bytes) -> bool:
+        """See `Keyring.verify`. Only valid signatures are cached, so that invalid ones cannot displace them."""
+        key = (node, data, signature)
+        if key in self._known:
+            return True
+        if not self._inner.verify(node, data, signature):
+            self.failures += 1
+            return False
+        self._remember(key)
+        return True
+
+    def _remember(self, key: tuple[NodeId, bytes, bytes]) -> None:
+        if len(self._known) >= MAX_SIGNATURES:
+            self._known.popitem(last=False)
+        self._known[key] = None
 
 
 class Statement(IntEnum):

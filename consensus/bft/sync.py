@@ -1,6 +1,5 @@
-"""Pending blocks, and requests for what they lack. A block is pending while its parent or some of its batches (payloads of its
-log entries) are missing on this node. `Sync` decides what to request from which peer. It also limits how much is sent to peers
-that request something.
+"""How a member catches up with the others. `Synchronizer` fetches the blocks, batches and states that this node lacks, and
+`Responder` answers such requests of peers. A block is *pending* while its parent or some of its batches are missing here.
 
 A Byzantine member cannot exceed these bounds: At most one uncertified proposal per sender is pending. All other pending blocks
 are certified: a verified certificate shows that a quorum has voted for them. So there are no more of them than the certified
@@ -9,26 +8,36 @@ chain has. Each peer gets a bounded number of bytes within a given time.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Final
 
-from consensus.bft.block import Block
-from consensus.bft.certificates import QuorumCertificate, TimeoutCertificate
-from consensus.bft.messages import BatchRequest, BlockRequest
-from consensus.core import NEVER, NodeId
+from consensus.bft import chain, records
+from consensus.bft.block import MAX_BATCHES, Block, decode_block
+from consensus.bft.certificates import CertificateVerifier, QuorumCertificate, TimeoutCertificate
+from consensus.bft.chain import Leader
+from consensus.bft.ledger import Ledger
+from consensus.bft.messages import Batch, BatchRequest, BlockRequest, Blocks, Certificates, ReadReply, ReadRequest, Rejected
+from consensus.bft.tree import Placed
+from consensus.core import NEVER, NodeId, Out
 from consensus.marks import sometimes
 
-MOST_AHEAD: Final = 32
+MAX_AHEAD: Final = 32
 """When the batches of a pending block are requested, so are those of up to this many of its descendants."""
-MOST_DIGESTS: Final = 64
+MAX_DIGESTS: Final = 64
 """Maximum number of batches requested in one message."""
-MOST_BLOCKS: Final = 256
+MAX_BLOCKS: Final = 256
 """Maximum number of blocks requested in one message."""
 REPLY_BYTES: Final = 1 << 20
 """Maximum bytes of blocks in one reply. The first block is always sent, however large."""
 _REPLY_OVERHEAD: Final = 200
 """Bytes that are added to the size of each reply when the bytes sent to a peer are counted."""
+_MAX_PENDING: Final = 256
+"""A node with a full disk fetches no more blocks when it has this many pending ones."""
+_FEW: Final = 32
+"""If at most this many blocks are pending, unneeded ones are deleted after every commit. With more, they are deleted less
+often, because that takes long."""
 
 Request = tuple[NodeId, BatchRequest | BlockRequest]
 
@@ -36,10 +45,7 @@ Request = tuple[NodeId, BatchRequest | BlockRequest]
 @dataclass(slots=True)
 class PendingBlock:
     """A block that is not in the tree of verified blocks yet. `justify`: the certificate of its parent. `proposed`: it was
-    received as a proposal.
-
-    In each round, one member may propose a block. If the parent is not of the previous round, the proposal needs `tc`, a timeout
-    certificate: the signatures of a quorum that has given up the previous round."""
+    received as a proposal. `tc`: the proposal's timeout certificate, if the parent is not of the previous round."""
 
     block: Block
     justify: QuorumCertificate
@@ -62,34 +68,39 @@ class _Want:
     tries: int = 0
 
 
-@dataclass(slots=True)
-class Sync:
-    """See the module docstring. Times in microseconds. `resend`: the time after which an unanswered request is repeated.
-    `served_bytes`: a peer that was sent this many bytes within the time `resend` gets no more during that time."""
+class Synchronizer:
+    """Holds the pending blocks, decides what to request from which peer, and verifies a block when it lacks nothing. `rejected`
+    counts invalid blocks by reason. Times in microseconds."""
 
-    node: NodeId
-    members: tuple[NodeId, ...]
-    resend: int
-    served_bytes: int
-    deadline: int = NEVER
-    """When to call `requests`."""
-    pending: dict[bytes, PendingBlock] = field(default_factory=dict)
-    _children: dict[bytes, list[bytes]] = field(default_factory=dict)
-    """Digest of a block -> digests of its pending children."""
-    _proposals: dict[NodeId, bytes] = field(default_factory=dict)
-    """Member -> digest of its pending proposal."""
-    _blocks: dict[bytes, _Want] = field(default_factory=dict)
-    """The missing blocks, by digest."""
-    _batches: dict[bytes, _Want] = field(default_factory=dict)
-    """The missing batches, by digest."""
-    _needed_by: dict[bytes, list[bytes]] = field(default_factory=dict)
-    """Digest of a missing batch -> digests of the pending blocks that need it."""
-    _served: dict[NodeId, tuple[int, int]] = field(default_factory=dict)
-    """Peer -> (start of the current interval, bytes sent since then)."""
-    _helped: dict[NodeId, int] = field(default_factory=dict)
-    """Peer -> time from which certificates may be sent to it again."""
+    def __init__(self, ledger: Ledger, verifier: CertificateVerifier, leader: Leader, rejected: Counter[str]) -> None:
+        self._node = ledger.node
+        self._committee = ledger.committee
+        self._timing = ledger.timing
+        self._state = ledger.state
+        self._tree = ledger.tree
+        self._payloads = ledger.payloads
+        self._transfer = ledger.transfer
+        self._journal = ledger.journal
+        self._verifier = verifier
+        self._leader = leader
+        self._rejected = rejected
+        self.deadline = NEVER
+        """When to call `requests`."""
+        self.pending: dict[bytes, PendingBlock] = {}
+        self._children: dict[bytes, list[bytes]] = {}
+        """Digest of a block -> digests of its pending children."""
+        self._proposals: dict[NodeId, bytes] = {}
+        """Member -> digest of its pending proposal."""
+        self._blocks: dict[bytes, _Want] = {}
+        """The missing blocks, by digest."""
+        self._batches: dict[bytes, _Want] = {}
+        """The missing batches, by digest."""
+        self._needed_by: dict[bytes, list[bytes]] = {}
+        """Digest of a missing batch -> digests of the pending blocks that need it."""
+        self._clean_at = 0
+        """When to delete unneeded pending blocks, if there are many."""
 
-    # -------------------------------------------------------------------------------------------- pending blocks
+    # --------------------------------------------------------------------------------------- pending blocks
 
     def add_pending(self, pending: PendingBlock) -> None:
         """Keep a block until its parent and its batches are available."""
@@ -118,6 +129,42 @@ class Sync:
             pending.certified = True
         return pending is not None
 
+    def admit(self, pending: PendingBlock, now: int) -> Placed | None:
+        """Verify a pending block if its parent is in the tree and its batches are stored. If it is valid, return the parent; the
+        block is not pending any more, and the caller adds it to the ledger. Otherwise drop the block or request what it lacks,
+        and return None."""
+        block = pending.block
+        digest = block.digest
+        committed_round = self._tree.committed.block.round
+        if block.round <= committed_round or pending.justify.round < committed_round:
+            self.drop(digest)
+            return None
+        parent = self._tree.get(pending.justify.block)
+        if parent is None:
+            self.request(pending.justify, (pending.sender,), now)
+            return None
+        # Check this before fetching any batches. Otherwise a member that does not lead the round, or that makes blocks which
+        # are too large, could make every node fetch and record useless batches.
+        if self._leader(parent.block, block.round) != block.author:
+            self.drop(digest)
+            self._rejected["a block whose author does not lead its round"] += 1
+            return None
+        missing = self._payloads.missing(block.payload)
+        missing_set = set(missing)
+        sizes = [self._payloads.size(batch) for batch in block.payload if batch not in missing_set]
+        if len(block.payload) > 1 and sum(sizes) > self._timing.block_bytes:
+            self.drop(digest)
+            self._rejected["a block whose batches have too many bytes"] += 1
+            return None
+        if missing:
+            self._fetch_batches(pending, missing, now)
+            return None
+        self.drop(digest)
+        if chain.why_invalid(block, parent.block, sizes, self._committee, self._timing):
+            self._rejected["a block with a field that does not follow from its parent"] += 1
+            return None
+        return parent
+
     def drop(self, digest: bytes) -> None:
         """Remove a pending block, because it is in the tree now, is invalid, or is not needed."""
         pending = self.pending.pop(digest, None)
@@ -141,6 +188,18 @@ class Sync:
         """Return the digests of the pending blocks whose parent is that block."""
         return list(self._children.get(digest, ()))
 
+    def clean_up(self, now: int) -> None:
+        """Delete the pending blocks, requests and fetched batches that are not needed after the latest commit."""
+        round = self._tree.committed.block.round
+        if len(self.pending) <= _FEW or now >= self._clean_at:
+            # A node that catches up commits one block at a time while many are pending. Scanning all of them each time
+            # would be far too slow.
+            self._clean_at = now + self._timing.resend
+            self.forget(round)
+            uncommitted = [digest for placed in self._tree.open.values() for digest in placed.block.payload]
+            awaited = [digest for pending in self.pending.values() for digest in pending.block.payload]
+            self._payloads.keep_fetched({*uncommitted, *awaited})
+
     def forget(self, round: int) -> None:
         """Drop pending blocks and requests for blocks of all rounds up to `round`, the round of the last committed block."""
         for digest in [digest for digest, pending in self.pending.items() if pending.block.round <= round]:
@@ -148,11 +207,18 @@ class Sync:
         for digest in [digest for digest, want in self._blocks.items() if want.round <= round]:
             del self._blocks[digest]
 
-    def pending_batches(self) -> list[bytes]:
-        """Return the digests of the batches of all pending blocks."""
-        return [batch for pending in self.pending.values() for batch in pending.block.payload]
+    # --------------------------------------------------------------------------------------- missing blocks
 
-    # --------------------------------------------------------------------------------------------- own requests
+    def request(self, qc: QuorumCertificate, sources: tuple[NodeId, ...], now: int) -> None:
+        """Request the block of a verified certificate from `sources` first, then from its voters, then from the other members.
+        Does nothing if a block of that round or a later one is committed, or if `left_behind` is true."""
+        if qc.round > self._tree.committed.block.round and not self.left_behind():
+            self.request_block(qc.block, qc.round, (*sources, *(signer for signer, _ in qc.votes)), now)
+
+    def request_highest(self, now: int) -> None:
+        """Request the block of the highest certificate if it is not in the tree."""
+        if self._tree.get(self._state.high_qc.block) is None:
+            self.request(self._state.high_qc, (), now)
 
     def request_block(self, digest: bytes, round: int, sources: Iterable[NodeId], now: int) -> None:
         """Request a certified block of that round, unless it is pending already. `sources` are the peers to ask first."""
@@ -164,10 +230,54 @@ class Sync:
         """Whether that block is being requested."""
         return digest in self._blocks
 
-    @property
-    def behind(self) -> bool:
-        """Whether certified blocks are being requested, or a batch is still missing after all peers were asked for it."""
-        return bool(self._blocks) or any(want.tries >= len(want.sources) for want in self._batches.values())
+    def left_behind(self) -> bool:
+        """Whether this node has a full disk and many pending blocks. Such a node fetches no more blocks until it has disk space.
+        The other members commit blocks without it."""
+        return self._journal.full and len(self.pending) >= _MAX_PENDING
+
+    def on_blocks(self, sender: NodeId, message: Blocks, now: int) -> list[bytes]:
+        """Make the blocks of a reply pending. Return the digest of the oldest one, with which to begin, or nothing if none was
+        wanted. Raises Rejected, BlockError or CertificateError if the reply is invalid."""
+        # The reply starts with the newest block, then come its parent, grandparent and so on. Validate all of them before keeping
+        # any. Otherwise an invalid ancestor could leave a pending block whose parent is never requested: pending blocks are not
+        # requested again, so no other reply would bring its ancestors.
+        if self.left_behind():
+            return []
+        taken: list[PendingBlock] = []
+        expected = b""
+        for encoded in message.blocks[:MAX_BLOCKS]:
+            block = decode_block(encoded)
+            if block.digest != expected and not self.wants_block(block.digest):
+                break
+            if self._tree.get(block.digest) is not None or block.epoch != self._committee.epoch:
+                break
+            justify = self._verifier.qc(block.justify)
+            if justify.round >= block.round:
+                raise Rejected("a block whose round is not above its parent's")
+            taken.append(PendingBlock(block, justify, sender, False))
+            expected = justify.block
+        for pending in taken:
+            self.add_pending(pending)
+            if self._tree.get(pending.justify.block) is None:
+                self.request(pending.justify, (sender,), now)
+        return [taken[-1].block.digest] if taken else []
+
+    # -------------------------------------------------------------------------------------- missing batches
+
+    def _fetch_batches(self, pending: PendingBlock, missing: list[bytes], now: int) -> None:
+        """Request the missing batches of a pending block and of its next pending descendants."""
+        if self._journal.full:
+            sometimes("a block is not placed: the disk has no space for its batches")
+            return
+        delay = self._timing.resend // 8 if pending.proposed and not pending.certified else 0
+        self.request_batches(missing, pending, delay, now)
+        todo, ahead = self.children(pending.block.digest), 0
+        while todo and ahead < MAX_AHEAD:
+            ahead += 1
+            later = self.pending[todo.pop()]
+            if later.certified:  # otherwise anybody could have made this block, with any batches (see `admit`)
+                self.request_batches(self._payloads.missing(later.block.payload), later, 0, now)
+            todo += self.children(later.block.digest)
 
     def request_batches(self, missing: Sequence[bytes], pending: PendingBlock, delay: int, now: int) -> None:
         """Request the batches that a pending block lacks. They may be on their way already, so the first request is sent after
@@ -191,9 +301,36 @@ class Sync:
         self._batches.pop(digest, None)
         return self._needed_by.pop(digest, [])
 
-    def _all_peers(self, sources: Iterable[NodeId]) -> list[NodeId]:
-        """Return all peers, each once, those in `sources` first."""
-        return [peer for peer in dict.fromkeys((*sources, *self.members)) if peer != self.node]
+    # --------------------------------------------------------------------------------------- missing states
+
+    @property
+    def behind(self) -> bool:
+        """Whether certified blocks are being requested, or a batch is still missing after all peers were asked for it."""
+        return bool(self._blocks) or any(want.tries >= len(want.sources) for want in self._batches.values())
+
+    def fetch_state(self, sender: NodeId, now: int, out: Out) -> None:
+        """If this node lacks blocks, fetch the state at the newest certified checkpoint. `sender` has shown a checkpoint
+        certificate, so it may have deleted them."""
+        if self.behind:
+            before = self._transfer.target
+            target = self._transfer.add_target(sender, self._tree.committed.block.index)
+            if target:
+                self._journal.record(out, now, (records.CHECKPOINT, target))
+                self._transfer.recorded(self._journal.ticket)
+                self._fetch_batches_above(before or self._transfer.target, now)
+
+    def _fetch_batches_above(self, above: int, now: int) -> None:
+        """While a state is being fetched, request the missing batches of the pending blocks that end after entry `above`. Does
+        nothing if there is no space for them."""
+        # The others delete these batches after two more checkpoints, and fetching a large state can take longer. Without the
+        # batches, this node would need the next state as soon as it has this one.
+        if self._journal.full or self._payloads.crowded:
+            return
+        for pending in self.pending.values():
+            if pending.certified and pending.block.index > above:
+                self.request_batches(self._payloads.missing(pending.block.payload), pending, 0, now)
+
+    # ------------------------------------------------------------------------------------- sending requests
 
     def requests(self, above: int, now: int) -> list[Request]:
         """Return the requests that are due, with their destinations. Each retry goes to another peer. `above` is the
@@ -206,7 +343,7 @@ class Sync:
             if want.ask_at <= now:
                 peer = self._next_peer(want, now)
                 if peer is not None:
-                    found.append((peer, BlockRequest(digest, MOST_BLOCKS, above)))
+                    found.append((peer, BlockRequest(digest, MAX_BLOCKS, above)))
             due = min(due, want.ask_at)
         by_peer: dict[NodeId, list[bytes]] = {}
         blocks_too: dict[NodeId, bytes] = {}
@@ -222,16 +359,20 @@ class Sync:
                         blocks_too.setdefault(peer, self._needed_by[digest][0])
             due = min(due, want.ask_at)
         for peer, digests in by_peer.items():
-            for start in range(0, len(digests), MOST_DIGESTS):
-                found.append((peer, BatchRequest(digests[start : start + MOST_DIGESTS])))
+            for start in range(0, len(digests), MAX_DIGESTS):
+                found.append((peer, BatchRequest(digests[start : start + MAX_DIGESTS])))
         # These come last: the peer may limit what it sends, and blocks that this node has already must not displace batches.
         found += [(peer, BlockRequest(digest, 1, above)) for peer, digest in blocks_too.items()]
         self.deadline = due
         return found
 
+    def _all_peers(self, sources: Iterable[NodeId]) -> list[NodeId]:
+        """Return all peers, each once, those in `sources` first."""
+        return [peer for peer in dict.fromkeys((*sources, *self._committee.members)) if peer != self._node]
+
     def _next_peer(self, want: _Want, now: int) -> NodeId | None:
         """Return the peer to ask now, and set the time of the next request. Return None if there are no peers."""
-        want.ask_at = now + self.resend
+        want.ask_at = now + self._timing.resend
         if not want.sources:
             return None
         if want.tries:
@@ -240,15 +381,78 @@ class Sync:
         want.tries += 1
         return peer
 
-    # --------------------------------------------------------------------------------------- limits for replies
+
+class Responder:
+    """Answers the requests of peers, within a limit of bytes for each, and sends certificates to peers that are behind. Times in
+    microseconds."""
+
+    def __init__(self, ledger: Ledger) -> None:
+        self._epoch = ledger.committee.epoch
+        self._timing = ledger.timing
+        self._state = ledger.state
+        self._tree = ledger.tree
+        self._payloads = ledger.payloads
+        self._transfer = ledger.transfer
+        self._served: dict[NodeId, tuple[int, int]] = {}
+        """Peer -> (start of the current interval, bytes sent since then)."""
+        self._helped: dict[NodeId, int] = {}
+        """Peer -> time from which certificates may be sent to it again."""
+
+    def help(self, peer: NodeId, now: int, out: Out) -> None:
+        """Send the highest certificates to a peer that is in an earlier round, so that it enters the current one."""
+        if self._send_certificates(peer, b"", now, out):
+            sometimes("a peer in an earlier round is shown the certificates that ended it")
+
+    def show_checkpoint(self, peer: NodeId, now: int, out: Out) -> bool:
+        """Send a peer the newest checkpoint certificate. Return False if certificates were sent to it a moment ago."""
+        return self._send_certificates(peer, self._transfer.checkpoints.encoded(), now, out)
+
+    def _send_certificates(self, peer: NodeId, checkpoint: bytes, now: int, out: Out) -> bool:
+        if not self.may_help(peer, now):
+            return False
+        signed = self._state.last_signed
+        out.now.append((peer, Certificates(self._epoch, signed.high_qc, signed.high_tc, checkpoint)))
+        return True
+
+    def on_batch_request(self, sender: NodeId, message: BatchRequest, now: int, out: Out) -> None:
+        """Send the requested batches that this node has."""
+        for digest in message.digests[:MAX_BATCHES]:
+            found = self._payloads.get(digest)
+            if found is not None:
+                if not self.may_serve(sender, len(found[2]), now):
+                    return
+                out.now.append((sender, Batch(*found)))
+
+    def on_block_request(self, sender: NodeId, message: BlockRequest, now: int, out: Out) -> None:
+        """Send the requested blocks. If this node does not have them any more, send the newest checkpoint certificate."""
+        placed, root = self._tree.get(message.block), self._tree.root
+        if placed is None or placed is root:  # the batches of the root, the oldest block here, are deleted
+            if self._transfer.has_checkpoint_above(message.above) and self.show_checkpoint(sender, now, out):
+                sometimes("a peer asks for blocks that are gone, and is shown the newest checkpoint")
+            return
+        found: list[bytes] = []
+        size = 0
+        step: Placed | None = placed
+        while step is not None and step is not root and step.block.height > message.above and len(found) < message.count:
+            size += len(step.block.encoded)
+            if (found and size > REPLY_BYTES) or len(found) >= MAX_BLOCKS:
+                break
+            found.append(step.block.encoded)
+            step = step.parent
+        if found and self.may_serve(sender, size, now):
+            out.now.append((sender, Blocks(found)))
+
+    def on_read_request(self, sender: NodeId, message: ReadRequest, now: int, out: Out) -> None:
+        """Send the highest quorum certificate that this node knows."""
+        out.now.append((sender, ReadReply(message.nonce, self._state.last_signed.high_qc)))
 
     def may_serve(self, peer: NodeId, size: int, now: int) -> bool:
         """Whether `size` bytes may be sent to a peer now. If so, they are counted."""
         since, given = self._served.get(peer, (0, 0))
-        if now - since >= self.resend or now < since:
+        if now - since >= self._timing.resend or now < since:
             since, given = now, 0
         # Compare only the bytes sent earlier, without `size`. Otherwise a batch larger than the limit could never be sent.
-        if given >= self.served_bytes:
+        if given >= self._timing.served_bytes:
             sometimes("a peer asks for more than it may have at a time")
             return False
         self._served[peer] = (since, given + size + _REPLY_OVERHEAD)
@@ -259,5 +463,5 @@ class Sync:
         time `resend`."""
         if now < self._helped.get(peer, 0):
             return False
-        self._helped[peer] = now + self.resend // 4
+        self._helped[peer] = now + self._timing.resend // 4
         return True

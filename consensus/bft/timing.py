@@ -8,11 +8,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 
-class SafetyViolation(AssertionError):
-    """The core was about to break one of its own invariants, so the process stops. During recovery it means that the journal
-    contradicts itself."""
-
-
 @dataclass(slots=True, frozen=True)
 class Timing:
     """Times in microseconds, sizes in bytes."""
@@ -26,7 +21,7 @@ class Timing:
     resend: int = 200_000
     """After this time, unanswered requests are repeated, and the messages of a round that has not ended are resent."""
     linger: int = 0
-    """A vote that only the next leader needs goes to the other members after this time, if they still need it then (`voting`).
+    """A vote that only the next leader needs goes to the other members after this time, if they still need it then (`voter`).
     0: all members get every vote at once."""
     deferred_bytes: int = 0
     """Batches of up to this many bytes together get no disk write of their own, but share that of the next block or vote."""

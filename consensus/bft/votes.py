@@ -1,6 +1,5 @@
-"""Collects the votes for the block of a round, until those of a quorum form a certificate. Does the same with timeouts: signed
-messages that give the round up. Also caches verified signatures and certificates, and keeps evidence of members that signed two
-contradicting statements. Rules:
+"""Collects what the members sign in the current round and in nearby ones: votes and timeouts, until those of a quorum form a
+certificate, and proposals. Keeps evidence of members that signed two contradicting statements. Rules:
 
 V1  In each round, one vote and one timeout of each member count: the first ones with a valid signature.
 V2  A later vote or timeout that contradicts the first one is not counted. Both are kept as evidence that the member is Byzantine.
@@ -9,104 +8,19 @@ V3  Only votes and timeouts with a verified signature get into a certificate.
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from consensus.bft.certificates import CertificateError, QuorumCertificate, Signatures, TimeoutCertificate, decode_qc, decode_tc
+from consensus.bft.certificates import CertificateError, QuorumCertificate, Signatures, TimeoutCertificate
 from consensus.bft.committee import Committee
 from consensus.bft.signing import Keyring, vote_statement
 from consensus.core import NodeId
 from consensus.marks import sometimes
 
 WINDOW: Final = 8
-"""Votes are kept for this many rounds before and after the current one."""
-MOST_SIGNATURES: Final = 1 << 13
-"""Number of signatures that are cached."""
-MOST_CERTIFICATES: Final = 1 << 9
-"""Number of quorum certificates that are cached. The same number of timeout certificates is cached, too."""
-MOST_EVIDENCE: Final = 8
+"""Votes and proposals are kept for this many rounds before and after the current one."""
+MAX_EVIDENCE: Final = 8
 """Pieces of evidence that are kept per member."""
-
-
-class CachingKeyring:
-    """A keyring that caches the latest valid signatures, so that they are not verified again."""
-
-    __slots__ = ("_inner", "_known", "_node", "failures")
-
-    def __init__(self, inner: Keyring, node: NodeId) -> None:
-        """`node`: the member as which `inner` signs."""
-        self._inner = inner
-        self._node = node
-        self._known: OrderedDict[tuple[NodeId, bytes, bytes], None] = OrderedDict()
-        self.failures = 0
-        """Number of invalid signatures so far."""
-
-    def sign(self, data: bytes) -> bytes:
-        """See `Keyring.sign`. The signature is cached, because it will come back in certificates."""
-        signature = self._inner.sign(data)
-        self._remember((self._node, data, signature))
-        return signature
-
-    def verify(self, node: NodeId, data: bytes, signature: bytes) -> bool:
-        """See `Keyring.verify`. Only valid signatures are cached, so that invalid ones cannot displace them."""
-        key = (node, data, signature)
-        if key in self._known:
-            return True
-        if not self._inner.verify(node, data, signature):
-            self.failures += 1
-            return False
-        self._remember(key)
-        return True
-
-    def _remember(self, key: tuple[NodeId, bytes, bytes]) -> None:
-        if len(self._known) >= MOST_SIGNATURES:
-            self._known.popitem(last=False)
-        self._known[key] = None
-
-
-class CertificateVerifier:
-    """Decodes and verifies certificates. Valid ones are cached by their bytes. `genesis` is the digest of the first block."""
-
-    def __init__(self, committee: Committee, keyring: Keyring, genesis: bytes) -> None:
-        self._committee = committee
-        self._keyring = keyring
-        self._genesis = genesis
-        self._qcs: dict[bytes, QuorumCertificate] = {}
-        self._tcs: dict[bytes, TimeoutCertificate] = {}
-
-    def qc(self, encoded: bytes) -> QuorumCertificate:
-        """Decode and verify a quorum certificate. Raises CertificateError if it is invalid."""
-        found = self._qcs.get(encoded)
-        if found is None:
-            found = decode_qc(encoded)
-            found.verify(self._committee, self._keyring, self._genesis)
-            self.cache_qc(encoded, found)
-        return found
-
-    def tc(self, encoded: bytes) -> TimeoutCertificate:
-        """Decode and verify a timeout certificate and the quorum certificate in it. Raises CertificateError if one is
-        invalid."""
-        found = self._tcs.get(encoded)
-        if found is None:
-            found = decode_tc(encoded)
-            found.verify(self._committee, self._keyring, self._genesis)
-            self.cache_tc(encoded, found)
-        return found
-
-    def cache_qc(self, encoded: bytes, qc: QuorumCertificate) -> None:
-        """Cache a valid quorum certificate, for example one that this node has made."""
-        _cache(self._qcs, encoded, qc)
-
-    def cache_tc(self, encoded: bytes, tc: TimeoutCertificate) -> None:
-        """Cache a valid timeout certificate, for example one that this node has made."""
-        _cache(self._tcs, encoded, tc)
-
-
-def _cache(table: dict[bytes, Any], key: bytes, value: Any) -> None:
-    if len(table) >= MOST_CERTIFICATES:
-        del table[next(iter(table))]
-    table[key] = value
 
 
 class Evidence:
@@ -118,9 +32,9 @@ class Evidence:
 
     def add(self, node: NodeId, round: int, kind: str, first: bytes, second: bytes) -> None:
         """Keep two contradicting statements, each with its signature. `kind`: `proposal`, `vote` or `timeout`. Only the first
-        MOST_EVIDENCE pairs of a member are kept."""
+        MAX_EVIDENCE pairs of a member are kept."""
         key = (node, round, kind)
-        if key in self._found or sum(who == node for who, _, _ in self._found) >= MOST_EVIDENCE:
+        if key in self._found or sum(who == node for who, _, _ in self._found) >= MAX_EVIDENCE:
             return
         self._found[key] = (first.hex(), second.hex())
 
@@ -286,3 +200,28 @@ class Timeouts:
         ]
         _, _, high_qc = max(self.given.values(), key=lambda timeout: timeout[0])
         return TimeoutCertificate(self.round, tuple(rows), high_qc)
+
+
+class Proposals:
+    """The first proposal of each author in the recent rounds. The caller has verified the signatures."""
+
+    def __init__(self, evidence: Evidence) -> None:
+        self._evidence = evidence
+        self._rounds: dict[int, dict[NodeId, tuple[bytes, bytes]]] = {}
+        """Round -> author -> (digest, signature)."""
+
+    def add(self, author: NodeId, round: int, digest: bytes, signature: bytes) -> bool:
+        """Store a proposal whose signature is valid. Return False if its author has proposed another block in that round; both
+        proposals are then kept as evidence."""
+        first = self._rounds.setdefault(round, {}).setdefault(author, (digest, signature))
+        if first[0] == digest:
+            return True
+        sometimes("a leader proposes two blocks in one round")
+        self._evidence.add(author, round, "proposal", first[0] + first[1], digest + signature)
+        return False
+
+    def enter(self, round: int) -> None:
+        """Delete the proposals of rounds that ended long before this one."""
+        if len(self._rounds) > WINDOW:
+            for old in [old for old in self._rounds if old < round - WINDOW]:
+                del self._rounds[old]

@@ -21,9 +21,8 @@ USUAL_LEVEL: Final = "2"
 _PACKAGES: Final = {
     "consensus": "core hashing marks quorum wire",
     "consensus.bft": (
-        "batching block certificates certifying chain checkpointing checkpoints committee committing core messages pacemaker "
-        "payload persistent placing proposing reading reads receiving recorder records recovery rounds rules serving signing "
-        "state_transfer sync tree votes voting"
+        "block certificates chain checkpoints committee core ledger mempool messages pacemaker payload reads records rules "
+        "signing sync tree voter votes"
     ),
     "consensus.raft": (
         "core election follower handover leader lending log member_change membership messages persistent progress reach reads "

@@ -109,9 +109,9 @@ class OmitsSignedMessagesFromStateRecords(BftCore):
 
 class DeliversUnsyncedBlocks(BftCore):
     def _after(self, now: int, out: Out) -> None:
-        self._recorder.durable, durable = 1 << 60, self._recorder.durable
-        self._committing.deliver(now, out)
-        self._recorder.durable = durable
+        self.ledger.journal.durable, durable = 1 << 60, self.ledger.journal.durable
+        self.ledger.deliver(now, out)
+        self.ledger.journal.durable = durable
         super()._after(now, out)
 
 

@@ -40,6 +40,11 @@ class Counting:
         return self.inner.verify(node, data, signature)
 
 
+def bare_core(committee: Committee, timing: Timing, node: str = "a") -> BftCore:
+    """Returns a core that has not started and has no journal, for tests that work on its parts."""
+    return BftCore(node, committee, Notary(committee.members).keyring(node), random.Random(1), timing)
+
+
 class Solo:
     """Member `node` of a committee. `now`: messages that it wants to send at once. `wait`: messages that it wants to send after
     its `records` are on disk. `sync` writes these records."""

@@ -12,7 +12,7 @@ from typing import Any, Final, NoReturn
 
 import click
 
-from consensus.bft.committee import MOST_MEMBERS
+from consensus.bft.committee import MAX_MEMBERS
 from node.admin.table_files import write_table
 from node.io.config.config import PROTOCOLS
 from sim.bench.loads import LATENCY
@@ -64,8 +64,8 @@ def wan(
     The real protocol cores run on virtual time, with measured round trips between the regions."""
     check_files(files, as_json)
     members = tuple(region.strip() for region in regions.split(",") if region.strip())
-    if not 1 <= len(members) <= MOST_MEMBERS:
-        fail(2, f"--regions must name 1 to {MOST_MEMBERS} regions, one for each member, not {len(members)}", as_json)
+    if not 1 <= len(members) <= MAX_MEMBERS:
+        fail(2, f"--regions must name 1 to {MAX_MEMBERS} regions, one for each member, not {len(members)}", as_json)
     if not protocols:
         fail(2, f"--protocol must name at least one of {', '.join(PROTOCOLS)}", as_json)
     clients = tuple(dict.fromkeys(clients or members))

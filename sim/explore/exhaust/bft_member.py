@@ -137,9 +137,8 @@ class Member(BftCore):
 
     def __init__(self, node: NodeId) -> None:
         super().__init__(node, COMMITTEE, Keys(node), NO_CHANCE, TIMING)
-        rounds = self.rounds
-        rounds.votes = _Votes(COMMITTEE, self._keyring, rounds.evidence)
-        rounds.timeouts = _Timeouts(COMMITTEE, rounds.evidence)
+        self.votes = _Votes(COMMITTEE, self._keyring, self.evidence)
+        self.timeouts = _Timeouts(COMMITTEE, self.evidence)
 
     def receive(self, sender: NodeId, message: Any, now: int, out: Out) -> None:
         for author, part in message.parts:
@@ -155,22 +154,20 @@ class Member(BftCore):
         self._ignored.clear()
         self._keyring._known.clear()
         self._keyring.failures = 0
-        verifier = self._placing._verifier
-        verifier._qcs.clear()
-        verifier._tcs.clear()
+        self._verifier._qcs.clear()
+        self._verifier._tcs.clear()
         self._reset_rounds()
         self._reset_signed()
         self._forget_blocks()
         self._renumber(ticket)
 
     def _reset_rounds(self) -> None:
-        rounds = self.rounds
-        rounds.evidence._found.clear()
-        rounds.view_changes = rounds.pacemaker.given_up = rounds.pacemaker.hasty = 0
-        rounds.votes._rounds.clear()
-        rounds.votes._made.clear()
-        rounds.timeouts.given.clear()
-        rounds._proposals.clear()
+        self.evidence._found.clear()
+        self.pacemaker.view_changes = self.pacemaker.given_up = self.pacemaker.hasty = 0
+        self.votes._rounds.clear()
+        self.votes._made.clear()
+        self.timeouts.given.clear()
+        self.proposals._rounds.clear()
 
     def _reset_signed(self) -> None:
         """Forget what this member signed in earlier rounds, since it has been sent. Remember only up to which round the member
@@ -199,16 +196,16 @@ class Member(BftCore):
         for digest in list(sync.pending):
             sync.drop(digest)
         sync._blocks.clear()
-        sync._helped.clear()
-        sync._served.clear()
+        self._responder._helped.clear()
+        self._responder._served.clear()
         sync.deadline = NEVER
-        self._placing.request_highest(NOW)
+        sync.request_highest(NOW)
 
     def _renumber(self, ticket: int) -> None:
-        recorder = self._recorder
-        recorder.ticket -= ticket
-        recorder.durable = max(0, recorder.durable - ticket)
-        recorder._recorded_commit = self.tree.committed.block.digest
+        journal = self.ledger.journal
+        journal.ticket -= ticket
+        journal.durable = max(0, journal.durable - ticket)
+        journal._recorded_commit = self.tree.committed.block.digest
         for placed in self.tree._placed.values():
             placed.ticket = max(0, placed.ticket - ticket)
 

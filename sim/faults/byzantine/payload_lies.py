@@ -7,7 +7,7 @@ from typing import Any
 
 import msgpack
 
-from consensus.bft.block import MOST_BATCHES, Block, batch_digest, decode_block
+from consensus.bft.block import MAX_BATCHES, Block, batch_digest, decode_block
 from consensus.bft.chain import extend
 from consensus.bft.messages import Batch, BatchRequest, Blocks, Proposal
 from consensus.core import EntryKind, NodeId
@@ -68,7 +68,7 @@ class BadPayload(Strategy):
             batches = [(batch_digest(made.kind & 0xFF, made.payload), len(made.payload))]
         elif block.payload and self.rng.random() < 0.5:
             sizes = self.known.sizes(block, parent)
-            batches = [*sizes[: MOST_BATCHES - 1], sizes[0]] if sizes else []  # the same batch twice
+            batches = [*sizes[: MAX_BATCHES - 1], sizes[0]] if sizes else []  # the same batch twice
         else:
             batches = [(self.rng.randbytes(32), self.rng.randrange(1, 5_000))]
         return extend(parent, block.justify, block.round, own.node, batches, own.committee, own.timing)

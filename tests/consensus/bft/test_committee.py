@@ -6,7 +6,7 @@ from itertools import combinations
 
 import pytest
 
-from consensus.bft.committee import Committee, CommitteeError
+from consensus.bft.committee import MAX_MEMBERS, Committee, CommitteeError
 
 NAMES = tuple("abcdefghij")
 
@@ -84,3 +84,10 @@ def test_a_member_counts_only_once_and_other_names_do_not_count() -> None:
     assert not committee.is_quorum(["a", "a", "a", "x", "y", "z"])
     assert not committee.is_quorum(["a", "b", "x"])
     assert committee.is_quorum(["c", "b", "a"])
+
+
+def test_a_committee_may_have_the_maximum_number_of_members_and_no_more() -> None:
+    names = [f"n{number}" for number in range(MAX_MEMBERS)]
+    assert len(Committee.usual("limits", 1, names).members) == MAX_MEMBERS
+    with pytest.raises(CommitteeError, match=f"at most {MAX_MEMBERS} members, not {MAX_MEMBERS + 1}"):
+        Committee.usual("limits", 1, [*names, "another"])

@@ -15,8 +15,8 @@ import pytest
 from consensus.bft import core as cores
 from consensus.bft import rules
 from consensus.bft.certificates import QuorumCertificate
-from consensus.bft.proposing import Proposing
-from consensus.bft.voting import Voting
+from consensus.bft.core import BftCore
+from consensus.bft.voter import Voter
 from node.protocol import Introduce, Outcome, Refused, SessionOpened, SignedSubmit
 from node.state.blocks import PLACES
 from sim.faults.byzantine.client_lies import STRATEGIES
@@ -64,14 +64,14 @@ def test_everything_that_clients_ask_for_is_answered_by_enough_nodes() -> None:
 
 def test_a_healthy_node_that_never_votes_is_reported_even_if_the_others_are_a_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
     """Node n3 neither votes nor proposes."""
-    vote, propose = Voting.vote_if_allowed, Proposing.propose
+    vote, propose = Voter.vote_if_allowed, BftCore._lead
 
-    def silent(self: Voting, *what: Any) -> None:
+    def silent(self: Voter, *what: Any) -> None:
         if "n3" in self._peers:  # so this node is not n3
             vote(self, *what)
 
-    monkeypatch.setattr(Voting, "vote_if_allowed", silent)
-    monkeypatch.setattr(Proposing, "propose", lambda self, now, out: self._node == "n3" or propose(self, now, out))
+    monkeypatch.setattr(Voter, "vote_if_allowed", silent)
+    monkeypatch.setattr(BftCore, "_lead", lambda self, now, out: self.node == "n3" or propose(self, now, out))
     result, _ = run(quorum=0)
     assert result.outcome == "liveness"
     assert "n3: up to date and connected, but took no part in the protocol" in result.text

@@ -137,7 +137,7 @@ class Inventor(LedCore):
 
     def receive(self, sender: str, message: Any, now: int, out: Any) -> None:
         if type(message) is Vote:
-            self.rounds.evidence.add("n1", 999, "vote", b"", b"")
+            self.evidence.add("n1", 999, "vote", b"", b"")
         super().receive(sender, message, now, out)
 
 
@@ -146,7 +146,7 @@ class Slanderer(LedCore):
 
     def receive(self, sender: str, message: Any, now: int, out: Any) -> None:
         if type(message) is Vote:
-            self.rounds.evidence.add(sender, message.round, "vote", b"", b"")
+            self.evidence.add(sender, message.round, "vote", b"", b"")
         super().receive(sender, message, now, out)
 
 
