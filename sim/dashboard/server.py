@@ -18,10 +18,12 @@ import structlog
 import trio
 
 from node.io.config.config import Address
-from node.io.http.calls import HttpError, Limits, Request, bad_request, check_text, json_response, read_json_object
+from node.io.http.calls import Request
+from node.io.http.limits import Limits
 from node.io.http.listen import HttpServer
 from node.io.http.origin import Foreign, Origins
-from node.io.http.wire import Response
+from node.io.http.parameters import check_text, read_json_object
+from node.io.http.wire import HttpError, Response, bad_request, json_response
 from sim import report
 from sim.dashboard.feed import Feed
 from sim.local.folder.layout import HOST, ClusterError

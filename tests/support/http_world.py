@@ -98,12 +98,12 @@ class FakeNode:
         }
 
     async def query(
-        self, query: bytes, consistency: Consistency, max_age_us: int, patience_us: int, caller: str, min_index: int = 0
+        self, query: bytes, consistency: Consistency, max_age_us: int, timeout_us: int, caller: str, min_index: int = 0
     ) -> Answer | QueryRefused:
         wanted = queries.decode_query(query)
         if isinstance(wanted, queries.Rank) and wanted.user is None:
             return self.refusal or self._popular(wanted.k)
-        self.asked.append((wanted, consistency, max_age_us, patience_us))
+        self.asked.append((wanted, consistency, max_age_us, timeout_us))
         self.callers.append(caller)
         if self.hold is not None and not min_index:
             await self.hold.wait()

@@ -7,7 +7,7 @@ from typing import Any
 import schemathesis
 from schemathesis import Case, GenerationMode, HookContext
 
-from node.io.http.infer import MAX_CELLS
+from node.io.http.routes.ranking import MAX_CELLS
 
 
 @schemathesis.hook

@@ -41,9 +41,9 @@ _SWITCH_AT_ONCE: Final = (Code.STOPPING, Code.QUARANTINED)
 """After one such refusal by the preferred node, to which new commands go, the client prefers another node."""
 _CHECK_INTERVAL_S: Final = 0.02
 """How often to look for bundles without an answer, and for a preferred node that is silent."""
-_MOST_REFUSALS: Final = 3
+_MAX_REFUSALS: Final = 3
 _SWITCH_INTERVAL_S: Final = 1.0
-"""After `_MOST_REFUSALS` other refusals by the preferred node, the client prefers another node. It does so at most once in this
+"""After `_MAX_REFUSALS` other refusals by the preferred node, the client prefers another node. It does so at most once in this
 many seconds, because each switch sends all unsettled commands again."""
 
 
@@ -303,7 +303,7 @@ class BftWrites(Commands):
                 self._rejected(bundle, message, node, now)
         if node == self.leader:
             self._refusals += 1
-            if code in _SWITCH_AT_ONCE or (self._refusals >= _MOST_REFUSALS and now >= self._next_switch_at):
+            if code in _SWITCH_AT_ONCE or (self._refusals >= _MAX_REFUSALS and now >= self._next_switch_at):
                 # The node may only be overloaded. But it may also be Byzantine, and refuse forever.
                 self._next_switch_at = now + _SWITCH_INTERVAL_S
                 self._switch(now, problem)

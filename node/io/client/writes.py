@@ -41,7 +41,7 @@ _FRAME_COMMANDS: Final = 4096
 _MANY: Final = 256
 """If at least this many commands are in flight, new ones are sent as soon as there are half as many as in flight. If all
 travelled together, the client would wait for the nodes, and the nodes for the client."""
-_MOST_HINTS: Final = 3
+_MAX_HINTS: Final = 3
 """How many times in a row the client follows a refusal that names another leader. Two nodes may name each other forever."""
 
 _LOST: Final = int(Code.LOST)
@@ -74,7 +74,7 @@ class Writes(Commands):
         self._hinted = False
         """Whether `leader` comes from a refusal, and not from an announcement."""
         self._hints = 0
-        """How many hints were followed in a row; see `_MOST_HINTS`."""
+        """How many hints were followed in a row; see `_MAX_HINTS`."""
         self._no_space = False
         """Whether the latest refusal was for lack of disk space."""
         self._rng = rng
@@ -312,7 +312,7 @@ class Writes(Commands):
         if channel.node != self.leader and self._leader_channel() is not None:
             return False
         hint = message.leader
-        if hint is not None and hint != channel.node and self._hints < _MOST_HINTS:
+        if hint is not None and hint != channel.node and self._hints < _MAX_HINTS:
             self._hints += 1
             if hint != self.leader:
                 self.leader, self._hinted = hint, True

@@ -1,1 +1,5 @@
-"""A node's HTTP interface. Start with `api.py`, which has the routes, or with `listen.py`, which serves connections."""
+"""A node's HTTP server.
+
+A request passes through `listen.py` and `connection.py` (sockets), `wire.py` (bytes), `overload.py`, and `api.py`, which finds
+its handler in `routes/`. Handlers reach the node only through `calls.py`.
+"""

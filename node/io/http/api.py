@@ -8,48 +8,31 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 import structlog
 import trio
 
 from node.io.config import plugins
 from node.io.config.config import BFT, Address, TlsFiles
-from node.io.http import commands, kv, models, plugin
-from node.io.http import infer as http_infer
-from node.io.http import test_model as http_test_model
-from node.io.http.calls import (
-    RETRY_AFTER,
-    Backend,
-    Call,
-    Handler,
-    HttpError,
-    Limits,
-    Request,
-    ServerState,
-    bad_request,
-    json_response,
-    mark_unverified,
-    status_of,
-    unavailable,
-)
-from node.io.http.coding import compress, unpack_body
+from node.io.http.calls import Backend, Call, Handler, Request, Route, ServerState, mark_unverified
 from node.io.http.connection import Disconnected
+from node.io.http.limits import Limits
 from node.io.http.listen import HttpServer
-from node.io.http.origin import Foreign, Origins, host_names
-from node.io.http.rank_overload import Overload
+from node.io.http.origin import Origins, host_names
+from node.io.http.overload import Overload
+from node.io.http.routes import models, ranking, raw, status, test_model
 from node.io.http.slots import Busy, RequestSlots
-from node.io.http.wire import Response, split_path
-from node.io.monitoring.metrics import CONTENT_TYPE, Metrics
+from node.io.http.wire import OPENAPI, HttpError, Response, bad_request, compress, split_path, unavailable, unpack_body
+from node.io.monitoring.metrics import Metrics
 from node.io.security.credentials import Credentials
-from node.replica.finality import NoProof
 
 __all__ = ["App", "Backend", "Limits", "serve_http"]
 
 CLIENT_CLOSED_REQUEST: Final = 499
 """Status in the metrics for requests whose client disconnected before the response. It is never sent."""
 
-MOST_CACHED: Final = 64
+MAX_CACHED: Final = 64
 """Maximum number of paths whose route is cached."""
 
 _OVERLOADED: Final = frozenset({"busy", "expired", "no_answer"})
@@ -90,16 +73,25 @@ async def serve_http(
     await HttpServer(app.state, app.answer, app.overload.response, listen, tls, listeners).run(task_status, background)
 
 
+def _routes_of(backend: Backend) -> list[Route]:
+    """Returns the routes that a node has with its machine and protocol. Of two that match a path, the first one counts."""
+    if backend.machine == "ranking":
+        of_machine = [*test_model.ROUTES, *ranking.ROUTES, *models.ROUTES]
+    else:
+        of_machine = [*(raw.PLUGIN_ROUTES if plugins.is_plugin(backend.machine) else raw.KV_ROUTES)]
+    return [*of_machine, *(status.BFT_ROUTES if backend.protocol == BFT else ()), *status.ROUTES]
+
+
 @dataclass(frozen=True, slots=True)
-class _Route:
+class _BoundRoute:
+    """A `Route` of one server, ready to be matched."""
+
     method: str
     template: str
-    """The path, with parameters in braces: `/v1/kv/{key}`."""
     parts: tuple[str, ...]
     """The segments of `template`."""
     handler: Handler
     slots: RequestSlots
-    """The limit that requests of this route count towards."""
 
     def match(self, parts: list[str]) -> dict[str, str] | None:
         """Returns the values of the parameters in `template`, or None if the path does not match it."""
@@ -124,31 +116,13 @@ class App:
         self._origins = Origins(names)
         self.overload = Overload(state, self._origins)
         self._document: bytes | None = None  # the OpenAPI document, once it has been requested
-        self._routes: list[_Route] = []
-        self._cache: dict[tuple[str, str], tuple[_Route, dict[str, str]]] = {}  # method and path -> route, path parameters
-        if backend.machine == "ranking":
-            for template, handler in {**http_test_model.INFERENCE, **http_infer.INFERENCE}.items():
-                self._add("POST", template, handler, state.reads)
-            for template, handler in commands.COMMANDS.items():
-                self._add("POST", template, handler, state.waits)
-            for template, handler in models.MODEL_PAGES.items():
-                self._add("GET", template, handler, state.reads)
-            for template, handler in models.REPOSITORY.items():
-                self._add("POST", template, handler, state.reads)
-        elif plugins.is_plugin(backend.machine):
-            self._add("POST", "/v1/query", plugin.query, state.reads)
-            self._add("POST", "/v1/command", plugin.command, state.waits)
-        else:
-            self._add("GET", "/v1/kv/{key}", kv.get, state.reads)
-            self._add("PUT", "/v1/kv/{key}", kv.put, state.waits)
-        if backend.protocol == BFT:
-            self._add("GET", "/v1/proof", _proof, state.reads)
-        for template, handler in _CHECKS.items():
-            self._add("GET", template, handler, state.checks)
-        self._add("GET", "/openapi.json", self._describe, state.checks)
-
-    def _add(self, method: str, template: str, handler: Handler, slots: RequestSlots) -> None:
-        self._routes.append(_Route(method, template, tuple(template[1:].split("/")), handler, slots))
+        slots = {"reads": state.reads, "waits": state.waits, "checks": state.checks}
+        routes = [*_routes_of(backend), Route("GET", "/openapi.json", self._describe, "checks")]
+        self._routes = [
+            _BoundRoute(method, template, tuple(template[1:].split("/")), handler, slots[limit])
+            for method, template, handler, limit in routes
+        ]
+        self._cache: dict[tuple[str, str], tuple[_BoundRoute, dict[str, str]]] = {}  # method and path -> route, path parameters
 
     async def _describe(self, call: Call) -> Response:
         """GET /openapi.json: describes all routes of this node."""
@@ -157,7 +131,7 @@ class App:
 
             routes = [(route.method, route.template) for route in self._routes]
             self._document = openapi.render(routes, call.backend.protocol)
-        return Response(self._document, media_type=models.OPENAPI)
+        return Response(self._document, media_type=OPENAPI)
 
     async def answer(self, request: Request) -> Response:
         """Handle a request and return its response. An error becomes an error response; only trio.Cancelled is raised."""
@@ -173,8 +147,6 @@ class App:
         except HttpError as error:
             popular = self.overload.popular_items(request.head, request.body) if error.code in _OVERLOADED else None
             response = popular or error.response()
-        except Foreign as error:
-            response = HttpError(error.status, str(error), error.code).response()
         except Disconnected:
             response = Response(b"", CLIENT_CLOSED_REQUEST)
         except Exception:
@@ -192,7 +164,7 @@ class App:
             state.metrics.http_request(template, response.status, trio.current_time() - began)
         return response
 
-    async def _respond(self, route: _Route, path: dict[str, str], request: Request) -> Response:
+    async def _respond(self, route: _BoundRoute, path: dict[str, str], request: Request) -> Response:
         """Wait until the route has a free slot, then run its handler. Raises HttpError, or Disconnected if the client has closed
         the connection."""
         if request.has_disconnected():
@@ -209,7 +181,7 @@ class App:
         finally:
             call.release_slot()
 
-    def _route(self, request: Request) -> tuple[_Route, dict[str, str]]:
+    def _route(self, request: Request) -> tuple[_BoundRoute, dict[str, str]]:
         """Returns the route of a request and its path parameters. Raises HttpError 400 if the path is not UTF-8, 404 if no route
         has this path, and 405 if there are routes with this path, but none for the request's method."""
         method, path = request.head.method, request.head.path
@@ -225,7 +197,7 @@ class App:
             found = route.match(parts)
             if found is not None:
                 if method == route.method or (method == "HEAD" and route.method == "GET"):
-                    if len(self._cache) < MOST_CACHED:
+                    if len(self._cache) < MAX_CACHED:
                         self._cache[method, path] = route, found
                     return route, found
                 allowed += ["GET", "HEAD"] if route.method == "GET" else [route.method]
@@ -240,108 +212,3 @@ class App:
             raise HttpError(404, text, "not_found")
         text = f"there is nothing at {path:.200}; docs/reference/http-api.md lists all paths"
         raise HttpError(404, text, "not_found")
-
-
-# ------------------------------------------------------------------------------------------------ health and status
-
-
-async def _live(call: Call) -> Response:
-    return json_response({"live": True, "node": call.backend.node})
-
-
-async def _ready_to_serve(call: Call) -> Response:
-    status = await status_of(call)
-    reason = reason_not_to_serve(status)
-    return _readiness(call, status, reason)
-
-
-async def _ready_to_write(call: Call) -> Response:
-    status = await status_of(call)
-    reason = reason_not_to_serve(status) or _reason_not_to_write(status)
-    return _readiness(call, status, reason)
-
-
-def reason_not_to_serve(status: dict[str, Any]) -> str | None:
-    """Returns why this node does not answer queries, or None if it does. A node without a quorum still answers from its own
-    state, which may be stale. It counts as ready, because otherwise a load balancer would remove all nodes during an outage."""
-    if status.get("quarantined"):
-        return str(status["quarantined"])
-    if status.get("not_a_member"):
-        return str(status["not_a_member"])
-    if status.get("witness"):
-        return "this node is a witness: it votes and stores the log, but answers no queries"
-    if status.get("stopping"):
-        return "the node is shutting down"
-    return None
-
-
-def _reason_not_to_write(status: dict[str, Any]) -> str | None:
-    if status.get("leader") is None:
-        return "no leader is known; a majority of the members may be unreachable"
-    if status.get("tier") != "fresh":
-        age = status.get("age_us")
-        since = "since this node started" if age is None else f"for {age // 1000} ms"
-        return f"no read barrier has succeeded {since}: no quorum confirms that the leader still leads"
-    return None
-
-
-def _readiness(call: Call, status: dict[str, Any], reason: str | None) -> Response:
-    body = {"ready": reason is None, "node": call.backend.node, "domain": call.backend.domain}
-    body |= {key: status.get(key) for key in ("role", "leader", "applied_index", "tier")}
-    if reason is not None:
-        return json_response({"error": reason, "code": "not_ready", **body}, 503, RETRY_AFTER)
-    return json_response(body)
-
-
-async def _status(call: Call) -> Response:
-    backend = call.backend
-    named = {"cluster": backend.cluster, "domain": backend.domain, "machine": backend.machine}
-    return json_response({**plain(await status_of(call)), **named, "protocol": backend.protocol})
-
-
-async def _proof(call: Call) -> Response:
-    """GET /v1/proof?index=N: returns the finality proof of log entry N of a BFT cluster. With the proof and the public keys of
-    the members, anyone can check that the entry is committed and will never change. Raises HttpError 400 if N is invalid, 404 if
-    this node has no proof of the entry, and 503 if the replica does not answer."""
-    text = call.url_parameters.get("index", "")
-    if not (text.isascii() and text.isdigit() and len(text) < 20 and 0 < int(text) < 1 << 63):
-        raise bad_request(f"index={text:.40} is not the index of a log entry; use /v1/proof?index=N with N from 1")
-    with trio.move_on_after(call.state.limits.answer_s):
-        try:
-            return json_response(await call.backend.proof(int(text)))
-        except NoProof as error:
-            raise HttpError(404, str(error), "no_proof") from None
-    raise unavailable("the replica of this node does not answer", "no_answer")
-
-
-def plain(value: Any) -> Any:
-    """Converts a value to one that JSON can represent. Bytes become hexadecimal text."""
-    if isinstance(value, bytes):
-        return value.hex()
-    if isinstance(value, dict):
-        return {str(key): plain(item) for key, item in value.items()}
-    return [plain(item) for item in value] if isinstance(value, list | tuple) else value
-
-
-async def _metrics(call: Call) -> Response:
-    metrics = call.state.metrics
-    if metrics is not None:
-        metrics.rank_overload(call.state.turned_away, call.state.given_popular)
-        call.state.turned_away = call.state.given_popular = 0
-        try:
-            metrics.update(await status_of(call))
-        except HttpError:
-            metrics.update({})  # leave out the values of the status: old ones would look current
-    return Response(call.backend.render_metrics(), media_type=CONTENT_TYPE)
-
-
-_CHECKS: Final[dict[str, Handler]] = {
-    "/livez": _live,
-    "/readyz/serve": _ready_to_serve,
-    "/readyz/write": _ready_to_write,
-    "/metrics": _metrics,
-    "/status": _status,
-    "/v2": models.server_metadata,
-    "/v2/health/live": _live,
-    "/v2/health/ready": _ready_to_serve,
-}

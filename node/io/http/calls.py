@@ -1,34 +1,26 @@
-"""Types and helpers for handling one HTTP request: limits, JSON body, errors, response.
+"""What the handler of a route works with: the request (`Call`), and the functions that pass it on to the node.
 
 Each node has an HTTP server. The rest of the node, which answers queries and submits commands, is called the *backend* here.
 """
 
 from __future__ import annotations
 
-import json
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Literal, NamedTuple, Protocol
 from urllib.parse import parse_qsl
 
 import trio
 
 from node.io.client.types import BadCommand, ClientError, NoDiskSpace, NotDone, OutcomeUnknown, Overloaded, Result, SessionLost
+from node.io.http.limits import Limits
+from node.io.http.parameters import read_json_object
 from node.io.http.slots import Busy, RequestSlots
-from node.io.http.statistics import InferenceStatistics
-from node.io.http.wire import Head, Response
+from node.io.http.wire import JSON, RETRY_AFTER, Head, HttpError, Response, unavailable
 from node.io.monitoring.metrics import Metrics
-from node.io.server.descriptors import HTTP_CONNECTIONS, HTTP_NEW
 from node.protocol import Answer, Code, Consistency, QueryRefused
-from node.ranking.ids import EXPECTED, Id, stored
 from node.requests.queries import OWN
-
-T = TypeVar("T")
-
-_ENCODER: Final = json.JSONEncoder(allow_nan=False, separators=(",", ":"))
-JSON: Final = "application/json"
-RETRY_AFTER: Final = {"retry-after": "1"}
 
 
 class Backend(Protocol):
@@ -45,9 +37,9 @@ class Backend(Protocol):
     """Highest age of the state at which answers have the tier `fresh`, in microseconds."""
 
     async def query(
-        self, query: bytes, consistency: Consistency, max_age_us: int, patience_us: int, caller: str, min_index: int = 0
+        self, query: bytes, consistency: Consistency, max_age_us: int, timeout_us: int, caller: str, min_index: int = 0
     ) -> Answer | QueryRefused:
-        """Send a query of `caller` (`Request.caller`) to this node's replica. Returns its answer or refusal, after `patience_us`
+        """Send a query of `caller` (`Request.caller`) to this node's replica. Returns its answer or refusal, after `timeout_us`
         microseconds at the latest. `max_age_us`: the highest acceptable age of the state, for `Consistency.BOUNDED` only.
         `min_index`: the state must contain the log entry with this index."""
 
@@ -68,83 +60,6 @@ class Backend(Protocol):
 
     def render_metrics(self) -> bytes:
         """Returns the metrics in Prometheus' text format."""
-
-
-@dataclass(frozen=True, slots=True)
-class Limits:
-    """Limits of a node's HTTP server. Requests that exceed them are refused. Only a few may wait in a queue (`queue`)."""
-
-    body_bytes: int = 1 << 20
-    body_s: float = 5.0
-    """Longest time for a body to arrive."""
-    arriving_bytes: int = 32 << 20
-    """Maximum total size of the bodies that are still being received."""
-    reads: int = 8
-    """How many requests that need only this node are handled at once. With more, each of them would take longer."""
-    queue: int = 16
-    """Maximum number of requests that wait in a queue while `reads` others are being handled."""
-    queue_s: float = 0.1
-    """Longest wait in that queue. After a longer wait the client has usually given up, so the answer would be wasted work."""
-    waits: int = 64
-    """How many requests that may wait for other nodes are handled at once: writes, and reads that are `bounded`, `linearizable`
-    or have a `min_index`. Their limit is separate, so that they cannot block all other requests when the cluster has no
-    quorum."""
-    checks: int = 32
-    """How many requests for health, status and metrics are handled at once. They never queue behind other requests."""
-    connections: int = HTTP_CONNECTIONS
-    """Connections that may be open at once."""
-    silent_s: float = 1.0
-    """When all connections are in use, one whose client has been silent for this long is closed to make room for a new one."""
-    idle_s: float = 5.0
-    """If a client takes longer than this to read a response and send the next request, its connection is closed."""
-    answer_s: float = 1.0
-    """Longest wait for an answer that the replica gives without asking other nodes."""
-    visible_s: float = 1.0
-    """After a write was committed, the server waits at most this long until this node's replica has applied it, too."""
-    drain_s: float = 1.0
-    """Longest time for requests in progress to finish when the HTTP server stops."""
-    new_connections: int = HTTP_NEW
-    """Maximum number of new connections that are accepted at once. More are a sign of overload."""
-    burst: int = 512
-    """How many new connections are admitted despite signs of overload (`http_accept.Burst`)."""
-
-
-class HttpError(Exception):
-    """An error response: HTTP status `status`, and a JSON object with `error` (the text), `code`, and the fields of `extra`."""
-
-    def __init__(
-        self,
-        status: int,
-        text: str,
-        code: str,
-        *,
-        headers: Mapping[str, str] | None = None,
-        extra: Mapping[str, Any] | None = None,
-    ) -> None:
-        super().__init__(text)
-        self.status = status
-        self.text = text
-        self.code = code
-        self.headers = dict(headers or {})
-        self.extra = dict(extra or {})
-
-    def response(self) -> Response:
-        return json_response({"error": self.text, "code": self.code, **self.extra}, self.status, self.headers)
-
-
-def bad_request(text: str) -> HttpError:
-    """Returns an error with status 400: the request is invalid. `text` should say which part, and what would be valid."""
-    return HttpError(400, text, "bad_request")
-
-
-def unavailable(text: str, code: str) -> HttpError:
-    """Returns an error with status 503: the client may retry later, or at another node."""
-    return HttpError(503, text, code, headers=RETRY_AFTER)
-
-
-def json_response(body: Any, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
-    """Returns a JSON response. Raises ValueError if `body` contains NaN or infinity."""
-    return Response(_ENCODER.encode(body).encode() + b"\n", status, dict(headers or {}), JSON)
 
 
 def mark_unverified(response: Response) -> None:
@@ -169,6 +84,43 @@ class Request:
     """Seconds that the request waited in the kernel before this process read it."""
     has_disconnected: Callable[[], bool]
     """Returns whether the client has disconnected."""
+
+
+@dataclass(slots=True)
+class InferenceStatistics:
+    """Counts the inference requests of one model, as Triton's statistics extension of the Open Inference Protocol does."""
+
+    succeeded: int = 0
+    failed: int = 0
+    rows: int = 0
+    """Users for whom items were ranked."""
+    succeeded_s: float = 0.0
+    """Time of all successful requests together, in seconds."""
+    failed_s: float = 0.0
+
+    def add(self, seconds: float, rows: int) -> None:
+        """Count a request that took this time. `rows`: number of its users; 0 if it failed."""
+        if rows:
+            self.succeeded += 1
+            self.succeeded_s += seconds
+            self.rows += rows
+        else:
+            self.failed += 1
+            self.failed_s += seconds
+
+    def to_json(self, name: str) -> dict[str, Any]:
+        """Returns the statistics of model `name` as an element of `model_stats`. They count all versions together, so `version`
+        is empty."""
+        return {
+            "name": name,
+            "version": "",
+            "inference_count": self.rows,
+            "execution_count": self.succeeded,
+            "inference_stats": {
+                "success": {"count": self.succeeded, "ns": int(self.succeeded_s * 1e9)},
+                "fail": {"count": self.failed, "ns": int(self.failed_s * 1e9)},
+            },
+        }
 
 
 @dataclass
@@ -251,12 +203,12 @@ class Call:
         """Release the slot of this request, so that another request can use it."""
         self._slots.leave(self.caller)
 
-    def time_left(self, patience_us: int) -> int:
-        """Returns how many microseconds remain of `patience_us`, which began when the request arrived at this machine. Raises
+    def time_left(self, timeout_us: int) -> int:
+        """Returns how many microseconds remain of `timeout_us`, which began when the request arrived at this machine. Raises
         HttpError 503 if none remain."""
-        remaining = patience_us - int(1e6 * (trio.current_time() - self._arrived))
+        remaining = timeout_us - int(1e6 * (trio.current_time() - self._arrived))
         if remaining <= 0:
-            raise unavailable(f"the request waited in a queue for all of its {patience_us // 1000} ms", "expired")
+            raise unavailable(f"the request waited in a queue for all of its {timeout_us // 1000} ms", "expired")
         return remaining
 
     def json_object(self, *, if_empty: dict[str, Any] | None = None) -> dict[str, Any]:
@@ -265,49 +217,18 @@ class Call:
         return if_empty if if_empty is not None and not self.body else read_json_object(self.body)
 
 
-def read_json_object(body: bytes) -> dict[str, Any]:
-    """Parse a body as a JSON object and return it. Raises HttpError 400 if it is something else, or if a key occurs twice."""
-    try:
-        value = _DECODER.decode(body.decode())
-    except RecursionError:
-        raise bad_request("the body is nested too deeply") from None
-    except ValueError as error:
-        raise bad_request(f"the body is not JSON: {error}") from None
-    if type(value) is not dict:
-        raise bad_request(f"the body must be a JSON object, not {show(value)}")
-    return value
-
-
-def first_duplicate(values: Iterable[T]) -> T | None:
-    """Returns the first value that repeats an earlier one, or None if all differ. Takes linear time, because a body can hold
-    100,000 values."""
-    seen: set[T] = set()
-    for value in values:
-        if value in seen:
-            return value
-        seen.add(value)
-    return None
-
-
-def _reject_duplicate_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    table = dict(pairs)
-    if len(table) != len(pairs):
-        duplicate = first_duplicate(name for name, _ in pairs)
-        raise ValueError(f"key {duplicate!r:.60} occurs twice in one object")
-    return table
-
-
-def _read_number(text: str) -> float:
-    """Returns the value of a JSON number with a fraction or an exponent: an int if it is whole, because some languages write the
-    integer 42 as 42.0."""
-    value = float(text)
-    return int(value) if value.is_integer() else value
-
-
-_DECODER: Final = json.JSONDecoder(object_pairs_hook=_reject_duplicate_keys, parse_float=_read_number)
-"""Created once, because creating a decoder takes longer than parsing a rank request."""
-
 Handler = Callable[[Call], Awaitable[Response]]
+
+
+class Route(NamedTuple):
+    """What answers one method of a path. Each module of `node.io.http.routes` lists its own."""
+
+    method: str
+    template: str
+    """The path, with parameters in braces: `/v1/kv/{key}`."""
+    handler: Handler
+    slots: Literal["reads", "waits", "checks"]
+    """The limit that its requests count towards (`Limits`)."""
 
 
 # ---------------------------------------------------------------------------------------- requests to the replica
@@ -322,19 +243,17 @@ def code_name(code: int) -> str:
         return f"code_{code}"
 
 
-async def ask(
-    call: Call, query: bytes, consistency: Consistency, max_age_us: int, patience_us: int, min_index: int = 0
-) -> Answer:
+async def ask(call: Call, query: bytes, consistency: Consistency, max_age_us: int, timeout_us: int, min_index: int = 0) -> Answer:
     """Query this node's replica and return its answer, from a state that contains log entry `min_index`. Raises HttpError 400 if
-    the query is invalid, and 503 if the replica refuses it or does not answer in time. `patience_us` counts from the request's
+    the query is invalid, and 503 if the replica refuses it or does not answer in time. `timeout_us` counts from the request's
     arrival at this machine."""
-    patience_us = call.time_left(patience_us)
+    timeout_us = call.time_left(timeout_us)
     name = consistency.name.lower()
     began = trio.current_time()
     outcome = "no_answer"
     try:
-        with trio.move_on_after(patience_us / 1e6 + call.state.limits.answer_s):
-            answer = await call.backend.query(query, consistency, max_age_us, patience_us, call.caller, min_index)
+        with trio.move_on_after(timeout_us / 1e6 + call.state.limits.answer_s):
+            answer = await call.backend.query(query, consistency, max_age_us, timeout_us, call.caller, min_index)
             if isinstance(answer, Answer):
                 outcome = "ok"
                 return answer
@@ -382,9 +301,9 @@ async def submit(call: Call, command: bytes, deadline_ms: int) -> Result:
 async def is_visible(call: Call, index: int, query: bytes) -> bool:
     """Wait until this node's replica has applied log entry `index`, so that a client can read its own write here. Returns False
     if that takes longer than `Limits.visible_s`. `query`: any cheap query for the state machine."""
-    patience_us = int(call.state.limits.visible_s * 1e6)
+    timeout_us = int(call.state.limits.visible_s * 1e6)
     with trio.move_on_after(2 * call.state.limits.visible_s):
-        return isinstance(await call.backend.query(query, Consistency.ANY, 0, patience_us, OWN, index), Answer)
+        return isinstance(await call.backend.query(query, Consistency.ANY, 0, timeout_us, OWN, index), Answer)
     return False
 
 
@@ -393,58 +312,3 @@ async def status_of(call: Call) -> dict[str, Any]:
     with trio.move_on_after(call.state.limits.answer_s):
         return await call.backend.status()
     raise unavailable("the replica of this node does not answer", "no_answer")
-
-
-# ------------------------------------------------------------------------------------------- checks of JSON values
-# `where` is the name of the value in error messages, such as `interactions[1].user`.
-
-
-def show(value: Any) -> str:
-    """Returns a value as text for an error message, shortened to 60 characters."""
-    try:
-        text = repr(value) if isinstance(value, float) else json.dumps(value, ensure_ascii=False)
-    except RecursionError:
-        return f"a deeply nested {type(value).__name__}"
-    return text if len(text) <= 60 else text[:57] + "..."
-
-
-def reject_unknown_keys(table: Mapping[str, Any], known: tuple[str, ...], where: str = "") -> None:
-    """Raises HttpError 400 if the table has a key that is not in `known`. `where`: prefix of the keys in the error message."""
-    for key in table:
-        if key not in known:
-            raise bad_request(f"unknown key {show(f'{where}{key}')}; known here: {', '.join(known)}")
-
-
-def check_integer(value: Any, where: str, low: int, high: int) -> int:
-    """Returns `value` if it is an integer from `low` to `high`. Raises HttpError 400 otherwise. `where`: the value's name in the
-    error message, here and in the functions below."""
-    if type(value) is not int or not low <= value <= high:
-        raise bad_request(f"{where} must be an integer from {low} to {high}, not {show(value)}")
-    return value
-
-
-def check_id(value: Any, where: str) -> Id:
-    """Returns the id of a user or an item in its stored form (`node.ranking.ids`). Raises HttpError 400 if it is invalid."""
-    identity = stored(value)
-    if identity is None:
-        raise bad_request(f"{where} must be {EXPECTED}, not {show(value)}")
-    return identity
-
-
-def check_boolean(value: Any, where: str) -> bool:
-    """Returns `value` if it is a boolean. Raises HttpError 400 otherwise."""
-    if type(value) is not bool:
-        raise bad_request(f"{where} must be true or false, not {show(value)}")
-    return value
-
-
-def check_text(value: Any, where: str) -> str:
-    """Returns `value` if it is a non-empty string. Raises HttpError 400 otherwise."""
-    if type(value) is not str or not value:
-        raise bad_request(f"{where} must be a non-empty string, not {show(value)}")
-    return value
-
-
-def read_deadline_ms(table: Mapping[str, Any]) -> int:
-    """Returns the value `deadline_ms` of a write request, 2,000 if it is missing. Raises HttpError 400 if it is invalid."""
-    return check_integer(table.get("deadline_ms", 2000), "deadline_ms", 1, 10_000)

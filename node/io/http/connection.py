@@ -1,8 +1,11 @@
-"""One client's connection to a node's HTTP server: read requests, send responses, detect whether the client has disconnected."""
+"""A client's connection to a node's HTTP server: waits for requests, reads them, sends responses, and detects whether the client
+has disconnected."""
 
 from __future__ import annotations
 
+import select
 import socket
+from collections.abc import Callable
 from typing import Final
 
 import trio
@@ -14,15 +17,19 @@ READ: Final = 1 << 16
 """Maximum number of bytes read from a socket at once."""
 LINGER_S: Final = 1.0
 """Before a connection is closed, the client has this much time to read the last response."""
-MOST_LINGERING: Final = 8 << 20
+MAX_LINGERING: Final = 8 << 20
 """Maximum number of bytes from the client that are read and discarded in that time."""
-MOST_FRAMING: Final = 64 << 10
+MAX_FRAMING: Final = 64 << 10
 """Maximum number of bytes of a chunked body that are not content: chunk sizes and trailers."""
 LINES_AT_ONCE: Final = 256
 """Number of chunk sizes and trailers that are read from one connection before other tasks may run."""
 _TCP_ESTABLISHED: Final = 1
 _LAST_DATA_RECEIVED: Final = slice(52, 56)
 """Position of `tcpi_last_data_recv` in Linux' `struct tcp_info`: milliseconds since data last arrived."""
+
+IDLE_AT_ONCE: Final = 64
+"""Number of idle connections handled in a row before other tasks, such as requests in progress, may run."""
+_EVENTS: Final = select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLONESHOT
 
 
 class Disconnected(Exception):
@@ -53,7 +60,7 @@ class Connection:
         """Cancels the task that serves this connection. It is shielded, so that a request in progress can finish within
         `Limits.drain_s` after the HTTP server has been stopped."""
         self.has_task = False
-        """Whether a task serves this connection. Without one, `http_idle.IdleWatch` waits for the next request."""
+        """Whether a task serves this connection. Without one, `IdleWatch` waits for the next request."""
         self.idle_since = 0.0
         """Time (`time.monotonic`) since which the server has waited for the client to send or read data."""
         self.owes_response = False
@@ -115,7 +122,7 @@ class Connection:
         response. Closing a socket with unread data sends a TCP reset, and the client's kernel would discard that response."""
         with trio.move_on_after(LINGER_S):
             self.socket.shutdown(socket.SHUT_WR)
-            room = MOST_LINGERING
+            room = MAX_LINGERING
             while room > 0 and (data := await self._receive()):
                 room -= len(data)
 
@@ -216,8 +223,8 @@ class Connection:
             # Some gateways end a line at a bare CR or LF. They would read the following bytes as a separate request.
             raise WireError(400, "a line between the chunks of a body must end with CR LF", "bad_request")
         self._framing += end + 2
-        if self._framing > MOST_FRAMING:
-            text = f"the body has more than {MOST_FRAMING} bytes around its chunks; send longer chunks"
+        if self._framing > MAX_FRAMING:
+            text = f"the body has more than {MAX_FRAMING} bytes around its chunks; send longer chunks"
             raise WireError(413, text, "too_large")
         self._lines += 1
         if not self._lines % LINES_AT_ONCE:
@@ -250,3 +257,43 @@ class Connection:
 
 def _too_long(limit: int) -> WireError:
     return WireError(413, f"the body is longer than {limit} bytes; send less at a time", "too_large")
+
+
+class IdleWatch:
+    """Calls `ready(connection)` when data has arrived on an idle connection, or when its client has disconnected.
+
+    One epoll descriptor watches them all. Waking a trio task for each connection would take longer than refusing a request. Under
+    overload, most requests are refused, so this would leave less time for the requests that the node can handle."""
+
+    def __init__(self, ready: Callable[[Connection], None]) -> None:
+        self._ready = ready
+        self._epoll = select.epoll()
+        self._connections: dict[int, Connection] = {}
+
+    def add(self, connection: Connection) -> None:
+        """Watch a connection until `ready` has been called for it once."""
+        number = connection.socket.fileno()
+        if number in self._connections:
+            self._epoll.modify(number, _EVENTS)
+        else:
+            self._connections[number] = connection
+            self._epoll.register(number, _EVENTS)
+
+    def remove(self, connection: Connection) -> None:
+        """Remove a connection. Call this before its socket is closed."""
+        number = connection.socket.fileno()
+        if self._connections.pop(number, None) is not None:
+            self._epoll.unregister(number)
+
+    async def run(self) -> None:
+        """Watch the connections until cancelled."""
+        while True:
+            await trio.lowlevel.wait_readable(self._epoll.fileno())
+            for number, _ in self._epoll.poll(0, IDLE_AT_ONCE):
+                connection = self._connections.get(number)
+                if connection is not None:  # `ready` may have closed it when it was called for an earlier connection
+                    self._ready(connection)
+
+    def close(self) -> None:
+        """Close the epoll descriptor. Call this after all connections were removed."""
+        self._epoll.close()

@@ -1,46 +1,61 @@
 """Connections of a node's HTTP server: accept them, read requests, send responses, close them.
 
-Even an overloaded node accepts connections and reads their requests immediately, because it must see which requests are health
-checks. `http_slots` and `rank_overload` then decide which requests are handled. `http_accept` refuses new connections when more
-arrive than the node can accept.
+Even an overloaded node reads the requests on its open connections immediately, because it must see which are health checks.
+`node.io.http.slots` and `node.io.http.overload` then decide which requests are handled.
+
+Accepting a connection takes a node longer than handling most requests. Under overload, clients time out and connect again several
+times a second. A node that accepted all these connections would have no time left to answer requests. So an overloaded node stops
+listening for some milliseconds (`Acceptor`). The kernel then refuses new connections at almost no cost. A client that opens a
+pool of connections looks the same at first, but soon stops. `Burst` tells the two apart.
 """
 
 from __future__ import annotations
 
 import contextlib
+import errno
 import socket
 import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import Final, Protocol
+from types import TracebackType
+from typing import Final, Protocol, Self
 
 import structlog
 import trio
 
 from node.io.config.config import Address, ConfigError, TlsFiles
-from node.io.http.accept import BACKLOG, Acceptor, Burst
-from node.io.http.calls import RETRY_AFTER, HttpError, Limits, Request
-from node.io.http.connection import Connection, Disconnected, has_disconnected
-from node.io.http.idle import IdleWatch
-from node.io.http.wire import Head, Response, WireError
+from node.io.http.calls import Request
+from node.io.http.connection import Connection, Disconnected, IdleWatch, has_disconnected, waited
+from node.io.http.limits import Limits
+from node.io.http.wire import RETRY_AFTER, Head, HttpError, Response, WireError
 from node.io.logs import RateLimitedLog
 from node.io.security.certificates import Identity
 from node.io.security.credentials import Credentials
 from node.io.security.tls import HandshakeError, handshake, peer_identity
 
-MOST_AT_ONCE: Final = 32
+BACKLOG: Final = 4096
+"""Maximum number of connections that the kernel queues until they are accepted."""
+REFILL_S: Final = 8.0
+"""Time in which a `Burst` that was used up becomes whole again."""
+LATE_S: Final = 0.03
+"""If a connection has waited for longer than this in the kernel's queue, the node is overloaded."""
+ERROR_PAUSE_S: Final = 0.1
+"""Pause before the next attempt after `accept` or `listen` has failed."""
+_BROKEN: Final = frozenset({errno.EBADF, errno.EINVAL, errno.ENOTSOCK, errno.EOPNOTSUPP})
+"""Errors that mean that the listening socket is unusable. All others concern one connection or are temporary."""
+
+MAX_AT_ONCE: Final = 32
 """Number of new connections set up in a row before other tasks, such as requests in progress, may run."""
-MOST_UNUSED: Final = 32
+MAX_UNUSED: Final = 32
 """Maximum number of connections whose client has not sent anything yet. Without this limit, thousands of clients could connect
 faster than the node can read their requests. All of them would time out and connect again. For the pools of
 clients, a `Burst` may exceed this limit, up to half of all connections."""
 UNUSED_S: Final = 0.25
-"""When `MOST_UNUSED` is reached, the oldest of these connections is closed to make room for another, if it is at least this
+"""When `MAX_UNUSED` is reached, the oldest of these connections is closed to make room for another, if it is at least this
 old."""
 NO_ROOM_S: Final = 0.005
 """When the limit on connections is reached, new connections wait for this long before the node refuses further ones."""
 
-log = structlog.get_logger()
 
 Answer = Callable[[Request], Awaitable[Response]]
 """Returns the response to a request. Raises nothing but trio.Cancelled."""
@@ -50,6 +65,98 @@ OverloadResponse = Callable[[Head, bytes, float, str], bytes]
 busy to handle the request, returns a complete response: popular items, or a refusal. Otherwise returns b"". It must be fast,
 because an overloaded node answers most requests in this way. The connection stays open, because a new one would take longer than
 the response."""
+
+log = structlog.get_logger()
+
+
+class Burst:
+    """A token bucket of new connections that are admitted although they exceed a limit. It is enough for a client's pool. A flood
+    empties it at once, and then meets the limits."""
+
+    def __init__(self, size: int) -> None:
+        self._size = size
+        self._left = float(size)
+        self._counted_at = trio.current_time()
+
+    def take(self, count: int) -> bool:
+        """Returns whether `count` more connections are admitted, and if so, counts them."""
+        now = trio.current_time()
+        self._left = min(self._size, self._left + (now - self._counted_at) * self._size / REFILL_S)
+        self._counted_at = now
+        if self._left < count:
+            return False
+        self._left -= count
+        return True
+
+
+class Acceptor:
+    """Accepts the connections of one listening socket."""
+
+    def __init__(self, listening: trio.socket.SocketType, most: int, burst: int = 0) -> None:
+        """`most`: maximum number of connections accepted at once. If more are waiting, the node is overloaded. `burst`: size of
+        the `Burst` that is used up before the node stops listening for that reason, or because it is late."""
+        self._most = most
+        self._burst = Burst(burst)
+        # Trio's own `accept` returns only one connection per iteration of trio's loop. Under load, an iteration takes many
+        # milliseconds.
+        self._socket = socket.fromfd(listening.fileno(), listening.family, socket.SOCK_STREAM)
+        self._address = self._socket.getsockname()
+        self._has_stopped = False
+        self._began = trio.current_time()
+        self._rate_limited = RateLimitedLog(trio.current_time)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        self._socket.close()
+
+    async def accept(self) -> list[socket.socket]:
+        """Wait for new connections and return them, oldest first. The list may be empty. Listens again first if `stop_listening`
+        was called. Stops listening afterwards if the node is overloaded. Raises OSError if the listening socket is unusable."""
+        if self._has_stopped and not self._listen_again():
+            await trio.sleep(ERROR_PAUSE_S)
+            return []
+        await trio.lowlevel.wait_readable(self._socket)
+        new: list[socket.socket] = []
+        try:
+            while len(new) < self._most:
+                new.append(self._socket.accept()[0])
+        except (BlockingIOError, ConnectionAbortedError):
+            pass
+        except OSError as error:
+            if error.errno in _BROKEN:
+                raise
+            self._rate_limited(log.warning, "http_accept_failed", "", reason=str(error))
+            if not new:
+                await trio.sleep(ERROR_PAUSE_S)
+        # Connections that arrived before this object was created have waited for the node's start, which is no sign of overload.
+        late = bool(new) and min(waited(new[0]), trio.current_time() - self._began) > LATE_S
+        if (late or len(new) == self._most) and not self._burst.take(len(new)):
+            self.stop_listening()
+        return new
+
+    def stop_listening(self) -> None:
+        """The kernel refuses all queued and new connections until `accept` is called."""
+        if not self._has_stopped:
+            self._socket.shutdown(socket.SHUT_RDWR)
+            self._has_stopped = True
+
+    def _listen_again(self) -> bool:
+        """Let the kernel queue new connections again. Returns False if this fails, for example because another process has taken
+        the port in the meantime."""
+        try:
+            try:
+                self._socket.bind(self._address)  # `shutdown` has released the port if the kernel had chosen it
+            except OSError as error:
+                if error.errno != errno.EINVAL:  # EINVAL: the socket is still bound
+                    raise
+            self._socket.listen(BACKLOG)
+        except OSError as error:
+            self._rate_limited(log.warning, "http_listen_failed", "", reason=str(error))
+            return False
+        self._has_stopped = False
+        return True
 
 
 class Service(Protocol):
@@ -172,7 +279,7 @@ class HttpServer:
                                     await trio.sleep(NO_ROOM_S)
                             # Newest first: these clients have waited for the shortest time, so they will time out last.
                             self._add(new.pop())
-                            if not len(new) % MOST_AT_ONCE:
+                            if not len(new) % MAX_AT_ONCE:
                                 await trio.lowlevel.checkpoint()
                     finally:
                         for accepted in new:
@@ -181,7 +288,7 @@ class HttpServer:
     def _has_room(self) -> bool:
         """Whether another connection may be opened. If a limit is reached, tries to make room: it closes a connection whose
         client has been silent for long. It never closes a new one, because its client must get time to send a request."""
-        if len(self._unused) >= MOST_UNUSED:
+        if len(self._unused) >= MAX_UNUSED:
             in_burst = len(self._unused) < self._limits.connections // 2 and self._burst.take(1)
             if not in_burst and not self._close_if_silent(self._unused, UNUSED_S):
                 return False
@@ -353,8 +460,7 @@ class HttpServer:
                     response = await self._answer(request)
                     keep_alive = head.keep_alive and not self._stopping
             except WireError as error:
-                headers = RETRY_AFTER if error.status == 503 else None
-                response = HttpError(error.status, str(error), error.code, headers=headers).response()
+                response = error.response()
                 keep_alive, overload_response = False, b""
             if not overload_response:
                 if connection.has_disconnected():
@@ -375,8 +481,8 @@ class HttpServer:
             await trio.lowlevel.checkpoint()  # let other connections have their turn
 
     async def _wait_for_body(self, connection: Connection, head: Head) -> bytes:
-        """Receive a body that has not arrived completely, and return it. Until then, the request has no slot (`http_slots`), and
-        its connection may be closed to make room for another. If all bodies being received exceed `Limits.arriving_bytes`
+        """Receive a body that has not arrived completely, and return it. Until then, the request has no slot (`RequestSlots`),
+        and its connection may be closed to make room for another. If all bodies being received exceed `Limits.arriving_bytes`
         together, the oldest is dropped, so that slow senders cannot block others.
 
         Raises WireError if the body is malformed, too long, too slow or dropped, and Disconnected if the client has closed the
@@ -395,7 +501,7 @@ class HttpServer:
                 was_dropped = arriving.pop(scope, None) is None
         if was_dropped:
             text = "this node is receiving too many long requests; try again later, or another node"
-            raise WireError(503, text, "busy")
+            raise WireError(503, text, "busy", headers=RETRY_AFTER)
         raise WireError(408, f"the body did not arrive within {limits.body_s:g} s", "too_slow")
 
 

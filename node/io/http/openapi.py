@@ -1,27 +1,258 @@
 """The OpenAPI document of a node, served at /openapi.json.
 
 `render` describes exactly the routes that the server has. A test makes requests from the document, sends them to real nodes, and
-checks the responses against the document."""
+checks the responses against the document. The limits in the schemas come from the modules that enforce them."""
 
 from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from node.io.config.config import BFT
-from node.io.http import infer as http_infer
-from node.io.http import kv
-from node.io.http import schemas as http_schemas
-from node.io.http import test_model as http_test_model
-from node.io.http.calls import JSON
-from node.io.http.models import OPENAPI, own_version
-from node.io.http.parameters import CONSISTENCY, SCHEMAS, integer_schema
-from node.io.http.schemas import CHAIN, TEXT, Schema
-from node.io.http.tensors import BINARY, HEADER_LENGTH
+from node.io.http.parameters import CONSISTENCY, MAX_INDEX, SCHEMAS, integer_schema
+from node.io.http.routes import ranking, test_model
+from node.io.http.routes.models import MODELS
+from node.io.http.routes.status import own_version
+from node.io.http.tensors import HEADER_LENGTH, INTEGERS
+from node.io.http.wire import BINARY, JSON, OPENAPI
 from node.io.monitoring.metrics import CONTENT_TYPE
+from node.ranking.commands import LIVE, MAX_BIAS, MAX_ROWS, MAX_TITLE, MAX_VALUE, SERVING
+from node.ranking.ids import MAX_ID
+from node.ranking.queries import MAX_CANDIDATES
+
+Schema = dict[str, Any]
+
+TEXT: Final[Schema] = {"type": "string"}
+BOOLEAN: Final[Schema] = {"type": "boolean"}
+INTEGER: Final[Schema] = {"type": "integer"}
+COUNT: Final[Schema] = {"type": "integer", "minimum": 0}
+ANY_OBJECT: Final[Schema] = {"type": "object"}
+CHAIN: Final[Schema] = {"type": "string", "pattern": "^[0-9a-f]{64}$", "description": "chain value: a hash of the log up to here"}
+_TEXT_ID: Final = {"type": "string", "minLength": 1, "maxLength": MAX_ID, "pattern": r"^[^\u0000]*$"}
+_ID: Final = {"anyOf": [COUNT, _TEXT_ID], "description": f"a text has at most {MAX_ID} bytes in UTF-8"}
+"""The id of a user or an item."""
+
+
+def table(required: Mapping[str, Any], optional: Mapping[str, Any] | None = None, *, others: bool = False) -> Schema:
+    """Returns the schema of an object. `required`, `optional`: key -> schema of its value. `others`: whether the object may have
+    other keys."""
+    schema: Schema = {"type": "object", "properties": {**required, **(optional or {})}, "additionalProperties": others}
+    return schema | ({"required": list(required)} if required else {})
+
+
+def array(items: Schema, least: int = 0, most: int | None = None) -> Schema:
+    """Returns the schema of a list of `items` with at least `least` and at most `most` elements (None: any number)."""
+    schema: Schema = {"type": "array", "items": items}
+    return schema | ({"minItems": least} if least else {}) | ({} if most is None else {"maxItems": most})
+
+
+def nullable(schema: Schema) -> Schema:
+    """Returns the schema of a value that may be null."""
+    return {**schema, "type": [schema["type"], "null"]}
+
+
+# ------------------------------------------------------------------------------------------------------ inference
+
+
+def _input(name: str, most: int, *, distinct: bool = False) -> Schema:
+    """Returns the schema of an input tensor with at most `most` ids. `distinct`: no id may occur twice."""
+    kinds = []
+    for datatypes, element in ((list(INTEGERS), COUNT), (["BYTES"], _TEXT_ID)):
+        data = array(element, 1, most) | ({"uniqueItems": True} if distinct else {})
+        shape = array(integer_schema(1, most), 1, 4) | {"description": "`[n]`, the length of `data`"}
+        required = {"name": {"const": name}, "datatype": {"enum": datatypes}, "shape": shape, "data": data}
+        kinds.append(table(required, {"parameters": ANY_OBJECT}))
+    return {"anyOf": kinds}
+
+
+def _exactly(*items: Schema) -> Schema:
+    """Returns the schema of a list with exactly these elements."""
+    return {"type": "array", "prefixItems": list(items), "items": False, "minItems": len(items), "maxItems": len(items)}
+
+
+IDENTITY: Final = {"type": ["string", "null"], "minLength": 1, "description": "repeated in the response"}
+_USER: Final = _input("user", ranking.MAX_USERS)
+_CANDIDATES: Final = _input("candidates", MAX_CANDIDATES, distinct=True)
+_BINARY_DATA: Final = BOOLEAN | {"description": "send the data as bytes after the JSON object"}
+
+
+def _outputs(names: Iterable[str]) -> Schema:
+    """Returns the schema of `outputs` in a request."""
+    parameters = {"binary_data": _BINARY_DATA, "classification": False, "shared_memory_region": False}
+    output = table({"name": {"enum": list(names)}}, {"parameters": table({}, parameters, others=True)})
+    return nullable(array(output)) | {"description": "the outputs to send; without it, all"}
+
+
+INFERENCE_REQUEST: Final = table(
+    {"inputs": {"anyOf": [_exactly(_USER), _exactly(_USER, _CANDIDATES), _exactly(_CANDIDATES, _USER)]}},
+    {
+        "id": IDENTITY,
+        "parameters": table({}, SCHEMAS, others=True),
+        "outputs": _outputs(ranking.OUTPUTS),
+    },
+)  # fmt: skip
+
+_OUTPUT: Final = {
+    "anyOf": [
+        table(
+            {
+                "name": TEXT,
+                "shape": array(COUNT, 1),
+                "datatype": {"const": datatype},
+                "data": array(element) | {"description": "missing if the data is sent as bytes after the JSON object"},
+            },
+            {"parameters": ANY_OBJECT},
+        )
+        for datatype, element in (("INT64", INTEGER), ("BYTES", TEXT))
+    ]
+}
+INFERENCE_RESPONSE: Final = table(
+    {
+        "model_name": TEXT,
+        "model_version": TEXT,
+        "parameters": table(
+            {
+                "applied_index": COUNT,
+                "chain": CHAIN,
+                "tier": {"enum": ["fresh", "stale", "popularity", "static"]},
+                "node_tier": {"enum": ["fresh", "stale"]},
+                "source": {"enum": ["model", "popularity", "static"]},
+                "node": TEXT,
+                "domain": TEXT,
+                "version": TEXT,
+            },
+            {
+                "age_ms": {"type": "number", "minimum": 0},
+                "ignored": TEXT | {"description": "names of the request's parameters that this node does not know"},
+            },
+        ),
+        "outputs": array(_OUTPUT, 1),
+    },
+    {"id": TEXT},
+)
+
+# The model for tests.
+_SIZE: Final = test_model.SIZE
+_INT32: Final = integer_schema(-(1 << 31), (1 << 31) - 1)
+
+
+def _test_tensor(name: str) -> Schema:
+    fixed = {"name": {"const": name}, "datatype": {"const": "INT32"}, "shape": {"enum": [[1, _SIZE], [_SIZE]]}}
+    return table({**fixed, "data": array(_INT32, _SIZE, _SIZE)}, {"parameters": ANY_OBJECT})
+
+
+TEST_REQUEST: Final = table(
+    {"inputs": _exactly(*map(_test_tensor, test_model.INPUTS))},
+    {
+        "id": IDENTITY,
+        "parameters": table({}, {"binary_data_output": SCHEMAS["binary_data_output"]}, others=True),
+        "outputs": _outputs(test_model.OUTPUTS),
+    },
+)
+TEST_RESPONSE: Final = table(
+    {"model_name": TEXT, "model_version": TEXT, "outputs": array({"anyOf": [*map(_test_tensor, test_model.OUTPUTS)]})},
+    {"id": TEXT},
+)
+
+# --------------------------------------------------------------------------------------------------------- models
+
+_TENSOR: Final = table({"name": TEXT, "datatype": TEXT, "shape": array(INTEGER)}, {"optional": BOOLEAN})
+SERVER: Final = table({"name": TEXT, "version": TEXT, "extensions": array(TEXT), "parameters": ANY_OBJECT})
+MODEL_NAME: Final = {"enum": list(MODELS)}
+MODEL: Final = table(
+    {
+        "name": MODEL_NAME,
+        "versions": array(TEXT, 1),
+        "platform": TEXT,
+        "inputs": array(_TENSOR, 1),
+        "outputs": array(_TENSOR, 1),
+        "parameters": table(
+            {}, dict.fromkeys(("users", "items", "recorded", "learned"), COUNT) | {"frozen": BOOLEAN, "serving": TEXT}
+        ),
+    }
+)
+MODEL_READY: Final = table({"name": MODEL_NAME, "ready": {"const": True}, "applied_index": COUNT})
+_CONFIGURED: Final = table({"name": TEXT, "data_type": TEXT, "dims": array(INTEGER), "optional": BOOLEAN})
+MODEL_CONFIG: Final = table(
+    {
+        "name": MODEL_NAME,
+        "platform": TEXT,
+        "backend": TEXT,
+        "max_batch_size": COUNT,
+        "input": array(_CONFIGURED, 1),
+        "output": array(_CONFIGURED, 1),
+    }
+)
+_DURATION: Final = table({"count": COUNT, "ns": COUNT})
+STATISTICS: Final = table(
+    {
+        "model_stats": array(
+            table(
+                {
+                    "name": MODEL_NAME,
+                    "version": TEXT,
+                    "inference_count": COUNT | {"description": "users for whom items were ranked"},
+                    "execution_count": COUNT | {"description": "successful requests"},
+                    "inference_stats": table({"success": _DURATION, "fail": _DURATION}),
+                }
+            )
+        )
+    }
+)
+INDEX: Final = array(table({"name": MODEL_NAME, "version": TEXT, "state": {"const": "READY"}}), 1)
+
+# --------------------------------------------------------------------------------------------------------- writes
+
+DEADLINE: Final = integer_schema(1, 10_000, 2000, "limits how long the node tries, in milliseconds")
+_DEADLINE: Final = {"deadline_ms": DEADLINE}
+_INTERACTION: Final = table({"user": _ID, "item": _ID}, {"value": integer_schema(1, MAX_VALUE, 1)})
+_ITEM: Final = table(
+    {"item": _ID},
+    {
+        "title": {
+            "type": ["string", "null"],
+            "maxLength": MAX_TITLE,
+            "pattern": r"^[^\u0000]*$",
+            "description": f"at most {MAX_TITLE} bytes in UTF-8",
+        },
+        "bias": nullable(integer_schema(-MAX_BIAS, MAX_BIAS, description="in Q16: 65536 is 1.0")),
+    },
+)
+_VERSION: Final = {"type": "string", "pattern": "^[ -~]{1,64}$"}
+OBSERVE: Final = table({"interactions": array(_INTERACTION, 1, MAX_ROWS)}, _DEADLINE)
+ITEMS: Final = table({"items": array(_ITEM, 1, MAX_ROWS)}, _DEADLINE)
+_EXPECTED: Final = {"expected": nullable(_VERSION) | {"description": "the request fails unless this version serves now"}}
+PUBLISH: Final = table({"version": _VERSION | {"not": {"enum": [LIVE, SERVING]}}}, {**_EXPECTED, **_DEADLINE})
+ROLLBACK: Final = table({"version": _VERSION | {"not": {"const": SERVING}}}, {**_EXPECTED, **_DEADLINE})
+SWITCH: Final = table({}, _DEADLINE)
+
+POSITION: Final = {"index": COUNT, "place": COUNT, "chain": CHAIN, "attempts": COUNT, "visible": BOOLEAN}
+
+
+def written(**result: Schema) -> Schema:
+    """Returns the schema of the response to a write. `result`: the schemas of the fields in its object `result`."""
+    return table({**POSITION, "node": TEXT, "result": table(result)})
+
+
+OBSERVED: Final = written(recorded=COUNT, learned=COUNT, frozen=BOOLEAN, total=COUNT)
+UPSERTED: Final = written(new_items=COUNT)
+PUBLISHED: Final = written(serving=TEXT, dropped=nullable(TEXT))
+ROLLED_BACK: Final = written(serving=TEXT)
+SWITCHED: Final = written(changed=BOOLEAN)
+
+# --------------------------------------------------------------------------------------------------------- status
+
+_ROLE: Final = {"role": TEXT, "leader": nullable(TEXT), "applied_index": COUNT, "tier": TEXT}
+READY: Final = table({"ready": {"const": True}, "node": TEXT, "domain": TEXT, **_ROLE})
+ALIVE: Final = table({"live": {"const": True}, "node": TEXT})
+STATUS: Final = table({"node": TEXT, "cluster": TEXT, "domain": TEXT, "machine": TEXT, "protocol": TEXT, **_ROLE}, others=True)
+
+
+# ---------------------------------------------------------------------------------------------------- operations
+
 
 ERRORS: Final[dict[int, tuple[str, tuple[str, ...]]]] = {
     400: ("the request is invalid", ("bad_request", "bad_query", "bad_command", "malformed")),
@@ -88,67 +319,53 @@ def _write(summary: str, body: Schema, response: Schema, *errors: int, required:
 
 _RANK: Final = _Operation(
     "Rank items for users",
-    http_schemas.INFERENCE_RESPONSE,
+    INFERENCE_RESPONSE,
     (404,),
-    http_schemas.INFERENCE_REQUEST,
+    INFERENCE_REQUEST,
     response_types=(JSON, BINARY),
     headers={HEADER_LENGTH: TEXT | {"description": "with binary tensors: length of the JSON object before them"}},
 )
 _TEST: Final = _Operation(
-    "Add and subtract two tensors, to test a client",
-    http_schemas.TEST_RESPONSE,
-    (404,),
-    http_schemas.TEST_REQUEST,
-    response_types=(JSON, BINARY),
+    "Add and subtract two tensors, to test a client", TEST_RESPONSE, (404,), TEST_REQUEST, response_types=(JSON, BINARY)
 )
-_MODEL: Final = _Operation("Metadata of a model", http_schemas.MODEL, (404,))
-_MODEL_READY: Final = _Operation("Whether a model can be used", http_schemas.MODEL_READY, (404,))
-_MODEL_CONFIG: Final = _Operation("A model's inputs and outputs, in Triton's format", http_schemas.MODEL_CONFIG, (404,))
-_LIVE: Final = _Operation("Whether the process answers", http_schemas.ALIVE)
-_READY: Final = _Operation("Whether the node answers rank requests", http_schemas.READY)
+_MODEL: Final = _Operation("Metadata of a model", MODEL, (404,))
+_MODEL_READY: Final = _Operation("Whether a model can be used", MODEL_READY, (404,))
+_MODEL_CONFIG: Final = _Operation("A model's inputs and outputs, in Triton's format", MODEL_CONFIG, (404,))
+_LIVE: Final = _Operation("Whether the process answers", ALIVE)
+_READY: Final = _Operation("Whether the node answers rank requests", READY)
 _KV_STATE: Final = {"x-applied-index": TEXT, "x-chain": CHAIN, "x-tier": TEXT, "x-age-ms": TEXT}
 
 _READ: Final = {
     "consistency": CONSISTENCY,
     "patience_ms": SCHEMAS["patience_ms"],
-    "min_index": integer_schema(1, kv.MOST, description="the state must contain this log entry, such as your write"),
+    "min_index": integer_schema(1, MAX_INDEX, description="the state must contain this log entry, such as your write"),
 }
 
 _OPERATIONS: Final = {
     "POST /v2/models/{name}/infer": _RANK,
     "POST /v2/models/{name}/versions/{version}/infer": _RANK,
-    f"POST /v2/models/{http_test_model.NAME}/infer": _TEST,
-    f"POST /v2/models/{http_test_model.NAME}/versions/{{version}}/infer": _TEST,
-    "POST /v2/models/{name}/observe": _write("Record interactions", http_schemas.OBSERVE, http_schemas.OBSERVED),
-    "POST /v2/models/{name}/items": _write("Add or change items", http_schemas.ITEMS, http_schemas.UPSERTED),
-    "POST /v2/models/{name}/publish": _write(
-        "Publish the live version under a new name", http_schemas.PUBLISH, http_schemas.PUBLISHED, 409
-    ),
-    "POST /v2/models/{name}/rollback": _write(
-        "Let an existing version serve", http_schemas.ROLLBACK, http_schemas.ROLLED_BACK, 409
-    ),
-    "POST /v2/models/{name}/freeze": _write("Stop learning", http_schemas.SWITCH, http_schemas.SWITCHED, required=()),
-    "POST /v2/models/{name}/unfreeze": _write("Resume learning", http_schemas.SWITCH, http_schemas.SWITCHED, required=()),
+    f"POST /v2/models/{test_model.NAME}/infer": _TEST,
+    f"POST /v2/models/{test_model.NAME}/versions/{{version}}/infer": _TEST,
+    "POST /v2/models/{name}/observe": _write("Record interactions", OBSERVE, OBSERVED),
+    "POST /v2/models/{name}/items": _write("Add or change items", ITEMS, UPSERTED),
+    "POST /v2/models/{name}/publish": _write("Publish the live version under a new name", PUBLISH, PUBLISHED, 409),
+    "POST /v2/models/{name}/rollback": _write("Let an existing version serve", ROLLBACK, ROLLED_BACK, 409),
+    "POST /v2/models/{name}/freeze": _write("Stop learning", SWITCH, SWITCHED, required=()),
+    "POST /v2/models/{name}/unfreeze": _write("Resume learning", SWITCH, SWITCHED, required=()),
     "GET /v2/models/{name}": _MODEL,
     "GET /v2/models/{name}/versions/{version}": _MODEL,
     "GET /v2/models/{name}/ready": _MODEL_READY,
     "GET /v2/models/{name}/versions/{version}/ready": _MODEL_READY,
     "GET /v2/models/{name}/config": _MODEL_CONFIG,
     "GET /v2/models/{name}/versions/{version}/config": _MODEL_CONFIG,
-    "GET /v2/models/{name}/stats": _Operation("Statistics of a model", http_schemas.STATISTICS, (404,)),
-    "GET /v2/models/stats": _Operation("Statistics of all models", http_schemas.STATISTICS),
-    "POST /v2/repository/index": _Operation("All models and versions", http_schemas.INDEX),
+    "GET /v2/models/{name}/stats": _Operation("Statistics of a model", STATISTICS, (404,)),
+    "GET /v2/models/stats": _Operation("Statistics of all models", STATISTICS),
+    "POST /v2/repository/index": _Operation("All models and versions", INDEX),
     "GET /v1/kv/{key}": _Operation(
         "Read the value of a key", {}, (404,), query=_READ, response_types=(BINARY,), headers=_KV_STATE
     ),
     "PUT /v1/kv/{key}": _Operation(
-        "Set the value of a key",
-        http_schemas.table(http_schemas.POSITION),
-        _WRITE,
-        {},
-        query={"deadline_ms": http_schemas.DEADLINE},
-        required=(),
-        body_type=BINARY,
+        "Set the value of a key", table(POSITION), _WRITE, {}, query={"deadline_ms": DEADLINE}, required=(), body_type=BINARY
     ),
     "POST /v1/query": _Operation(
         "Query the state machine",
@@ -166,7 +383,7 @@ _OPERATIONS: Final = {
         {},
         _WRITE,
         {},
-        query={"deadline_ms": http_schemas.DEADLINE},
+        query={"deadline_ms": DEADLINE},
         response_types=(BINARY,),
         headers={"x-applied-index": TEXT, "x-place": TEXT, "x-chain": CHAIN},
         required=(),
@@ -174,20 +391,20 @@ _OPERATIONS: Final = {
     ),
     "GET /v1/proof": _Operation(
         "The finality proof of a log entry",
-        http_schemas.ANY_OBJECT,
+        ANY_OBJECT,
         (404,),
-        query={"index": {"type": "integer", "minimum": 1, "maximum": (1 << 63) - 1}},
+        query={"index": {"type": "integer", "minimum": 1, "maximum": MAX_INDEX}},
         required=("index",),
     ),
     "GET /livez": _LIVE,
     "GET /v2/health/live": _LIVE,
     "GET /readyz/serve": _READY,
     "GET /v2/health/ready": _READY,
-    "GET /readyz/write": _Operation("Whether the node accepts writes", http_schemas.READY),
-    "GET /status": _Operation("The status of the node", http_schemas.STATUS),
-    "GET /v2": _Operation("Name and version of the server", http_schemas.SERVER),
+    "GET /readyz/write": _Operation("Whether the node accepts writes", READY),
+    "GET /status": _Operation("The status of the node", STATUS),
+    "GET /v2": _Operation("Name and version of the server", SERVER),
     "GET /metrics": _Operation("Metrics for Prometheus", TEXT, response_types=(CONTENT_TYPE,)),
-    "GET /openapi.json": _Operation("This document", http_schemas.ANY_OBJECT, response_types=(OPENAPI,)),
+    "GET /openapi.json": _Operation("This document", ANY_OBJECT, response_types=(OPENAPI,)),
 }
 
 
@@ -243,7 +460,7 @@ def _describe(method: str, template: str, operation: _Operation, unverified: boo
 def _parameters(template: str, operation: _Operation) -> list[dict[str, Any]]:
     """Returns the parameters in the path and in the query string."""
     in_path = {
-        "name": http_schemas.MODEL_NAME if operation.body is None else {"const": http_infer.NAME},
+        "name": MODEL_NAME if operation.body is None else {"const": ranking.NAME},
         "version": TEXT | {"minLength": 1, "examples": ["live"]},
         "key": TEXT | {"minLength": 1},
     }
@@ -257,5 +474,5 @@ def _parameters(template: str, operation: _Operation) -> list[dict[str, Any]]:
 def _error(status: int) -> dict[str, Any]:
     """Returns the OpenAPI response for an error."""
     meaning, codes = ERRORS[status]
-    schema = http_schemas.table({"error": TEXT, "code": {"enum": list(codes)}}, others=True)
+    schema = table({"error": TEXT, "code": {"enum": list(codes)}}, others=True)
     return {"description": meaning, "content": {JSON: {"schema": schema}}}

@@ -20,20 +20,17 @@ from typing import Final
 
 from cryptography import x509
 
-MOST_CACHED: Final = 64
+from node.io.http.wire import HttpError
+
+MAX_CACHED: Final = 64
 """Maximum number of values of `Host` for which the result of the check is cached."""
 _SAME_SITE: Final = frozenset({"same-origin", "none"})
 """Values of `Sec-Fetch-Site` for this node's own pages and for URLs that the user has typed."""
 _BROWSER_HEADERS: Final = ("accept-encoding", "user-agent", "accept", "accept-language", "origin", "referer", "cookie")
 
 
-class Foreign(Exception):
-    """The request is for another host, or was sent by another site's web page. `status` and `code`: for the error response."""
-
-    def __init__(self, status: int, text: str, code: str) -> None:
-        super().__init__(text)
-        self.status = status
-        self.code = code
+class Foreign(HttpError):
+    """The request is for another host, or was sent by another site's web page."""
 
 
 class Origins:
@@ -63,7 +60,7 @@ class Origins:
         own = self._cache.get(host)
         if own is None:
             own = self._is_own_name(_without_port(host).lower())
-            if len(self._cache) < MOST_CACHED:
+            if len(self._cache) < MAX_CACHED:
                 self._cache[host] = own
         return own
 

@@ -1,25 +1,135 @@
-"""The parameters of rank requests and of reads: names, limits, defaults and meaning, in one table.
+"""Reads the values in a request: its JSON body, numbers and ids, and the parameters of reads and rank requests.
 
-The server reads requests with this table, and `http_openapi` describes it in the OpenAPI document."""
+`RankParameters` has the names, limits, defaults and meaning of the latter in one table. The server reads requests with it, and
+`node.io.http.openapi` describes it in the OpenAPI document."""
 
 from __future__ import annotations
 
+import json
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, fields
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
-from node.io.http.calls import bad_request, check_boolean, check_integer, show
+from node.io.http.wire import bad_request
 from node.protocol import Consistency
-from node.ranking.ids import LARGEST_ID
+from node.ranking.ids import EXPECTED, LARGEST_ID, Id, stored
 from node.ranking.queries import MAX_K
 
-LONGEST_PATIENCE_MS: Final = 10_000
+MAX_TIMEOUT_MS: Final = 10_000
 TEXT_IDS: Final = "text"
 _AGE_MS: Final = "[1-9][0-9]{0,5}|[12][0-9]{6}|3[0-5][0-9]{5}|3600000"
 """The ages that `bounded` accepts: 1 to 3,600,000 ms."""
 _CONSISTENCY: Final = rf"^(any|linearizable|bounded(\(({_AGE_MS})\)|:({_AGE_MS})))$"
 _BOUNDED: Final = re.compile(_CONSISTENCY)
+MAX_INDEX: Final = (1 << 63) - 1
+"""Largest index of a log entry in a URL."""
+
+T = TypeVar("T")
+
+
+# --------------------------------------------------------------------------------------------------- JSON bodies
+
+
+def read_json_object(body: bytes) -> dict[str, Any]:
+    """Parse a body as a JSON object and return it. Raises HttpError 400 if it is something else, or if a key occurs twice."""
+    try:
+        value = _DECODER.decode(body.decode())
+    except RecursionError:
+        raise bad_request("the body is nested too deeply") from None
+    except ValueError as error:
+        raise bad_request(f"the body is not JSON: {error}") from None
+    if type(value) is not dict:
+        raise bad_request(f"the body must be a JSON object, not {show(value)}")
+    return value
+
+
+def first_duplicate(values: Iterable[T]) -> T | None:
+    """Returns the first value that repeats an earlier one, or None if all differ. Takes linear time, because a body can hold
+    100,000 values."""
+    seen: set[T] = set()
+    for value in values:
+        if value in seen:
+            return value
+        seen.add(value)
+    return None
+
+
+def _reject_duplicate_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    table = dict(pairs)
+    if len(table) != len(pairs):
+        duplicate = first_duplicate(name for name, _ in pairs)
+        raise ValueError(f"key {duplicate!r:.60} occurs twice in one object")
+    return table
+
+
+def _read_number(text: str) -> float:
+    """Returns the value of a JSON number with a fraction or an exponent: an int if it is whole, because some languages write the
+    integer 42 as 42.0."""
+    value = float(text)
+    return int(value) if value.is_integer() else value
+
+
+_DECODER: Final = json.JSONDecoder(object_pairs_hook=_reject_duplicate_keys, parse_float=_read_number)
+"""Created once, because creating a decoder takes longer than parsing a rank request."""
+
+
+# ------------------------------------------------------------------------------------------- checks of JSON values
+# `where` is the name of the value in error messages, such as `interactions[1].user`.
+
+
+def show(value: Any) -> str:
+    """Returns a value as text for an error message, shortened to 60 characters."""
+    try:
+        text = repr(value) if isinstance(value, float) else json.dumps(value, ensure_ascii=False)
+    except RecursionError:
+        return f"a deeply nested {type(value).__name__}"
+    return text if len(text) <= 60 else text[:57] + "..."
+
+
+def reject_unknown_keys(table: Mapping[str, Any], known: tuple[str, ...], where: str = "") -> None:
+    """Raises HttpError 400 if the table has a key that is not in `known`. `where`: prefix of the keys in the error message."""
+    for key in table:
+        if key not in known:
+            raise bad_request(f"unknown key {show(f'{where}{key}')}; known here: {', '.join(known)}")
+
+
+def check_integer(value: Any, where: str, low: int, high: int) -> int:
+    """Returns `value` if it is an integer from `low` to `high`. Raises HttpError 400 otherwise. `where`: the value's name in the
+    error message, here and in the functions below."""
+    if type(value) is not int or not low <= value <= high:
+        raise bad_request(f"{where} must be an integer from {low} to {high}, not {show(value)}")
+    return value
+
+
+def check_id(value: Any, where: str) -> Id:
+    """Returns the id of a user or an item in its stored form (`node.ranking.ids`). Raises HttpError 400 if it is invalid."""
+    identity = stored(value)
+    if identity is None:
+        raise bad_request(f"{where} must be {EXPECTED}, not {show(value)}")
+    return identity
+
+
+def check_boolean(value: Any, where: str) -> bool:
+    """Returns `value` if it is a boolean. Raises HttpError 400 otherwise."""
+    if type(value) is not bool:
+        raise bad_request(f"{where} must be true or false, not {show(value)}")
+    return value
+
+
+def check_text(value: Any, where: str) -> str:
+    """Returns `value` if it is a non-empty string. Raises HttpError 400 otherwise."""
+    if type(value) is not str or not value:
+        raise bad_request(f"{where} must be a non-empty string, not {show(value)}")
+    return value
+
+
+def read_deadline_ms(table: Mapping[str, Any]) -> int:
+    """Returns the value `deadline_ms` of a write request, 2,000 if it is missing. Raises HttpError 400 if it is invalid."""
+    return check_integer(table.get("deadline_ms", 2000), "deadline_ms", 1, 10_000)
+
+
+# ------------------------------------------------------------------------------- parameters of reads and rankings
 
 
 def read_consistency(value: Any, where: str) -> tuple[Consistency, int]:
@@ -83,7 +193,7 @@ class RankParameters:
 
     k: int = _integer(10, 1, MAX_K, "items wanted for each user")
     consistency: tuple[Consistency, int] = _parameter((Consistency.ANY, 0), read_consistency, CONSISTENCY)
-    patience_ms: int = _integer(500, 1, LONGEST_PATIENCE_MS, "how long the request may wait before the node refuses it")
+    patience_ms: int = _integer(500, 1, MAX_TIMEOUT_MS, "how long the request may wait before the node refuses it")
     timeout: int = _integer(0, 0, LARGEST_ID, "like `patience_ms`, but in microseconds; the shorter time counts; 0: not given")
     exclude_seen: bool = _boolean(False, "leave out the items of the user's last 64 interactions")
     strict: bool = _boolean(False, "refuse the request if a user is unknown, instead of ranking popular items")
@@ -102,10 +212,10 @@ class RankParameters:
     binary_data_output: bool = _boolean(False, "send the data of all outputs as bytes after the JSON object")
 
     @property
-    def patience_us(self) -> int:
+    def timeout_us(self) -> int:
         """Longest time in microseconds to wait for an answer."""
-        patience_us = self.patience_ms * 1000
-        return min(patience_us, self.timeout) if self.timeout else patience_us
+        timeout_us = self.patience_ms * 1000
+        return min(timeout_us, self.timeout) if self.timeout else timeout_us
 
 
 _READ: Final = {known.name: (known.metadata["read"], f"parameters.{known.name}") for known in fields(RankParameters)}

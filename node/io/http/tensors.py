@@ -9,26 +9,22 @@ import struct
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from node.io.http.calls import (
-    bad_request,
+from node.io.http.parameters import (
     check_boolean,
     check_id,
     check_integer,
     check_text,
-    json_response,
     read_json_object,
     reject_unknown_keys,
     show,
 )
-from node.io.http.wire import Response
+from node.io.http.wire import BINARY, Response, bad_request, json_response
 from node.ranking.ids import Id, are_small_integers
 
 Outputs = tuple[tuple[str, ...], tuple[str, ...]]
 """(names of the output tensors to send, names of those whose data is sent as bytes after the JSON object)."""
 
 HEADER_LENGTH: Final = "inference-header-content-length"
-BINARY: Final = "application/octet-stream"
-"""Media type of a response with binary tensors."""
 INTEGERS: Final = {
     "INT64": "q", "INT32": "i", "INT16": "h", "INT8": "b", "UINT64": "Q", "UINT32": "I", "UINT16": "H", "UINT8": "B"
 }  # fmt: skip

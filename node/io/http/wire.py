@@ -1,16 +1,19 @@
-"""HTTP/1.1 for a server: parse the head of a request, and render a response as bytes. This module does no I/O.
+"""HTTP/1.1 for a server: parses the head of a request, renders responses and errors, and unpacks and compresses bodies. This
+module does no I/O.
 
 It rejects requests that a gateway in front of the node could parse differently, because attackers use such requests to get past
 the gateway's checks (request smuggling). HTTP/2 and later versions are not supported."""
 
 from __future__ import annotations
 
+import json
 import re
+import zlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
 from http import HTTPStatus
-from typing import Final
+from typing import Any, Final
 from urllib.parse import unquote
 
 MAX_HEAD: Final = 16 << 10
@@ -24,16 +27,18 @@ _HEAD: Final = re.compile(rb"(%b) (/[!-~]*+) HTTP/1\.([01])((?:\r\n%b:[\t -~\x80
 _ONCE: Final = frozenset({"host", "content-length", "transfer-encoding", "origin", "sec-fetch-site"})
 """Headers that must not be repeated, because a gateway could use the first value and this node the second."""
 _REASONS: Final = {status.value: status.phrase for status in HTTPStatus}
+_ENCODER: Final = json.JSONEncoder(allow_nan=False, separators=(",", ":"))
+JSON: Final = "application/json"
+BINARY: Final = "application/octet-stream"
+OPENAPI: Final = "application/vnd.oai.openapi+json;version=3.1"
+"""Media type of the document that describes the whole API (`node.io.http.openapi`)."""
+RETRY_AFTER: Final = {"retry-after": "1"}
 
-
-class WireError(Exception):
-    """The client sent bytes that are not a valid request. The connection must be closed, because nobody knows where the next
-    request begins. `status` and `code`: for the error response."""
-
-    def __init__(self, status: int, text: str, code: str) -> None:
-        super().__init__(text)
-        self.status = status
-        self.code = code
+SHORTEST_COMPRESSED: Final = 1024
+"""Shorter responses are not compressed, because that would take more time than it saves."""
+_LEVEL: Final = 1
+_WINDOW_BITS: Final = {"gzip": 31, "x-gzip": 31, "deflate": 15}
+"""Coding -> its format, as zlib's parameter `wbits`. HTTP calls zlib's own format `deflate`."""
 
 
 @dataclass(slots=True, frozen=True)
@@ -123,7 +128,7 @@ class Response:
     body: bytes
     status: int = 200
     headers: dict[str, str] = field(default_factory=dict)
-    media_type: str = "application/octet-stream"
+    media_type: str = BINARY
 
     def render(self, *, keep_alive: bool, with_body: bool = True) -> bytes:
         """Returns the response as bytes. `keep_alive`: whether the connection stays open. `with_body`: False for a HEAD
@@ -136,3 +141,101 @@ class Response:
         lines.append("\r\n" if keep_alive else "connection: close\r\n\r\n")
         head = "".join(lines).encode("latin-1")
         return head + self.body if with_body else head
+
+
+def json_response(body: Any, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
+    """Returns a JSON response. Raises ValueError if `body` contains NaN or infinity."""
+    return Response(_ENCODER.encode(body).encode() + b"\n", status, dict(headers or {}), JSON)
+
+
+# -------------------------------------------------------------------------------------------------------- errors
+
+
+class HttpError(Exception):
+    """An error response: HTTP status `status`, and a JSON object with `error` (the text), `code`, and the fields of `extra`."""
+
+    def __init__(
+        self,
+        status: int,
+        text: str,
+        code: str,
+        *,
+        headers: Mapping[str, str] | None = None,
+        extra: Mapping[str, Any] | None = None,
+    ) -> None:
+        super().__init__(text)
+        self.status = status
+        self.text = text
+        self.code = code
+        self.headers = dict(headers or {})
+        self.extra = dict(extra or {})
+
+    def response(self) -> Response:
+        return json_response({"error": self.text, "code": self.code, **self.extra}, self.status, self.headers)
+
+
+class WireError(HttpError):
+    """The client sent bytes that are not a valid request. The connection must be closed, because nobody knows where the next
+    request begins."""
+
+
+def bad_request(text: str) -> HttpError:
+    """Returns an error with status 400: the request is invalid. `text` should say which part, and what would be valid."""
+    return HttpError(400, text, "bad_request")
+
+
+def unavailable(text: str, code: str) -> HttpError:
+    """Returns an error with status 503: the client may retry later, or at another node."""
+    return HttpError(503, text, code, headers=RETRY_AFTER)
+
+
+# ----------------------------------------------------------------------------------------------- content codings
+
+
+def unpack_body(headers: Mapping[str, str], body: bytes, limit: int) -> bytes:
+    """Returns the body of a request without its content coding. An uncompressed body is returned as it is. Raises HttpError 413
+    if the unpacked data is longer than `limit` bytes, 415 if the coding is unknown, and 400 if the data is damaged.
+
+    Unpacking stops at the limit, so a small body that expands to gigabytes needs neither the memory nor the time."""
+    given = headers.get("content-encoding")
+    if given is None:
+        return body
+    coding = given.lower()
+    if coding == "identity":
+        return body
+    window_bits = _WINDOW_BITS.get(coding)
+    if window_bits is None:
+        text = f"content-encoding {coding!r:.40} is not supported; send the body as gzip, deflate or uncompressed"
+        raise HttpError(415, text, "unknown_coding", headers={"accept-encoding": "gzip, deflate"})
+    unpacker = zlib.decompressobj(window_bits)
+    try:
+        data = unpacker.decompress(body, limit + 1)
+    except zlib.error as error:
+        raise bad_request(f"the body is not valid {coding}: {error}") from None
+    if len(data) > limit:
+        raise HttpError(413, f"the unpacked body is longer than {limit} bytes; send less at a time", "too_large")
+    if not unpacker.eof or unpacker.unused_data:
+        what = "has more data after its end" if unpacker.eof else "ends too early"
+        raise bad_request(f"the {coding} data of the body {what}")
+    return data
+
+
+def compress(response: Response, accepted: str) -> None:
+    """Compress the body of a response if it is long enough and the client accepts gzip or deflate. `accepted`: the value of the
+    request's header `Accept-Encoding`."""
+    if len(response.body) < SHORTEST_COMPRESSED:
+        return
+    response.headers["vary"] = "accept-encoding"
+    offered = [_offer(part) for part in accepted.lower().split(",")]
+    for coding in ("gzip", "deflate"):
+        if coding in offered:
+            packer = zlib.compressobj(_LEVEL, wbits=_WINDOW_BITS[coding])
+            response.body = packer.compress(response.body) + packer.flush()
+            response.headers["content-encoding"] = coding
+            return
+
+
+def _offer(part: str) -> str:
+    """Returns the name of a coding in `Accept-Encoding`, or an empty string if its weight is 0: the client does not accept it."""
+    name, _, weight = part.partition(";")
+    return "" if weight.replace(" ", "").rstrip("0").rstrip(".") in ("q=", "q=0") else name.strip()

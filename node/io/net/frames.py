@@ -56,7 +56,7 @@ _HEADER: Final = 4
 _READ_SIZE: Final = 1 << 18
 FIRST_FRAME: Final = 4 << 10
 """Longest first frame from an untrusted sender (see `FrameStream`). It contains only the short message `Hello`."""
-MOST_AT_ONCE: Final = 1024
+MAX_AT_ONCE: Final = 1024
 """Maximum number of messages of an untrusted sender that are decoded before other tasks may run."""
 SLOW_BYTES: Final = 2048
 """See `FrameStream.is_slow`."""
@@ -210,7 +210,7 @@ class FrameStream:
         limit = longest if accepted is None or self.frames_received else min(FIRST_FRAME, longest)
         self._more, self._needed = False, _HEADER
         while size - position >= _HEADER:
-            if accepted is not None and len(messages) >= MOST_AT_ONCE:
+            if accepted is not None and len(messages) >= MAX_AT_ONCE:
                 self._more = True
                 break
             length = _length_at(data, position)

@@ -7,21 +7,19 @@ from dataclasses import dataclass
 from typing import Final
 
 from node.io.config.config import NodeConfig
-from node.io.http.writers import MOST_CALLERS
-from node.io.server.incoming import MOST_CLOSING, MOST_GREETING, NODE_CONNECTIONS
+from node.io.http.limits import Limits
+from node.io.server.http_thread import MAX_CALLERS
+from node.io.server.incoming import MAX_CLOSING, MAX_GREETING, NODE_CONNECTIONS
 from node.io.server.recovery import NodeFailed
 
 FILES: Final = 64
 """For journal, snapshots, log, certificates, listening sockets and the loops of the threads."""
-PER_MEMBER: Final = 6 + NODE_CONNECTIONS + MOST_CALLERS
+PER_MEMBER: Final = 6 + NODE_CONNECTIONS + MAX_CALLERS
 """Two connections in each direction, a lookup of its name, and the connections for writes that arrive over HTTP at it or here."""
 LATER_MEMBERS: Final = 2
 """Descriptors are set aside for this many members that the configuration does not name yet."""
 LEAST_FOR_CLIENTS: Final = 64
 """A node does not start if fewer descriptors are left for clients."""
-HTTP_CONNECTIONS: Final = 1024
-HTTP_NEW: Final = 256
-"""Defaults of `connections` and `new_connections` in `node.io.http.calls.Limits`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,8 +40,9 @@ def client_limits(config: NodeConfig, allowed: int | None = None) -> ClientLimit
     many it may open; None: its present limit. Raises NodeFailed if that is too few to run a node."""
     if allowed is None:
         allowed = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    own = FILES + MOST_GREETING + 2 * MOST_CLOSING + (len(config.members) + LATER_MEMBERS) * PER_MEMBER
-    wanted = [config.limits.max_clients, *((0, 0) if config.http is None else (HTTP_CONNECTIONS, HTTP_NEW))]
+    own = FILES + MAX_GREETING + 2 * MAX_CLOSING + (len(config.members) + LATER_MEMBERS) * PER_MEMBER
+    usual = Limits()
+    wanted = [config.limits.max_clients, *((0, 0) if config.http is None else (usual.connections, usual.new_connections))]
     total, left = sum(wanted), allowed - own
     if left >= total:
         return ClientLimits(wanted[0], wanted[1], wanted[2])

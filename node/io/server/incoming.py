@@ -15,7 +15,6 @@ import trio
 from consensus import wire
 from node.io.config import plugins
 from node.io.config.config import BFT, RAFT, NodeConfig
-from node.io.http.writers import MOST_CALLERS
 from node.io.logs import RateLimitedLog
 from node.io.net.client_connection import CLIENT_FRAME, CLIENT_QUEUE_BYTES, LAST_WORDS_S, ClientConnection
 from node.io.net.frames import FrameError, FrameStream, HandshakeError, NoMemoryLeft, accept
@@ -28,6 +27,7 @@ from node.io.net.reactor import Reactor
 from node.io.security.certificates import Identity, is_name
 from node.io.security.credentials import Credentials
 from node.io.security.tls import close_after_reading
+from node.io.server.http_thread import MAX_CALLERS
 from node.protocol import (
     SPEAKS_FOR,
     Agreed,
@@ -49,10 +49,10 @@ from node.shares import Shares
 
 GREETING_S: Final = 5.0
 """Longest time from accepting a connection until its Hello has arrived, including the TLS handshake."""
-MOST_GREETING: Final = 64
+MAX_GREETING: Final = 64
 """Maximum number of connections that have not sent their Hello yet. When there is one more, the oldest of them is closed. So a
 client that opens many connections and sends nothing cannot keep others out. Connections of members are closed last."""
-MOST_CLOSING: Final = 16
+MAX_CLOSING: Final = 16
 """Maximum number of refused connections that stay open for a moment, so that the other side can read the reason. Further ones are
 closed at once. The same limit holds for clients that lose their place to another."""
 PEER_SILENCE_S: Final = 3.0
@@ -62,7 +62,7 @@ CLIENT_SILENCE_S: Final = 30.0
 """A client's connection is closed if nothing has arrived on it for this long."""
 PONGS_BYTES: Final = 64 << 10
 """Maximum number of bytes of pongs that wait for a peer that does not read them."""
-NODE_CONNECTIONS: Final = MOST_CALLERS
+NODE_CONNECTIONS: Final = MAX_CALLERS
 """Number of client connections that another node may always open, even if the limit on clients is reached. It needs them to
 submit the writes that it receives over HTTP."""
 _PEER_KINDS: Final = frozenset({*range(1, 40), *range(45, 50)})
@@ -179,11 +179,11 @@ class IncomingConnections:
     async def _serve(self, tcp: trio.abc.Stream) -> None:
         greeted, host = None, _remote_host(tcp)
         with trio.CancelScope(deadline=trio.current_time() + GREETING_S) as scope:
-            if len(self._greeting) >= MOST_GREETING:
+            if len(self._greeting) >= MAX_GREETING:
                 longest = min(self._greeting, key=self._greeting.__getitem__)
                 del self._greeting[longest]
                 longest.cancel()
-                self._rate_limited(log.warning, "too_many_greetings", "", most=MOST_GREETING)
+                self._rate_limited(log.warning, "too_many_greetings", "", most=MAX_GREETING)
             self._greeting[scope] = host in self._hosts.values()
             try:
                 greeted = await self._exchange_hellos(tcp)
@@ -216,7 +216,7 @@ class IncomingConnections:
             await self._farewell(frames, reason)
 
     async def _farewell(self, frames: FrameStream, reason: str) -> None:
-        if self._closing < MOST_CLOSING:
+        if self._closing < MAX_CLOSING:
             self._closing += 1
             try:
                 await frames.farewell(reason, LAST_WORDS_S)
@@ -292,7 +292,7 @@ class IncomingConnections:
         if greedy is None:
             return False
         newest = next(one for one in reversed(self.clients) if one.account.owner == greedy and one.has_place)
-        close = newest.expel if len(self.clients) - connections.total < MOST_CLOSING else newest.drop
+        close = newest.expel if len(self.clients) - connections.total < MAX_CLOSING else newest.drop
         close(f"{connections.held[greedy]} connections of {greedy}, the most of all, leave no room for others")
         newest.has_place = False
         connections.give(greedy)

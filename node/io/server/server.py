@@ -3,8 +3,8 @@ which decides what to do. Then the node sends the messages and performs the disk
 (`Effects`).
 
 The main thread runs the replica, and the connections to peers and clients. Two more threads write to disk
-(`node.io.server.lanes`). A fourth thread serves HTTP in a separate trio loop (`node.io.http.front`), so that parsing requests
-never delays a leader's heartbeats. Reasons and measurements: docs/explanation/node-process.md.
+(`node.io.server.lanes`). A fourth thread serves HTTP in a separate trio loop (`node.io.server.http_thread`), so that parsing
+requests never delays a leader's heartbeats. Reasons and measurements: docs/explanation/node-process.md.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from node.disk import JOURNAL, SNAPSHOT, DiskError, Job
 from node.io.config.addresses import AddressBook, contact
 from node.io.config.config import RAFT, Member, NodeConfig
 from node.io.disk.file_disk import FileDisk
-from node.io.http.front import FrontThread
+from node.io.http.limits import Limits
 from node.io.logs import RateLimitedLog
 from node.io.net import frames as framing
 from node.io.net.client_connection import ClientConnection
@@ -37,6 +37,7 @@ from node.io.security.credentials import Credentials
 from node.io.security.revocation import REVOKED
 from node.io.server.binding import HTTP_BACKLOG, bind
 from node.io.server.descriptors import client_limits
+from node.io.server.http_thread import HttpThread
 from node.io.server.incoming import IncomingConnections
 from node.io.server.lanes import Lane, log_wait
 from node.io.server.members import watch_members
@@ -130,7 +131,7 @@ class Node:
         self._failure: NodeFailed | None = None
         self._peers: Peers | None = None
         self._incoming: IncomingConnections | None = None
-        self._front: FrontThread | None = None
+        self._http_thread: HttpThread | None = None
         self._http_ended = True
         """Whether no HTTP thread is running."""
 
@@ -232,8 +233,10 @@ class Node:
         if config.battery is not None:
             nursery.start_soon(watch_battery, self.replica.set_battery, config.battery)
         if http:
-            self._front = FrontThread(self, http)
-            nursery.start_soon(self._run_front, self._front)
+            allowed = self.client_limits
+            limits = Limits(connections=allowed.http, new_connections=max(1, allowed.http_new // len(http)))
+            self._http_thread = HttpThread(self, http, limits)
+            nursery.start_soon(self._run_http, self._http_thread)
         log.info(
             "serving",
             node=config.node,
@@ -260,19 +263,19 @@ class Node:
         except (DiskError, ApplyFailed) as error:
             raise NodeFailed(explain(error)) from error
 
-    async def _run_front(self, front: FrontThread) -> None:
+    async def _run_http(self, thread: HttpThread) -> None:
         # After a power cut, all nodes on one machine start and elect leaders at the same time. Start HTTP when that is done.
         with trio.move_on_after(ELECTION_S):
             while self.replica.view.leader is None:
                 await trio.sleep(ELECTION_S / 20)
         self._http_ended = False
         try:
-            await front.run()
+            await thread.run()
         except Exception as error:
             log.error("http_failed", reason=str(error), exc_info=error)
             self._fail(f"the HTTP server failed: {str(error) or type(error).__name__}")
         finally:
-            self._http_ended = front.ended
+            self._http_ended = thread.ended
             self.reactor.wake()
 
     # ---------------------------------------------------------------------------------------------- main loop
@@ -338,8 +341,8 @@ class Node:
         assert self._incoming is not None
         self._incoming.close()
         self.replica.leave(now_us())
-        if self._front is not None:
-            self._front.stop()
+        if self._http_thread is not None:
+            self._http_thread.stop()
 
     async def _disconnect_clients(self) -> None:
         """Tell the clients that this node shuts down, and give them time to read their replies. If the disk hangs, `run` then

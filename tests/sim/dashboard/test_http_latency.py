@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from node.io.http import commands as http_commands
-from node.io.http import infer as http_infer
+from node.io.http.routes import ranking
 from node.io.monitoring.metrics import Metrics
 from sim.dashboard.http_latency import PATHS, totals, watch_http
 from sim.local.folder.layout import HOST
@@ -23,7 +22,7 @@ def test_totals_are_read_from_the_metrics_of_a_node() -> None:
 
 
 def test_the_paths_are_those_that_nodes_serve() -> None:
-    assert set(PATHS) <= {*http_commands.COMMANDS, *http_infer.INFERENCE}
+    assert set(PATHS) <= {route.template for route in ranking.ROUTES}
 
 
 async def test_only_requests_since_the_last_reading_are_reported(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 from http_world import FakeNode, ask_for, request
 
-from node.io.http.api import App, plain
+from node.io.http.api import App
+from node.io.http.routes.status import plain
 
 
 def bft_node() -> FakeNode:

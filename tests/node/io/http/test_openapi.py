@@ -89,7 +89,7 @@ async def test_the_documented_parameters_of_rank_requests_are_those_that_the_nod
 async def test_the_codes_of_all_errors_in_the_sources_are_documented() -> None:
     """Reads the codes of all HttpErrors and WireErrors that the HTTP server makes."""
     made = set()
-    for source in (ROOT / "node/io/http").glob("*.py"):
+    for source in (ROOT / "node/io/http").rglob("*.py"):
         text = source.read_text(encoding="utf-8")
         made |= set(re.findall(r'(?:HttpError|WireError|unavailable|Foreign)\((?:[^()]|\([^()]*\))*?"([a-z_]+)"[,)]', text))
     assert len(made) > 15

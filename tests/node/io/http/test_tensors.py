@@ -26,7 +26,7 @@ class TextNode(FakeNode):
         self.queries: list[Any] = []
 
     async def query(
-        self, query: bytes, consistency: Consistency, max_age_us: int, patience_us: int, caller: str, min_index: int = 0
+        self, query: bytes, consistency: Consistency, max_age_us: int, timeout_us: int, caller: str, min_index: int = 0
     ) -> Answer | QueryRefused:
         self.queries.append(msgpack.unpackb(query))
         result = msgpack.packb(("model", "v1", self.items, [5] * len(self.items)))

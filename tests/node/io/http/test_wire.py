@@ -1,10 +1,17 @@
-"""Tests of the HTTP parser: it accepts only requests that every other parser would read in the same way."""
+"""Tests of the HTTP parser, which accepts only requests that every other parser would read alike, and of compression."""
 
 from __future__ import annotations
 
-import pytest
+import gzip
+import json
+import tracemalloc
+import zlib
 
-from node.io.http.wire import Response, WireError, parse_head, split_path
+import pytest
+from http_world import FakeNode, ask_for, request
+
+from node.io.http.api import App, Limits
+from node.io.http.wire import Response, WireError, parse_head, split_path, unpack_body
 
 
 def test_a_head_contains_path_headers_body_length_and_whether_the_connection_stays_open() -> None:
@@ -56,3 +63,78 @@ def test_a_response_states_the_length_of_its_body_even_if_the_body_is_left_out()
 @pytest.mark.parametrize(("digits", "length"), [(b"0" * 20 + b"44", 44), (b"0", 0), (b"9" * 5000, 10**18)])
 def test_a_content_length_may_have_leading_zeros_and_any_number_of_digits(digits: bytes, length: int) -> None:
     assert parse_head(b"POST / HTTP/1.1\r\nhost: a\r\ncontent-length: " + digits).length == length
+
+
+# ----------------------------------------------------------------------------------------------- content codings
+
+
+INFER = "/v2/models/feed/infer"
+BODY = json.dumps(ask_for(1, k=200)).encode()
+
+
+@pytest.mark.parametrize(
+    ("coding", "body"), [("gzip", gzip.compress(BODY, mtime=0)), ("deflate", zlib.compress(BODY)), ("identity", BODY)]
+)
+async def test_a_request_may_be_compressed(coding: str, body: bytes) -> None:
+    reply = await request(App(FakeNode()), "POST", INFER, body, {"content-encoding": coding})
+    assert reply.status == 200
+
+
+@pytest.mark.parametrize(
+    ("coding", "body", "status", "says"),
+    [
+        ("br", BODY, 415, "send the body as gzip, deflate or uncompressed"),
+        ("gzip, gzip", gzip.compress(BODY, mtime=0), 415, "is not supported"),
+        ("gzip", BODY, 400, "not valid gzip"),
+        ("gzip", gzip.compress(BODY, mtime=0)[:-9], 400, "ends too early"),
+        ("gzip", gzip.compress(BODY, mtime=0) + b"x", 400, "has more data after its end"),
+        ("gzip", gzip.compress(BODY + b" " * 1000, mtime=0), 413, "the unpacked body is longer than 1000 bytes"),
+    ],
+)
+async def test_a_body_that_cannot_be_unpacked_is_refused(coding: str, body: bytes, status: int, says: str) -> None:
+    app = App(FakeNode(), limits=Limits(body_bytes=1000))
+    reply = await request(app, "POST", INFER, body, {"content-encoding": coding})
+    assert (reply.status, says in reply.json["error"]) == (status, True)
+
+
+async def test_unpacking_stops_at_the_limit() -> None:
+    """A body of 100 KiB can expand to 100 MiB."""
+    bomb = gzip.compress(bytes(100 << 20), 1, mtime=0)
+    tracemalloc.start()
+    try:
+        with pytest.raises(Exception, match="longer than 1048576 bytes"):
+            unpack_body({"content-encoding": "gzip"}, bomb, 1 << 20)
+        assert tracemalloc.get_traced_memory()[1] < 8 << 20
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize(
+    ("accepted", "coding"),
+    [
+        ("gzip", "gzip"),
+        ("deflate", "deflate"),
+        ("br;q=1.0, deflate;q=0.5, GZIP ; q=0.1", "gzip"),
+        ("gzip;q=0, deflate;q=0.0", None),
+        ("br", None),
+        (None, None),
+    ],
+)
+async def test_a_long_ranking_is_compressed_as_the_client_accepts(accepted: str | None, coding: str | None) -> None:
+    headers = {} if accepted is None else {"accept-encoding": accepted}
+    reply = await request(App(FakeNode()), "POST", INFER, BODY, headers)
+    assert reply.headers.get("content-encoding") == coding
+    unpack = {"gzip": gzip.decompress, "deflate": zlib.decompress, None: bytes}[coding]
+    assert json.loads(unpack(reply.body))["model_name"] == "feed"
+
+
+async def test_short_responses_errors_and_other_pages_are_not_compressed() -> None:
+    """Standard clients send `Accept-Encoding` with every request, but do not unpack errors or metadata."""
+    app, headers = App(FakeNode()), {"accept-encoding": "gzip"}
+    replies = [
+        await request(app, "POST", INFER, {**ask_for(1, k=2), "outputs": [{"name": "items"}]}, headers),
+        await request(app, "POST", INFER, {"x" * 2000: 1}, headers),
+        await request(app, "GET", "/openapi.json", None, headers),
+    ]
+    assert all("content-encoding" not in reply.headers for reply in replies)
+    assert len(replies[2].body) > 10_000

@@ -17,16 +17,16 @@ from node.io.net.frames import FrameStream
 from node.io.net.intake import WAITING_BYTES
 from node.io.security.certificates import Identity
 from node.io.server import incoming as module
-from node.io.server.incoming import GREETING_S, MOST_GREETING, NODE_CONNECTIONS
+from node.io.server.incoming import GREETING_S, MAX_GREETING, NODE_CONNECTIONS
 from node.protocol import SPEAKS_FOR, Answer, Code, Leader, Outcome, Query, QueryRefused
 
 
 async def test_connections_that_send_nothing_do_not_keep_others_out(autojump_clock: MockClock, bench: IncomingBench) -> None:
     silent = []
-    for _ in range(MOST_GREETING + 10):
+    for _ in range(MAX_GREETING + 10):
         silent.append(bench.connect(None))
         await trio.sleep(0.001)
-    assert len(bench.incoming._greeting) == MOST_GREETING
+    assert len(bench.incoming._greeting) == MAX_GREETING
     remote = bench.connect(CLIENT)
     await remote.greet()
     await trio.sleep(0.01)
@@ -45,7 +45,7 @@ async def test_silent_connections_from_other_hosts_replace_each_other_and_not_th
     monkeypatch.setattr(module, "_remote_host", lambda stream: "127.0.0.1" if stream.who is PEER else "192.0.2.1")
     peer = bench.connect(PEER)
     await trio.sleep(0.001)
-    for _ in range(MOST_GREETING + 10):
+    for _ in range(MAX_GREETING + 10):
         bench.connect(None)
         await trio.sleep(0.001)
     await peer.greet("peer")

@@ -24,7 +24,7 @@ from node.io.disk import file_system
 from node.io.security.certificates import Identity
 from node.io.server import command
 from node.io.server.descriptors import ClientLimits, client_limits
-from node.io.server.incoming import MOST_CLOSING
+from node.io.server.incoming import MAX_CLOSING
 from node.io.server.recovery import NodeFailed
 from node.kv import put
 from sim.local.folder import layout
@@ -86,14 +86,14 @@ async def test_clients_on_both_ports_leave_a_node_the_descriptors_for_its_snapsh
 async def test_only_a_few_connections_stay_open_for_their_last_words(
     bench: IncomingBench, autojump_clock: trio.testing.MockClock, newcomers: str
 ) -> None:
-    bench.incoming._max_clients = most = 4 * MOST_CLOSING
+    bench.incoming._max_clients = most = 4 * MAX_CLOSING
     remotes = []
-    for number in range(most + 2 * MOST_CLOSING):
+    for number in range(most + 2 * MAX_CLOSING):
         greedy = number < most or newcomers == "refused"
         remotes.append(bench.connect(CLIENT if greedy else Identity("client", CLUSTER, f"other{number}")))
         await remotes[-1].greet()
         await trio.testing.wait_all_tasks_blocked()
-    assert sum(not remote.closed for remote in remotes) == most + MOST_CLOSING
+    assert sum(not remote.closed for remote in remotes) == most + MAX_CLOSING
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ import trio.testing
 
 import node.io.client.client
 from node.io.client.client import NotDone, Overloaded
-from node.io.http.writers import IDLE_S, MOST_CALLERS, Writers
+from node.io.server.http_thread import IDLE_S, MAX_CALLERS, Writers
 
 
 class Config:
@@ -104,13 +104,13 @@ async def test_a_client_that_nobody_uses_is_closed_and_made_again_when_needed(
 async def test_a_new_caller_replaces_an_idle_one_and_is_refused_if_none_is_idle(
     autojump_clock: Any, clients: Clients, writers: Writers
 ) -> None:
-    for number in range(MOST_CALLERS + 3):
+    for number in range(MAX_CALLERS + 3):
         await writers.submit(b"x", 1, f"client/{number}")
     await trio.testing.wait_all_tasks_blocked()
-    assert clients.open == [f"client/{number}" for number in range(3, MOST_CALLERS + 3)]
+    assert clients.open == [f"client/{number}" for number in range(3, MAX_CALLERS + 3)]
     clients.hold = trio.Event()
     async with trio.open_nursery() as busy:
-        for number in range(3, MOST_CALLERS + 3):
+        for number in range(3, MAX_CALLERS + 3):
             busy.start_soon(writers.submit, b"x", 1, f"client/{number}")
         await trio.testing.wait_all_tasks_blocked()
         with pytest.raises(Overloaded, match="other callers are writing through this node"):

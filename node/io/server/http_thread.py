@@ -1,8 +1,8 @@
 """Connects a node's HTTP server with its replica. They run in two threads, each with its own trio loop.
 
-`Front` passes requests from the HTTP server to the replica, and returns the answers. `FrontThread` starts and stops the HTTP
-server's thread. The modules of the HTTP server are imported in that thread, so the node joins its cluster without waiting for the
-import.
+`NodeBackend` passes requests from the HTTP server to the replica, and returns the answers. `Writers` submits its writes.
+`HttpThread` starts and stops the thread. The modules of the HTTP server and of the client are imported in that thread, so the
+node joins its cluster without waiting for the import.
 """
 
 from __future__ import annotations
@@ -13,24 +13,141 @@ import itertools
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
-import structlog
 import trio
 
 from node.io.config.config import NodeConfig
-from node.io.http.writers import Writers
+from node.io.http.limits import Limits
+from node.io.net.reactor import Reactor
+from node.io.security.credentials import Credentials
 from node.protocol import Answer, Consistency, Query, QueryRefused, Status, StatusRequest
-from node.replica.finality import NoProof, to_json
+from node.replica.finality import NoProof, Proof, to_json
 
 if TYPE_CHECKING:
-    from node.io.client.client import Result
-    from node.io.server.server import Node
+    from node.io.client.client import Client, Result
+    from node.io.monitoring.metrics import Metrics
+
+MAX_CALLERS: Final = 16
+"""Maximum number of callers whose clients run at once. Each client has a connection to every node, and a session."""
+IDLE_S: Final = 300.0
+"""A client is closed when its caller has sent no write for this long."""
 
 STOP_S: Final = 1.5
 """Longest time that the node waits for the HTTP thread to end. Slightly longer than requests in progress may take."""
 
-log = structlog.get_logger()
+
+@dataclass(slots=True, eq=False)
+class _Writer:
+    """The client of one caller."""
+
+    caller: str
+    client: Client | None = None
+    """None until `ready` is set."""
+    ready: trio.Event = field(default_factory=trio.Event)
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    """Cancelling it closes the client."""
+    in_use: int = 0
+    """Number of writes in progress."""
+
+
+class Writers:
+    """Submits the writes that a node receives over HTTP. Each caller has a separate client of the cluster, and so its own session
+    in the replicated log. A client is created at the caller's first write, and closed when it has been idle for `IDLE_S`."""
+
+    def __init__(self, config: NodeConfig, anonymous: str, tls: Credentials) -> None:
+        """`anonymous`: the name that is used for all callers without a certificate. `tls`: shared by all clients, so that a new
+        client can connect even while the certificate files are unusable."""
+        self._config = config
+        self._anonymous = anonymous
+        self._tls = tls
+        self._writers: dict[str, _Writer] = {}  # least recently used first
+        self._nursery: trio.Nursery | None = None
+
+    async def submit(self, command: bytes, deadline_s: float, caller: str) -> Result:
+        """Submit a command in the caller's session and return its result. The command is applied at most once. `caller`:
+        `client/NAME`, or "" for a caller without a certificate. Raises subclasses of ClientError."""
+        from node.io.client.client import NotDone
+
+        began = trio.current_time()
+        writer = self._writer_of(caller or self._anonymous)
+        writer.in_use += 1
+        try:
+            with trio.move_on_after(deadline_s):
+                await writer.ready.wait()
+            if writer.client is None:
+                raise NotDone("this node could not connect to the cluster in time")
+            remaining = deadline_s - (trio.current_time() - began)
+            return await writer.client.submit(command, deadline_s=max(remaining, 0.001))
+        finally:
+            writer.in_use -= 1
+            writer.scope.deadline = trio.current_time() + IDLE_S
+
+    def _writer_of(self, caller: str) -> _Writer:
+        """Returns the caller's client, which is created if needed. If too many clients run, closes the one that has been idle
+        for longest. Raises Overloaded if none is idle."""
+        from node.io.client.client import Overloaded
+
+        writer = self._writers.pop(caller, None)
+        if writer is None or writer.scope.cancel_called:
+            if len(self._writers) >= MAX_CALLERS:
+                idle = next((other for other in self._writers.values() if not other.in_use), None)
+                if idle is None:
+                    raise Overloaded(
+                        f"{MAX_CALLERS} other callers are writing through this node; try again later, or another node"
+                    )
+                del self._writers[idle.caller]
+                idle.scope.cancel()
+            writer = _Writer(caller)
+            assert self._nursery is not None
+            self._nursery.start_soon(self._run_client, writer)
+        self._writers[caller] = writer
+        writer.scope.deadline = float("inf")
+        return writer
+
+    async def run(self) -> None:
+        """Run the clients, and keep their certificates up to date, until cancelled. Must run while `submit` is used."""
+        async with trio.open_nursery() as self._nursery:
+            await self._tls.watch()
+
+    async def _run_client(self, writer: _Writer) -> None:
+        """Open the client and keep it open until `writer.scope` is cancelled or has expired."""
+        from node.io.client.client import Signing, open_client
+
+        config = self._config
+        signing = None if config.committee is None else Signing(config.committee.lie, hash=config.storage.hash)
+        with writer.scope:
+            async with open_client(
+                config.members,
+                self._tls,
+                cluster=config.cluster,
+                name=f"front-{config.node}/{writer.caller}",
+                signing=signing,
+                speaks_for=writer.caller,
+            ) as client:
+                writer.client = client
+                writer.ready.set()
+                await trio.sleep_forever()
+        if self._writers.get(writer.caller) is writer:
+            del self._writers[writer.caller]
+
+
+class RunningNode(Protocol):
+    """What the HTTP thread needs from `node.io.server.server.Node`, which documents these members."""
+
+    config: NodeConfig
+    reactor: Reactor
+    http_tls: Credentials | None
+    writing_tls: Credentials | None
+    metrics: Metrics | None
+    leaving: bool
+    settled: Callable[[], None]
+
+    def from_client(self, connection: Any, batch: list[Any]) -> None: ...
+    def figures(self) -> dict[str, int]: ...
+    def prove(self, index: int) -> Proof: ...
+    def report_connections(self) -> None: ...
 
 
 class _PendingRequest:
@@ -89,14 +206,14 @@ class Caller:
         how many requests wait."""
 
 
-class Front:
+class NodeBackend:
     """Gives the HTTP server access to this node: queries, writes, status, finality proofs and metrics. Implements
     `node.io.http.calls.Backend`.
 
     The first group of methods is called in the replica's thread, the others in the HTTP thread."""
 
-    def __init__(self, node: Node) -> None:
-        config: NodeConfig = node.config
+    def __init__(self, node: RunningNode) -> None:
+        config = node.config
         self.node = config.node
         self.cluster = config.cluster
         self.domain = config.me.domain
@@ -145,12 +262,9 @@ class Front:
             del self._pending[message.request]
 
     async def query(
-        self, query: bytes, consistency: Consistency, max_age_us: int, patience_us: int, caller: str, min_index: int = 0
+        self, query: bytes, consistency: Consistency, max_age_us: int, timeout_us: int, caller: str, min_index: int = 0
     ) -> Answer | QueryRefused:
-        """Send a query of `caller` to this node's replica. Returns its answer or refusal. `max_age_us`: the highest acceptable
-        age of the state, for `Consistency.BOUNDED` only. `patience_us`: the replica answers or refuses within this time.
-        `min_index`: the state must contain the log entry with this index."""
-        message = Query(next(self._numbers), int(consistency), max_age_us, patience_us, query, 0, min_index)
+        message = Query(next(self._numbers), int(consistency), max_age_us, timeout_us, query, 0, min_index)
         answer: Answer | QueryRefused = await self._ask(caller, message)
         return answer
 
@@ -159,18 +273,9 @@ class Front:
         return {**answer.status, **self._running_node.figures(), "stopping": self._running_node.leaving}
 
     async def submit(self, command: bytes, deadline_s: float, caller: str) -> Result:
-        """Submit a command in the caller's session. Returns its result after it was committed and applied. It is applied at most
-        once.
-
-        Raises NotDone if the command was not applied and never will be; BadCommand, NoDiskSpace and Overloaded are special cases.
-        Raises OutcomeUnknown (or its special case SessionLost) if the command may have been applied, or may be applied later."""
         return await self.writers.submit(command, deadline_s, caller)
 
     async def proof(self, index: int) -> dict[str, Any]:
-        """Returns the finality proof of log entry `index`, as JSON values. With it and the public keys of the members, anyone can
-        check that the entry is committed and will never change.
-
-        Raises NoProof if this node cannot make one, for example because the entry is not committed yet."""
         pending = _PendingRequest()
 
         def make() -> None:
@@ -189,18 +294,18 @@ class Front:
         return answer
 
     def render_metrics(self) -> bytes:
-        """Returns the metrics in the Prometheus text format."""
         assert self._running_node.metrics is not None
         return self._running_node.metrics.render()
 
 
-class FrontThread:
+class HttpThread:
     """Starts and stops the thread of the HTTP server. Its methods are called in the replica's thread."""
 
-    def __init__(self, node: Node, listeners: Sequence[trio.SocketListener]) -> None:
+    def __init__(self, node: RunningNode, listeners: Sequence[trio.SocketListener], limits: Limits) -> None:
         """`listeners`: sockets bound to the node's `http` address; this object takes ownership. Must be called within trio."""
         self._node = node
         self._listeners = listeners
+        self._limits = limits
         self._replica_loop = trio.lowlevel.current_trio_token()
         self._ended = trio.Event()
         self._error: BaseException | None = None
@@ -248,7 +353,7 @@ class FrontThread:
                 self._replica_loop.run_sync_soon(self._ended.set)
 
     async def _serve(self) -> None:
-        from node.io.http.api import Limits, serve_http
+        from node.io.http.api import serve_http
         from node.io.monitoring.metrics import Metrics
 
         with trio.CancelScope() as scope:
@@ -261,23 +366,21 @@ class FrontThread:
             metrics = Metrics(config.node, config.cluster)
             self._node.metrics = metrics
             self._node.reactor.call_soon(self._node.report_connections)
-            front = Front(self._node)
-            allowed = self._node.client_limits
-            limits = Limits(connections=allowed.http, new_connections=max(1, allowed.http_new // len(self._listeners)))
+            backend = NodeBackend(self._node)
             writing = trio.CancelScope(shield=True)
 
             async def write() -> None:
                 with writing:
-                    await front.writers.run()
+                    await backend.writers.run()
 
             async with trio.open_nursery() as writers:
                 writers.start_soon(write)
                 try:
                     async with trio.open_nursery() as nursery:
                         serve = functools.partial(
-                            serve_http, names=config.http_names, metrics=metrics, limits=limits, listeners=self._listeners
+                            serve_http, names=config.http_names, metrics=metrics, limits=self._limits, listeners=self._listeners
                         )
-                        await nursery.start(serve, front, config.http, self._node.http_tls)
+                        await nursery.start(serve, backend, config.http, self._node.http_tls)
                         self._replica_loop.run_sync_soon(self._node.settled)
                 finally:
                     writing.cancel()  # not earlier, so that HTTP writes in progress can still finish

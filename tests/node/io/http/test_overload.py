@@ -1,23 +1,24 @@
-"""Tests that a node answers rank requests with popular items when it has no time to compute a ranking."""
+"""Tests that an overloaded node limits the rank requests that it handles at once, and answers the others with popular items."""
 
 from __future__ import annotations
 
 import gzip
 import json
+import socket
 import struct
 from typing import Any
 
 import pytest
 import trio
+from http_front import INFER, in_thread, serving
 from http_world import FakeNode, Reply, ask_for, request
 
+from node.io.config.config import Address
+from node.io.http import connection, overload
 from node.io.http.api import App, Limits
-from node.io.http.popular import FETCH_INTERVAL_S, LIST_SIZE, REUSE_S
-from node.io.http.rank_overload import BEHIND_S
+from node.io.http.overload import BEHIND_S, FETCH_INTERVAL_S, LIST_SIZE, REDUCTION_INTERVAL_S, REUSE_S, AdaptiveLimit
 from node.io.http.wire import Head
 from node.protocol import Code, QueryRefused
-
-INFER = "/v2/models/feed/infer"
 
 
 async def _busy(node: FakeNode, *, fetched: bool = True) -> App:
@@ -136,7 +137,7 @@ async def test_popular_items_of_a_quarantined_replica_are_not_used(autojump_cloc
 
 async def test_the_age_of_popular_items_grows_while_the_replica_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
     now = 100.0
-    monkeypatch.setattr("node.io.http.popular.time.monotonic", lambda: now)
+    monkeypatch.setattr("node.io.http.overload.time.monotonic", lambda: now)
     node = FakeNode()
     node.age = 2_000_000
     app = await _busy(node)
@@ -150,7 +151,7 @@ async def test_the_age_of_popular_items_grows_while_the_replica_hangs(monkeypatc
 
 async def test_popular_items_are_marked_stale_when_they_have_become_too_old(monkeypatch: pytest.MonkeyPatch) -> None:
     now = 100.0
-    monkeypatch.setattr("node.io.http.popular.time.monotonic", lambda: now)
+    monkeypatch.setattr("node.io.http.overload.time.monotonic", lambda: now)
     node = FakeNode()
     node.age, node.fresh_us = 500_000, 1_000_000
     app = await _busy(node)
@@ -177,3 +178,71 @@ async def test_a_replica_that_hangs_is_asked_for_popular_items_again(autojump_cl
     assert node.fetches >= 5
     reply: Reply = await request(app, "POST", INFER, ask_for(1))
     assert (reply.status, reply.json["code"]) == (503, "busy")
+
+
+# -------------------------------------------------------------------------------------------- the adaptive limit
+
+
+MOST = 24
+
+
+class Clock:
+    now = 100.0
+
+
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
+    clock = Clock()
+    monkeypatch.setattr(overload.time, "monotonic", lambda: clock.now)
+    return clock
+
+
+def _room(limit: AdaptiveLimit) -> int:
+    """Returns how many requests may be in progress now."""
+    return next(at_work for at_work in range(MOST + 1) if at_work == MOST or not limit.allows(at_work, 0.0))
+
+
+def test_while_requests_wait_to_be_read_fewer_and_fewer_are_at_work_and_one_remains(clock: Clock) -> None:
+    limit = AdaptiveLimit(MOST)
+    seen = [_room(limit)]
+    for _ in range(20):
+        clock.now += 2 * REDUCTION_INTERVAL_S
+        assert not limit.allows(1, 2 * BEHIND_S), "a request that waited for too long is refused"
+        seen.append(_room(limit))
+    assert seen[0] == MOST
+    assert seen[1] > MOST / 2
+    assert seen == sorted(seen, reverse=True)
+    assert seen[-1] == 1
+    clock.now += 0.2
+    assert 5 < _room(limit) < MOST, "the limit grows again, but slowly"
+    clock.now += 0.5
+    assert _room(limit) == MOST
+
+
+def test_requests_that_waited_together_count_once(clock: Clock) -> None:
+    limit = AdaptiveLimit(MOST)
+    for _ in range(100):
+        limit.allows(0, 2 * BEHIND_S)
+    assert _room(limit) > MOST / 2
+
+
+async def test_a_request_that_waited_only_for_the_one_before_it_does_not_make_the_node_look_late(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    seen: list[float] = []
+    monkeypatch.setattr(connection, "waited", lambda sock: 7.0)
+    monkeypatch.setattr(AdaptiveLimit, "allows", lambda self, in_progress, waited: seen.append(waited) or True)
+    body = json.dumps(ask_for(1, patience_ms=9_000)).encode()
+    one = f"POST {INFER} HTTP/1.1\r\nhost: 127.0.0.1\r\ncontent-length: {len(body)}\r\n\r\n".encode() + body
+
+    def talk(address: Address) -> None:
+        with socket.create_connection((address.host, address.port), timeout=5) as client:
+            client.sendall(3 * one)
+            received = b""
+            while received.count(b"HTTP/1.1 200 ") < 3:
+                received += client.recv(1 << 16) or b"HTTP/1.1 200 " * 3
+
+    async with serving(FakeNode()) as address:
+        await in_thread(lambda: talk(address))
+    assert seen[0] == 7.0
+    assert seen[-2:] == [0.0, 0.0]

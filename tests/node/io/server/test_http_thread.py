@@ -20,10 +20,10 @@ from real_node import RealCluster
 
 from node.disk import DiskError, Op
 from node.io.client.client import NotDone, OutcomeUnknown, open_client
-from node.io.http.front import Caller
 from node.io.monitoring import metrics
 from node.io.security import certificates
 from node.io.server import server
+from node.io.server.http_thread import Caller
 from node.io.server.recovery import NodeFailed
 from node.io.server.server import Node
 from node.kv import KvMachine, put

@@ -3,20 +3,14 @@ Protocol v2 and of its extensions in Triton, whose clients use them."""
 
 from __future__ import annotations
 
-import importlib.metadata
 from dataclasses import dataclass
 from typing import Any, Final
 
-from node.io.http import infer as http_infer
-from node.io.http import test_model as http_test_model
-from node.io.http.calls import Call, Handler, HttpError, json_response, status_of
-from node.io.http.infer import model_statistics, require_version, unknown_model
-from node.io.http.wire import Response
+from node.io.http.calls import Call, Route, status_of
+from node.io.http.routes import ranking, test_model
+from node.io.http.routes.ranking import model_statistics, require_version, unknown_model
+from node.io.http.wire import HttpError, Response, json_response
 from node.ranking.commands import SERVING
-
-OPENAPI: Final = "application/vnd.oai.openapi+json;version=3.1"
-"""Media type of the document that describes the whole API (`http_openapi`)."""
-_EXTENSIONS: Final = ["binary_tensor_data", "model_configuration", "parameters", "statistics"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,37 +28,21 @@ def _tensor(name: str, datatype: str, *shape: int) -> dict[str, Any]:
 
 
 MODELS: Final = {
-    http_infer.NAME: Model(
+    ranking.NAME: Model(
         "ridethrough_fism",
         [_tensor("user", "INT64", -1), {**_tensor("candidates", "INT64", -1), "optional": True}],
         [
             _tensor(name, datatype, *([-1, -1] if name in ("items", "scores") else [-1]))
-            for name, datatype in http_infer.OUTPUTS.items()
+            for name, datatype in ranking.OUTPUTS.items()
         ],
     ),
-    http_test_model.NAME: Model(
+    test_model.NAME: Model(
         "ridethrough_test",
-        [_tensor(name, "INT32", 1, http_test_model.SIZE) for name in http_test_model.INPUTS],
-        [_tensor(name, "INT32", 1, http_test_model.SIZE) for name in http_test_model.OUTPUTS],
+        [_tensor(name, "INT32", 1, test_model.SIZE) for name in test_model.INPUTS],
+        [_tensor(name, "INT32", 1, test_model.SIZE) for name in test_model.OUTPUTS],
     ),
 }
 """The models of a node, by name."""
-
-
-def own_version() -> str:
-    """Returns the version of this package."""
-    try:
-        return importlib.metadata.version("ridethrough")
-    except importlib.metadata.PackageNotFoundError:
-        return "0+checkout"
-
-
-async def server_metadata(call: Call) -> Response:
-    """GET /v2: name and version of the server."""
-    backend = call.backend
-    where = {"node": backend.node, "cluster": backend.cluster, "domain": backend.domain}
-    extensions = _EXTENSIONS if backend.machine == "ranking" else []
-    return json_response({"name": "ridethrough", "version": own_version(), "extensions": extensions, "parameters": where})
 
 
 async def _find(call: Call) -> tuple[str, Model, dict[str, Any]]:
@@ -74,8 +52,8 @@ async def _find(call: Call) -> tuple[str, Model, dict[str, Any]]:
     name = call.path["name"]
     if name not in MODELS:
         raise unknown_model(name)
-    if name == http_test_model.NAME:
-        http_test_model.check_version(call)
+    if name == test_model.NAME:
+        test_model.check_version(call)
         return name, MODELS[name], {}
     return name, MODELS[name], await require_version(call, call.path.get("version", SERVING))
 
@@ -86,7 +64,7 @@ async def _model(call: Call) -> Response:
     return json_response(
         {
             "name": name,
-            "versions": ["live", *stats["versions"]] if stats else [http_test_model.VERSION],
+            "versions": ["live", *stats["versions"]] if stats else [test_model.VERSION],
             "platform": model.platform,
             "inputs": model.inputs,
             "outputs": model.outputs,
@@ -139,21 +117,19 @@ async def _statistics(call: Call) -> Response:
 async def _index(call: Call) -> Response:
     """POST /v2/repository/index: all models and versions. Each of them is always ready."""
     stats = await model_statistics(call)
-    versions = {http_infer.NAME: ["live", *stats["versions"]], http_test_model.NAME: [http_test_model.VERSION]}
+    versions = {ranking.NAME: ["live", *stats["versions"]], test_model.NAME: [test_model.VERSION]}
     entries = [{"name": name, "version": version, "state": "READY"} for name in versions for version in versions[name]]
     return json_response(entries)
 
 
-MODEL_PAGES: Final[dict[str, Handler]] = {
-    "/v2/models/stats": _statistics,
-    "/v2/models/{name}": _model,
-    "/v2/models/{name}/ready": _ready,
-    "/v2/models/{name}/config": _config,
-    "/v2/models/{name}/stats": _statistics,
-    "/v2/models/{name}/versions/{version}": _model,
-    "/v2/models/{name}/versions/{version}/ready": _ready,
-    "/v2/models/{name}/versions/{version}/config": _config,
-}
-"""Pages that are read with GET."""
-REPOSITORY: Final[dict[str, Handler]] = {"/v2/repository/index": _index}
-"""Pages that are read with POST."""
+ROUTES: Final = (
+    Route("GET", "/v2/models/stats", _statistics, "reads"),
+    Route("GET", "/v2/models/{name}", _model, "reads"),
+    Route("GET", "/v2/models/{name}/ready", _ready, "reads"),
+    Route("GET", "/v2/models/{name}/config", _config, "reads"),
+    Route("GET", "/v2/models/{name}/stats", _statistics, "reads"),
+    Route("GET", "/v2/models/{name}/versions/{version}", _model, "reads"),
+    Route("GET", "/v2/models/{name}/versions/{version}/ready", _ready, "reads"),
+    Route("GET", "/v2/models/{name}/versions/{version}/config", _config, "reads"),
+    Route("POST", "/v2/repository/index", _index, "reads"),
+)

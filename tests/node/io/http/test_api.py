@@ -215,9 +215,9 @@ async def test_a_key_value_node_reads_and_writes_bytes(autojump_clock: Any) -> N
 
     class KvNode(FakeNode):
         async def query(
-            self, query: bytes, consistency: Consistency, max_age_us: int, patience_us: int, caller: str, min_index: int = 0
+            self, query: bytes, consistency: Consistency, max_age_us: int, timeout_us: int, caller: str, min_index: int = 0
         ) -> Any:
-            asked.append((consistency, patience_us))
+            asked.append((consistency, timeout_us))
             return Answer(1, 9, b"\2" * 32, 5000, "fresh", machine.query(query))
 
         async def submit(self, command: bytes, deadline_s: float, caller: str) -> Any:

@@ -9,9 +9,10 @@ from typing import Any, Final
 
 import trio
 
-from node.io.http.calls import Call, Handler, HttpError, bad_request, check_boolean, check_integer, show
+from node.io.http.calls import Call, Route
+from node.io.http.parameters import check_boolean, check_integer, show
 from node.io.http.tensors import inference_response, read_data, read_identity, read_outputs, split_body
-from node.io.http.wire import Response
+from node.io.http.wire import HttpError, Response, bad_request
 
 NAME: Final = "simple"
 VERSION: Final = "1"
@@ -76,7 +77,7 @@ def _tensor(values: list[int]) -> dict[str, Any]:
     return {"shape": [1, SIZE], "datatype": "INT32", "data": data}
 
 
-INFERENCE: Final[dict[str, Handler]] = {
-    f"/v2/models/{NAME}/infer": _infer,
-    f"/v2/models/{NAME}/versions/{{version}}/infer": _infer,
-}
+ROUTES: Final = (
+    Route("POST", f"/v2/models/{NAME}/infer", _infer, "reads"),
+    Route("POST", f"/v2/models/{NAME}/versions/{{version}}/infer", _infer, "reads"),
+)

@@ -1,7 +1,5 @@
-"""HTTP requests that read or write one key of the key-value machine.
-
-This replicated state machine is a map from keys to values, both of them bytes (`node.kv`). The key is part of the path, and the
-value is the body."""
+"""The routes whose bodies are plain bytes: those of the key-value machine (`node.kv`), where the key is part of the path and the
+value is the body, and those of a machine that is a plugin, which defines the format of its commands, queries and results."""
 
 from __future__ import annotations
 
@@ -9,18 +7,14 @@ from typing import Final
 
 import msgpack
 
-from node.io.http.calls import Call, HttpError, ask, bad_request, check_integer, is_visible, json_response, submit
-from node.io.http.parameters import LONGEST_PATIENCE_MS, read_consistency
-from node.io.http.wire import Response
+from node.io.http.calls import Call, Route, ask, is_visible, submit
+from node.io.http.parameters import MAX_INDEX, MAX_TIMEOUT_MS, check_integer, read_consistency
+from node.io.http.wire import HttpError, Response, bad_request, json_response
 from node.kv import machine as kv
 from node.protocol import Answer, Consistency
 
-BYTES: Final = "application/octet-stream"
-MOST: Final = (1 << 63) - 1
-"""Largest value of `min_index` in a URL."""
 
-
-def answer_headers(answer: Answer) -> dict[str, str]:
+def _answer_headers(answer: Answer) -> dict[str, str]:
     """Returns the headers that say from which state a query was answered."""
     headers = {"x-applied-index": str(answer.index), "x-chain": answer.chain.hex(), "x-tier": answer.tier}
     if answer.age is not None:
@@ -28,50 +22,50 @@ def answer_headers(answer: Answer) -> dict[str, str]:
     return headers
 
 
-def number(call: Call, name: str, default: int, high: int) -> int:
+def _number(call: Call, name: str, default: int, high: int) -> int:
     """Returns parameter `name` of the URL, or `default` if it is missing. Raises HttpError 400 unless it is from 1 to `high`."""
     text = call.url_parameters.get(name)
     if text is None:
         return default
-    if not text.isdecimal() or len(text) > len(str(MOST)):
+    if not text.isdecimal() or len(text) > len(str(MAX_INDEX)):
         raise bad_request(f"{name} must be an integer from 1 to {high}, not {text[:60]!r}")
     return check_integer(int(text), name, 1, high)
 
 
-async def read(call: Call, query: bytes) -> Answer:
+async def _read(call: Call, query: bytes) -> Answer:
     """Query this node's replica as the parameters of the URL demand: `consistency`, `min_index` (the state must contain the log
     entry with this index) and `patience_ms`. Raises HttpError 400 if one of them is invalid, and as `ask` does."""
     consistency, max_age_us = read_consistency(call.url_parameters.get("consistency", "any"), "consistency")
-    min_index = number(call, "min_index", 0, MOST)
+    min_index = _number(call, "min_index", 0, MAX_INDEX)
     if consistency != Consistency.ANY or min_index:
         call.use_waiting_slot()
-    patience_us = number(call, "patience_ms", 500, LONGEST_PATIENCE_MS) * 1000
-    return await ask(call, query, consistency, max_age_us, patience_us, min_index)
+    timeout_us = _number(call, "patience_ms", 500, MAX_TIMEOUT_MS) * 1000
+    return await ask(call, query, consistency, max_age_us, timeout_us, min_index)
 
 
-async def get(call: Call) -> Response:
+async def _get(call: Call) -> Response:
     """GET /v1/kv/{key}: returns the value as the body. The headers say from which state it was read: its log index, its chain
     value (a hash of the log up to there), its tier (`fresh` if it was recently confirmed to be current, else `stale`) and its
     age.
 
     Raises HttpError 404 if the key does not exist, 400 if a parameter is invalid, and 503 if this node cannot answer in time with
     the requested consistency."""
-    answer = await read(call, kv.get(call.path["key"].encode()))
+    answer = await _read(call, kv.get(call.path["key"].encode()))
     (value,) = msgpack.unpackb(answer.result)
-    headers = answer_headers(answer)
+    headers = _answer_headers(answer)
     if value is None:
         raise HttpError(404, "the key does not exist", "not_found", headers=headers)
-    return Response(value, 200, headers, BYTES)
+    return Response(value, 200, headers)
 
 
-async def put(call: Call) -> Response:
+async def _put(call: Call) -> Response:
     """PUT /v1/kv/{key}: sets the key to the body. Returns the position of the command in the log, after it was committed and
     applied. `visible` says whether this node has applied it, too.
 
     Raises HttpError 400 if the request is invalid, 503 or 507 if the command was not applied and never will be (507: no disk
     space, or the replicated state has reached its size limit), 500 if the state machine refused it, and 504 if the outcome is
     unknown."""
-    deadline_ms = number(call, "deadline_ms", 2000, 10_000)
+    deadline_ms = _number(call, "deadline_ms", 2000, 10_000)
     result = await submit(call, kv.put(call.path["key"].encode(), call.body), deadline_ms)
     status, *details = msgpack.unpackb(result.result)
     if status != kv.OK:
@@ -85,3 +79,27 @@ async def put(call: Call) -> Response:
             "visible": await is_visible(call, result.index, kv.get(b"")),
         }
     )
+
+
+async def _command(call: Call) -> Response:
+    """POST /v1/command: submits the body as a command. Returns its result as the body, after it was committed and applied. The
+    headers of the response are explained in `docs/reference/http-api.md`.
+
+    Raises HttpError 400 if the machine rejects the command as malformed or a parameter is invalid, 503 or 507 if the command was
+    not applied and never will be, and 504 if the outcome is unknown."""
+    done = await submit(call, call.body, _number(call, "deadline_ms", 2000, 10_000))
+    headers = {"x-applied-index": str(done.index), "x-place": str(done.place), "x-chain": done.chain.hex()}
+    return Response(done.result, 200, headers)
+
+
+async def _query(call: Call) -> Response:
+    """POST /v1/query: returns the answer to the query in the body. The headers are those of `_get`.
+
+    Raises HttpError 400 if the machine cannot answer the query or a parameter is invalid, and 503 if this node cannot answer in
+    time with the requested consistency."""
+    answer = await _read(call, call.body)
+    return Response(answer.result, 200, _answer_headers(answer))
+
+
+KV_ROUTES: Final = (Route("GET", "/v1/kv/{key}", _get, "reads"), Route("PUT", "/v1/kv/{key}", _put, "waits"))
+PLUGIN_ROUTES: Final = (Route("POST", "/v1/query", _query, "reads"), Route("POST", "/v1/command", _command, "waits"))

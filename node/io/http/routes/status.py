@@ -1,0 +1,134 @@
+"""The routes that describe the node itself: health checks, status, metrics, and the finality proofs of a BFT cluster."""
+
+from __future__ import annotations
+
+import importlib.metadata
+from typing import Any, Final
+
+import trio
+
+from node.io.http.calls import Call, Route, status_of
+from node.io.http.wire import RETRY_AFTER, HttpError, Response, bad_request, json_response, unavailable
+from node.io.monitoring.metrics import CONTENT_TYPE
+from node.replica.finality import NoProof
+
+_EXTENSIONS: Final = ["binary_tensor_data", "model_configuration", "parameters", "statistics"]
+
+
+async def _live(call: Call) -> Response:
+    return json_response({"live": True, "node": call.backend.node})
+
+
+async def _ready_to_serve(call: Call) -> Response:
+    status = await status_of(call)
+    reason = reason_not_to_serve(status)
+    return _readiness(call, status, reason)
+
+
+async def _ready_to_write(call: Call) -> Response:
+    status = await status_of(call)
+    reason = reason_not_to_serve(status) or _reason_not_to_write(status)
+    return _readiness(call, status, reason)
+
+
+def reason_not_to_serve(status: dict[str, Any]) -> str | None:
+    """Returns why this node does not answer queries, or None if it does. A node without a quorum still answers from its own
+    state, which may be stale. It counts as ready, because otherwise a load balancer would remove all nodes during an outage."""
+    if status.get("quarantined"):
+        return str(status["quarantined"])
+    if status.get("not_a_member"):
+        return str(status["not_a_member"])
+    if status.get("witness"):
+        return "this node is a witness: it votes and stores the log, but answers no queries"
+    if status.get("stopping"):
+        return "the node is shutting down"
+    return None
+
+
+def _reason_not_to_write(status: dict[str, Any]) -> str | None:
+    if status.get("leader") is None:
+        return "no leader is known; a majority of the members may be unreachable"
+    if status.get("tier") != "fresh":
+        age = status.get("age_us")
+        since = "since this node started" if age is None else f"for {age // 1000} ms"
+        return f"no read barrier has succeeded {since}: no quorum confirms that the leader still leads"
+    return None
+
+
+def _readiness(call: Call, status: dict[str, Any], reason: str | None) -> Response:
+    body = {"ready": reason is None, "node": call.backend.node, "domain": call.backend.domain}
+    body |= {key: status.get(key) for key in ("role", "leader", "applied_index", "tier")}
+    if reason is not None:
+        return json_response({"error": reason, "code": "not_ready", **body}, 503, RETRY_AFTER)
+    return json_response(body)
+
+
+async def _status(call: Call) -> Response:
+    backend = call.backend
+    named = {"cluster": backend.cluster, "domain": backend.domain, "machine": backend.machine}
+    return json_response({**plain(await status_of(call)), **named, "protocol": backend.protocol})
+
+
+async def _proof(call: Call) -> Response:
+    """GET /v1/proof?index=N: returns the finality proof of log entry N of a BFT cluster. With the proof and the public keys of
+    the members, anyone can check that the entry is committed and will never change. Raises HttpError 400 if N is invalid, 404 if
+    this node has no proof of the entry, and 503 if the replica does not answer."""
+    text = call.url_parameters.get("index", "")
+    if not (text.isascii() and text.isdigit() and len(text) < 20 and 0 < int(text) < 1 << 63):
+        raise bad_request(f"index={text:.40} is not the index of a log entry; use /v1/proof?index=N with N from 1")
+    with trio.move_on_after(call.state.limits.answer_s):
+        try:
+            return json_response(await call.backend.proof(int(text)))
+        except NoProof as error:
+            raise HttpError(404, str(error), "no_proof") from None
+    raise unavailable("the replica of this node does not answer", "no_answer")
+
+
+def plain(value: Any) -> Any:
+    """Converts a value to one that JSON can represent. Bytes become hexadecimal text."""
+    if isinstance(value, bytes):
+        return value.hex()
+    if isinstance(value, dict):
+        return {str(key): plain(item) for key, item in value.items()}
+    return [plain(item) for item in value] if isinstance(value, list | tuple) else value
+
+
+async def _metrics(call: Call) -> Response:
+    metrics = call.state.metrics
+    if metrics is not None:
+        metrics.rank_overload(call.state.turned_away, call.state.given_popular)
+        call.state.turned_away = call.state.given_popular = 0
+        try:
+            metrics.update(await status_of(call))
+        except HttpError:
+            metrics.update({})  # leave out the values of the status: old ones would look current
+    return Response(call.backend.render_metrics(), media_type=CONTENT_TYPE)
+
+
+def own_version() -> str:
+    """Returns the version of this package."""
+    try:
+        return importlib.metadata.version("ridethrough")
+    except importlib.metadata.PackageNotFoundError:
+        return "0+checkout"
+
+
+async def _server(call: Call) -> Response:
+    """GET /v2: name and version of the server."""
+    backend = call.backend
+    where = {"node": backend.node, "cluster": backend.cluster, "domain": backend.domain}
+    extensions = _EXTENSIONS if backend.machine == "ranking" else []
+    return json_response({"name": "ridethrough", "version": own_version(), "extensions": extensions, "parameters": where})
+
+
+ROUTES: Final = (
+    Route("GET", "/livez", _live, "checks"),
+    Route("GET", "/readyz/serve", _ready_to_serve, "checks"),
+    Route("GET", "/readyz/write", _ready_to_write, "checks"),
+    Route("GET", "/metrics", _metrics, "checks"),
+    Route("GET", "/status", _status, "checks"),
+    Route("GET", "/v2", _server, "checks"),
+    Route("GET", "/v2/health/live", _live, "checks"),
+    Route("GET", "/v2/health/ready", _ready_to_serve, "checks"),
+)
+BFT_ROUTES: Final = (Route("GET", "/v1/proof", _proof, "reads"),)
