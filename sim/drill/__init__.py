@@ -1,7 +1,7 @@
 """Drills: a program that cuts power and network links while a cluster is under load, and then checks the run.
 
 The same program runs with real processes and in a simulation (on virtual time). Start with `run.py` (from a scenario to the
-results of all checks), then read `program.py` (the run itself). `cluster.py` defines the interface that `sim.local.cluster` and
+results of all checks), then read `program.py` (the run itself). `world.py` defines the interface that `sim.local.cluster` and
 `sim.virtual.cluster` implement.
 """
 

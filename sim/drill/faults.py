@@ -1,11 +1,11 @@
-"""Executes the faults of a scenario (the description of an experiment) on a running cluster: on network links, on processes, and
-by additional clients."""
+"""Carries out the faults of a scenario in a running world: on links, on processes and disks, and by additional clients."""
 
 from __future__ import annotations
 
 import contextlib
 import random
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from functools import partial
 from typing import Any, Final
 
 import trio
@@ -14,9 +14,9 @@ from consensus.raft.membership import read_texts
 from node.io.client.client import Client
 from node.io.client.types import ClientError, NodeUnavailable
 from node.io.config.plugins import ProtocolDescription
-from sim.drill.cluster import Cluster
 from sim.drill.live import Live
 from sim.drill.outages import leader_of
+from sim.drill.world import Attacks, DiskDamage, HangingDisks, SlowLinks, Upgrades, World, require
 from sim.faults.shapes import Pair, reach
 from sim.local.folder.layout import ClusterError
 from sim.scenario import targets
@@ -30,16 +30,8 @@ timeout."""
 LEAVE_S: Final = 2.0
 """How long the process of a removed node may take to end."""
 
-_OPERATIONS: Final = {
-    "pause": ("pause", "resume", "paused_at", "resumed_at"),
-    "kill": ("kill", "start", "killed_at", "started_at"),
-    "hang": ("hang", "unhang", "hung_at", "released_at"),
-    "damage": ("kill", "start", "killed_at", "started_at"),
-    "erase": ("kill", "", "killed_at", ""),
-    "upgrade": ("upgrade", "", "started_at", ""),
-}
-"""Kind of fault -> (operation that begins it, operation that ends it, keys of the times in their results). Empty texts: no
-operation ends it. A disk is damaged or erased after its node was killed."""
+_Operation = Callable[[str], Awaitable[int]]
+"""An operation of a world on a node."""
 
 
 class Faults:
@@ -50,7 +42,7 @@ class Faults:
 
     def __init__(
         self,
-        cluster: Cluster,
+        world: World,
         client: Client,
         live: Live,
         seed: int,
@@ -61,8 +53,8 @@ class Faults:
         whether a fault leaves a quorum, whatever targets are chosen. If `quorum` is None, a majority counts as a quorum.
         `protocol`: the plugin protocol, if the nodes run one. It tells which faults stop it."""
         self.records: list[dict[str, Any]] = []
-        self._cluster = cluster
-        self._domains = {node.id: node.domain for node in cluster.nodes}
+        self._world = world
+        self._domains = {node.id: node.domain for node in world.nodes}
         self._client = client
         self._live = live
         self._seed = seed
@@ -71,7 +63,7 @@ class Faults:
         self.removed: set[str] = set()
         """Nodes that an operator has removed, or is removing. Their processes end."""
         self._busy = 0.0
-        """Share of a processor core that the last hostile client used. A fault of kind `busy` uses the same, for comparison."""
+        """Share of a CPU core that the last hostile client used. A fault of kind `busy` uses the same, for comparison."""
 
     @property
     def end_times(self) -> list[int]:
@@ -80,7 +72,7 @@ class Faults:
 
     async def run(self, number: int, plan: FaultPlan) -> None:
         """Execute fault `number` of the scenario (`plan`), beginning `plan.at_s` seconds from now. Raises ClusterError if the
-        cluster cannot carry it out, and Undrawable if no node or link fits its description."""
+        world cannot carry it out, and Undrawable if no node or link fits its description."""
         await trio.sleep(plan.at_s)
         leader = await leader_of(self._client)
         rng = targets.stream(self._seed, number)
@@ -105,19 +97,19 @@ class Faults:
     async def collect(self) -> None:
         """Read again how much data each fault on links has dropped and delayed. Connections that a fault broke may lose further
         bytes after its end."""
-        records = [record for record in self.records if record["kind"] in ON_LINKS]
-        found = await self._cluster.act("faults", labels=[record["label"] for record in records])
-        for record in records:
-            self._copy_counts(record, found[record["label"]])
+        for record in self.records:
+            if record["kind"] in ON_LINKS:
+                await self._count_effects(record)
 
     def _describe_counts(self, record: dict[str, Any]) -> str:
         counts = ", ".join(f"{name.replace('_', ' ')} {count:,}" for name, count in record["counts"].items())
         return counts or "no data was dropped or delayed"
 
-    def _copy_counts(self, record: dict[str, Any], found: dict[str, Any]) -> None:
+    async def _count_effects(self, record: dict[str, Any]) -> None:
         """Copy the counted effects of a fault on links to its record, and set the field `bit`: whether the fault had an
         effect."""
-        record["counts"], record["by_direction"] = found["counts"], found["by_direction"]
+        found = await self._world.effects(record["label"])
+        record["counts"], record["by_direction"] = found.counts, found.by_direction
         lost = ("dropped_bytes", "dropped_packets", "dropped_messages") if record["kind"] == "partition" else ()
         wanted = lost or ("delayed_bytes", "delayed_messages", "dropped_packets")
         # A connection opened during a one-way partition is dead in both directions. Count only the requested direction.
@@ -147,52 +139,54 @@ class Faults:
         record["progress"] = record["progress"] and self._leaves_majority(cut=pairs if plan.kind == "partition" else ())
         if self._protocol is not None and plan.kind == "partition":
             self._may_stop(record, stopped_by_partition(self._protocol, list(self._domains), pairs))
-        arguments: dict[str, Any] = {"label": record["label"], "pairs": [list(pair) for pair in pairs]}
-        if plan.kind == "delay":
-            arguments |= {"delay_us": int(plan.delay_ms * 1000), "jitter_us": int(plan.jitter_ms * 1000), "seed": self._seed}
-        elif plan.kind == "rate":
-            arguments["bytes_per_s"] = max(1, int(plan.kbytes_per_s * 1000))
+        label = record["label"]
         # Without the shield, the run could be cancelled after the fault begins and before the `try` below. The fault would then
         # never end.
         with trio.CancelScope(shield=True):
-            begun = await self._cluster.act(plan.kind, **arguments)
-        record["at_us"] = begun["laid_at"]
+            record["at_us"] = await self._begin_on_links(plan, label, pairs)
         self._live.notes.append(f"{plan.kind} {plan.what}: {_list_pairs(record['pairs'])}")
         try:
             await trio.sleep(plan.for_s)
         finally:
             with trio.CancelScope(shield=True):
-                healed = await self._cluster.act("heal", label=record["label"])
-                record["until_us"] = healed["healed_at"]
-        self._copy_counts(record, healed)
+                record["until_us"] = await self._world.heal(label)
+        await self._count_effects(record)
+
+    async def _begin_on_links(self, plan: FaultPlan, label: str, pairs: Sequence[Pair]) -> int:
+        if plan.kind == "partition":
+            return await self._world.partition(label, pairs)
+        links = require(self._world, SlowLinks)
+        if plan.kind == "delay":
+            return await links.delay(label, pairs, int(plan.delay_ms * 1000), int(plan.jitter_ms * 1000), self._seed)
+        return await links.rate(label, pairs, max(1, int(plan.kbytes_per_s * 1000)))
 
     # Faults by clients
 
     async def _by_clients(self, plan: FaultPlan, record: dict[str, Any]) -> None:
-        cluster = self._cluster
-        before, memory = await self._term(), cluster.memory()
-        record["at_us"] = cluster.now()
+        world, attacks = self._world, require(self._world, Attacks)
+        before, memory = await self._term(), attacks.memory()
+        record["at_us"] = world.now()
         with trio.CancelScope(shield=True):
             if plan.kind == "hostile":
-                await cluster.act("attack", seed=self._seed)
+                await attacks.attack(self._seed)
             else:
-                await cluster.act("burn", share=self._busy)
+                await attacks.burn(self._busy)
         self._live.notes.append(f"{plan.kind} {plan.what}")
         try:
             await trio.sleep(plan.for_s)
         finally:
             with trio.CancelScope(shield=True):
-                done = await cluster.act("relent")
-                record["until_us"] = cluster.now()
+                done = await attacks.relent()
+                record["until_us"] = world.now()
         record["elections"] = await self._term() - before
-        record["counts"] = done["counts"]
-        record["cpu_s"] = done["cpu_s"]
-        record["bit"] = plan.kind == "busy" or not idle_ways(done["counts"])
+        record["counts"] = done.counts
+        record["cpu_s"] = done.cpu_s
+        record["bit"] = plan.kind == "busy" or not idle_ways(done.counts)
         if plan.kind == "hostile":
-            self._busy = done["cpu_s"] / plan.for_s
+            self._busy = done.cpu_s / plan.for_s
             record["memory"] = {
-                node: {"more": peak - memory[node][0], "budget": budget}
-                for node, (_, peak, budget) in cluster.memory().items()
+                node: {"more": use.peak - memory[node].now, "budget": use.budget}
+                for node, use in attacks.memory().items()
                 if node in memory  # a node without power at the start has nothing to compare with
             }
 
@@ -209,18 +203,18 @@ class Faults:
     async def _change_members(self, plan: FaultPlan, record: dict[str, Any]) -> None:
         """Change the members of the cluster. Gives up after `plan.for_s`. If the change is committed earlier, waits for the rest
         of this time."""
-        cluster, names = self._cluster, plan.members
+        world, names = self._world, plan.members
         for name in names:
             if name in self.removed:
                 await self._start_again(name)
                 self.removed.discard(name)
-        record["at_us"] = cluster.now()
+        record["at_us"] = world.now()
         with trio.move_on_after(plan.for_s) as scope:
             await change_members(self._client, names, self.removed)
             record["bit"], self._live.outside = True, set(self._domains) - set(names)
-            record["counts"] = {"members": len(names), "change_us": cluster.now() - record["at_us"]}
+            record["counts"] = {"members": len(names), "change_us": world.now() - record["at_us"]}
             await trio.sleep_until(scope.deadline)  # so that the checks see whether writes continue after the change
-        record["until_us"] = cluster.now()
+        record["until_us"] = world.now()
 
     async def _start_again(self, name: str) -> None:
         """Start a node that was removed. Its process may still be ending. If its domain lost power meanwhile, it runs already, or
@@ -228,7 +222,7 @@ class Faults:
         with trio.move_on_after(LEAVE_S):
             while True:
                 with contextlib.suppress(ClusterError):
-                    await self._cluster.act("start", node=name)
+                    await self._world.start(name)
                     return
                 await trio.sleep(0.1)
 
@@ -243,33 +237,47 @@ class Faults:
         if plan.kind == "throttle":
             await self._throttle(node, plan, record)
             return
-        do, undo, done, undone = _OPERATIONS[plan.kind]
+        begin, end, count = self._operations(plan.kind)
         cuts = self._live.cuts
         with trio.CancelScope(shield=True):
-            began = self._cluster.now()
-            begun = await self._act_unless_cut(cuts, do, node)
+            began = self._world.now()
+            begun = await self._unless_cut(cuts, begin, node)
             if begun is None:
                 record["at_us"] = record["until_us"] = began
                 return
-            record["at_us"] = began if plan.kind == "upgrade" else begun[done]
+            record["at_us"] = began if plan.kind == "upgrade" else begun
             if plan.kind in ("damage", "erase"):
                 self._live.damaged[node] = plan.kind
-                await self._cluster.act(plan.kind, node=node, seed=self._seed)
+                disks = require(self._world, DiskDamage)
+                await (disks.damage(node, self._seed) if plan.kind == "damage" else disks.erase(node))
         self._live.notes.append(f"{plan.kind} {node}")
         try:
             await trio.sleep(plan.for_s)
         finally:
             with trio.CancelScope(shield=True):
-                ended = await self._act_unless_cut(cuts, undo, node) if undo else None
-                record["until_us"] = ended[undone] if ended else self._cluster.now()
+                ended = await self._unless_cut(cuts, end, node) if end else None
+                record["until_us"] = self._world.now() if ended is None else ended
         record["bit"] = True
-        record["counts"] = {f"{done.removesuffix('_at')}_us": record["until_us"] - record["at_us"]}
+        record["counts"] = {count: record["until_us"] - record["at_us"]}
 
-    async def _act_unless_cut(self, cuts: int, operation: str, node: str, **arguments: Any) -> dict[str, Any] | None:
+    def _operations(self, kind: str) -> tuple[_Operation, _Operation | None, str]:
+        """Return the operation that begins a fault on a node, the one that ends it, and the name under which its duration is
+        counted. A disk is damaged or erased after its node was killed."""
+        world = self._world
+        if kind == "pause":
+            return world.pause, world.resume, "paused_us"
+        if kind == "hang":
+            disks = require(world, HangingDisks)
+            return disks.hang, disks.unhang, "hung_us"
+        if kind == "upgrade":
+            return require(world, Upgrades).upgrade, None, "started_us"
+        return world.kill, None if kind == "erase" else world.start, "killed_us"
+
+    async def _unless_cut(self, cuts: int, operation: _Operation, node: str) -> int | None:
         """Execute an operation on a node. Returns None if it fails and the power was cut: a node without power has no process,
         and when the power is back, it has a new one, without the fault. `cuts`: number of cuts before the fault."""
         try:
-            return await self._cluster.act(operation, node=node, **arguments)
+            return await operation(node)
         except ClusterError:
             if self._live.cuts == cuts and self._domains[node] not in self._live.dark:
                 raise
@@ -277,21 +285,21 @@ class Faults:
 
     async def _throttle(self, node: str, plan: FaultPlan, record: dict[str, Any]) -> None:
         """Stop a process periodically, so that it gets only part of its CPU time."""
-        cluster = self._cluster
-        began = record["at_us"] = cluster.now()
-        self._live.notes.append(f"throttle {node}: {plan.share:.0%} of its processor time is taken away")
+        world = self._world
+        began = record["at_us"] = world.now()
+        self._live.notes.append(f"throttle {node}: {plan.share:.0%} of its CPU time is taken away")
         taken, cuts = 0, self._live.cuts
         try:
-            while cluster.now() < began + plan.for_s * 1e6:
+            while world.now() < began + plan.for_s * 1e6:
                 with trio.CancelScope(shield=True):
-                    begun = await self._act_unless_cut(cuts, "pause", node, quiet=True)
+                    begun = await self._unless_cut(cuts, partial(world.pause, quiet=True), node)
                     await trio.sleep(plan.share * THROTTLE_S)
-                    ended = await self._act_unless_cut(cuts, "resume", node, quiet=True) if begun else None
-                if begun and ended:
-                    taken += ended["resumed_at"] - begun["paused_at"]
+                    ended = await self._unless_cut(cuts, partial(world.resume, quiet=True), node) if begun is not None else None
+                if begun is not None and ended is not None:
+                    taken += ended - begun
                 await trio.sleep((1 - plan.share) * THROTTLE_S)
         finally:
-            record["until_us"] = cluster.now()
+            record["until_us"] = world.now()
         record["bit"] = taken > 0
         record["counts"] = {"paused_us": taken}
 

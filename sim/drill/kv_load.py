@@ -12,8 +12,8 @@ import trio
 from node.io.client.client import Client
 from node.io.client.types import EventHook
 from sim.check.history import Operation
-from sim.drill.cluster import Cluster
 from sim.drill.recorder import Recorder
+from sim.drill.world import Cluster
 from sim.scenario.scenario import Scenario, Workload
 from sim.virtual import subjects
 from sim.workload import client_operations

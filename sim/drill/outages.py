@@ -1,5 +1,4 @@
-"""Executes the power cuts of a scenario (the description of an experiment) on a running cluster. Each cuts the power of a domain,
-which is a group of nodes with a common power supply, or of all domains."""
+"""Carries out the power cuts of a scenario in a running world."""
 
 from __future__ import annotations
 
@@ -14,8 +13,9 @@ import trio
 from node.io.client.bft_writes import BftWrites
 from node.io.client.client import Client
 from node.io.client.types import NodeUnavailable
-from sim.drill.cluster import Cluster
 from sim.drill.live import Live
+from sim.drill.world import Batteries, NetworkOutages, World, require
+from sim.faults.effects import CutEffects
 from sim.scenario import targets
 from sim.scenario.scenario import PowerCut
 from sim.scenario.targets import ALL, Undrawable
@@ -33,10 +33,10 @@ MAX_LAG: Final = 200
 class Outages:
     """Cuts and restores the power of domains as the scenario plans it. `records` contains what happened."""
 
-    def __init__(self, cluster: Cluster, client: Client, live: Live, rng: random.Random) -> None:
+    def __init__(self, world: World, client: Client, live: Live, rng: random.Random) -> None:
         self.records: list[dict[str, Any]] = []
-        self._cluster = cluster
-        self._domains = {node.id: node.domain for node in cluster.nodes}
+        self._world = world
+        self._domains = {node.id: node.domain for node in world.nodes}
         self._client = client
         self._live = live
         self._rng = rng
@@ -46,22 +46,20 @@ class Outages:
 
     async def run(self, plan: PowerCut) -> None:
         """Execute one cut, `plan.at_s` seconds from now, or later if the nodes must first recover from another one. Raises
-        ClusterError if the cluster cannot carry it out, and Undrawable if no domain fits its description."""
+        ClusterError if the world cannot carry it out, and Undrawable if no domain fits its description."""
         await trio.sleep(plan.at_s - plan.battery_s)
         if plan.battery_s:
             if plan.domain == "leader":
                 # A leader on battery hands over the leadership. So choose the domain before, and cut the same one later.
                 plan = replace(plan, domain=(await self._choose(plan))[0])
-            await self._cluster.act("battery", domain=plan.domain, on=True)
+            await self._battery(plan, on=True)
         try:
             if plan.battery_s:
                 await trio.sleep(plan.battery_s)
             await self._cut_when_recovered(plan)
         except trio.Cancelled:
-            if plan.battery_s:
-                # The nodes may go on running after the drill.
-                with trio.CancelScope(shield=True):
-                    await self._cluster.act("battery", domain=plan.domain, on=False)
+            with trio.CancelScope(shield=True):  # the nodes may go on running after the drill
+                await self._battery(plan, on=False)
             raise
 
     async def _cut_when_recovered(self, plan: PowerCut) -> None:
@@ -78,8 +76,13 @@ class Outages:
         """Times at which power was restored (us)."""
         return [cut["restored_at_us"] for cut in self.records if "restored_at_us" in cut]
 
+    async def _battery(self, plan: PowerCut, on: bool) -> None:
+        if plan.battery_s:
+            await require(self._world, Batteries).battery(plan.domain, on)
+
     async def _cut_and_restore(self, plan: PowerCut) -> None:
-        live, cluster = self._live, self._cluster
+        """With `plan.network`, only the network loses its power. The nodes keep running, on battery if the scenario says so."""
+        live, world = self._live, self._world
         domain, leading = await self._choose(plan)
         domains = list(dict.fromkeys(self._domains.values())) if domain == ALL else [domain]
         nodes = {name: [node for node, at in self._domains.items() if at == name] for name in domains}
@@ -87,77 +90,48 @@ class Outages:
         for name in domains:
             live.dark[name] = ", ".join(nodes[name])
         seed = self._rng.getrandbits(32)
-        if plan.network:
-            await self._cut_network(domain, domains, leading, plan)
-            return
+        network = require(world, NetworkOutages) if plan.network else None
         # Without the shield, the run could be cancelled after the cut and before the `try` below. The power would then never be
         # restored.
         with trio.CancelScope(shield=True):
-            result = await cluster.act("cut", domain=domain, trap=plan.trap, seed=seed)
-            if plan.battery_s:
-                await cluster.act("battery", domain=domain, on=False)
-        losses = list(result["losses"].values())
+            if network is not None:
+                cut = CutEffects(min([await network.silence(name) for name in domains]))
+            else:
+                cut = await world.cut(domain, plan.trap, seed)
+                await self._battery(replace(plan, domain=domain), on=False)
         record: dict[str, Any] = {
             "domain": domain,
-            "at_us": result["cut_at"],
+            "at_us": cut.at_us,
             "battery_us": int(plan.battery_s * 1e6),
             "leader_domain": leading in domains,
-            "between_write_and_fsync": bool(result["held"]),
-            "unsynced_bytes_dropped": sum(loss["dropped_bytes"] for loss in losses),
-            "torn": sum(bool(loss["torn_bytes"]) for loss in losses),
+            "between_write_and_fsync": cut.between_write_and_fsync,
+            "unsynced_bytes_dropped": cut.unsynced_bytes_dropped,
+            "torn": cut.torn,
             "nodes": [node for name in domains for node in nodes[name]],
         }
         self.records.append(record)
         live.cuts += 1
-        live.notes.append(
-            f"cut {domain}{' (the leader)' if record['leader_domain'] else ''}: "
-            f"{record['unsynced_bytes_dropped']} unsynced bytes dropped"
-            + (", between a write and its fsync" if record["between_write_and_fsync"] else "")
-        )
+        if plan.network:
+            live.notes.append(f"the network of {', '.join(domains)} has no power")
+        else:
+            leader = " (the leader)" if leading in domains else ""
+            trapped = ", between a write and its fsync" if cut.between_write_and_fsync else ""
+            live.notes.append(f"cut {domain}{leader}: {cut.unsynced_bytes_dropped} unsynced bytes dropped{trapped}")
         try:
             await trio.sleep(plan.dark_s)
         finally:
             # Restore the power even if the drill is cancelled.
             with trio.CancelScope(shield=True):
                 for name in domains:
-                    restored = await cluster.act("restore", domain=name)
-                    record["restored_at_us"] = restored["restored_at"]
+                    record["restored_at_us"] = await (world.restore if network is None else network.unsilence)(name)
                     live.dark.pop(name, None)
-        live.notes.append(f"restored {domain}")
-
-    async def _cut_network(self, domain: str, domains: list[str], leading: str | None, plan: PowerCut) -> None:
-        """Cut the power of the network of `domains`. Their nodes keep running, on battery if the scenario says so. `domain`: the
-        name for the record; `ALL` if every domain is cut. `leading`: the leader's domain."""
-        live, cluster = self._live, self._cluster
-        with trio.CancelScope(shield=True):
-            silenced = [(await cluster.act("silence", domain=name))["silenced_at"] for name in domains]
-        record: dict[str, Any] = {
-            "domain": domain,
-            "at_us": silenced[0],
-            "battery_us": int(plan.battery_s * 1e6),
-            "leader_domain": leading in domains,
-            "between_write_and_fsync": False,
-            "unsynced_bytes_dropped": 0,
-            "torn": 0,
-            "nodes": [node for node, at in self._domains.items() if at in domains],
-        }
-        self.records.append(record)
-        live.cuts += 1
-        live.notes.append(f"the network of {', '.join(domains)} has no power")
-        try:
-            await trio.sleep(plan.dark_s)
-        finally:
-            with trio.CancelScope(shield=True):
-                for name in domains:
-                    record["restored_at_us"] = (await cluster.act("unsilence", domain=name))["unsilenced_at"]
-                    live.dark.pop(name, None)
-                if plan.battery_s:
-                    await cluster.act("battery", domain=plan.domain, on=False)
-        live.notes.append(f"the network of {', '.join(domains)} is back")
+                if plan.network:
+                    await self._battery(plan, on=False)
+        live.notes.append(f"the network of {', '.join(domains)} is back" if plan.network else f"restored {domain}")
 
     async def _await_recovery(self) -> None:
         """Wait until all honest nodes run and have caught up with each other, but not longer than `RECOVERY_S`."""
-        honest = [node.id for node in self._cluster.nodes if not node.lies and not self._live.is_gone(node.id)]
+        honest = [node.id for node in self._world.nodes if not node.lies and not self._live.is_gone(node.id)]
         with trio.move_on_after(RECOVERY_S):
             while True:
                 applied = []
@@ -172,7 +146,7 @@ class Outages:
 
     async def _choose(self, plan: PowerCut) -> tuple[str, str | None]:
         """Return two things: the domain to cut, or `ALL`; and the leader's domain, or None if no leader was found."""
-        spared = {node.domain: None for node in self._cluster.nodes if node.lies}
+        spared = {node.domain: None for node in self._world.nodes if node.lies}
         for _ in range(LEADER_ATTEMPTS):
             leader = None
             # A cut that does not wait for recovery must not wait for a leader either: there may be none while other domains

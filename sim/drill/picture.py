@@ -37,6 +37,6 @@ def draw(cluster: VirtualCluster, scenario: Scenario, seed: int, command: str, f
         VIOLATION if violation else OK,
         violation,
         dict(marks.reached()),
-        cluster.control.bites,
+        cluster.bites,
     )  # fmt: skip
-    lanes.render(folder / LANES, cluster.trace, world.history, cluster.control.schedule, facts)
+    lanes.render(folder / LANES, cluster.trace, world.history, cluster.schedule, facts)

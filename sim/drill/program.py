@@ -20,7 +20,6 @@ from node.io.config import plugins
 from node.io.monitoring.alarms import Watch
 from sim.check.history import HistoryWriter
 from sim.check.run.samples import sample
-from sim.drill.cluster import Cluster, Member
 from sim.drill.faults import Faults
 from sim.drill.guard import Guard
 from sim.drill.kv_load import KvLoad
@@ -28,6 +27,7 @@ from sim.drill.live import Live, Watcher
 from sim.drill.load import Load, RankingLoad
 from sim.drill.outages import Outages
 from sim.drill.recorder import Recorder
+from sim.drill.world import Cluster, Member
 from sim.report import run_folder
 from sim.scenario.planned_faults import MEMBERS
 from sim.scenario.plugins import plugin_of

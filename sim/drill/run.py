@@ -10,11 +10,11 @@ from typing import Any, Final
 
 from node.io.client.types import ClientError
 from sim import invocation
-from sim.drill.cluster import Cluster
 from sim.drill.judge import judge
 from sim.drill.live import Live, Watcher
 from sim.drill.picture import draw
 from sim.drill.program import Drill
+from sim.drill.world import Cluster
 from sim.exception_groups import leaves
 from sim.local.cluster import attached, started
 from sim.local.folder.layout import RELAY, ClusterError

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import time
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -20,6 +20,7 @@ from node.io.net.frames import FrameStream, connect
 from node.io.security import certificates
 from node.io.security.credentials import Credentials
 from node.ranking import commands, queries
+from sim.faults.effects import AttackEffects
 from sim.installation import module_command
 from sim.local.folder.folder import Cluster, load
 from sim.workload.hostile import Attacker
@@ -37,25 +38,23 @@ class Attackers:
         self._cluster = cluster
         self._process: trio.Process | None = None
 
-    async def attack(self, seed: int) -> dict[str, Any]:
+    async def attack(self, seed: int) -> None:
         """Start a client that attacks the cluster. It has a TLS certificate of its own. `seed`: for its random choices."""
         folder = self._cluster.client_folder(NAME)
         if not folder.exists():
             certificates.issue_client(self._cluster.folder / "ca", folder, self._cluster.cluster, NAME)
-        return await self._start("attack", str(seed))
+        await self._start("attack", str(seed))
 
-    async def burn(self, share: float) -> dict[str, Any]:
-        """Start a process that uses this share of a processor core and does nothing else, for comparison with an attack."""
-        return await self._start("burn", str(share))
+    async def burn(self, share: float) -> None:
+        """Start a process that uses this share of a CPU core and does nothing else, for comparison with an attack."""
+        await self._start("burn", str(share))
 
-    async def _start(self, *words: str) -> dict[str, Any]:
+    async def _start(self, *words: str) -> None:
         line = [*module_command("sim.local.attackers"), str(self._cluster.folder), str(os.getpid()), *words]
         self._process = await trio.lowlevel.open_process(line, stdout=subprocess.PIPE)
-        return {"pid": self._process.pid}
 
-    async def relent(self) -> dict[str, Any]:
-        """Stop the process. Returns `counts` (kind of attack -> how often it reached a node) and `cpu_s` (the processor time that
-        the process used)."""
+    async def relent(self) -> AttackEffects:
+        """Stop the process, and return what it has done."""
         process, self._process = self._process, None
         assert process is not None
         assert process.stdout is not None
@@ -67,9 +66,9 @@ class Attackers:
         process.kill()
         await process.wait()
         try:
-            return dict(json.loads(output))
+            return AttackEffects(**json.loads(output))
         except ValueError:  # it was killed before it could report
-            return {"counts": {}, "cpu_s": 0}
+            return AttackEffects({}, 0)
 
     def close(self) -> None:
         """Kill the process if it is still running."""
@@ -117,7 +116,7 @@ def _burn(drill: int, share: float) -> None:
 
 
 def main(folder: str, drill: str, what: str, value: str) -> None:
-    """Run until SIGTERM, then print a JSON object with the counts and the processor time.
+    """Run until SIGTERM, then print a JSON object with the counts and the CPU time.
 
     `drill`: the pid of the parent. `what`: `attack`, with a seed as `value`, or `burn`, with a share of a core."""
     counts: dict[str, int] = {}

@@ -1,9 +1,9 @@
-"""A cluster of real processes with the interface that drills need. A drill is a rehearsal of power cuts and other failures."""
+"""The world of a drill with real processes."""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterable, Awaitable, Callable, Iterator, Mapping
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Any, Final
@@ -14,13 +14,13 @@ from consensus.hashing import SHA256
 from node.io.client.client import Client, open_client
 from node.io.client.types import EventHook
 from node.io.config import config
-from sim.check.history import Operation
 from sim.faults.byzantine.naming import strategy_name
+from sim.faults.effects import CutEffects, LinkEffects, MemoryUse
 from sim.local.attackers import Attackers
 from sim.local.folder import layout, other_program
 from sim.local.folder.drill_marker import marked, running_drill
 from sim.local.network import namespaces
-from sim.local.network.links import OUTSIDE, now_us
+from sim.local.network.links import OUTSIDE, Pair, now_us
 from sim.local.supervisor import control
 from sim.local.supervisor.control import Control
 from sim.local.supervisor.process import gone
@@ -32,8 +32,8 @@ answers."""
 
 
 class DrillCluster:
-    """Implements `sim.drill.cluster.Cluster`, the interface that drills use. Clients connect over TLS; a supervisor controls
-    power and processes."""
+    """Implements `sim.drill.world.Cluster`, which describes the operations. Clients connect over TLS, and the supervisor
+    carries out the faults."""
 
     def __init__(self, cluster: layout.Cluster, begin_us: int, run: Path, attached: bool = False) -> None:
         """`cluster`: the contents of cluster.toml. `begin_us`: when the run began (by `now_us`). `run`: the run's folder.
@@ -44,6 +44,7 @@ class DrillCluster:
         self.now = now_us
         self.control = Control(cluster.folder)
         self.attackers = Attackers(cluster)
+        self.attack, self.burn, self.relent = self.attackers.attack, self.attackers.burn, self.attackers.relent
         self._cluster = cluster
         self._run = run
         self._attached = attached
@@ -81,16 +82,74 @@ class DrillCluster:
         """Provide a channel of the events of nodes and links from now on."""
         return self.control.watching()
 
-    async def act(self, operation: str, **arguments: Any) -> dict[str, Any]:
-        """Execute an operation of the supervisor, or of `Attackers` (a hostile client), and return its result."""
-        if operation in ("attack", "burn", "relent"):
-            done: dict[str, Any] = await getattr(self.attackers, operation)(**arguments)
-            return done
-        return await self.control.acall(operation, **arguments)
+    async def _time_of(self, key: str, operation: str, **arguments: object) -> int:
+        """Execute an operation of the supervisor, and return a time from its answer."""
+        return int((await self.control.acall(operation, **arguments))[key])
 
-    def memory(self) -> Mapping[str, tuple[int, int, int]]:
-        """Return for each running node: its resident memory, the maximum so far, and its budget for clients, in bytes. The
-        budget is the default limit for connections plus `TURN_BYTES`."""
+    async def cut(self, domain: str, trap: bool, seed: int) -> CutEffects:
+        cut = await self.control.acall("cut", domain=domain, trap=trap, seed=seed)
+        losses = cut["losses"].values()
+        dropped, torn = sum(loss["dropped_bytes"] for loss in losses), sum(bool(loss["torn_bytes"]) for loss in losses)
+        return CutEffects(cut["cut_at"], bool(cut["held"]), dropped, torn)
+
+    async def restore(self, domain: str) -> int:
+        return await self._time_of("restored_at", "restore", domain=domain)
+
+    async def battery(self, domain: str, on: bool) -> None:
+        await self.control.acall("battery", domain=domain, on=on)
+
+    async def silence(self, domain: str) -> int:
+        return await self._time_of("silenced_at", "silence", domain=domain)
+
+    async def unsilence(self, domain: str) -> int:
+        return await self._time_of("unsilenced_at", "unsilence", domain=domain)
+
+    async def kill(self, node: str) -> int:
+        return await self._time_of("killed_at", "kill", node=node)
+
+    async def start(self, node: str) -> int:
+        return await self._time_of("started_at", "start", node=node)
+
+    async def upgrade(self, node: str) -> int:
+        return await self._time_of("started_at", "upgrade", node=node)
+
+    async def pause(self, node: str, quiet: bool = False) -> int:
+        return await self._time_of("paused_at", "pause", node=node, quiet=quiet)
+
+    async def resume(self, node: str, quiet: bool = False) -> int:
+        return await self._time_of("resumed_at", "resume", node=node, quiet=quiet)
+
+    async def hang(self, node: str) -> int:
+        return await self._time_of("hung_at", "hang", node=node)
+
+    async def unhang(self, node: str) -> int:
+        return await self._time_of("released_at", "unhang", node=node)
+
+    async def damage(self, node: str, seed: int) -> None:
+        await self.control.acall("damage", node=node, seed=seed)
+
+    async def erase(self, node: str) -> None:
+        await self.control.acall("erase", node=node)
+
+    async def partition(self, label: str, pairs: Sequence[Pair]) -> int:
+        return await self._time_of("laid_at", "partition", label=label, pairs=pairs)
+
+    async def delay(self, label: str, pairs: Sequence[Pair], delay_us: int, jitter_us: int, seed: int) -> int:
+        return await self._time_of(
+            "laid_at", "delay", label=label, pairs=pairs, delay_us=delay_us, jitter_us=jitter_us, seed=seed
+        )
+
+    async def rate(self, label: str, pairs: Sequence[Pair], bytes_per_s: int) -> int:
+        return await self._time_of("laid_at", "rate", label=label, pairs=pairs, bytes_per_s=bytes_per_s)
+
+    async def heal(self, label: str) -> int:
+        return await self._time_of("healed_at", "heal", label=label)
+
+    async def effects(self, label: str) -> LinkEffects:
+        return LinkEffects(**(await self.control.acall("faults", labels=[label]))[label])
+
+    def memory(self) -> Mapping[str, MemoryUse]:
+        """A node's budget for clients is the default limit for connections plus `TURN_BYTES`."""
         limits = config.Limits()
         budget = limits.connection_bytes + TURN_BYTES
         found = {}
@@ -98,14 +157,8 @@ class DrillCluster:
             with contextlib.suppress(OSError, IndexError):  # the process may end meanwhile; its status then has no memory
                 text = Path(f"/proc/{state['pid']}/status").read_text(encoding="utf-8")
                 now, most = (int(text.partition(name)[2].split()[0]) << 10 for name in ("VmRSS:", "VmHWM:"))
-                found[node] = now, most, budget
+                found[node] = MemoryUse(now, most, budget)
         return found
-
-    def asked(self, operation: Operation) -> None:
-        """Do nothing: only simulated clusters have oracles, which are checks that watch every step."""
-
-    def answered(self, operation: Operation) -> None:
-        """Do nothing, as in `asked`."""
 
     def data_folders(self) -> Mapping[str, str]:
         """Return node -> path of its data folder. The path is relative if the data folder is within the run's folder."""
@@ -120,7 +173,7 @@ class DrillCluster:
 
 @contextlib.contextmanager
 def started(scenario: Scenario, folder: Path, links: str, before: Path | None = None) -> Iterator[DrillCluster]:
-    """Create and start the cluster that a scenario (the description of an experiment) asks for. `folder`: the run's folder; the
+    """Create and start the cluster that a scenario asks for. `folder`: the run's folder; the
     cluster gets the folder `cluster` in it. `links`: how the nodes are connected, see `network` in `layout.create`. `before`: a
     checkout of another version, which the nodes run until they are upgraded.
 

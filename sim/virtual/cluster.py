@@ -1,26 +1,27 @@
-"""A simulated cluster for drills, which are rehearsals of power cuts and other failures. The replicas, the bytes of their
-journals and the clients are the same as in a real cluster. Disks, network, power and time are simulated.
+"""The world of a drill on virtual time. The replicas, the bytes of their journals and the clients are the same as in a real
+cluster. Disks, network, power and time are simulated.
 
-Everything except the real duration of a run depends only on the scenario (the description of the drill) and the seed. *Oracles*
-check invariants at every step.
+Everything except the real duration of a run depends only on the scenario and the seed.
 """
 
 from __future__ import annotations
 
+import dataclasses
 import json
 import math
 import time
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping
+from collections import Counter
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from dataclasses import dataclass
 from pathlib import Path
+from random import Random
 from types import TracebackType
 from typing import Any, Final, cast
 
 import trio
 
 from consensus import marks
-from consensus.core import CoreView
+from consensus.core import NEVER, CoreView
 from node.io.client.client import Client
 from node.io.client.types import EventHook
 from node.io.config import plugins
@@ -30,12 +31,20 @@ from sim.check.history import Operation
 from sim.faults.byzantine.committee import CLUSTER, EPOCH, notary
 from sim.faults.byzantine.lie_counts import LIES_FILE
 from sim.faults.byzantine.naming import strategy_name
+from sim.faults.effects import AttackEffects, CutEffects, LinkEffects, MemoryUse
+from sim.faults.fault import Fault
+from sim.faults.journal_damage import place_to_damage
+from sim.faults.shapes import Pair
 from sim.scenario import targets
+from sim.scenario.planned_faults import OUTSIDE
 from sim.scenario.scenario import Scenario, ScenarioError
+from sim.scenario.targets import ALL, Undrawable
 from sim.virtual.clients.dialling import Dialler
-from sim.virtual.cluster_control import ClusterControl
+from sim.virtual.disk.faults import overwrite
+from sim.virtual.disk.unsynced_bytes import FATES, LOST
 from sim.virtual.faults.running import Running
 from sim.virtual.host import Host
+from sim.virtual.network import Condition, Link
 from sim.virtual.observed import oracles_of
 from sim.virtual.oracles.leader_stability import LeaderStability
 from sim.virtual.scenario_plan import plan_of, seconds_of
@@ -43,15 +52,39 @@ from sim.virtual.subjects import SubjectError
 from sim.virtual.trace import Trace
 from sim.virtual.trio_clock import WorldClock
 from sim.virtual.world import World
+from sim.workload.hostile import Attacker
 
 SHORT_S: Final = 40.0
 """Events and messages are only recorded in runs of at most this many seconds. Reports cannot show more."""
+ATTACK: Final = "attack"
+"""Key in `VirtualCluster._under_way` for an attack: a hostile client, or a program that only uses CPU time."""
+SHUTDOWN_S: Final = 0.1
+"""Time that an orderly shutdown takes."""
+UNSYNCED_WAIT: Final = 2_000_000
+"""Maximum microseconds to wait until a node has unsynced bytes."""
+UNSYNCED_POLL: Final = 50
+"""Microseconds between two checks for unsynced bytes. Shorter than any sync."""
 
 
-@dataclass(slots=True, frozen=True)
+class PairFault(Running):
+    """Counts the effects of a link fault on the messages from node `pair[0]` to node `pair[1]`."""
+
+    def __init__(self, world: World, fault: Fault, pair: Pair) -> None:
+        super().__init__(world, fault)
+        self.pair = pair
+
+    def counts(self) -> dict[str, int]:
+        """Returns the numbers of `dropped_messages` and `delayed_messages`, without those that are 0."""
+        found = {
+            "dropped_messages": self.effects["dropped"],
+            "delayed_messages": self.effects["delayed"] + self.effects["queued"],
+        }
+        return {name: count for name, count in found.items() if count}
+
+
+@dataclasses.dataclass(slots=True, frozen=True)
 class Machine:
-    """A node as drills see it. `domain`: its power domain (the nodes with a common power supply). `lies`: the strategy of a
-    Byzantine node, empty for an honest one."""
+    """A node as drills see it. `lies`: the strategy of a Byzantine node, empty for an honest one."""
 
     id: str
     domain: str
@@ -67,7 +100,7 @@ class DrillWorld(World):
 
 
 class VirtualCluster:
-    """Implements `sim.drill.cluster.Cluster`, the interface that drills use. Use it in a `with` block."""
+    """Implements `sim.drill.world.Cluster` and `Oracles`. Records all faults for reports. Use it in a `with` block."""
 
     links = "virtual"
     begin_us = 0
@@ -77,7 +110,7 @@ class VirtualCluster:
         message for reports, if the run is short. Raises ScenarioError if the scenario cannot run on virtual time."""
         self._seed, self._folder = seed, folder
         shape = scenario.cluster
-        domains = targets.deal(shape.nodes, shape.domains)
+        domains = self._domains = targets.deal(shape.nodes, shape.domains)
         liars = {liar.node: strategy_name(liar.strategy) for liar in scenario.liars}
         self.nodes = [Machine(name, domain, liars.get(name, "")) for name, domain in domains.items()]
         self.trace = Trace() if trace_messages and seconds_of(scenario) <= SHORT_S else None
@@ -95,9 +128,19 @@ class VirtualCluster:
         self._diallers = {dialler.name: dialler for dialler in cast("list[Dialler]", world.clients)}
         for dialler in self._diallers.values():
             dialler.clock = self._clock
-        shapes = {f"fault {number}": fault.what for number, fault in enumerate(scenario.faults, 1)}
-        self.control = ClusterControl(world, self._clock, domains, shapes, list(self._diallers.values()))
-        self.act = self.control.act
+        self._shapes = {f"fault {number}": fault.what for number, fault in enumerate(scenario.faults, 1)}
+        """Label of a link fault -> the affected links in words, for reports."""
+        self.schedule: list[Fault] = []
+        """All faults so far, in order."""
+        self.bites: dict[int, int] = {}
+        """Number in `schedule` -> how often the fault had an effect."""
+        self._note: Callable[..., None] = lambda event, **fields: None
+        """Called with the name and fields of each operation that `watching` reports."""
+        self._attacker: Attacker | None = None
+        self._attack_scope = trio.CancelScope()
+        self._link_faults: dict[str, tuple[Fault, list[PairFault]]] = {}
+        self._under_way: dict[str, Fault] = {}
+        """Power cuts, pauses, kills, disk hangs and attacks that have not ended, by domain, node or `ATTACK`."""
         self._lying: list[Running] = []
         self._real_s = 0.0
         self.violation = ""
@@ -128,11 +171,11 @@ class VirtualCluster:
         if world.protocol.liar is None:
             raise ScenarioError(f"[[liars]]: the protocol {world.protocol.name} does not tolerate Byzantine nodes")
         strategy = world.protocol.liar(world, node.id, node.lies, world.streams.of(f"liar/{node.id}"))
-        running = Running(world, self.control.begin("byzantine", {"node": node.id, "variant": node.lies}))
+        running = Running(world, self._begin("byzantine", {"node": node.id, "variant": node.lies}))
         self._lying.append(running)
         world.hosts[node.id].lie(strategy, running)
 
-    # ------------------------------------------------------------------------------------------------ used by drills
+    # Time, clients and events
 
     def now(self) -> int:
         """Returns the virtual time in microseconds."""
@@ -178,16 +221,284 @@ class VirtualCluster:
             domain = self.world.power.paths[host.name].split("/")[1]
             note("role", node=host.name, domain=domain, role=view.role, term=view.term)
 
-        self.control.note = note
+        self._note = note
         self.world.observers.changed.append(changed)
         try:
             yield receive
         finally:
             self.world.observers.changed.remove(changed)
 
-    def memory(self) -> Mapping[str, tuple[int, int, int]]:
+    # Records for reports
+
+    def _begin(self, kind: str, params: dict[str, Any]) -> Fault:
+        """Record that a fault begins now. Returns the record, which `_end` needs."""
+        now = self.now()
+        fault = Fault(len(self.schedule) + 1, kind, now, NEVER, params)
+        self.schedule.append(fault)
+        if self.world.trace is not None:
+            words = " ".join(f"{key}={value}" for key, value in params.items())
+            self.world.trace.tell(now, "fault", number=fault.number, name=kind, text=f"{kind} {words}")
+        return fault
+
+    def _end(self, fault: Fault, bites: int) -> None:
+        """Record that a fault ends now. `bites`: how often it had an effect."""
+        now = self.now()
+        self.schedule[fault.number - 1] = dataclasses.replace(fault, until=now)
+        self.bites[fault.number] = bites
+        if self.world.trace is not None:
+            self.world.trace.tell(now, "calm", number=fault.number)
+
+    # Power
+
+    async def cut(self, domain: str, trap: bool, seed: int) -> CutEffects:
+        """Cut the power of a domain, or of all with `ALL`. `trap`: first wait until a node has unsynced bytes, but at most
+        `UNSYNCED_WAIT`. `seed` is ignored; the seed of the run decides what happens to unsynced bytes. Raises Undrawable if a
+        domain already has no power."""
+        domains = list(dict.fromkeys(self._domains.values())) if domain == ALL else [domain]
+        for name in domains:
+            if name in self._under_way:
+                raise Undrawable(f"domain {name} has no power already, so it cannot be cut")
+        hosts = [host for host in self.world.hosts.values() if self._domains[host.name] in domains]
+        if trap:
+            await self._wait_for_unsynced_bytes(hosts)
+        now = self.now()
+        fault = self._begin("outage", {"place": domain})
+        with_unsynced = [host.name for host in hosts if host.running and host.disk.unsynced_bytes]
+        for name in domains:
+            self._under_way[name] = fault
+            self.world.power.cut(f"site/{name}")
+        losses = []
+        for host in hosts:
+            # With `trap` the power fails right after the first node with unsynced bytes has passed them to the kernel. The kernel
+            # has not started to write them to the disk, so they cannot be torn. Bytes of the other nodes may survive, be lost or
+            # be torn.
+            host.disk.fates = LOST if trap and with_unsynced[:1] == [host.name] else FATES
+            losses.append(host.cut_power())
+            host.disk.fates = FATES
+        for name in domains:
+            self._note("cut", domain=name)
+        torn = sum(bool(loss.torn_bytes) for loss in losses)
+        return CutEffects(now, bool(with_unsynced), sum(loss.dropped_bytes for loss in losses), torn)
+
+    async def _wait_for_unsynced_bytes(self, hosts: Sequence[Host]) -> None:
+        """Wait until one of the nodes has unsynced bytes, but at most `UNSYNCED_WAIT` microseconds."""
+        found, until = trio.Event(), self.now() + UNSYNCED_WAIT
+
+        def look(_: Any) -> None:
+            if self.now() >= until or any(host.running and host.disk.unsynced_bytes for host in hosts):
+                found.set()
+                self._clock.wake()
+            else:
+                self.world.timeline.after(UNSYNCED_POLL, look)
+
+        self.world.timeline.after(0, look)
+        await found.wait()
+
+    async def restore(self, domain: str) -> int:
+        """Restore the power of a domain and start its nodes."""
+        fault = self._under_way.pop(domain)
+        for node in self.world.power.restore(f"site/{domain}"):
+            self.world.hosts[node].boot()
+        self._note("restore", domain=domain)
+        if fault not in self._under_way.values():
+            self._end(fault, 1)
+        return self.now()
+
+    async def battery(self, domain: str, on: bool) -> None:
+        """Tell the nodes of a domain (or of `ALL`) whether they run on battery power."""
+        for host in self.world.hosts.values():
+            if domain in (ALL, self._domains[host.name]):
+                host.set_battery(on)
+        self._note("battery", domain=domain, on=on)
+
+    async def silence(self, domain: str) -> int:
+        """Disconnect the nodes of a domain from each other, all other nodes and all clients. They keep running."""
+        nodes = [node for node, at in self._domains.items() if at == domain]
+        others = [OUTSIDE, *self._domains]
+        pairs = [(a, b) for node in nodes for other in others if other != node for a, b in ((node, other), (other, node))]
+        return await self.partition(f"network {domain}", pairs)
+
+    async def unsilence(self, domain: str) -> int:
+        """Reconnect a domain."""
+        return await self.heal(f"network {domain}")
+
+    # Processes
+
+    async def pause(self, node: str, quiet: bool = False) -> int:
+        """Pause a node's process. `quiet`: do not record this as a fault."""
+        self.world.hosts[node].pause(NEVER)
+        return self.now() if quiet else self._begin_on_node(node, "pause")
+
+    async def resume(self, node: str, quiet: bool = False) -> int:
+        """Resume a paused process. `quiet`: as for `pause`."""
+        self.world.hosts[node].resume()
+        return self.now() if quiet else self._end_on_node(node, "resume")
+
+    async def kill(self, node: str) -> int:
+        """Kill a node's process. Its machine still runs: it keeps the written data and resets the client connections."""
+        self.world.hosts[node].kill()
+        for dialler in self._diallers.values():
+            dialler.reset(node)
+        return self._begin_on_node(node, "kill")
+
+    async def upgrade(self, node: str) -> int:
+        """Shut down a node in an orderly way, and start it again. On virtual time there is only one version of the program."""
+        host = self.world.hosts[node]
+        host.leave()
+        await trio.sleep(SHUTDOWN_S)
+        host.kill()
+        for dialler in self._diallers.values():
+            dialler.reset(node)
+        host.boot()
+        fault = self._begin("restart", {"node": node})
+        self._end(fault, 1)
+        return self.now()
+
+    async def start(self, node: str) -> int:
+        """Start a process that was killed, or that has ended because the node was removed from the cluster."""
+        self.world.hosts[node].boot()
+        if node not in self._under_way:
+            return self.now()
+        return self._end_on_node(node, "start")
+
+    # Disks
+
+    async def hang(self, node: str) -> int:
+        """Let a node's disk hang: no sync returns until `unhang`."""
+        done = self._begin_on_node(node, "hang")
+        self.world.hosts[node].stall = Running(self.world, self._under_way[node])
+        return done
+
+    async def unhang(self, node: str) -> int:
+        """End `hang`."""
+        self.world.hosts[node].unstall()
+        return self._end_on_node(node, "unhang")
+
+    async def damage(self, node: str, seed: int) -> None:
+        """Change a bit in the journal of a node that does not run. `seed` decides which bit."""
+        disk, rng = self.world.hosts[node].disk, Random(f"{seed}/{node}")
+        place = place_to_damage(disk.listing(), disk.contents, rng)
+        if place is None:
+            raise Undrawable(f"the journal of {node} is too short to be damaged")
+        name, offset = place
+        self.world.excused[node] = "its journal was damaged"
+        overwrite(disk, name, offset, bytes([disk.contents(name)[offset] ^ 1 << rng.randrange(8)]), "damage")
+
+    async def erase(self, node: str) -> None:
+        """Delete all files of a node that does not run."""
+        self.world.excused[node] = "its disk was erased"
+        self.world.hosts[node].wipe()
+
+    def _begin_on_node(self, node: str, kind: str) -> int:
+        self._under_way[node] = self._begin(kind, {"node": node})
+        self._note(kind, node=node, domain=self._domains[node])
+        return self.now()
+
+    def _end_on_node(self, node: str, kind: str) -> int:
+        self._end(self._under_way.pop(node), 1)
+        self._note(kind, node=node, domain=self._domains[node])
+        return self.now()
+
+    # Clients
+
+    async def attack(self, seed: int) -> None:
+        """Start a hostile client."""
+        world = self.world
+        name = f"x{len(self.schedule) + 1}"
+        world.connect(name)
+        dialler = Dialler(world, name)
+        dialler.clock = self._clock
+        workload = world.machine.workload(name, world.streams.of(f"client/{name}"))
+        attacker = self._attacker = Attacker(
+            dialler.members(), dialler.dial, CLUSTER, workload.query(), workload.command(0, 0), Random(seed)
+        )
+        self._under_way[ATTACK] = self._begin("hostile client", {"client": name})
+        self._note("attack", client=name)
+
+        async def attack() -> None:
+            with self._attack_scope:
+                await attacker.run()
+
+        self._attack_scope = trio.CancelScope()
+        self._clock.nursery.start_soon(attack)
+
+    async def burn(self, share: float) -> None:
+        """Record a busy program, which has no effect: on virtual time it takes no CPU time from the nodes."""
+        self._attacker = None
+        self._under_way[ATTACK] = self._begin("busy program", {})
+
+    async def relent(self) -> AttackEffects:
+        """End the attack or the busy program. Returns how often each kind of attack reached a node."""
+        self._attack_scope.cancel()
+        counts = dict(self._attacker.counts) if self._attacker is not None else {}
+        self._end(self._under_way.pop(ATTACK), sum(counts.values()))
+        return AttackEffects(counts, 0.0)
+
+    def memory(self) -> Mapping[str, MemoryUse]:
         """Always empty: all nodes share one process, so their memory use cannot be measured."""
         return {}
+
+    # Links
+
+    async def partition(self, label: str, pairs: Sequence[Pair]) -> int:
+        """Cut links. `pairs`: (sender, receiver). `label`: the name under which `heal` ends the fault."""
+        return self._lay("partition", label, pairs, lambda link, pair_fault: link.cut(pair_fault))
+
+    async def delay(self, label: str, pairs: Sequence[Pair], delay_us: int, jitter_us: int, seed: int) -> int:
+        """Delay every message from the sender to the receiver of a pair by `delay_us` plus at most `jitter_us`. `seed` is
+        ignored; the seed of the run decides how long."""
+
+        def lay(link: Link, pair_fault: PairFault) -> None:
+            link.lay(Condition("delay", pair_fault, pair_fault.rng, low=delay_us, high=delay_us + jitter_us))
+
+        return self._lay("delay", label, pairs, lay)
+
+    async def rate(self, label: str, pairs: Sequence[Pair], bytes_per_s: int) -> int:
+        """Limit the bandwidth from the sender to the receiver of each pair. Messages that exceed it wait. `OUTSIDE` in a pair
+        stands for all clients; they share the limit."""
+        shared: dict[tuple[str, str], Condition] = {}
+
+        def lay(link: Link, pair_fault: PairFault) -> None:
+            if pair_fault.pair not in shared:
+                shared[pair_fault.pair] = Condition("capacity", pair_fault, pair_fault.rng, high=NEVER, bytes_per_s=bytes_per_s)
+            link.lay(shared[pair_fault.pair])
+
+        return self._lay("rate", label, pairs, lay)
+
+    def _lay(self, kind: str, label: str, pairs: Sequence[Pair], add: Callable[[Link, PairFault], None]) -> int:
+        """Add a fault to the links of all pairs. `add(link, pair_fault)` adds it to one link."""
+        fault = self._begin(kind, {"links": self._shapes.get(label, label)})
+        pair_faults = [PairFault(self.world, fault, pair) for pair in pairs]
+        self._link_faults[label] = fault, pair_faults
+        for pair_fault in pair_faults:
+            for link in self.world.network.between(*pair_fault.pair):
+                add(link, pair_fault)
+        self._note(kind, label=label, pairs=[list(pair) for pair in pairs])
+        return self.now()
+
+    async def heal(self, label: str) -> int:
+        """End the link fault with this label."""
+        fault, pair_faults = self._link_faults[label]
+        for pair_fault in pair_faults:
+            for link in self.world.network.between(*pair_fault.pair):
+                link.mend(pair_fault)
+                link.lift(pair_fault)
+        self._end(fault, sum(sum(pair_fault.bites.values()) for pair_fault in pair_faults))
+        self._note("heal", label=label, **dataclasses.asdict(await self.effects(label)))
+        return self.now()
+
+    async def effects(self, label: str) -> LinkEffects:
+        """Returns the numbers of messages that a link fault has dropped and delayed."""
+        total: Counter[str] = Counter()
+        rows: list[dict[str, str | int]] = []
+        for pair_fault in self._link_faults[label][1]:
+            found = pair_fault.counts()
+            if found:
+                rows.append({"sender": pair_fault.pair[0], "receiver": pair_fault.pair[1], **found})
+            total.update(found)
+        return LinkEffects(dict(total), rows)
+
+    # Oracles
 
     def asked(self, operation: Operation) -> None:
         """Tell the oracles that a client has started an operation."""
@@ -197,7 +508,7 @@ class VirtualCluster:
         """Tell the oracles that an operation has its outcome."""
         self.world.answered(operation)
 
-    # --------------------------------------------------------------------------------------------- files of the run
+    # Files of the run
 
     def data_folders(self) -> Mapping[str, str]:
         """Returns for each node where its files are, as a path below the folder of the run."""
@@ -225,7 +536,7 @@ class VirtualCluster:
                 path = self._folder / "cluster" / "nodes" / node.id / LIES_FILE
                 path.write_text(json.dumps(counts) + "\n", encoding="utf-8")
         for running in self._lying:
-            self.control.end(running.fault, sum(running.effects.values()))
+            self._end(running.fault, sum(running.effects.values()))
         return {
             "real_s": round(self._real_s, 2),
             "surprises": [f"a process ended by itself: {world.core_error}"] if world.core_error else [],

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partialmethod
 from pathlib import Path
 from typing import Any
 
@@ -16,8 +17,11 @@ from virtual_drills import made as scenario
 from sim.drill.faults import Faults, change_members
 from sim.drill.live import Live
 from sim.drill.run_checks import check_reads, faults_without_effect, inactive_byzantine_nodes
+from sim.faults.effects import LinkEffects
+from sim.faults.shapes import Pair
 from sim.local.folder.layout import ClusterError
 from sim.scenario.planned_faults import FaultPlan
+from sim.scenario.scenario import ScenarioError
 from sim.scenario.targets import Undrawable, deal, directions
 from sim.virtual.cluster import Machine
 
@@ -27,22 +31,38 @@ class Switch:
 
     def __init__(self, counts: dict[str, int], sender: str = "n2", receiver: str = "n1") -> None:
         self.counts = counts
-        self.by_direction = [{"sender": sender, "receiver": receiver, **counts}] if counts else []
+        self.by_direction: list[dict[str, str | int]] = [{"sender": sender, "receiver": receiver, **counts}] if counts else []
         self.nodes = [Machine(node, domain) for node, domain in deal(5, 3).items()]
         self.calls: list[tuple[str, dict[str, Any]]] = []
 
     def now(self) -> int:
         return int(trio.current_time() * 1e6)
 
-    async def act(self, op: str, **arguments: Any) -> dict[str, Any]:
+    def called(self, op: str, **arguments: Any) -> int:
         self.calls.append((op, arguments))
-        if op == "faults":
-            found = {"counts": self.counts, "by_direction": self.by_direction}
-            return dict.fromkeys(arguments["labels"], found)
-        names = {"partition": "laid_at", "delay": "laid_at", "rate": "laid_at", "heal": "healed_at"}
-        names |= {"pause": "paused_at", "resume": "resumed_at", "kill": "killed_at", "start": "started_at"}
-        names |= {"hang": "hung_at", "unhang": "released_at"}
-        return {names[op]: self.now(), "counts": self.counts, "by_direction": self.by_direction}
+        return self.now()
+
+    async def partition(self, label: str, pairs: Sequence[Pair]) -> int:
+        return self.called("partition", label=label, pairs=pairs)
+
+    async def delay(self, label: str, pairs: Sequence[Pair], delay_us: int, jitter_us: int, seed: int) -> int:
+        return self.called("delay", label=label)
+
+    async def rate(self, label: str, pairs: Sequence[Pair], bytes_per_s: int) -> int:
+        return self.called("rate", label=label)
+
+    async def heal(self, label: str) -> int:
+        return self.called("heal", label=label)
+
+    async def effects(self, label: str) -> LinkEffects:
+        return LinkEffects(self.counts, self.by_direction)
+
+    async def on_node(self, op: str, node: str, quiet: bool = False) -> int:
+        return self.called(op, node=node)
+
+    pause, resume = partialmethod(on_node, "pause"), partialmethod(on_node, "resume")
+    kill, start = partialmethod(on_node, "kill"), partialmethod(on_node, "start")
+    hang, unhang = partialmethod(on_node, "hang"), partialmethod(on_node, "unhang")
 
 
 class Supply(Switch):
@@ -62,12 +82,12 @@ class Supply(Switch):
         await trio.sleep(dark_s)
         del self.live.dark["A"]
 
-    async def act(self, op: str, **arguments: Any) -> dict[str, Any]:
+    def called(self, op: str, **arguments: Any) -> int:
         needed = {"resume": "pause", "start": "kill"}.get(op)
         if "A" in self.live.dark or (needed and needed not in self.begun):
             raise ClusterError(f"{op} is not possible")
         self.begun.add(op)
-        return await super().act(op, **arguments)
+        return super().called(op, **arguments)
 
 
 class Led:
@@ -107,7 +127,7 @@ async def test_a_partition_blocks_the_directions_of_its_shape_and_is_healed_afte
     made = faults(switch)
     await made.run(1, plan("partition", shape="leader:out"))
     assert switch.calls == [
-        ("partition", {"label": "fault 1", "pairs": [["n2", "n1"], ["n2", "n3"], ["n2", "n4"], ["n2", "n5"]]}),
+        ("partition", {"label": "fault 1", "pairs": [("n2", "n1"), ("n2", "n3"), ("n2", "n4"), ("n2", "n5")]}),
         ("heal", {"label": "fault 1"}),
     ]
     record = made.records[0]
@@ -217,6 +237,14 @@ async def test_an_operation_that_fails_although_there_is_power_ends_the_drill(au
         await made.run(1, plan("kill", node="n1"))
 
 
+@pytest.mark.parametrize(("kind", "ability"), [("upgrade", "Upgrades"), ("hostile", "Attacks")])
+async def test_a_fault_that_the_world_cannot_carry_out_ends_the_drill(
+    autojump_clock: trio.testing.MockClock, kind: str, ability: str
+) -> None:
+    with pytest.raises(ScenarioError, match=f"this world lacks: {ability}"):
+        await faults(Switch({})).run(1, plan(kind, node="n1"))
+
+
 async def test_a_node_counts_as_removed_before_the_cluster_is_asked_to_remove_it(autojump_clock: trio.testing.MockClock) -> None:
     removed: set[str] = set()
     operator = Operator(lambda: seen.append(set(removed)))
@@ -227,7 +255,7 @@ async def test_a_node_counts_as_removed_before_the_cluster_is_asked_to_remove_it
 
 async def test_a_removed_node_that_runs_again_after_a_power_cut_can_return(autojump_clock: trio.testing.MockClock) -> None:
     class Running(Switch):
-        async def act(self, op: str, **arguments: Any) -> dict[str, Any]:
+        def called(self, op: str, **arguments: Any) -> int:
             self.calls.append((op, arguments))
             raise ClusterError("node n5 is already running")
 

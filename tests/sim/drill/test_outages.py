@@ -12,6 +12,7 @@ import trio.testing
 from sim.drill import outages
 from sim.drill.live import Live
 from sim.drill.outages import Outages
+from sim.faults.effects import CutEffects
 from sim.scenario.scenario import PowerCut
 from sim.scenario.targets import Undrawable
 from sim.virtual.cluster import Machine
@@ -24,10 +25,18 @@ class Switch:
         self.nodes = [Machine(f"n{place}", "ABCD"[place - 1], "late" if place == 2 else "") for place in range(1, 5)]
         self.calls: list[tuple[str, str]] = []
 
-    async def act(self, op: str, **arguments: Any) -> dict[str, Any]:
-        self.calls.append((op, arguments["domain"]))
-        now = int(trio.current_time() * 1e6)
-        return {"cut_at": now, "restored_at": now, "held": [], "losses": {}}
+    def called(self, op: str, domain: str) -> int:
+        self.calls.append((op, domain))
+        return int(trio.current_time() * 1e6)
+
+    async def cut(self, domain: str, trap: bool, seed: int) -> CutEffects:
+        return CutEffects(self.called("cut", domain))
+
+    async def restore(self, domain: str) -> int:
+        return self.called("restore", domain)
+
+    async def battery(self, domain: str, on: bool) -> None:
+        self.called("battery", domain)
 
 
 def outages_with(switch: Switch, leaders: list[str], monkeypatch: pytest.MonkeyPatch) -> Outages:

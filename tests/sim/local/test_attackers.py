@@ -19,7 +19,9 @@ from types import SimpleNamespace
 from sim.local.attackers import Attackers
 
 async def main():
-    print((await Attackers(SimpleNamespace(folder=Path(sys.argv[1]))).burn(1.0))["pid"], flush=True)
+    attackers = Attackers(SimpleNamespace(folder=Path(sys.argv[1])))
+    await attackers.burn(1.0)
+    print(attackers._process.pid, flush=True)
     await trio.sleep_forever()
 
 trio.run(main)

@@ -1,0 +1,209 @@
+"""What a drill may ask of the world in which it runs.
+
+`World` is what every world has, whatever program its nodes run: power, processes, links and events. The protocols after it are
+abilities that a world may have. It declares one by having its methods, and a drill asks for it with `require`. `Cluster` is a
+world of Ridethrough's own nodes; `sim.local.cluster` and `sim.virtual.cluster` implement it.
+
+Times are microseconds on the clock of `World.now`. An operation that returns an `int` returns the time at which it took effect.
+Operations raise ClusterError if they fail, and `sim.scenario.targets.Undrawable` if they have no possible target.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterable, Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from typing import Any, Protocol, TypeVar, cast, runtime_checkable
+
+from node.io.client.client import Client
+from node.io.client.types import EventHook
+from sim.check.history import Operation
+from sim.faults.effects import AttackEffects, CutEffects, LinkEffects, MemoryUse
+from sim.faults.shapes import Pair
+from sim.scenario.scenario import ScenarioError
+
+Ability = TypeVar("Ability")
+
+
+class Member(Protocol):
+    """A node."""
+
+    @property
+    def id(self) -> str:
+        """Its name."""
+
+    @property
+    def domain(self) -> str:
+        """Its power domain."""
+
+    @property
+    def lies(self) -> str:
+        """How a Byzantine node misbehaves (a strategy of `sim.faults.byzantine`); empty for an honest one."""
+
+
+class World(Protocol):
+    """Running nodes with their power and their network."""
+
+    links: str
+    """How the nodes are connected: `relay` (through `sim.local.network.relay`), `namespaces` (network namespaces of Linux) or
+    `virtual` (simulated)."""
+    begin_us: int
+    """When the run began."""
+
+    @property
+    def nodes(self) -> Sequence[Member]:
+        """All nodes, in the order of their numbers."""
+
+    def now(self) -> int:
+        """Return the current time. All times in the run's folder use this clock."""
+
+    def run(self, program: Callable[[], Awaitable[None]]) -> None:
+        """Run a trio program on this world's clock. Ends early, without an error, if an oracle finds a violation."""
+
+    def watching(self) -> AbstractAsyncContextManager[AsyncIterable[dict[str, Any]]]:
+        """Provide the events of nodes and links from now on, as rows for metrics.jsonl (docs/reference/run-folder.md). A drill
+        itself reads only the event `exit`, with `node`, `code`, `expected` and `tail`."""
+
+    def facts(self) -> dict[str, Any]:
+        """Return what only this kind of world adds to run.json. Called at the end of the run."""
+
+    # Power
+
+    async def cut(self, domain: str, trap: bool, seed: int) -> CutEffects:
+        """Cut the power of a domain, or of all with `ALL`. `trap`: first wait a little for a node to be between a write and its
+        sync. `seed`: for what happens to unsynced data."""
+
+    async def restore(self, domain: str) -> int:
+        """Restore the power of a domain, and start its nodes."""
+
+    # Processes
+
+    async def kill(self, node: str) -> int:
+        """Kill a node's process. Its machine closes its connections and keeps what it has written."""
+
+    async def start(self, node: str) -> int:
+        """Start a node that does not run."""
+
+    async def pause(self, node: str, quiet: bool = False) -> int:
+        """Suspend a node's process. `quiet`: without an event."""
+
+    async def resume(self, node: str, quiet: bool = False) -> int:
+        """End `pause`."""
+
+    # Links
+
+    async def partition(self, label: str, pairs: Sequence[Pair]) -> int:
+        """Block these directions (sender, receiver) until `heal` is called with the label."""
+
+    async def heal(self, label: str) -> int:
+        """End a fault on links."""
+
+    async def effects(self, label: str) -> LinkEffects:
+        """Return the effects of a fault on links so far, even if it has ended."""
+
+
+@runtime_checkable
+class Batteries(Protocol):
+    """Nodes can be told that they run on battery."""
+
+    async def battery(self, domain: str, on: bool) -> None:
+        """Tell the nodes of a domain, or of `ALL`."""
+
+
+@runtime_checkable
+class NetworkOutages(Protocol):
+    """The network of a domain can lose its power while the nodes keep theirs."""
+
+    async def silence(self, domain: str) -> int:
+        """Disconnect the nodes of a domain from each other, from all other nodes and from all clients."""
+
+    async def unsilence(self, domain: str) -> int:
+        """End `silence`."""
+
+
+@runtime_checkable
+class SlowLinks(Protocol):
+    """Links can be slowed down. `World.heal` ends these faults."""
+
+    async def delay(self, label: str, pairs: Sequence[Pair], delay_us: int, jitter_us: int, seed: int) -> int:
+        """Delay everything sent in these directions by `delay_us` plus at most `jitter_us`."""
+
+    async def rate(self, label: str, pairs: Sequence[Pair], bytes_per_s: int) -> int:
+        """Limit the rate of each of these directions."""
+
+
+@runtime_checkable
+class HangingDisks(Protocol):
+    """The disk of a running node can hang."""
+
+    async def hang(self, node: str) -> int:
+        """Let no sync of the node return."""
+
+    async def unhang(self, node: str) -> int:
+        """End `hang`."""
+
+
+@runtime_checkable
+class DiskDamage(Protocol):
+    """The data of a node that does not run can be destroyed."""
+
+    async def damage(self, node: str, seed: int) -> None:
+        """Change a bit in the node's journal. `seed` decides which."""
+
+    async def erase(self, node: str) -> None:
+        """Delete all files of the node."""
+
+
+@runtime_checkable
+class Upgrades(Protocol):
+    """A node can change to the newest version of its program."""
+
+    async def upgrade(self, node: str) -> int:
+        """Stop a node in an orderly way, and start that version. Returns when it was started."""
+
+
+@runtime_checkable
+class Attacks(Protocol):
+    """Another program can run next to the nodes, one at a time."""
+
+    async def attack(self, seed: int) -> None:
+        """Start a hostile client."""
+
+    async def burn(self, share: float) -> None:
+        """Start a program that only uses this share of a CPU core, for comparison with an attack."""
+
+    async def relent(self) -> AttackEffects:
+        """End `attack` or `burn`."""
+
+    def memory(self) -> Mapping[str, MemoryUse]:
+        """Return the memory use of each running node. Empty if it cannot be measured."""
+
+
+@runtime_checkable
+class Oracles(Protocol):
+    """Oracles watch the run, and are told of the clients' operations."""
+
+    def asked(self, operation: Operation) -> None:
+        """A client has started an operation."""
+
+    def answered(self, operation: Operation) -> None:
+        """An operation has its outcome."""
+
+
+class Cluster(World, Batteries, NetworkOutages, SlowLinks, HangingDisks, DiskDamage, Upgrades, Attacks, Protocol):
+    """A world whose nodes run Ridethrough. It can carry out every fault."""
+
+    def open_client(self, name: str, seed: int, events: EventHook) -> AbstractAsyncContextManager[Client]:
+        """Open a client that is connected to all nodes. `seed`: for its random numbers. `events` is called when something
+        happens, such as a lost connection."""
+
+    def data_folders(self) -> Mapping[str, str]:
+        """Return the data folder of each node at the end of the run. Paths below the run's folder are relative to it, others are
+        absolute."""
+
+
+def require(world: World, ability: Callable[..., Ability]) -> Ability:
+    """Return the world as one that has this ability. Raises ScenarioError if it lacks it: a fault must never be skipped."""
+    protocol = cast("type", ability)  # mypy takes no protocol for `type[Ability]`
+    if not isinstance(world, protocol):
+        raise ScenarioError(f"the scenario needs an ability that this world lacks: {protocol.__name__}")
+    return cast("Ability", world)
