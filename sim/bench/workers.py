@@ -60,8 +60,8 @@ def on_workers(
     each repetition that failed. Raises EngineError, also if a worker lacks the package or runs other sources."""
     results: dict[int, Result] = {}
     problems = []
-    with engine.connected(address, one_per_machine=lock is not None, begin=partial(_load, measure)) as (executor, _):
-        numbers = {executor.submit(_run_task, measure, number, lock): number for number in range(1, repeat + 1)}
+    with engine.connected(address, one_per_machine=lock is not None, begin=partial(_load, measure)) as workers:
+        numbers = {workers.executor.submit(_run_task, measure, number, lock): number for number in range(1, repeat + 1)}
         say(f"{repeat} repetitions were sent to the workers at {address}")
         for future in as_completed(numbers):
             number = numbers[future]

@@ -11,16 +11,16 @@ import time
 import uuid
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Executor, Future, InvalidStateError
-from concurrent.futures.process import BrokenProcessPool
 from functools import partial
 from typing import Any, Final, TypeVar
 
 from sim.engine import own_code, relay, sources
+from sim.engine.pool import Engine, WorkerDied, nothing
 from sim.engine.sources import EngineError
 
 Result = TypeVar("Result")
 
-PATIENCE: Final = "10s"
+TIMEOUT: Final = "10s"
 """How long to wait for an answer of the dask scheduler."""
 NO_WORKERS_S: Final = 60.0
 """Tasks fail when the scheduler has had no worker for this long. Dask itself would wait for ever."""
@@ -35,19 +35,11 @@ answer = sys.modules.setdefault(name, relay).run(*arguments)
 code, which needs the same Python. A worker that cannot unpickle a task dies or never answers."""
 
 
-class WorkerDied(BrokenProcessPool):
-    """A task got no result, because its processes, all workers or the scheduler are gone. The text says which."""
-
-
-def _nothing() -> None:
-    pass
-
-
 @contextlib.contextmanager
 def connected(
-    address: str, one_per_machine: bool = False, modules: Sequence[str] = (), begin: Callable[[], None] = _nothing
-) -> Iterator[tuple[Executor, int]]:
-    """Provide an executor of the cluster whose scheduler is at `address`, and the number of all its workers' threads.
+    address: str, one_per_machine: bool = False, modules: Sequence[str] = (), begin: Callable[[], None] = nothing
+) -> Iterator[Engine]:
+    """Provide the workers of the cluster whose scheduler is at `address`. Each of their threads is a slot.
     `one_per_machine`: give the tasks to only one worker of each machine, as long as these workers live. `modules`: the user's
     modules that the tasks need. `begin` is called in each process before its first task.
 
@@ -58,7 +50,7 @@ def connected(
         raise EngineError("--engine needs dask.distributed, the optional extra `cluster`: pip install distributed") from None
     setup = pickle.dumps((own_code.collect(modules), pickle.dumps(begin)))
     try:
-        client = Client(address, timeout=PATIENCE)
+        client = Client(address, timeout=TIMEOUT)
     except (OSError, ValueError, TimeoutError) as error:
         raise EngineError(f"--engine {address}: no scheduler answers there: {error}") from None
     try:
@@ -71,7 +63,7 @@ def connected(
         by_machine = {worker["host"]: name for name, worker in workers.items()}
         preferred = {"workers": list(by_machine.values()), "allow_other_workers": True} if one_per_machine else {}
         with _Tasks(client, client.get_executor(pure=False, retries=2, **preferred), address, setup) as executor:
-            yield executor, threads
+            yield Engine(executor, threads, sources.fingerprint(modules), nothing, f"{threads} workers at {address}")
     finally:
         client.close()
 

@@ -1,8 +1,4 @@
-"""Runs a campaign: a range of seeds, in batches, on several processes. The results do not depend on the number of processes.
-
-From each seed, a random *plan* is drawn: a simulated cluster with its load and its faults. The run of a plan passes if no check
-fails.
-"""
+"""Runs a campaign: a range of seeds, in batches, on several processes. The results do not depend on the number of processes."""
 
 from __future__ import annotations
 
@@ -13,8 +9,7 @@ from concurrent.futures.process import BrokenProcessPool
 from dataclasses import dataclass
 from typing import Final
 
-from sim.engine import WorkerDied
-from sim.explore.engine import Engine
+from sim.engine import Engine, why_died
 from sim.explore.guided import starters
 from sim.explore.guided.search import Guide
 from sim.explore.request import Request
@@ -92,11 +87,7 @@ def run(
     except KeyboardInterrupt:
         running.gather()
     except BrokenProcessPool as error:
-        done = f"all seeds below {campaign.first + running.summary.seeds} were run"
-        if isinstance(error, WorkerDied):
-            running.summary.died = f"{error}; {done}"
-        else:
-            running.summary.died = f"a worker process died (out of memory?); {done}. Fewer --jobs need less memory"
+        running.summary.died = f"{why_died(error)}; all seeds below {campaign.first + running.summary.seeds} were run"
         running.take_finished()
     if running.guide is not None:
         running.summary.kept = running.guide.finish()

@@ -7,8 +7,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from node.io.config import plugins
+from sim.engine import EngineError
 from sim.explore import campaign as campaigns
-from sim.explore import engine as engines
+from sim.explore import worker
 from sim.explore.campaign import Progress
 from sim.explore.replay import replay_line
 from sim.explore.request import Request, check
@@ -95,12 +96,12 @@ def run_campaign(
     plugins.search_current_folder()
     check(request)
     campaign = campaigns.Campaign(request, seeds, first, minutes, stop_after, campaigns.usually_complete(request, seeds))
-    with engines.start(request, seeds, jobs, engine) as running:
+    with worker.start(request, seeds, jobs, engine) as running:
         summary = campaigns.run(campaign, running, progress)
     if summary.interrupted:
         raise KeyboardInterrupt
     if summary.died:
-        raise engines.EngineError(summary.died)
+        raise EngineError(summary.died)
     replays = {run.plan.seed: replay_line(request, run.plan.seed) for run in summary.failures}
     failures = [
         Failure(run.plan.seed, run.outcome, run.oracle, run.text, replays[run.plan.seed], run.plan) for run in summary.failures

@@ -1,5 +1,4 @@
-"""Runs batches of seeds in a worker process. From each seed, a plan is drawn (cluster, load and faults) and simulated. A batch
-may also consist of plans."""
+"""The workers of a campaign: how they are started, and how they run a batch of seeds or plans."""
 
 from __future__ import annotations
 
@@ -10,20 +9,21 @@ import socket
 import threading
 import time
 from collections.abc import Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from functools import partial
+from typing import Final
 
+from sim import engine
+from sim.engine import Engine
+from sim.engine.sources import OtherSources, fingerprint
 from sim.explore.request import Request, check, play, prepare
-from sim.explore.sources import OtherSources, fingerprint
 from sim.explore.time_limit import Hung, limited
 from sim.virtual.plan import Plan
 from sim.virtual.result import CRASH, Result
 from sim.virtual.timeline import Timeline
 from sim.virtual.trace import Trace
 from sim.virtual.world import World
-
-if TYPE_CHECKING:
-    from multiprocessing.synchronize import Event
 
 LIMIT_S: Final = 30
 """Seconds of processor time after which a run is abandoned. Nothing else ends a loop in which virtual time stands still."""
@@ -42,20 +42,32 @@ class Batch:
     core_s: float = 0.0
 
 
-_stop: Event | None = None
 _own_process = False
 """Whether `begin` has prepared this process. If not, it is the main process."""
 _one_at_a_time: Final = threading.Lock()
 
 
-def begin(stop: Event | None, request: Request) -> None:
-    """Prepare a worker process for batches with the options `request`. Once `stop` is set, batches end after their current
-    seed."""
-    global _stop, _own_process
-    # Ctrl-C reaches the whole process group. Only the main process handles it.
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    _stop, _own_process = stop, True
+def processes(jobs: int, request: Request, method: str = "") -> AbstractContextManager[Engine]:
+    """Start local worker processes. At the end of the `with` block, they finish their current seed and end. `method`: see
+    `sim.engine.processes`."""
+    return engine.processes(jobs, partial(begin, request), method, graceful=True)
+
+
+def cluster(address: str, request: Request) -> AbstractContextManager[Engine]:
+    """Connect to the dask.distributed cluster whose scheduler is at `address`. The workers get the request's own modules. Raises
+    EngineError."""
+    return engine.connected(address, modules=request.modules(), begin=partial(begin_remote, request))
+
+
+def start(request: Request, seeds: int, jobs: int | None, address: str | None) -> AbstractContextManager[Engine]:
+    """Returns the `cluster` at `address`, or else `jobs` local `processes` (default: one per core), at most one per seed."""
+    return cluster(address, request) if address else processes(min(jobs or engine.cores(), seeds), request)
+
+
+def begin(request: Request) -> None:
+    """Prepare a worker process for batches with the options `request`."""
+    global _own_process
+    _own_process = True
     prepare(request)
     # A run creates few reference cycles, and all of its objects are freed together. Automatic collection would cost a tenth of
     # the time without any benefit.
@@ -68,7 +80,8 @@ def begin_remote(request: Request) -> None:
     """Like `begin`, on another machine. Raises SubjectError or FaultError if this machine lacks something that the request needs;
     in a run, that would look like a failure of the seed."""
     check(request)
-    begin(None, request)
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C in the worker's terminal is meant for Dask
+    begin(request)
 
 
 def run_batch(request: Request, runs: Sequence[int | Plan], code: str = "") -> Batch:
@@ -86,7 +99,7 @@ def run_batch(request: Request, runs: Sequence[int | Plan], code: str = "") -> B
     with _one_at_a_time:
         began = time.thread_time()
         for place, run in enumerate(runs):
-            if _stop is not None and _stop.is_set():
+            if engine.stopping():
                 break
             if _own_process and os.getppid() != parent:
                 os._exit(1)  # the parent process is gone, so nobody reads the results

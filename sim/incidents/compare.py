@@ -6,10 +6,8 @@ from __future__ import annotations
 import dataclasses
 import json
 import math
-import multiprocessing
 import shlex
 from collections.abc import Callable, Sequence
-from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
 from functools import lru_cache
 from itertools import pairwise
@@ -21,6 +19,7 @@ from sim.check.history import read_history
 from sim.check.verdict import exit_code
 from sim.drill import run as drills
 from sim.drill.live import Live, Watcher
+from sim.engine import processes
 from sim.incidents.incident import AFTER_S, CONFIGURATIONS, SEPARATE, Configuration, Incident, longest_scenario, scenario_of
 from sim.incidents.served import served_ndcg
 from sim.workload.stream import Stream
@@ -220,9 +219,8 @@ def compare_all(
         for incident in incidents
     ]
     found: dict[str, dict[str, Outcome]] = {incident.name: {} for incident in incidents}
-    context = multiprocessing.get_context("spawn")
-    with ProcessPoolExecutor(jobs, mp_context=context) as pool:
-        for task, outcome in zip(tasks, pool.map(_task, tasks), strict=True):
+    with processes(jobs, method="spawn") as engine:
+        for task, outcome in zip(tasks, engine.executor.map(_task, tasks), strict=True):
             found[task[0].name][task[1].name] = outcome
             on_outcome(task[0].name, task[1], outcome)
     made = {name: [outcomes[one.name] for one in CONFIGURATIONS] for name, outcomes in found.items()}

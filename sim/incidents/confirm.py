@@ -6,15 +6,14 @@ from __future__ import annotations
 
 import dataclasses
 import json
-import multiprocessing
 import tempfile
 from collections.abc import Callable, Iterable, Mapping
-from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from typing import Final
 
 from sim.check.history import read_history
 from sim.drill import run as drills
+from sim.engine import processes
 from sim.incidents.power.grid import Grid
 from sim.incidents.power.placement import CutSet, Study
 from sim.scenario import scenario
@@ -107,9 +106,9 @@ def refuted(
                 claims.append((what, one, tuple(node for node in nodes if node in gone), True))
     wanted = list(dict.fromkeys(frozenset(places[node] for node in dark) for _, _, dark, _ in claims))
     trials: dict[frozenset[int], Trial] = {}
-    with ProcessPoolExecutor(jobs, mp_context=multiprocessing.get_context("spawn")) as pool:
+    with processes(jobs, method="spawn") as engine:
         tasks = [(len(nodes), places_dark) for places_dark in wanted]
-        for (_, places_dark), trial in zip(tasks, pool.map(_try, tasks), strict=True):
+        for (_, places_dark), trial in zip(tasks, engine.executor.map(_try, tasks), strict=True):
             trials[places_dark] = trial
             on_trial(len(trials), len(wanted))
     wrong = []

@@ -60,6 +60,11 @@ def active() -> bool:
     return any(isinstance(finder, NativeFinder) for finder in sys.meta_path)
 
 
+def sources_changed() -> bool:
+    """Whether this process runs a mutant, whose change compiled modules would hide."""
+    return any(getattr(finder, "changes_sources", False) for finder in sys.meta_path)
+
+
 def node_program(root: Path = ROOT) -> list[str]:
     """Returns the beginning of the command that runs a node. The node uses compiled modules if a build of the current sources
     exists. It then handles about an eighth more updates a second."""
@@ -74,7 +79,7 @@ def use(root: Path = ROOT) -> str:
     them. Returns `native`, or `interpreted: ` and the reason."""
     if active():
         return NATIVE
-    if any(getattr(finder, "changes_sources", False) for finder in sys.meta_path):
+    if sources_changed():
         return CHANGED
     already_imported = next((module for module in MODULES if module in sys.modules), None)
     if already_imported is not None:

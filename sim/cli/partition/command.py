@@ -34,13 +34,14 @@ from sim.cli.partition.output import fail, say
 from sim.cli.partition.single_run import replay_, shrink
 from sim.cli.partition.sweep import sweep
 from sim.command_line import HELP, Names
+from sim.engine import EngineError
+from sim.engine.sources import OtherSources, fingerprint
 from sim.explore import campaign as campaigns
-from sim.explore import engine as engines
+from sim.explore import worker
 from sim.explore.guided.corpus import load, save
 from sim.explore.replay import plan_line, replay, replay_line, write
 from sim.explore.request import Request, check
 from sim.explore.seed_table import seed_table
-from sim.explore.sources import OtherSources, fingerprint
 from sim.explore.summary import EXIT_BAD_INPUT, EXIT_CLOSED, EXIT_INTERRUPTED, Summary
 from sim.faults.fault import FaultError, ScheduleError
 from sim.finite import Finite
@@ -52,7 +53,7 @@ from sim.virtual.subjects import SubjectError
 
 REPORTED: Final = 3
 """How many failing seeds of a campaign get a report."""
-BAD_INPUT: Final = (ScheduleError, FaultError, SubjectError, TableError, engines.EngineError, OtherSources)
+BAD_INPUT: Final = (ScheduleError, FaultError, SubjectError, TableError, EngineError, OtherSources)
 """Exceptions that invalid options or an unsuitable environment cause. Their text is shown to the user."""
 
 
@@ -203,7 +204,7 @@ def explore(
     guided = guided or corpus is not None
     campaign = campaigns.Campaign(request, seeds, first, minutes or 0.0, stop_after, complete, guided, tuple(known))
     try:
-        with engines.start(request, seeds, jobs, engine) as running:
+        with worker.start(request, seeds, jobs, engine) as running:
             lines = show.beginning(campaign, running.words, fingerprint(request.modules()), native_choice.chosen())
             say(lines, as_json)
             with seed_table(out, formats, lambda words: say([words], True)) as record, show.progress(console) as watch:

@@ -12,7 +12,7 @@ from typing import Any, Final
 import click
 
 from sim.cli.partition.output import fail, say
-from sim.explore.engine import cores
+from sim.engine import cores, why_died
 from sim.explore.summary import EXIT_CRASH
 from sim.local.recorded_disk.device import Unsupported
 from sim.selfcheck.real_disk.campaign import run
@@ -50,8 +50,8 @@ def disk(cuts: int, seed: int, jobs: int | None, without_fdatasync: bool, as_jso
                 click.echo(f"{now - began:6.0f} s: {words}", err=True)
     except (Unsupported, OSError) as error:
         fail(str(error), as_json)
-    except BrokenProcessPool:
-        fail("a worker process was killed, perhaps because memory was short; try fewer --jobs", as_json, EXIT_CRASH)
+    except BrokenProcessPool as error:
+        fail(why_died(error), as_json, EXIT_CRASH)
     except KeyboardInterrupt:
         say(_report(result), as_json)
         raise

@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 import json
-import signal
 import sys
 import time
 from collections.abc import Sequence
-from concurrent.futures import ProcessPoolExecutor, as_completed
+from concurrent.futures import as_completed
 from concurrent.futures.process import BrokenProcessPool
 from dataclasses import asdict
-from multiprocessing import active_children, get_context
 from typing import Final
 
 import click
 
 from node.io.config.plugins import PluginError, load
 from sim.cli.partition.output import fail, say
-from sim.explore.engine import cores
+from sim.engine import cores, processes, why_died
 from sim.explore.exhaust.scopes import SCOPES, Scope
 from sim.explore.exhaust.search import Found, ScopeError, Search
 from sim.explore.summary import EXIT_BAD_INPUT, EXIT_CRASH, EXIT_OK, EXIT_VIOLATION
@@ -74,27 +72,16 @@ def _run(names: Sequence[str], seconds: float, jobs: int | None, as_json: bool) 
     code."""
     results: list[Found] = []
     errors: dict[str, int] = {}
-    with ProcessPoolExecutor(jobs or cores(), get_context("fork"), _prepare) as pool:
-        try:
-            for task in as_completed([pool.submit(_search, name, seconds) for name in names]):
-                try:
-                    results.append(task.result())
-                    say(_words(results[-1]), as_json)
-                except ScopeError as error:
-                    errors[str(error)] = EXIT_BAD_INPUT
-                except BrokenProcessPool:  # also raised for every scope that was not finished yet
-                    errors["a worker process died (out of memory?); fewer --jobs need less memory"] = EXIT_CRASH
-        except BaseException:
-            for child in active_children():
-                child.kill()
-            raise
+    with processes(jobs or cores()) as engine:
+        for task in as_completed([engine.executor.submit(_search, name, seconds) for name in names]):
+            try:
+                results.append(task.result())
+                say(_words(results[-1]), as_json)
+            except ScopeError as error:
+                errors[str(error)] = EXIT_BAD_INPUT
+            except BrokenProcessPool as error:  # also raised for every scope that was not finished yet
+                errors[why_died(error)] = EXIT_CRASH
     return results, errors
-
-
-def _prepare() -> None:
-    """Ignore Ctrl-C, which the main process handles. End at SIGTERM, instead of running the main process's handler."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
 def _scope(spec: str) -> Scope:

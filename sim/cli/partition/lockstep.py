@@ -8,7 +8,6 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import asdict, dataclass, replace
-from functools import lru_cache
 from typing import Any, Final, NoReturn
 
 import click
@@ -16,14 +15,14 @@ import click
 from consensus.bft.committee import Committee, CommitteeError
 from sim import invocation
 from sim.cli.partition.output import fail, say
-from sim.explore.engine import cores
+from sim.engine import cores
 from sim.explore.lockstep import byzzfuzz as fuzzing
 from sim.explore.lockstep import campaign as campaigns
 from sim.explore.lockstep import twins as twinning
-from sim.explore.lockstep.campaign import FOR_EVER, Player, Tally, Task
+from sim.explore.lockstep.campaign import FOR_EVER, FuzzTask, Player, Tally, Task, TwinsTask, space_of
 from sim.explore.lockstep.fuzz import SCOPES
 from sim.explore.lockstep.lockstep import Played
-from sim.explore.lockstep.scenarios import Order, ScenarioError, Space
+from sim.explore.lockstep.scenarios import ScenarioError
 from sim.explore.request import options_of_mutants
 from sim.finite import Finite
 
@@ -35,43 +34,6 @@ SHOWN: Final = 10
 """How many failures are printed."""
 
 Command = Callable[..., Any]
-
-
-@lru_cache(maxsize=4)
-def _space(shape: twinning.Shape) -> Space:
-    return shape.space()
-
-
-@lru_cache(maxsize=4)
-def _order(shape: twinning.Shape, seed: int) -> Order:
-    return Order(_space(shape).total, seed)
-
-
-@dataclass(slots=True, frozen=True)
-class TwinsTask:
-    """All Twins scenarios with the parameters `shape`, in an order that depends on `seed`."""
-
-    shape: twinning.Shape
-    seed: int
-
-    def player(self) -> twinning.Player:
-        return twinning.Player(self.shape)
-
-    def number(self, place: int) -> int:
-        return _order(self.shape, self.seed)[place]
-
-
-@dataclass(slots=True, frozen=True)
-class FuzzTask:
-    """Consecutive tests of ByzzFuzz, each determined by a seed."""
-
-    shape: fuzzing.Shape
-
-    def player(self) -> fuzzing.Player:
-        return fuzzing.Player(self.shape)
-
-    def number(self, place: int) -> int:
-        return place
 
 
 @dataclass(slots=True, frozen=True)
@@ -147,7 +109,7 @@ def twins(
         if doubled >= nodes:
             raise ScenarioError(f"{doubled} of {nodes} nodes run twice: --twins must leave at least one honest node")
         shape = twinning.Shape(nodes, rounds, doubled, stop, lie, sides, not plain)
-        committee, space = shape.committee(), _space(shape)
+        committee, space = shape.committee(), space_of(shape)
         if number is not None:
             space.scenario(number)
     except (ScenarioError, CommitteeError) as error:

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import functools
 import json
-import os
 import sys
 import tempfile
 import time
@@ -21,6 +20,7 @@ from sim import installation, invocation
 from sim.cli.partition import options as shared
 from sim.cli.partition.output import fail
 from sim.command_line import Names
+from sim.engine import cores
 from sim.finite import Finite
 from sim.selfcheck.mutants import comparison, lockstep, random_changes
 from sim.selfcheck.mutants import table as tables
@@ -158,7 +158,7 @@ def mutants(
             return
         local = protocol == LOCAL
         # Probes measure times, so by default they run one at a time.
-        count = jobs or (1 if local else len(os.sched_getaffinity(0)))
+        count = jobs or (1 if local else cores())
         if guided:
             compare(names, protocol, terms, count, corpus, markdown, as_json)
             return
@@ -221,7 +221,7 @@ def compare(
 
 def _run_random(draw: Draw, jobs: int | None, as_json: bool) -> NoReturn:
     """Test random mutants, print the results and exit. `jobs`: default is one per core."""
-    jobs = jobs or len(os.sched_getaffinity(0))
+    jobs = jobs or cores()
     click.echo(f"random mutants of {draw.protocol}: draw {draw.draw}, at most {draw.seeds} seeds each, {jobs} jobs", err=True)
     results = random_changes.campaign(draw, jobs, lambda line: click.echo(line, err=True))
     click.echo(json.dumps(results.as_json()) if as_json else "\n".join(results.text()))

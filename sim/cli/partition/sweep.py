@@ -20,6 +20,7 @@ import click
 
 from sim import installation
 from sim.cli.partition.output import fail
+from sim.engine import cores
 from sim.finite import Finite
 from sim.installation import ROOT
 from sim.selfcheck.mutants import conditions, equivalent
@@ -140,7 +141,7 @@ def sweep(
     try:
         changes = _chosen(protocol, files, again)
         click.echo(f"{len(changes):,} changes; first all tests run once, to find out which conditions they reach", err=True)
-        run(changes, tests or (*tests_of(protocol), *LEFT_OUT), budget, jobs or len(os.sched_getaffinity(0)), found)
+        run(changes, tests or (*tests_of(protocol), *LEFT_OUT), budget, jobs or cores(), found)
     except MutantError as error:
         fail(str(error), as_json)
     verdicts.sort(key=lambda verdict: (verdict.change.file, verdict.change.span, verdict.change.after))

@@ -14,13 +14,13 @@ import json
 import sys
 from collections import Counter
 from collections.abc import Sequence
-from concurrent.futures import ProcessPoolExecutor
 from dataclasses import replace
 from functools import cache
 from math import log1p, sqrt
 from pathlib import Path
 from typing import Final
 
+from sim.engine import processes
 from sim.explore.guided.search import Guide
 from sim.explore.request import Request, play
 from sim.explore.swarm import Options
@@ -85,8 +85,8 @@ def _campaign(first: int) -> list[Result]:
 
 def main() -> None:
     """Choose the plans again and store them. Stores nothing if a run fails."""
-    with ProcessPoolExecutor() as pool:
-        results = [result for found in pool.map(_campaign, CAMPAIGNS) for result in found]
+    with processes(len(CAMPAIGNS)) as engine:
+        results = [result for found in engine.executor.map(_campaign, CAMPAIGNS) for result in found]
     for result in results:
         if result.outcome != OK:
             sys.exit(f"a run failed: {result.oracle}: {result.text}\nIts plan:\n{plans.dumps(result.plan)}")

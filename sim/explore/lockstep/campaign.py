@@ -3,20 +3,21 @@ machines of BFT nodes, in numbered steps: first with faulty links, then with hea
 
 from __future__ import annotations
 
-import contextlib
 import gc
 import itertools
-import multiprocessing
-import signal
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from concurrent.futures import FIRST_COMPLETED, Executor, Future, ProcessPoolExecutor, wait
+from concurrent.futures import FIRST_COMPLETED, Executor, Future, wait
 from concurrent.futures.process import BrokenProcessPool
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Any, Final, Protocol
 
+from sim.engine import processes, why_died
+from sim.explore.lockstep import byzzfuzz, twins
 from sim.explore.lockstep.lockstep import CRASH, TERMINATION, Played
+from sim.explore.lockstep.scenarios import Order, Space
 from sim.explore.summary import EXIT_CRASH, EXIT_INTERRUPTED, EXIT_LIVENESS, EXIT_OK, EXIT_VIOLATION, EXIT_VOID
 
 BATCH: Final = 50
@@ -43,6 +44,43 @@ class Task(Protocol):
 
     def number(self, place: int) -> int:
         """Returns the number of the test at this position in the order, starting with 0."""
+
+
+@lru_cache(maxsize=4)
+def space_of(shape: twins.Shape) -> Space:
+    return shape.space()
+
+
+@lru_cache(maxsize=4)
+def _order(shape: twins.Shape, seed: int) -> Order:
+    return Order(space_of(shape).total, seed)
+
+
+@dataclass(slots=True, frozen=True)
+class TwinsTask:
+    """All Twins scenarios with the parameters `shape`, in an order that depends on `seed`."""
+
+    shape: twins.Shape
+    seed: int
+
+    def player(self) -> twins.Player:
+        return twins.Player(self.shape)
+
+    def number(self, place: int) -> int:
+        return _order(self.shape, self.seed)[place]
+
+
+@dataclass(slots=True, frozen=True)
+class FuzzTask:
+    """Consecutive tests of ByzzFuzz, each determined by a seed."""
+
+    shape: byzzfuzz.Shape
+
+    def player(self) -> byzzfuzz.Player:
+        return byzzfuzz.Player(self.shape)
+
+    def number(self, place: int) -> int:
+        return place
 
 
 @dataclass(slots=True)
@@ -162,24 +200,6 @@ def play_batch(task: Task, places: range) -> Tally:
     return tally
 
 
-def _begin() -> None:
-    # Ctrl-C reaches the whole process group. Only the main process handles it.
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    gc.freeze()
-
-
-@contextlib.contextmanager
-def _executor(jobs: int) -> Iterator[Executor]:
-    methods = multiprocessing.get_all_start_methods()
-    context = multiprocessing.get_context("fork" if "fork" in methods else "spawn")
-    executor = ProcessPoolExecutor(jobs, context, _begin)
-    try:
-        yield executor
-    finally:
-        executor.shutdown(wait=True, cancel_futures=True)
-
-
 def run(
     task: Task,
     most: int,
@@ -215,12 +235,12 @@ def run(
                 if over():
                     break
         else:
-            with _executor(jobs) as executor:
-                _run_parallel(executor, task, batches, 2 * jobs, take, over)
+            with processes(jobs, gc.freeze, graceful=True) as engine:
+                _run_parallel(engine.executor, task, batches, 2 * jobs, take, over)
     except KeyboardInterrupt:
         tally.interrupted = True
-    except BrokenProcessPool:
-        tally.died = "a worker process died (out of memory?); fewer --jobs need less memory"
+    except BrokenProcessPool as error:
+        tally.died = why_died(error)
     finally:
         gc.unfreeze()
     tally.wall_s = time.perf_counter() - began

@@ -3,13 +3,12 @@ outage, and compares the result with a simple formula. Start with `play`."""
 
 from __future__ import annotations
 
-import multiprocessing
 from collections.abc import Callable, Sequence
-from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
 from typing import Final
 
 from node.settings import Settings
+from sim.engine import processes
 from sim.incidents.overload.crowd import MILLION, Crowd, Trigger
 from sim.workload.patience import RETRY_RATIO, UNLIMITED, Users
 
@@ -93,8 +92,8 @@ def sweep(jobs: int, report: Callable[[int, int], None]) -> list[Point]:
     run."""
     tasks = [(load, length, protected) for protected in (False, True) for load in LOADS for length in LENGTHS]
     found = []
-    with ProcessPoolExecutor(jobs, mp_context=multiprocessing.get_context("spawn")) as pool:
-        for point in pool.map(_play, tasks):
+    with processes(jobs, method="spawn") as engine:
+        for point in engine.executor.map(_play, tasks):
             found.append(point)
             report(len(found), len(tasks))
     return found

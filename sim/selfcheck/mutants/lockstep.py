@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 from sim.selfcheck.mutants.catalogue import TWINS, MutantError, instrument_of
 
 if TYPE_CHECKING:
-    from sim.cli.partition.lockstep import FuzzTask, TwinsTask
+    from sim.explore.lockstep.campaign import FuzzTask, TwinsTask
 
     Task = TwinsTask | FuzzTask
 
@@ -27,8 +27,8 @@ _CRASH, _LIVENESS, _VIOLATION, _OK = "crash", "liveness", "violation", "ok"
 
 
 def _task(focus: dict[str, Any]) -> Task:
-    from sim.cli.partition.lockstep import FuzzTask, TwinsTask
     from sim.explore.lockstep import byzzfuzz, twins
+    from sim.explore.lockstep.campaign import FuzzTask, TwinsTask
 
     shape = focus.get("shape", {})
     try:

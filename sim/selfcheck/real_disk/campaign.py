@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import signal
 import tempfile
 from collections.abc import Iterator
-from concurrent.futures import ProcessPoolExecutor, as_completed
-from multiprocessing import active_children, get_context
+from concurrent.futures import as_completed
 from pathlib import Path
 from typing import Final
 
+from sim.engine import processes
 from sim.local.recorded_disk.device import device
 from sim.local.recorded_disk.system_calls import end_with_parent
 from sim.selfcheck.real_disk.experiment import Experiment, Result
@@ -28,23 +27,11 @@ def run(cuts: int, seed: int, jobs: int, syncs: bool) -> Iterator[Result]:
     rounds = [(seed + number, min(ROUND, cuts - done)) for number, done in enumerate(range(0, cuts, ROUND))]
     with (
         tempfile.TemporaryDirectory(prefix="ridethrough-disk-") as folder,
-        ProcessPoolExecutor(min(jobs, len(rounds)), get_context("fork"), _prepare) as pool,
+        processes(min(jobs, len(rounds)), end_with_parent) as engine,
     ):
-        try:
-            for task in as_completed([pool.submit(_round, folder, number, count, syncs) for number, count in rounds]):
-                total.add(task.result())
-                yield total
-        except BaseException:
-            for child in active_children():
-                child.kill()
-            raise
-
-
-def _prepare() -> None:
-    """Ignore Ctrl-C, which the main process handles, and end when the main process ends."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    end_with_parent()
+        for task in as_completed([engine.executor.submit(_round, folder, number, count, syncs) for number, count in rounds]):
+            total.add(task.result())
+            yield total
 
 
 def _round(folder: str, seed: int, cuts: int, syncs: bool) -> Result:

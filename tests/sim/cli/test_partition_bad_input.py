@@ -20,7 +20,7 @@ from click.testing import CliRunner, Result
 from sim.cli.partition import command
 from sim.cli.partition.command import main
 from sim.cli.partition.native_choice import reason
-from sim.explore import engine, worker
+from sim.explore import worker
 from sim.virtual.world import World
 
 pytestmark = pytest.mark.process
@@ -147,13 +147,13 @@ def test_a_campaign_whose_reports_cannot_be_written_still_prints_its_result(monk
 
 def test_no_more_processes_are_started_than_there_are_seeds(monkeypatch: pytest.MonkeyPatch) -> None:
     started: list[int] = []
-    real = engine.processes
+    real = worker.processes
 
     def processes(jobs: int, *more: Any) -> Any:
         started.append(jobs)
         return real(jobs, *more)
 
-    monkeypatch.setattr(command.engines, "processes", processes)
+    monkeypatch.setattr(worker, "processes", processes)
     assert run("explore", "--seeds", "1", "--jobs", "1000", *SMALL).exit_code == 0
     assert started == [1]
 

@@ -149,8 +149,8 @@ def test_a_worker_with_only_the_package_runs_benchmarks(words: tuple[str, ...], 
 
 
 def test_a_process_is_kept_between_tasks_and_ends_when_none_comes(dask: Dask) -> None:
-    with connected(dask.address) as (executor, _):
-        [process] = {executor.submit(os.getpid).result(60) for _ in range(3)}
+    with connected(dask.address) as engine:
+        [process] = {engine.executor.submit(os.getpid).result(60) for _ in range(3)}
     assert process != dask.worker.pid
     wait_until(lambda: not Path(f"/proc/{process}").exists(), "the idle process ends", 40)
 
@@ -170,12 +170,12 @@ def test_tasks_fail_when_the_last_worker_or_the_scheduler_is_gone(
     lost: str, words: str, bare: Path, installed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("sim.engine.client.NO_WORKERS_S", 2)
-    monkeypatch.setattr("sim.engine.client.PATIENCE", "2s")
+    monkeypatch.setattr("sim.engine.client.TIMEOUT", "2s")
     with contextlib.ExitStack() as stack:
         dask = Dask(tmp_path, stack, bare, installed)
-        with connected(dask.address) as (executor, _):
-            process = executor.submit(os.getpid).result(60)
-            task = executor.submit(time.sleep, 100)
+        with connected(dask.address) as engine:
+            process = engine.executor.submit(os.getpid).result(60)
+            task = engine.executor.submit(time.sleep, 100)
             getattr(dask, lost).send_signal(signal.SIGKILL)
             with pytest.raises(WorkerDied, match=words):
                 task.result(60)

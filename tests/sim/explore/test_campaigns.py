@@ -15,11 +15,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from sim.cli.partition.show import ending, window
+from sim.engine import Engine
 from sim.explore import campaign as campaigns
-from sim.explore import engine as engines
 from sim.explore import summary as summaries
+from sim.explore import worker
 from sim.explore.campaign import Campaign, Progress
-from sim.explore.engine import Engine
 from sim.explore.request import Request
 from sim.explore.summary import EXIT_CRASH, Summary
 from sim.explore.swarm import Options
@@ -132,7 +132,7 @@ def summary_of(*results: Result, options: Options | None = None, complete: bool 
 @pytest.mark.process
 def test_a_campaign_whose_worker_dies_exits_as_a_crash_and_reports_what_was_run() -> None:
     request = Request(Options(nodes=3, clients=2))
-    with engines.processes(2, request) as engine:
+    with worker.processes(2, request) as engine:
 
         def watch(now: Progress) -> None:
             if now.seeds >= 2:

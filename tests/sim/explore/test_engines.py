@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from sim.explore import engine as engines
+from sim.engine import EngineError
+from sim.engine.sources import OtherSources
+from sim.explore import worker
 from sim.explore.campaign import Campaign, run
-from sim.explore.engine import EngineError
 from sim.explore.request import Request
-from sim.explore.sources import OtherSources
 from sim.explore.summary import Summary
 from sim.explore.swarm import Options
 
@@ -50,7 +50,7 @@ def outcome(summary: Summary) -> tuple[Any, ...]:
 
 @pytest.fixture(scope="module")
 def by_processes() -> tuple[Any, ...]:
-    with engines.processes(2, CAMPAIGN.request) as engine:
+    with worker.processes(2, CAMPAIGN.request) as engine:
         return outcome(run(CAMPAIGN, engine, quiet))
 
 
@@ -66,21 +66,21 @@ def scheduler() -> Iterator[str]:
 
 
 def test_one_process_and_two_give_the_same_results(by_processes: tuple[Any, ...]) -> None:
-    with engines.processes(1, CAMPAIGN.request) as engine:
+    with worker.processes(1, CAMPAIGN.request) as engine:
         assert outcome(run(CAMPAIGN, engine, quiet)) == by_processes
     assert len(by_processes[0]) == CAMPAIGN.seeds
 
 
 @pytest.mark.filterwarnings("default")
 def test_a_cluster_gives_the_same_results_as_processes(by_processes: tuple[Any, ...], scheduler: str) -> None:
-    with engines.cluster(scheduler, CAMPAIGN.request) as engine:
+    with worker.cluster(scheduler, CAMPAIGN.request) as engine:
         assert engine.slots == 2
         assert outcome(run(CAMPAIGN, engine, quiet)) == by_processes
 
 
 @pytest.mark.filterwarnings("default")
 def test_a_cluster_whose_workers_run_other_code_is_refused(scheduler: str) -> None:
-    with engines.cluster(scheduler, CAMPAIGN.request) as engine:
+    with worker.cluster(scheduler, CAMPAIGN.request) as engine:
         engine.code = "0" * 16
         with pytest.raises(OtherSources, match="bring it to the same commit"):
             run(CAMPAIGN, engine, quiet)
@@ -91,14 +91,14 @@ def test_the_time_limit_works_on_a_cluster(scheduler: str, tmp_path: Path, monke
     (tmp_path / "endless.py").write_text(ENDLESS)
     monkeypatch.syspath_prepend(tmp_path)
     campaign = Campaign(Request(Options(oracles=("endless:Endless",))), 1)
-    with engines.cluster(scheduler, campaign.request) as engine:
+    with worker.cluster(scheduler, campaign.request) as engine:
         [failure] = run(campaign, engine, quiet).failures
     assert (failure.oracle, failure.text) == ("hangs", "the run was stopped after 0.5 s of processor time")
 
 
 def test_the_error_without_the_optional_extra_names_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "distributed", None)
-    with pytest.raises(EngineError, match="extra `cluster`"), engines.cluster("tcp://127.0.0.1:1", Request()):
+    with pytest.raises(EngineError, match="extra `cluster`"), worker.cluster("tcp://127.0.0.1:1", Request()):
         pass
 
 
@@ -106,6 +106,6 @@ def test_the_error_without_the_optional_extra_names_it(monkeypatch: pytest.Monke
 @pytest.mark.filterwarnings("default")
 def test_an_address_where_no_scheduler_answers_is_refused(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("distributed", reason="the optional extra `cluster` is not installed")
-    monkeypatch.setattr("sim.engine.client.PATIENCE", "300ms")
-    with pytest.raises(EngineError, match="no scheduler answers"), engines.cluster(address, Request()):
+    monkeypatch.setattr("sim.engine.client.TIMEOUT", "300ms")
+    with pytest.raises(EngineError, match="no scheduler answers"), worker.cluster(address, Request()):
         pass

@@ -17,9 +17,9 @@ from typing import Any
 
 import pytest
 
+from sim.engine import Engine
 from sim.explore import campaign as campaigns
 from sim.explore.campaign import Campaign
-from sim.explore.engine import Engine
 from sim.explore.guided import changes, corpus, starters
 from sim.explore.guided.busy import LENGTHS, BusyPlans, traits
 from sim.explore.guided.search import Guide

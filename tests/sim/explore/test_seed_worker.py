@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 
+from sim.engine.sources import OtherSources, fingerprint
 from sim.explore import request as requests
 from sim.explore import worker
 from sim.explore.request import HARNESS, Request, check, play
-from sim.explore.sources import OtherSources, fingerprint
 from sim.explore.swarm import Options
 from sim.faults.fault import FaultError
 from sim.virtual import plan as plans

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import html
+from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from rich.console import Console
@@ -136,19 +138,9 @@ def test_the_reports_keep_what_was_published_apart_from_what_is_assumed(
         assert "not a replay of its causes" in words
 
 
-class OneProcess:
-    """Replaces ProcessPoolExecutor. Runs everything in this process."""
-
-    map = staticmethod(map)
-
-    def __init__(self, jobs: int, mp_context: object) -> None:
-        pass
-
-    def __enter__(self) -> OneProcess:
-        return self
-
-    def __exit__(self, *error: object) -> None:
-        pass
+def one_process(jobs: int, method: str) -> nullcontext[SimpleNamespace]:
+    """Replaces `processes`. Runs everything in this process."""
+    return nullcontext(SimpleNamespace(executor=SimpleNamespace(map=map)))
 
 
 @pytest.mark.parametrize("world", ["local", "virtual"])
@@ -160,7 +152,7 @@ def test_the_results_of_an_incident_of_ones_own_are_in_the_folder_for_results(
         return outcomes[configuration.name]
 
     monkeypatch.setattr(compare, "run_one", run_one)
-    monkeypatch.setattr(compare, "ProcessPoolExecutor", OneProcess)
+    monkeypatch.setattr(compare, "processes", one_process)
     results = tmp_path / "results"
     results.mkdir()
     path = own(tmp_path, 10)

@@ -115,12 +115,12 @@ from sim.native import active, use
 
 if __name__ == "__main__":
     assert use() == "native", use()
-    from sim.explore import engine
+    from sim.explore import worker
     from sim.explore.request import Request
     from sim.explore.worker import run_batch
 
     for method in ("spawn", "fork"):
-        with engine.processes(1, Request(), method) as running:
+        with worker.processes(1, Request(), method) as running:
             assert running.executor.submit(active).result(), method
             batch = running.executor.submit(run_batch, Request(), range(3)).result()
             print([result.trace_hash for result in batch.results])

@@ -1,0 +1,135 @@
+"""Workers on this machine: a pool of processes, or of threads that each wait for a process.
+
+A spawned process (unlike a forked one) has not imported anything yet, and must select compiled modules before it imports the
+simulator. So this module imports nothing of the simulator, and sends the caller's set-up as bytes.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import multiprocessing
+import os
+import pickle
+import signal
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import Executor, ProcessPoolExecutor, ThreadPoolExecutor
+from concurrent.futures.process import BrokenProcessPool
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from sim import native
+
+if TYPE_CHECKING:
+    from multiprocessing.synchronize import Event
+
+
+@dataclass(slots=True)
+class Engine:
+    """Workers that run tasks. If one dies, futures raise BrokenProcessPool; see `why_died`."""
+
+    executor: Executor
+    slots: int
+    """How many tasks run at once."""
+    code: str
+    """The `fingerprint` that the workers' sources must have; empty if they cannot differ from the caller's."""
+    stop: Callable[[], None]
+    """Makes `stopping` true in the workers, if the engine can."""
+    words: str
+    """Describes the engine."""
+
+
+class WorkerDied(BrokenProcessPool):
+    """A task on a cluster got no result, because its processes, all workers or the scheduler are gone. The text says which."""
+
+
+def why_died(error: BrokenProcessPool) -> str:
+    """Returns what to tell the user."""
+    return (
+        str(error) if isinstance(error, WorkerDied) else "a worker process died (out of memory?); fewer --jobs need less memory"
+    )
+
+
+def cores() -> int:
+    """Returns how many CPU cores this process may use."""
+    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+
+
+def nothing() -> None:
+    """The set-up of workers that need none."""
+
+
+@contextlib.contextmanager
+def processes(jobs: int, begin: Callable[[], None] = nothing, method: str = "", graceful: bool = False) -> Iterator[Engine]:
+    """Start `jobs` processes that run the same code as this one: compiled or not, and with its mutants. Each calls `begin` first.
+
+    They ignore Ctrl-C, which reaches the whole process group. The caller handles it: when the block ends, no other task begins.
+    If it ends with an exception, the processes are killed. `graceful`: wait for them even then, because their tasks are short or
+    ask `stopping`.
+
+    `method`: by default, processes are forked, so that they need not import plugins again. That is only safe before threads are
+    started; afterwards, give `spawn`."""
+    can_fork = "fork" in multiprocessing.get_all_start_methods()
+    # Only a forked process inherits the import hook of a mutant.
+    context: Any = multiprocessing.get_context(
+        method if method and not native.sources_changed() else "fork" if can_fork else "spawn"
+    )
+    stop, others = context.Event(), set(multiprocessing.active_children())
+    executor = ProcessPoolExecutor(jobs, context, _begin, (stop, native.active(), pickle.dumps(begin)))
+    kill = not graceful
+    try:
+        with _interrupts_ignored():
+            executor.submit(os.getpid).result()  # the first task makes the executor fork all processes
+        yield Engine(executor, jobs, "", stop.set, f"{jobs} {'process' if jobs == 1 else 'processes'}")
+        kill = False
+    finally:
+        stop.set()
+        if kill:
+            for child in set(multiprocessing.active_children()) - others:
+                child.kill()
+        executor.shutdown(wait=True, cancel_futures=True)
+
+
+@contextlib.contextmanager
+def threads(jobs: int) -> Iterator[Executor]:
+    """Provide `jobs` threads, for tasks that each need a new process and start it themselves. When the block ends, for example at
+    Ctrl-C, no other task begins."""
+    executor = ThreadPoolExecutor(max(1, jobs))
+    try:
+        yield executor
+    finally:
+        executor.shutdown(cancel_futures=True)
+
+
+@contextlib.contextmanager
+def _interrupts_ignored() -> Iterator[None]:
+    """Ignore SIGINT in this block, so that a process forked here is never interrupted, not even while it starts. Does nothing
+    outside the main thread, because Python allows this only there."""
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    before = signal.signal(signal.SIGINT, signal.SIG_IGN)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGINT, before)
+
+
+# ---------------------------------------------------------------------------------------------------- in a worker process
+
+_stop: Event | None = None
+
+
+def _begin(stop: Event, compiled: bool, begin: bytes) -> None:
+    global _stop
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)  # instead of the main process's handler
+    _stop = stop
+    if compiled:
+        native.use()
+    pickle.loads(begin)()
+
+
+def stopping() -> bool:
+    """Whether a task should return early with what it has (`Engine.stop`)."""
+    return _stop is not None and _stop.is_set()
