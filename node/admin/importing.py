@@ -19,8 +19,8 @@ import trio
 
 from node.admin.interactions import Interaction
 from node.io.client.client import Client
+from node.io.client.commands import Pending
 from node.io.client.feed import Declined, Feed
-from node.io.client.pending import Pending
 from node.io.client.types import BadCommand, BadQuery, ClientError, QueryFailed
 from node.protocol import Consistency
 from node.ranking import commands, queries

@@ -23,7 +23,7 @@ from consensus.hashing import BLAKE3
 from node.io import toml_table
 from node.io.client.bft_writes import BftWrites
 from node.io.client.client import Client, open_client
-from node.io.client.pending import Pending
+from node.io.client.commands import Pending
 from node.io.client.types import ClientError, Settings, Signing
 from node.io.config import config
 from node.io.config.config import BFT

@@ -16,7 +16,7 @@ from typing import Any, Final, Protocol
 import trio
 
 from node.io.client.client import Client
-from node.io.client.pending import Pending
+from node.io.client.commands import Pending
 from node.io.client.types import NotDone
 from node.protocol import Consistency
 from node.ranking import commands, queries

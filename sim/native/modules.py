@@ -29,7 +29,7 @@ _PACKAGES: Final = {
         "records rollback timing"
     ),
     "node": "disk effects hash_tree limits machine protocol settings shares",
-    "node.io.client": "bft_writes bundles commands link pending sender writes",
+    "node.io.client": "bft_writes commands link raft_writes",
     "node.io.disk": "file_disk",
     "node.io.net": "client_connection frames intake listen memory mistakes outbox reactor timers",
     "node.io.security": "direct",

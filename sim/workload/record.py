@@ -11,7 +11,7 @@ from node.ranking import queries
 from sim.check.history import Operation
 
 if TYPE_CHECKING:
-    from node.io.client.pending import Pending
+    from node.io.client.commands import Pending
 
 NAMES: Final = {Consistency.ANY: "any", Consistency.BOUNDED: "bounded", Consistency.LINEARIZABLE: "linearizable"}
 

@@ -1,6 +1,7 @@
 """The clients of a cluster, for trio programs and for blocking ones.
 
-Start with `client.py`. `feed.py` adds a method for each command and query of the ranking model.
+Start with `client.py`. It sends commands through `raft_writes.py` or `bft_writes.py`, and queries through `queries.py`, all over
+the connections of `link.py`. `feed.py` adds a method for each command and query of the ranking model.
 """
 
 from typing import TYPE_CHECKING

@@ -7,21 +7,16 @@ honest, and the command is settled. Reports from fewer nodes can only make the c
 While a session exists, any node that has seen a bundle can submit it to the log again. So a command that was sent may still be
 applied much later. If the client gives up on it, the error is OutcomeUnknown, not NotDone. The command never gets a second
 sequence number.
-
-This module does no I/O: it puts messages into the queues of connections, and reads time from a clock that is passed in.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterable
-from typing import Final
+from collections.abc import Callable, Collection, Iterable, Iterator
+from typing import Any, Final
 
-from node.io.client.bft_session import SessionOpening
-from node.io.client.bundles import Bundle, Bundles, confirmed, split
-from node.io.client.commands import Commands
-from node.io.client.link import Channel
-from node.io.client.pending import Pending
+from node.io.client.commands import Commands, Pending
+from node.io.client.link import Channel, Links, Sender
 from node.io.client.types import (
     BadCommand,
     Event,
@@ -33,9 +28,17 @@ from node.io.client.types import (
     SessionLost,
     Settings,
     Signing,
+    backoff,
     code_name,
 )
-from node.protocol import Code, Introduce, Leader, Outcome, Refused, SessionOpened
+from node.protocol import Code, Introduce, Leader, Outcome, Refused, SessionOpened, SignedOpen, SignedSubmit
+from node.state.signed_requests import BUNDLE_BYTES, SUFFIXES, open_statement, submit_statement
+
+_BUNDLE_COMMANDS: Final = 4096
+
+_NONCE_STEP: Final = 1 << 40
+"""Added to the number (nonce) of a request if it is too low. These numbers are times in microseconds, so this is about 13
+days."""
 
 _SWITCH_AT_ONCE: Final = (Code.STOPPING, Code.QUARANTINED)
 """After one such refusal by the preferred node, to which new commands go, the client prefers another node."""
@@ -47,29 +50,203 @@ _SWITCH_INTERVAL_S: Final = 1.0
 many seconds, because each switch sends all unsettled commands again."""
 
 
+class Bundle:
+    """Commands with one signature, and where they were sent."""
+
+    __slots__ = ("attempts", "full", "message", "retry_at", "sent_at", "sent_to", "unsettled")
+
+    def __init__(self, message: SignedSubmit) -> None:
+        self.message = message
+        self.unsettled = len(message.seqs)
+        """How many of its commands have no outcome yet."""
+        self.attempts = 0
+        """How many copies were sent."""
+        self.full = False
+        """Whether a node has refused it because the replicated state had no room for the results (`Code.FULL`)."""
+        self.sent_at = 0.0
+        self.sent_to: dict[str, Channel] = {}
+        """Nodes that it was sent to, with the connection used. If all nodes have had it and it must be sent again, this record is
+        cleared first."""
+        self.retry_at: float | None = None
+        """When to send it again, for example after a refusal. If None, it is sent again when no answer has come in time."""
+
+
+class Bundles:
+    """The bundles with unsettled commands of the current session, in the order in which they were signed."""
+
+    def __init__(self, signing: Signing, cluster: str) -> None:
+        self.signatures = 0
+        """Bundles signed so far."""
+        self._key = signing.key
+        self._hash = signing.hash
+        self._cluster = cluster
+        self._bundles: dict[Bundle, None] = {}
+        self._bundle_of: dict[int, Bundle] = {}
+        """Sequence number -> the bundle that contains the command."""
+
+    def __iter__(self) -> Iterator[Bundle]:
+        """Iterates over a copy, so that bundles can be added and removed during the iteration."""
+        return iter(list(self._bundles))
+
+    def __contains__(self, bundle: Bundle) -> bool:
+        return bundle in self._bundles
+
+    def find(self, seq: int) -> Bundle | None:
+        """Returns the bundle that contains an unsettled command, or None if there is no such command."""
+        return self._bundle_of.get(seq)
+
+    def sign(self, session: int, low: int, part: list[Pending]) -> Bundle:
+        """Sign the commands `part` as one bundle, add it, and return it. The bundle tells the nodes that all commands up to
+        sequence number `low` are settled."""
+        seqs, commands = [pending.seq for pending in part], [pending.command for pending in part]
+        key = self._key
+        signature = key.sign(submit_statement(self._cluster, session, low, seqs, commands, self._hash)) + SUFFIXES[self._hash]
+        bundle = Bundle(SignedSubmit(session, low, seqs, commands, key.public, signature))
+        self._bundles[bundle] = None
+        self.signatures += 1
+        for seq in seqs:
+            self._bundle_of[seq] = bundle
+        return bundle
+
+    def settle(self, seq: int) -> None:
+        """A command was settled. Removes its bundle if all commands in it are settled now."""
+        bundle = self._bundle_of.pop(seq)
+        bundle.unsettled -= 1
+        if not bundle.unsettled:
+            del self._bundles[bundle]
+
+    def remove(self, bundle: Bundle) -> None:
+        """Remove a bundle whose unsettled commands will be signed again."""
+        del self._bundles[bundle]
+
+    def clear(self) -> None:
+        """Remove all bundles, because their session was lost."""
+        self._bundles.clear()
+        self._bundle_of.clear()
+
+
+def split(batch: list[Pending], most: int) -> Iterator[list[Pending]]:
+    """Split commands into parts, one for each bundle. A part has no more than `most` commands. It has no more than `BUNDLE_BYTES`
+    bytes, unless a single command is longer."""
+    most = min(most, _BUNDLE_COMMANDS)
+    start = 0
+    while start < len(batch):
+        end = start
+        size = 0
+        while end < len(batch) and end - start < most:
+            size += len(batch[end].command)
+            if size > BUNDLE_BYTES and end > start:
+                break
+            end += 1
+        yield batch[start:end]
+        start = end
+
+
+def confirmed(pending: Pending, node: str, report: Any, need: int) -> bool:
+    """Record what a node reports about a command. The new report replaces the node's earlier one. Returns whether `need` nodes
+    have now reported the same."""
+    reports = pending.reports
+    if reports is None:
+        pending.reports = {node: report}
+        return need <= 1
+    reports[node] = report
+    return list(reports.values()).count(report) >= need
+
+
+class SessionOpening:
+    """The request for the next session. The caller sends it to more and more nodes, until enough of them report the same session
+    number."""
+
+    def __init__(self, signing: Signing, cluster: str, settings: Settings, rng: random.Random) -> None:
+        self.nonce = signing.clock() // 1000
+        """Identifies the request. It must be higher than in every earlier request that this key has signed."""
+        self.ask_after = 0.0
+        """The request must not be sent before this time."""
+        self.attempts = 0
+        """How many times a request was sent since the last session was opened."""
+        self._key = signing.key
+        self._need = signing.lie + 1
+        self._cluster = cluster
+        self._settings = settings
+        self._rng = rng
+        self._reports: dict[str, int | None] = {}
+        """The nodes that were asked, with the session number that each reported (None: no report yet)."""
+        self._too_low: dict[str, None] = {}
+        """Nodes that have refused the request because its nonce is too low."""
+
+    @property
+    def in_progress(self) -> bool:
+        """Whether the request was sent, and has not been confirmed yet."""
+        return bool(self._reports)
+
+    @property
+    def confirmations(self) -> int:
+        """How many nodes have reported a session number."""
+        return sum(session is not None for session in self._reports.values())
+
+    def request(self, nodes: Collection[str], now: float) -> SignedOpen:
+        """Returns the signed request. The caller must send it to `nodes` now."""
+        for node in nodes:
+            self._reports.setdefault(node, None)
+        timeout = self._settings.answer_ms / 1000
+        self.ask_after = now + timeout * (1 << min(self.attempts, 2))
+        self.attempts += 1
+        key = self._key
+        signature = key.sign(open_statement(self._cluster, key.public, self.nonce))
+        return SignedOpen(key.public, self.nonce, signature)
+
+    def on_opened(self, node: str, message: SessionOpened) -> bool:
+        """A node reports that the session is open. Returns whether enough nodes have now reported the same session number."""
+        if message.request != self.nonce or not self._reports:
+            return False
+        self._reports[node] = message.session
+        if sum(session == message.session for session in self._reports.values()) < self._need:
+            return False
+        self._reports.clear()
+        self.attempts = 0
+        return True
+
+    def on_refused(self, node: str, message: Refused, now: float) -> bool:
+        """A node refuses to open a session. Returns False if the refusal belongs to an earlier request.
+
+        If enough nodes report that the nonce is too low, this request is given up (`in_progress` is False then), and the next one
+        has a higher nonce."""
+        if message.request != self.nonce or not self._reports:
+            return False
+        if message.code == Code.FORGOTTEN:
+            self._too_low[node] = None
+            if len(self._too_low) >= self._need:
+                # The key was used before by a process whose clock was ahead of this one's.
+                self._restart(self.nonce + _NONCE_STEP, now)
+            return True
+        settings = self._settings
+        wait = backoff(self._rng, settings.resend_min_ms, settings.resend_max_ms, self.attempts)
+        self.ask_after = min(self.ask_after, now + wait)
+        return True
+
+    def on_lost(self) -> None:
+        """The session was lost. The next request asks for a new one."""
+        self._restart(self.nonce + 1, 0.0)
+
+    def _restart(self, nonce: int, ask_after: float) -> None:
+        self.nonce = nonce
+        self.ask_after = ask_after
+        self._reports.clear()
+        self._too_low.clear()
+
+
 class BftWrites(Commands):
     """All commands of one client.
 
-    The client sends new bundles to one node, the preferred node (`leader`). Other nodes get them if that node does not answer.
-    The connections (`client_link.Link`) call the methods named `on_...`. Tasks of the client call `flush` and `tick`."""
+    The client sends new bundles to one node, the preferred node (`leader`). Other nodes get them if that node does not answer."""
 
     def __init__(
-        self,
-        settings: Settings,
-        signing: Signing,
-        cluster: str,
-        rng: random.Random,
-        clock: Callable[[], float],
-        channels: Callable[[], list[Channel]],
-        wake: Callable[[], None],
-        events: EventHook,
-    ) -> None:
-        super().__init__(settings, clock, wake)
+        self, settings: Settings, rng: random.Random, sender: Sender, links: Links, wake: Callable[[], None], events: EventHook,
+        signing: Signing, cluster: str,
+    ) -> None:  # fmt: skip
+        super().__init__(settings, rng, sender, links, wake, events)
         self._key = signing.key
         self._need = signing.lie + 1
-        self._rng = rng
-        self._channels = channels
-        self._events = events
         self.opening = SessionOpening(signing, cluster, settings, rng)
         self.bundles = Bundles(signing, cluster)
         self._no_space: dict[str, None] = {}
@@ -79,7 +256,6 @@ class BftWrites(Commands):
         self._refusals = 0
         """Refusals by the preferred node since it became the preferred one."""
         self._next_switch_at = 0.0
-        self._next_check_at = 0.0
 
     # ------------------------------------------------------------------------------------------------ sending
 
@@ -87,7 +263,7 @@ class BftWrites(Commands):
         """Sign and send new commands. Without a session, send a request for one instead."""
         if not self._fresh:
             return
-        now = self._clock()
+        now = self._sender.now()
         if self.session is None:
             if not self.opening.in_progress and now >= self.opening.ask_after:
                 self._ask_for_session(now, 1)
@@ -150,10 +326,7 @@ class BftWrites(Commands):
         return sent
 
     def _send_later(self, bundle: Bundle, now: float) -> None:
-        settings = self._settings
-        doublings = min(len(bundle.sent_to) + bundle.attempts, 16)
-        ceiling = min(settings.resend_max_ms, settings.resend_min_ms << doublings) / 1000
-        bundle.retry_at = now + self._rng.uniform(0, ceiling)
+        bundle.retry_at = now + self._resend_wait(len(bundle.sent_to) + bundle.attempts)
 
     def _send_again(self, bundle: Bundle, channels: Iterable[Channel], why: str, now: float) -> None:
         for channel in channels:
@@ -163,7 +336,7 @@ class BftWrites(Commands):
     def _next_channels(self, sent_to: dict[str, Channel], now: float) -> list[Channel]:
         """Returns the connections over which a message can be sent next, those to responsive nodes first. `sent_to`: the
         connections already used for it; they are left out. If all were used, clears `sent_to` and returns all connections."""
-        channels = self._channels()
+        channels = self._links.channels()
         left = [channel for channel in channels if sent_to.get(channel.node) is not channel]
         if not left:
             sent_to.clear()
@@ -178,7 +351,7 @@ class BftWrites(Commands):
         """Returns the connection to the preferred node. If that node is not connected, another one becomes the preferred node.
         Returns None if no node is connected. The preferred node only changes for a reason, so that commands are usually applied
         in order."""
-        for channel in self._channels():
+        for channel in self._links.channels():
             if channel.node == self.leader:
                 return channel
         return self._switch(now, "")
@@ -187,7 +360,7 @@ class BftWrites(Commands):
         """Make another node the preferred one, and send to it all bundles that have not been sent to it yet. Returns the
         connection to it, or None if no other node is connected. `why`: the reason, for events."""
         old = self.leader
-        others = [channel for channel in self._channels() if channel.node != old]
+        others = [channel for channel in self._links.channels() if channel.node != old]
         if not others:
             return None
         responsive = [channel for channel in others if not channel.link.suspect(now)]
@@ -213,11 +386,11 @@ class BftWrites(Commands):
         signed with it."""
         channel.put(Introduce(self._key.public))
         if self.leader is None:
-            self._preferred(self._clock())
-        if len(self._channels()) < 2 * self._need and self.budget.take(1, self._clock()):
+            self._preferred(self._sender.now())
+        if len(self._links.channels()) < 2 * self._need and self.budget.take(1, self._sender.now()):
             # Nodes report an outcome once, to those who are connected then. So this client may lack reports of honest nodes.
             for bundle in self.bundles:
-                self._send_again(bundle, [channel], "connected again", self._clock())
+                self._send_again(bundle, [channel], "connected again", self._sender.now())
         self._wake()
 
     def on_down(self, channel: Channel, reason: str) -> None:
@@ -229,7 +402,7 @@ class BftWrites(Commands):
                     if pending is not None:
                         pending.last_problem = f"{channel.node}: {reason}"
         if channel.node == self.leader:
-            self._switch(self._clock(), f"the connection to {channel.node} was lost")
+            self._switch(self._sender.now(), f"the connection to {channel.node} was lost")
 
     def on_opened(self, channel: Channel, message: SessionOpened) -> None:
         """A node reports that the session is open. The session is used once enough nodes report the same number."""
@@ -239,7 +412,7 @@ class BftWrites(Commands):
         self._next_seq = 1
         self._session_unknown.clear()
         detail = f"session {message.session} at {message.index}"
-        self._events(Event(self._clock(), "session", channel.node, detail))
+        self._events(Event(self._sender.now(), "session", channel.node, detail))
         self._wake()
 
     def on_outcome(self, channel: Channel, message: Outcome) -> None:
@@ -273,7 +446,7 @@ class BftWrites(Commands):
     def on_refused(self, channel: Channel, message: Refused) -> None:
         """A node refuses commands or a request for a session. It does so when they arrive, or when their log entry is
         applied."""
-        now = self._clock()
+        now = self._sender.now()
         if message.code == Code.NO_SPACE:
             self._no_space[channel.node] = None
         else:
@@ -388,7 +561,7 @@ class BftWrites(Commands):
 
     def tick(self) -> None:
         """Handle deadlines, bundles without an answer, and a preferred node that is silent. Called about every 10 ms."""
-        now = self._clock()
+        now = self._sender.now()
         if now >= self._earliest:
             self._expire(now)
         if self.session is None:
@@ -411,13 +584,13 @@ class BftWrites(Commands):
 
     def _retry_bundles(self, preferred: Channel, now: float) -> None:
         """Resend bundles that were refused or have been unanswered for too long, as far as the limit on retries allows."""
-        patience = self._settings.answer_ms / 1000
+        timeout = self._settings.answer_ms / 1000
         for bundle in self.bundles:
             if bundle.retry_at is not None:
                 if bundle.retry_at > now:
                     continue
                 why = "after a refusal"
-            elif now - bundle.sent_at > patience * (1 << min(max(0, bundle.attempts - 1), 5)):
+            elif now - bundle.sent_at > timeout * (1 << min(max(0, bundle.attempts - 1), 5)):
                 why = "no answer"
             else:
                 continue

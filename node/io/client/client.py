@@ -23,12 +23,11 @@ from typing import Any, Final
 import trio
 
 from node.io.client.bft_writes import BftWrites
-from node.io.client.link import Channel, Dial, Link
-from node.io.client.members import Links
-from node.io.client.pending import Pending
+from node.io.client.commands import Pending
+from node.io.client.link import Channel, Dial, Link, Links, Sender
 from node.io.client.queries import Queries
-from node.io.client.query_types import QueryOptions
-from node.io.client.sender import Sender
+from node.io.client.query_state import QueryOptions
+from node.io.client.raft_writes import RaftWrites
 from node.io.client.types import (
     BadCommand,
     BadQuery,
@@ -48,7 +47,6 @@ from node.io.client.types import (
     Settings,
     Signing,
 )
-from node.io.client.writes import Writes
 from node.io.config.config import Member, TlsFiles
 from node.io.net.frames import FrameStream, connect
 from node.io.net.reactor import run_timer
@@ -138,17 +136,12 @@ class Client:
 
         self._links = Links(link, members)
         self.links = self._links.all
-        clock, number = self._sender.now, self._numbers.__next__
-        self.writes: Writes | BftWrites
+        number = self._numbers.__next__
+        shared = settings, rng("writes"), self._sender, self._links, self._wake, self._emit
         self._signs = signing is not None
         """Whether requests are signed, as in a BFT cluster."""
-        if signing is None:
-            self.writes = Writes(
-                settings, rng("writes"), clock, number, self._channel_of, self._channels, self._wake,
-                self._sender.flush, self._emit,
-            )  # fmt: skip
-        else:
-            self.writes = BftWrites(settings, signing, cluster, rng("writes"), clock, self._channels, self._wake, self._emit)
+        self.writes: RaftWrites | BftWrites
+        self.writes = RaftWrites(*shared, number) if signing is None else BftWrites(*shared, signing, cluster)
         need = None if signing is None else signing.lie + 1  # how many nodes must give the same answer
         self.queries = Queries(settings, rng("queries"), number, self.links, self._emit, need)
         handlers[Outcome] = self.writes.on_outcome
@@ -295,7 +288,7 @@ class Client:
             return (len(self.links) if count is None else count) - len(self.connected)
 
         with trio.move_on_after(timeout_s):
-            while missing_count() > 0 or (leader and self._channel_of(self.leader or "") is None):
+            while missing_count() > 0 or (leader and self._links.channel_of(self.leader or "") is None):
                 await self._changed.wait()
             return
         missing = "; ".join(f"{link.member.id}: {link.last_error}" for link in self.links if link.channel is None)
@@ -307,13 +300,6 @@ class Client:
         raise NodeUnavailable(f"not connected to the leader {self.leader} after {timeout_s:g} s ({missing})")
 
     # ----------------------------------------------------------------------------------------------- internals
-
-    def _channel_of(self, node: str) -> Channel | None:
-        link = self._links.by_name.get(node)
-        return None if link is None else link.channel
-
-    def _channels(self) -> list[Channel]:
-        return [link.channel for link in self.links if link.channel is not None]
 
     def _emit(self, event: Event) -> None:
         if self.events is not None:
@@ -369,7 +355,7 @@ class Client:
             twice = sorted(unreachable & before)
             before = unreachable
             if twice:
-                for channel in self._channels():
+                for channel in self._links.channels():
                     channel.put(Missed(twice))
 
     async def _tick(self) -> None:

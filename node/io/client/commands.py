@@ -1,14 +1,20 @@
-"""Base class of a client's write paths, for Raft and BFT clusters: the queue of commands, their deadlines, and closing."""
+"""What the write paths for Raft and BFT clusters share: a command in progress, the queue of commands, their deadlines, and
+closing.
+
+The write paths do no I/O: they put messages into the queues of connections, and take the time from the `Sender`."""
 
 from __future__ import annotations
 
+import random
 from collections import deque
 from collections.abc import Callable, Iterator
-from typing import Final
+from typing import Any, Final
+
+import trio
 
 from consensus import wire
-from node.io.client.pending import Pending
-from node.io.client.types import BadCommand, Budget, NotDone, Overloaded, Settings
+from node.io.client.link import Channel, Links, Sender
+from node.io.client.types import BadCommand, Budget, ClientError, EventHook, NotDone, Overloaded, Result, Settings, backoff
 
 LONGEST_COMMAND: Final = wire.MAX_FRAME // 2
 """Maximum length of a command in bytes. With a longer one, a node closes the connection, so all other commands would wait."""
@@ -17,23 +23,98 @@ TICK_S: Final = 0.01
 """While commands are unsettled (have no outcome yet), their deadlines and retries are checked this often."""
 
 
+class Pending:
+    """A command in progress. It is settled when `done` becomes true. Then either `error` is set, or all of these: the
+    `index` of its log entry, its `place` in the entry, a hash of the log up to there (`chain`), and its `result`.
+
+    The class is kept small, because clients create tens of thousands of these per second."""
+
+    __slots__ = (
+        "_event", "attempts", "awaiting", "callback", "chain", "command", "deadline", "done", "error", "index", "last_problem",
+        "maybe_applied", "place", "reports", "result", "sent_at", "seq", "session",
+    )  # fmt: skip
+
+    sent_at: float
+    """When the latest copy was sent."""
+    index: int
+    place: int
+    chain: bytes
+    result: bytes
+
+    def __init__(self, command: bytes, deadline: float, callback: Callable[[Pending], None] | None) -> None:
+        self.command = command
+        self.deadline = deadline
+        self.callback = callback
+        self.done = False
+        self.error: ClientError | None = None
+        self.attempts = 0
+        """How many copies were sent."""
+        self.seq = 0
+        """Its sequence number in the session; 0 before the command is sent."""
+        self.session: int | None = None
+        """The session that `seq` belongs to; None before the command is sent."""
+        self.awaiting: Channel | None = None
+        """In a Raft cluster: the connection over which the latest copy was sent, while its answer can still arrive."""
+        self.maybe_applied = False
+        """In a Raft cluster: whether a copy may have been applied, not counting the one that `awaiting` stands for."""
+        self.last_problem = ""
+        """The latest refusal or connection error, for error messages."""
+        self.reports: dict[str, Any] | None = None
+        """In a BFT cluster: what each node has reported about this command."""
+        self._event: trio.Event | None = None
+
+    def outcome(self) -> Result:
+        """Returns the result of a command that is `done`. Raises `error` if it failed."""
+        if self.error is not None:
+            raise self.error
+        return Result(self.index, self.place, self.chain, self.result, self.attempts)
+
+    async def wait(self) -> Result:
+        """Wait until the command is settled, and return its result. Raises NotDone, OutcomeUnknown or a subclass. Cancelling the
+        wait does not cancel the command."""
+        if not self.done:
+            if self._event is None:
+                self._event = trio.Event()
+            await self._event.wait()
+        return self.outcome()
+
+    def settle(self) -> None:
+        """Mark the command as done, wake the waiting tasks, and call the callback."""
+        self.done = True
+        self.awaiting = None
+        if self._event is not None:
+            self._event.set()
+        if self.callback is not None:
+            self.callback(self)
+
+    def fail(self, error: ClientError) -> None:
+        """Settle with an error."""
+        self.error = error
+        self.settle()
+
+
 class Commands:
     """The unsettled commands of a client. Each is in one of two places: in `_fresh` until it is sent in the current session, then
-    in `_open` until it has an outcome."""
+    in `_open` until it has an outcome.
+
+    A subclass sends them as its protocol demands. The connections (`Link`) call its methods named `on_...`, and tasks of the
+    client call `flush` and `tick`."""
 
     def __init__(
-        self, settings: Settings, clock: Callable[[], float], wake: Callable[[], None], send: Callable[[], None] = lambda: None
+        self, settings: Settings, rng: random.Random, sender: Sender, links: Links, wake: Callable[[], None], events: EventHook
     ) -> None:
-        """`wake` lets new commands be sent soon, together with others that are started until then. `send` sends them at once."""
+        """`wake` lets new commands be sent soon, together with others that are started until then."""
         self.leader: str | None = None
         """The node that commands are sent to first. In a Raft cluster, the leader."""
         self.session: int | None = None
         """The open session; None if there is none."""
         self._settings = settings
-        self._most_fresh = settings.queue
-        self._clock = clock
+        self._max_fresh = settings.queue
+        self._rng = rng
+        self._sender = sender
+        self._links = links
         self._wake = wake
-        self._send_new = send
+        self._events = events
         self._part = NEVER
         """When this many new commands wait, they are sent at once."""
         self._fresh: deque[Pending] = deque()
@@ -42,27 +123,29 @@ class Commands:
         self._next_seq = 1
         self._earliest = NEVER
         """No unsettled command has an earlier deadline."""
+        self._next_check_at = 0.0
+        """When to look for commands without an answer again."""
         self._closed: str | None = None
         """Why the client was closed; None if it was not."""
         self.budget = Budget(settings.retry_ratio, settings.retry_floor_per_s, cap=max(64.0, settings.window * 0.25))
-        self.budget.start(clock())
+        self.budget.start(sender.now())
 
     def begin(self, command: bytes, deadline_s: float = 30.0, callback: Callable[[Pending], None] | None = None) -> Pending:
         """See `Client.begin`."""
         fresh = self._fresh
         if self._closed is not None:
             raise NotDone(self._closed)
-        if len(fresh) >= self._most_fresh:
+        if len(fresh) >= self._max_fresh:
             raise Overloaded(f"{len(fresh)} commands wait to be sent already; wait for some of them, or raise Settings.queue")
         if len(command) > LONGEST_COMMAND:
             raise BadCommand(f"the command has {len(command)} bytes; no node accepts more than {LONGEST_COMMAND}")
-        deadline = self._clock() + deadline_s
+        deadline = self._sender.now() + deadline_s
         pending = Pending(command, deadline, callback)
         if deadline < self._earliest:
             self._earliest = deadline
         fresh.append(pending)
         if len(fresh) == self._part:
-            self._send_new()
+            self._sender.flush()
         elif len(fresh) == 1:  # later ones are sent together with the first
             self._wake()
         return pending
@@ -75,7 +158,7 @@ class Commands:
     def ticks(self) -> Iterator[float]:
         """Call `tick` regularly, until no command is unsettled. Yields when to continue (`node.io.net.reactor.run_timer`)."""
         while True:
-            yield self._clock() + TICK_S
+            yield self._sender.now() + TICK_S
             self.tick()
             if not self.busy:
                 return
@@ -92,6 +175,10 @@ class Commands:
         self._fresh.clear()
         for pending in waiting:
             self._give_up(pending, reason)
+
+    def _resend_wait(self, attempts: int) -> float:
+        """Returns after how many seconds something that was refused is sent again."""
+        return backoff(self._rng, self._settings.resend_min_ms, self._settings.resend_max_ms, attempts)
 
     def _expire(self, now: float) -> None:
         """Fail the commands whose deadline has passed."""

@@ -1,17 +1,18 @@
-"""Keeps a client connected to one node: connects, reconnects, sends heartbeats, and passes messages to their handlers."""
+"""A client's connections. A `Link` keeps it connected to one node: it reconnects, sends heartbeats, and passes messages to their
+handlers. `Links` follows the members, which can change in a Raft cluster. `Sender` decides when messages are sent."""
 
 from __future__ import annotations
 
 import math
 import random
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 import trio
 
 from consensus import wire
-from node.io.client.sender import Sender
-from node.io.client.types import Event, EventHook, ProtocolViolation, Settings
+from node.io.client.types import Event, EventHook, ProtocolViolation, Settings, backoff
+from node.io.config.addresses import listed
 from node.io.config.config import Member
 from node.io.net.frames import FrameError, Frames, FrameStream, HandshakeError
 from node.io.net.listen import listen
@@ -24,6 +25,68 @@ Dial = Callable[[Member], Awaitable[Frames]]
 
 Handlers = Mapping[type, Callable[["Channel", Any], None]]
 """Type of a message -> function that handles it."""
+
+
+class Sender:
+    """Sends the new commands and the queued messages of a client. It does so right after messages from a node were handled, and
+    otherwise in the next pass of trio's loop. So commands that are started without an `await` in between are sent together."""
+
+    def __init__(self, collect: Callable[[], None]) -> None:
+        """`collect` puts messages for all new commands into outboxes, the queues of the connections."""
+        self._handling = False
+        self._began = 0.0
+        self._clock: Callable[[], float] = trio.lowlevel.current_clock().current_time
+        self._collect = collect
+        self._outboxes: list[Outbox] = []
+        self._due = False
+        self._event: trio.Event | None = None
+
+    def now(self) -> float:
+        """Returns the time by trio's clock. The clock is read only once for messages that are handled together, and for
+        the commands that their callbacks start. Reading it takes longer than starting a command."""
+        return self._began if self._handling else self._clock()
+
+    def begin_handling(self) -> float:
+        """Called before messages from a node are handled. Returns the time."""
+        self._handling, self._began = True, self._clock()
+        return self._began
+
+    def end_handling(self) -> None:
+        """Called after messages from a node were handled. Sends what they have caused."""
+        try:
+            self.flush()
+        finally:
+            self._handling = False
+
+    def wake(self) -> None:
+        """Called when there are new commands: send them soon."""
+        self._due = True
+        if self._event is not None and not self._handling:
+            self._event.set()
+            self._event = None
+
+    def flush_soon(self, outbox: Outbox) -> None:
+        """Called when there are new messages in `outbox`: send them soon."""
+        self._outboxes.append(outbox)
+        self.wake()
+
+    def flush(self) -> None:
+        """Send everything now, as far as the sockets take it."""
+        self._collect()
+        self._due = False
+        for outbox in self._outboxes:
+            outbox.flush()
+        self._outboxes.clear()
+
+    async def run(self) -> None:
+        """Flush whenever there is something to send. Runs until cancelled."""
+        while True:
+            if self._due:
+                await trio.lowlevel.checkpoint()
+            else:
+                self._event = event = trio.Event()
+                await event.wait()
+            self.flush()
 
 
 class Channel:
@@ -111,9 +174,8 @@ class Link:
             else:
                 if await self._serve(frames):
                     attempt = 0
-            ceiling = min(self._settings.reconnect_max_ms, self._settings.reconnect_min_ms << min(attempt, 16))
+            await trio.sleep(backoff(self._rng, self._settings.reconnect_min_ms, self._settings.reconnect_max_ms, attempt))
             attempt += 1
-            await trio.sleep(self._rng.uniform(0, ceiling / 1000))
 
     def _note(self, kind: str, detail: str) -> None:
         self.last_error = detail
@@ -217,3 +279,69 @@ class Link:
                 channel.end_reason = f"silent for {silence * 1000:.0f} ms"
                 scope.cancel()
                 return
+
+
+class Links:
+    """One link for each member. `all`: the current links, in a list that is changed and never replaced. `by_name`: the same links
+    by the name of the node."""
+
+    def __init__(self, make: Callable[[Member], Link], members: Sequence[Member]) -> None:
+        """`make` creates a link. `members`: those that are known at first."""
+        self._make = make
+        self.all = [make(member) for member in members]
+        self.by_name = {link.member.id: link for link in self.all}
+        self._addresses = {member.id: member for member in members}
+        self._scopes: dict[str, trio.CancelScope] = {}
+        self._nursery: trio.Nursery | None = None
+        self._term = -1
+        """The latest term whose leader has said who the members are."""
+
+    def channel_of(self, node: str) -> Channel | None:
+        """Returns the connection to a node, or None if it is not connected or not a member."""
+        link = self.by_name.get(node)
+        return None if link is None else link.channel
+
+    def channels(self) -> list[Channel]:
+        """Returns all open connections."""
+        return [link.channel for link in self.all if link.channel is not None]
+
+    def run(self, nursery: trio.Nursery) -> None:
+        """Connect to all members, including those that `update` adds later."""
+        self._nursery = nursery
+        for link in self.all:
+            self._start(link)
+
+    def update(self, texts: Sequence[str], term: int, *, from_leader: bool) -> None:
+        """Connect to new members, and disconnect from removed ones. `texts` and `term`: as in `node.protocol.Leader`. Members
+        whose address is not known are ignored. If no address is known, nothing changes.
+
+        `from_leader`: whether the leader itself says this. The log of any other node may be far behind: a new node knows only the
+        members with which the cluster began. So other nodes can only add members, and only until the leader of this term has
+        sent its own list."""
+        if term < self._term or (term == self._term and not from_leader):
+            return
+        members = {name: self._addresses.get(name) or member for name, member in listed(texts).items()}
+        if from_leader:
+            self._term = term
+        else:
+            members |= {name: link.member for name, link in self.by_name.items()}
+        if members.keys() == self.by_name.keys() or not any(members.values()):
+            return
+        for name, member in members.items():
+            if name not in self.by_name and member is not None:
+                self._addresses[name] = member
+                link = self.by_name[name] = self._make(member)
+                self.all.append(link)
+                self._start(link)
+        for name in [name for name in self.by_name if name not in members]:
+            self.all.remove(self.by_name.pop(name))
+            self._scopes.pop(name).cancel()
+
+    def _start(self, link: Link) -> None:
+        assert self._nursery is not None
+        self._scopes[link.member.id] = trio.CancelScope()
+        self._nursery.start_soon(self._run, link, self._scopes[link.member.id])
+
+    async def _run(self, link: Link, scope: trio.CancelScope) -> None:
+        with scope:
+            await link.run()

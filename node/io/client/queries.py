@@ -1,7 +1,6 @@
 """Sends a client's queries: chooses the nodes to ask, and passes their replies to the state machine of the query.
 
-The state machine (`node.io.client.query_state` for Raft, `node.io.client.bft_query_state` for BFT) decides how many nodes are
-asked, when they are asked, and which answer is accepted.
+The state machine (`node.io.client.query_state`) decides how many nodes are asked, when, and which answer is accepted.
 """
 
 from __future__ import annotations
@@ -15,10 +14,8 @@ from typing import Any, Final
 
 import trio
 
-from node.io.client.bft_query_state import BftQuery
 from node.io.client.link import Channel, Link
-from node.io.client.query_state import RaftQuery
-from node.io.client.query_types import Ask, Fail, QueryOptions, Step
+from node.io.client.query_state import Ask, BftQuery, Fail, QueryOptions, QueryState, QueryStep, RaftQuery
 from node.io.client.types import Budget, EventHook, QueryFailed, QueryResult, Settings
 from node.protocol import Answer, Code, Consistency, QueryRefused
 from node.requests.pinned_queries import Lead
@@ -49,7 +46,7 @@ class RunningQuery:
 
     __slots__ = ("event", "prefer", "replies", "sent", "state")
 
-    def __init__(self, state: RaftQuery | BftQuery, prefer: str | None) -> None:
+    def __init__(self, state: QueryState, prefer: str | None) -> None:
         self.state = state
         self.prefer = prefer
         self.sent: dict[int, SentRequest] = {}
@@ -125,7 +122,11 @@ class Queries:
 
     async def query(self, options: QueryOptions, prefer: str | None) -> QueryResult:
         """See `Client.query`."""
-        state = self._start(options, trio.current_time())
+        state: QueryState
+        if self._need is None:
+            state = RaftQuery(options, trio.current_time(), self.budget, self._rng, self._events)
+        else:
+            state = BftQuery(self._need, options, trio.current_time(), self.budget, self._rng, self._events, self._leads)
         query = RunningQuery(state, prefer)
         self._running[query] = None
         self.budget.earn(1)
@@ -140,7 +141,7 @@ class Queries:
                 while isinstance(step, Ask):
                     step = self._ask(step, query, now)
                 if isinstance(step, Fail):
-                    raise self._failure(query, step.reasons, options.patience_ms, now)
+                    raise self._failure(query, step.reasons, options.timeout_ms, now)
                 query.event = trio.Event()
                 with trio.move_on_at(step.until):
                     await query.event.wait()
@@ -151,11 +152,6 @@ class Queries:
                 self._in_flight[sent.channel.node] -= 1
             if isinstance(state, BftQuery):
                 self._count_unanswered(state, trio.current_time())
-
-    def _start(self, options: QueryOptions, now: float) -> RaftQuery | BftQuery:
-        if self._need is None:
-            return RaftQuery(options, now, self.budget, self._rng, self._events)
-        return BftQuery(self._need, options, now, self.budget, self._rng, self._events, self._leads)
 
     def _report(self, query: RunningQuery, request: int, message: Any, now: float) -> QueryResult | None:
         """Pass a reply or a lost connection to the query's state machine. Returns the result of the query once there is one, else
@@ -178,7 +174,7 @@ class Queries:
             query.state.on_lost(request, message)
         return None
 
-    def _ask(self, ask: Ask, query: RunningQuery, now: float) -> Step:
+    def _ask(self, ask: Ask, query: RunningQuery, now: float) -> QueryStep:
         """Send a request to the best node, and report this to the query's state machine. Returns the next step."""
         state = query.state
         channel = self._pick(ask.tried, query, now)
@@ -193,14 +189,14 @@ class Queries:
         self.hedged += ask.hedge
         return state.on_sent(request, channel.node, now)
 
-    def _failure(self, query: RunningQuery, reasons: dict[str, str], patience_ms: int, now: float) -> QueryFailed:
+    def _failure(self, query: RunningQuery, reasons: dict[str, str], timeout_ms: int, now: float) -> QueryFailed:
         """Returns the error for a query without an answer, with a reason for each node."""
         for sent in query.sent.values():
             reasons[sent.channel.node] = f"no answer within {(now - sent.at) * 1000:.0f} ms"
         for link in self._links:
             if link.channel is None:
                 reasons.setdefault(link.member.id, f"not connected: {link.last_error}")
-        return QueryFailed(f"no answer within {patience_ms} ms", reasons)
+        return QueryFailed(f"no answer within {timeout_ms} ms", reasons)
 
     # ------------------------------------------------------------------------------------------ choosing nodes
 
@@ -229,9 +225,8 @@ class Queries:
     def _pick(self, tried: dict[str, None], query: RunningQuery, now: float) -> Channel | None:
         """Returns the connection to the best node that is not in `tried`, or None if there is none.
 
-        The criteria, most important first: the node is not silent; the query has no request in flight to the node's power domain
-        (nodes that lose power together); the caller prefers it; a request to it is expected to take the shortest time. Equal
-        nodes take turns."""
+        The criteria, most important first: the node is not silent; the query has no request in flight to the node's power domain;
+        the caller prefers it; a request to it is expected to take the shortest time. Equal nodes take turns."""
         best: tuple[bool, bool, bool, int, int] | None = None
         chosen: Channel | None = None
         links, prefer = self._links, query.prefer

@@ -1,7 +1,8 @@
-"""The types shared by all parts of a client: errors, results, settings, and the budget that limits retries."""
+"""The types shared by all parts of a client: errors, results, settings, and the budget and the waits of retries."""
 
 from __future__ import annotations
 
+import random
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -197,6 +198,11 @@ class Budget:
         granted = min(wanted, int(self.tokens))
         self.tokens -= granted
         return granted
+
+
+def backoff(rng: random.Random, min_ms: int, max_ms: int, attempts: int) -> float:
+    """Returns a random wait in seconds. Its upper limit starts at `min_ms`, and doubles with each attempt up to `max_ms`."""
+    return rng.uniform(0, min(max_ms, min_ms << min(attempts, 16)) / 1000)
 
 
 def code_name(code: int) -> str:

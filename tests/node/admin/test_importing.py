@@ -15,7 +15,7 @@ from trio.testing import MockClock
 
 from node.admin.importing import PATIENCE_S, Importer, ImportStopped
 from node.io.client.client import Client
-from node.io.client.pending import Pending
+from node.io.client.commands import Pending
 from node.io.client.types import ClientError, NotDone, OutcomeUnknown, QueryFailed, SessionLost
 from node.ranking import RankingMachine, RankingSettings, commands
 

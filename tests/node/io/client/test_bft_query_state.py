@@ -9,8 +9,7 @@ from typing import Any
 
 import pytest
 
-from node.io.client.bft_query_state import BftQuery
-from node.io.client.query_types import Ask, Fail, QueryOptions, Step, Wait
+from node.io.client.query_state import Ask, BftQuery, Fail, QueryOptions, QueryStep, Wait
 from node.io.client.types import BadQuery, Budget, Event, QueryResult
 from node.protocol import Answer, Code, Consistency, QueryRefused
 from node.requests.pinned_queries import Lead
@@ -30,7 +29,7 @@ class Caller:
         self.events: list[Event] = []
         self.budget = Budget(ratio=0.0, floor_per_s=0.0, cap=tokens, tokens=tokens)
         usual = QueryOptions(
-            b"q", Consistency.LINEARIZABLE, max_age_ms=0, patience_ms=500, hedge_ms=50, fallback=None,
+            b"q", Consistency.LINEARIZABLE, max_age_ms=0, timeout_ms=500, hedge_ms=50, fallback=None,
             fallback_after_ms=200,
         )  # fmt: skip
         self.leads = {level: Lead() for level in Consistency}
@@ -38,7 +37,7 @@ class Caller:
 
     def at(self, now: float, silent: Collection[str] = ()) -> Wait | Fail:
         """Tell the query the time, and carry out every `Ask`. Returns the first other step."""
-        step: Step = self.query.on_time(now, silent)
+        step: QueryStep = self.query.on_time(now, silent)
         while isinstance(step, Ask):
             node = next((node for node in self.nodes if node not in step.tried), None)
             if node is None:

@@ -14,8 +14,7 @@ from client_peer import CHAIN, Peer, World, client_of
 from trio.testing import MockClock
 
 from node.io.client.client import BadQuery, Event, NodeUnavailable, QueryFailed
-from node.io.client.query_state import RaftQuery
-from node.io.client.query_types import Ask, QueryOptions, Wait
+from node.io.client.query_state import Ask, QueryOptions, RaftQuery, Wait
 from node.io.client.types import Budget
 from node.protocol import Answer, Code, Consistency, Query, QueryRefused, StatusRequest
 
@@ -116,7 +115,7 @@ async def test_without_an_answer_another_domain_is_asked_as_well(autojump_clock:
 
 
 def test_without_a_delay_before_hedging_the_query_still_pauses_between_steps() -> None:
-    options = QueryOptions(b"q", Consistency.ANY, max_age_ms=0, patience_ms=500, hedge_ms=0, fallback=None, fallback_after_ms=200)
+    options = QueryOptions(b"q", Consistency.ANY, max_age_ms=0, timeout_ms=500, hedge_ms=0, fallback=None, fallback_after_ms=200)
     query = RaftQuery(options, 0.0, Budget(0.0, 0.0, cap=1.0, tokens=1.0), random.Random(1), lambda event: None)
     assert isinstance(query.on_time(0.0, []), Ask)
     assert query.on_sent(1, "n1", 0.0) == Wait(0.001)

@@ -6,8 +6,6 @@ Two rules ensure that a command is applied at most once:
   once.
 - A command gets a new number, in a new session, only if every copy with the old number was refused, and every refusal says that
   the copy was not applied.
-
-This module does no I/O: it puts messages into the queues of connections, and reads time from a clock that is passed in.
 """
 
 from __future__ import annotations
@@ -18,9 +16,8 @@ from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Final
 
-from node.io.client.commands import NEVER, Commands
-from node.io.client.link import Channel
-from node.io.client.pending import Pending
+from node.io.client.commands import NEVER, Commands, Pending
+from node.io.client.link import Channel, Links, Sender
 from node.io.client.types import (
     BadCommand,
     Event,
@@ -52,23 +49,14 @@ _NOT_LEADER: Final = int(Code.NOT_LEADER)
 _NO_SPACE: Final = int(Code.NO_SPACE)
 
 
-class Writes(Commands):
-    """All commands of one client, which are sent to the leader. The connections (`client_link.Link`) call the methods named
-    `on_...`. Tasks of the client call `flush` and `tick`."""
+class RaftWrites(Commands):
+    """All commands of one client, which are sent to the leader."""
 
     def __init__(
-        self,
-        settings: Settings,
-        rng: random.Random,
-        clock: Callable[[], float],
+        self, settings: Settings, rng: random.Random, sender: Sender, links: Links, wake: Callable[[], None], events: EventHook,
         next_request: Callable[[], int],
-        channel_of: Callable[[str], Channel | None],
-        channels: Callable[[], list[Channel]],
-        wake: Callable[[], None],
-        send: Callable[[], None],
-        events: EventHook,
-    ) -> None:
-        super().__init__(settings, clock, wake, send)
+    ) -> None:  # fmt: skip
+        super().__init__(settings, rng, sender, links, wake, events)
         self.term = 0
         """The highest term that a node has announced."""
         self._hinted = False
@@ -77,11 +65,7 @@ class Writes(Commands):
         """How many hints were followed in a row; see `_MAX_HINTS`."""
         self._no_space = False
         """Whether the latest refusal was for lack of disk space."""
-        self._rng = rng
         self._next_request = next_request
-        self._channel_of = channel_of
-        self._channels = channels
-        self._events = events
         self._retries: list[tuple[float, int]] = []
         """A heap of (time, sequence number): when to send refused commands again."""
         self._opening: int | None = None
@@ -98,7 +82,6 @@ class Writes(Commands):
         self._probe_after = 0.0
         self._probes = 0
         """How many times in a row the client has looked for a leader; see `_probe`."""
-        self._next_check_at = 0.0
 
     # ------------------------------------------------------------------------------------------------ sending
 
@@ -109,7 +92,7 @@ class Writes(Commands):
         if channel is None or self._session_lost_at is not None:
             return
         if self.session is None:
-            if self._fresh and self._opening_at is not channel and self._clock() >= self._open_not_before:
+            if self._fresh and self._opening_at is not channel and self._sender.now() >= self._open_not_before:
                 self._ask_for_session(channel)
             return
         fresh, open_, seq = self._fresh, self._open, self._next_seq
@@ -129,7 +112,7 @@ class Writes(Commands):
 
     def _send(self, channel: Channel, batch: list[Pending]) -> None:
         """Send a copy of each command to `channel`, in frames of bounded size."""
-        now = self._clock()
+        now = self._sender.now()
         low = next(iter(self._open)) - 1
         session = self.session
         assert session is not None
@@ -159,17 +142,15 @@ class Writes(Commands):
                     self._send_later(pending, now)
 
     def _send_again(self, channel: Channel, batch: list[Pending], why: str) -> None:
-        self._events(Event(self._clock(), "resend", channel.node, why, len(batch)))
+        self._events(Event(self._sender.now(), "resend", channel.node, why, len(batch)))
         self._send(channel, batch)
 
     def _send_later(self, pending: Pending, now: float) -> None:
         """Send a command again after a random wait, whose upper limit doubles with each attempt."""
-        settings = self._settings
-        ceiling = min(settings.resend_max_ms, settings.resend_min_ms << min(pending.attempts, 16)) / 1000
-        heapq.heappush(self._retries, (now + self._rng.uniform(0, ceiling), pending.seq))
+        heapq.heappush(self._retries, (now + self._resend_wait(pending.attempts), pending.seq))
 
     def _leader_channel(self) -> Channel | None:
-        return None if self.leader is None else self._channel_of(self.leader)
+        return None if self.leader is None else self._links.channel_of(self.leader)
 
     def _leader_moved(self, why: str) -> None:
         """Called when the leader has changed or is connected again. Sends it all commands without an outcome, except those whose
@@ -181,7 +162,7 @@ class Writes(Commands):
         if self.session is not None and self._session_lost_at is None:
             batch = [pending for pending in self._open.values() if pending.awaiting is not channel]
             if batch:
-                self.budget.take(1, self._clock())
+                self.budget.take(1, self._sender.now())
                 self._send_again(channel, batch, why)
         else:
             self._open_not_before = 0.0
@@ -199,7 +180,7 @@ class Writes(Commands):
         self._probe_after = 0.0
         self._probes = 0
         if changed:
-            self._events(Event(self._clock(), "leader", leader, f"announced by {channel.node}, term {term}"))
+            self._events(Event(self._sender.now(), "leader", leader, f"announced by {channel.node}, term {term}"))
         self._leader_moved(f"{leader} is the leader of term {term}")
 
     def on_up(self, channel: Channel) -> None:
@@ -230,7 +211,7 @@ class Writes(Commands):
         self._opening = self._opening_at = None
         self._open_attempts = 0
         self._next_seq = 1
-        self._events(Event(self._clock(), "session", channel.node, f"session {message.session} at {message.index}"))
+        self._events(Event(self._sender.now(), "session", channel.node, f"session {message.session} at {message.index}"))
         self._wake()
 
     def on_outcome(self, channel: Channel, message: Outcome) -> None:
@@ -259,7 +240,7 @@ class Writes(Commands):
 
     def on_refused(self, channel: Channel, message: Refused) -> None:
         """A node refused commands, or a request for a session."""
-        now = self._clock()
+        now = self._sender.now()
         self._no_space = message.code == _NO_SPACE
         if not message.seqs:
             if message.request != self._opening:
@@ -267,8 +248,7 @@ class Writes(Commands):
             self._opening_at = None
             self._open_attempts += 1
             self._opening_problem = f"; no session was opened: {channel.node}: {code_name(message.code)}: {message.reason}"
-            ceiling = min(self._settings.resend_max_ms, self._settings.resend_min_ms << min(self._open_attempts, 16))
-            self._open_not_before = now + self._rng.uniform(0, ceiling / 1000)
+            self._open_not_before = now + self._resend_wait(self._open_attempts)
             self._follow_hint(channel, message)
             return
         if message.session != self.session:
@@ -316,7 +296,7 @@ class Writes(Commands):
             self._hints += 1
             if hint != self.leader:
                 self.leader, self._hinted = hint, True
-                self._events(Event(self._clock(), "leader", hint, f"named by {channel.node}"))
+                self._events(Event(self._sender.now(), "leader", hint, f"named by {channel.node}"))
             self._leader_moved(f"{channel.node} names {hint} as leader")
             return self._leader_channel() is not None
         if message.code == _NOT_LEADER:
@@ -331,7 +311,7 @@ class Writes(Commands):
             self._opening = self._next_request()
         if channel.put(OpenSession(self._opening)):
             self._opening_at = channel
-            self._open_not_before = self._clock() + self._settings.answer_ms / 1000
+            self._open_not_before = self._sender.now() + self._settings.answer_ms / 1000
 
     def _end_session(self, reason: str, wait: bool = False) -> None:
         """The session does not exist any more. Commands that were certainly not applied are sent in the next session. Commands
@@ -358,7 +338,7 @@ class Writes(Commands):
 
     def tick(self) -> None:
         """Handle deadlines, retries, missing answers and a missing leader. Called about every 10 ms."""
-        now = self._clock()
+        now = self._sender.now()
         if now >= self._earliest:
             self._expire(now)
         if self._session_lost_at is not None:
@@ -418,11 +398,11 @@ class Writes(Commands):
     def _retry_unanswered(self, channel: Channel, now: float) -> None:
         if channel.link.suspect(now):
             return  # another copy would only wait behind the first one, until the node answers or the connection is closed
-        patience = self._settings.answer_ms / 1000
+        timeout = self._settings.answer_ms / 1000
         stale = [
             pending
             for pending in islice(self._open.values(), 256)
-            if pending.awaiting is channel and now - pending.sent_at > patience * (1 << min(pending.attempts - 1, 5))
+            if pending.awaiting is channel and now - pending.sent_at > timeout * (1 << min(pending.attempts - 1, 5))
         ]
         granted = self.budget.take(len(stale), now) if stale else 0
         if granted:
@@ -435,7 +415,7 @@ class Writes(Commands):
         ceiling = min(self._settings.resend_max_ms, 100 << min(self._probes, 8)) / 1000
         self._probe_after = now + ceiling / 2 + self._rng.uniform(0, ceiling / 2)
         self._probes += 1
-        channels = self._channels()
+        channels = self._links.channels()
         if self._probes < 2 or not channels or self.budget.take(1, now) == 0:
             return
         channel = channels[self._probes % len(channels)]
