@@ -5,8 +5,8 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from sim.faults.fault import Params, Topology
+from sim.virtual.environment import Course, Running
 from sim.virtual.faults.kind import UNTIL_THE_END, Kind
-from sim.virtual.faults.running import Course, Running
 from sim.virtual.host import TURN
 
 if TYPE_CHECKING:

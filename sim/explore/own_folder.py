@@ -19,8 +19,8 @@ import click
 
 from node.io.config import plugins
 from node.io.config.plugins import PluginError
+from sim.faults.themes import Theme
 from sim.virtual.faults.kind import Kind
-from sim.virtual.faults.themes import Theme
 from sim.virtual.oracles.oracle import Oracle
 
 

@@ -17,13 +17,12 @@ from sim.faults.fault import FaultError
 from sim.virtual import subjects
 from sim.virtual.faults import catalogue
 from sim.virtual.faults.kind import Kind
-from sim.virtual.observed import observed, oracles_of
 from sim.virtual.plan import Plan
 from sim.virtual.result import CRASH, Result
 from sim.virtual.subjects import SubjectError
 from sim.virtual.timeline import Timeline
 from sim.virtual.trace import Trace
-from sim.virtual.world import World
+from sim.virtual.world import World, observed, oracles_of
 
 HARNESS: Final = "harness"
 """Used in place of a check's name (`Result.oracle`) if an exception came from the test harness (the simulator, a fault or a
@@ -43,7 +42,7 @@ class Request:
     on_crash: str = "stop"
     """If a node raises an exception: `stop` ends the run, `go_on` ends only that node's process."""
     project_client: bool = False
-    """Use the project's real client instead of a lightweight one: see `sim.virtual.clients.project_clients`."""
+    """Use the project's real client instead of a lightweight one: see `sim.virtual.project_clients`."""
 
     @property
     def unsuited(self) -> tuple[str, ...]:
@@ -52,7 +51,7 @@ class Request:
             return ()
         # Imported only here: it inherits from the simulator's classes, which is impossible if they are compiled
         # (`sim.cli.partition.native_choice`).
-        from sim.virtual.clients.project_clients import UNSUITED
+        from sim.virtual.project_clients import UNSUITED
 
         return UNSUITED
 
@@ -69,7 +68,7 @@ class Request:
         """Returns the plan, with links that suit the project's client if this is to be used."""
         if not self.project_client:
             return plan
-        from sim.virtual.clients.project_clients import suited
+        from sim.virtual.project_clients import suited
 
         return suited(plan)
 
@@ -178,7 +177,7 @@ def create_world(request: Request, plan: Plan, trace: Trace | None = None, timel
     `timeline`: see `World`. Raises SubjectError and FaultError if the plan cannot be run."""
     prepare(request)
     if request.project_client:
-        from sim.virtual.clients.project_clients import ProjectClientsWorld
+        from sim.virtual.project_clients import ProjectClientsWorld
 
         return ProjectClientsWorld(plan, oracles_of(plan), trace, request.on_crash, timeline)
     return observed(plan, trace, request.on_crash, timeline)

@@ -15,16 +15,14 @@ from consensus.hashing import BLAKE3, SHA256
 from consensus.quorum import most_witnesses
 from sim.explore.disk_variants import with_older_disk, with_process_restarts
 from sim.faults.fault import Fault, FaultError, Topology
+from sim.faults.themes import THEMES, Themes
 from sim.typed_table import suggest
 from sim.virtual import subjects
-from sim.virtual.clients.client import Load
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.faults.members import MEMBERS, is_sound
 from sim.virtual.faults.older_disk import OLDER_DISK
-from sim.virtual.faults.themes import THEMES, Themes
-from sim.virtual.network import LinkProperties
 from sim.virtual.oracles.raft_quorums import can_commit, voters_of
-from sim.virtual.plan import Plan
+from sim.virtual.plan import LinkProperties, Load, Plan
 from sim.virtual.power import PowerTree
 from sim.virtual.streams import Streams
 
@@ -72,7 +70,7 @@ class Options:
     oracles: tuple[str, ...] = ()
     """Additional oracles (classes that check every step of a run), as `module:Class`."""
     themes: tuple[str, ...] = ()
-    """The user's own functions that choose all faults of a run, as `module:function` (`sim.virtual.faults.themes`). If there are
+    """The user's own functions that choose all faults of a run, as `module:function` (`sim.faults.themes`). If there are
     any, each run uses one of them."""
 
 

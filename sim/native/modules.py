@@ -44,13 +44,9 @@ _PACKAGES: Final = {
     "sim.check": "history",
     "sim.check.run": "acknowledged_writes claims linear replicated",
     "sim.faults.byzantine": "keys",
-    "sim.virtual": (
-        "clock healing host instrumented network observers power recovery result streams timeline trace turn_schedule "
-        "watched_sender world"
-    ),
-    "sim.virtual.clients": "bft_client client connection lasting_attack",
-    "sim.virtual.disk": "file lanes memory_disk rot",
-    "sim.virtual.faults": "running",
+    "sim.virtual": "base_world environment healing host network observers power result streams timeline trace world",
+    "sim.virtual.clients": "bft_client client connection",
+    "sim.virtual.disk": "file memory_disk rot",
     "sim.virtual.oracles": (
         "bft bft_promises bft_reader bft_reads bft_rules committed divergence leader_stability needless_work oracle raft "
         "raft_members raft_quorums raft_reads raft_rollback raft_rules standard"

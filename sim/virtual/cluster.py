@@ -42,16 +42,15 @@ from sim.scenario.targets import ALL, Undrawable
 from sim.virtual.clients.dialling import Dialler
 from sim.virtual.disk.faults import overwrite
 from sim.virtual.disk.unsynced_bytes import FATES, LOST
-from sim.virtual.faults.running import Running
+from sim.virtual.environment import Running
 from sim.virtual.host import Host
 from sim.virtual.network import Condition, Link
-from sim.virtual.observed import oracles_of
 from sim.virtual.oracles.leader_stability import LeaderStability
 from sim.virtual.scenario_plan import plan_of, seconds_of
 from sim.virtual.subjects import SubjectError
 from sim.virtual.trace import Trace
 from sim.virtual.trio_clock import WorldClock
-from sim.virtual.world import World
+from sim.virtual.world import World, oracles_of
 from sim.workload.hostile import Attacker
 
 SHORT_S: Final = 40.0

@@ -5,19 +5,17 @@ of the nodes must match it.
 from __future__ import annotations
 
 import dataclasses
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sim.check.formats import convert
 from sim.check.general import Outcome, check_history
+from sim.check.history import Operation
 from sim.check.run.acknowledged_writes import replay_history
 from sim.check.run.all_checks import check_answers
 from sim.check.run.replicated import NodeState
-from sim.virtual.clock import MILLION
+from sim.virtual.base_world import BaseWorld
 from sim.virtual.oracles.oracle import Violation
-
-if TYPE_CHECKING:
-    from sim.check.history import Operation
-    from sim.virtual.world import World
+from sim.virtual.timeline import MILLION
 
 GENERAL_EVERY: Final = 8
 """Of the runs with the key-value store, one in this many is also checked by the general checker (`sim.check.general`), which
@@ -35,7 +33,7 @@ OVERDUE: Final = 4
 """A snapshot is overdue when the log has grown by this multiple of `Settings.snapshot_bytes` + LONG_ENTRY."""
 
 
-def check_run(world: World) -> None:
+def check_run(world: BaseWorld) -> None:
     """Check the whole run. Every acknowledged write must be in the committed log where its reply said, and every answer must
     follow from that log. The order of the operations must agree with real time, and all nodes must have the state that results
     from the log. Checks nothing if no oracle (a check that watched the run) has recorded the log. Raises Violation."""
@@ -57,7 +55,7 @@ def check_run(world: World) -> None:
     _check_snapshots(world, log)
 
 
-def _check_linearizability(world: World) -> None:
+def _check_linearizability(world: BaseWorld) -> None:
     """Run the general checker. It does not know the log, but searches for a valid order of the operations."""
     verdict = check_history(convert(world.history), budget_s=GENERAL_BUDGET_S)
     if verdict.outcome is Outcome.NOT:
@@ -67,7 +65,7 @@ def _check_linearizability(world: World) -> None:
     world.notes[f"general checker: {verdict.outcome.name.lower()}"] += 1
 
 
-def committed(world: World) -> list[bytes] | None:
+def committed(world: BaseWorld) -> list[bytes] | None:
     """Returns the entries of the committed log, or None if no oracle has recorded them."""
     for oracle in world.observers.oracles:
         log = getattr(oracle, "log", None)
@@ -77,7 +75,7 @@ def committed(world: World) -> list[bytes] | None:
     return None
 
 
-def _in_world_time(world: World) -> list[Operation]:
+def _in_world_time(world: BaseWorld) -> list[Operation]:
     """Returns the history with the ages of answers (how old their state was) in virtual time. A node measures ages with its own
     clock. If that clock was ever too slow, the age is increased as if the clock had always run at its slowest rate."""
     slow = {name: host.clock.slowest for name, host in world.hosts.items() if host.clock.slowest < 0}
@@ -93,7 +91,7 @@ def _in_world_time(world: World) -> list[Operation]:
     return found
 
 
-def _check_states(world: World, state: NodeState, last: int) -> None:
+def _check_states(world: BaseWorld, state: NodeState, last: int) -> None:
     """Check that every node that has applied the whole log, up to index `last`, has the state that results from it."""
     digest = state.digest()
     for host in world.hosts.values():
@@ -106,7 +104,7 @@ def _check_states(world: World, state: NodeState, last: int) -> None:
             raise Violation("final states", f"{host.name}: {replica.quarantined}", [host.name])
 
 
-def _check_snapshots(world: World, log: list[bytes]) -> None:
+def _check_snapshots(world: BaseWorld, log: list[bytes]) -> None:
     """Check that every node has taken a snapshot recently. Otherwise its journal would fill the disk. Protocols whose log says
     when to take snapshots are not checked, because they do not use `snapshot_bytes`."""
     if not _overdue(world, log):
@@ -122,7 +120,7 @@ def _check_snapshots(world: World, log: list[bytes]) -> None:
         )
 
 
-def _overdue(world: World, log: list[bytes]) -> dict[str, tuple[int, int]]:
+def _overdue(world: BaseWorld, log: list[bytes]) -> dict[str, tuple[int, int]]:
     """Returns the nodes that should have taken another snapshot: name -> (log index of the last one, bytes since then)."""
     most = OVERDUE * (world.settings.snapshot_bytes + LONG_ENTRY)
     found: dict[str, tuple[int, int]] = {}

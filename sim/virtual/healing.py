@@ -7,29 +7,32 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from consensus.raft import RaftCore
 from node.protocol import Consistency
 from sim.check.history import Operation
-from sim.virtual.clients.lasting_attack import LastingAttack
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.environment import Verdict
 from sim.virtual.faults.lasting import add_permanent_fault, stay_byzantine
 from sim.virtual.faults.members import Operator
 from sim.virtual.host import TURN
 from sim.virtual.oracles.oracle import Violation
 from sim.virtual.oracles.raft_quorums import can_work, is_quorum, voters_of
 
-if TYPE_CHECKING:
-    from sim.virtual.world import World
-
-
 MEMBERS_AGAIN: Final = 300_000
 """Microseconds after which a change of the members is requested again."""
 READ_PATIENCE: Final = 200_000
 """Deadline of a linearizable read in microseconds."""
+ATTACK_SHARE: Final = 0.6
+"""Share of the runs with hostile clients in which one of them attacks again after the scheduled faults."""
+QUERY_WAIT: Final = 100_000
+"""Microseconds without an answer after which a query is repeated."""
+HEAD_START: Final = 500_000
+"""Microseconds between the start of the attack and the first query."""
 
 
-class Stuck(Exception):
+class Stuck(Verdict):
     """The cluster makes no progress although the protocol promises it. The text says what each node and client waits for."""
 
 
@@ -39,7 +42,7 @@ class Healing:
     *Diverged* nodes (`World.diverged`) have a wrong state because a fault damaged their memory, or because they have installed
     the snapshot of such a node."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         self._world = world
 
     def divergence_has_spread(self) -> bool:
@@ -243,7 +246,7 @@ class Healing:
         return any(is_quorum(voters_of(core.observe().membership), left) for core in cores)
 
     def finish_operations(self) -> bool:
-        """Continue until clients have started as many operations as the plan (the settings of the run) demands. Returns False if
+        """Continue until clients have started as many operations as the plan demands. Returns False if
         they have not done so within 20 times `plan.patience`."""
         world = self._world
         if len(world.history) < world.plan.operations:
@@ -392,3 +395,42 @@ class Healing:
             if applied != reached or host.replica.core.observe().last_index != applied:
                 return False
         return not any(client.open for client in world.clients)
+
+
+class LastingAttack:
+    """Starts one of the run's hostile clients again, and lets other clients query every node except witnesses, which have no
+    state. The queries have the consistency `any`: a node answers them from its current state without asking other nodes. So each
+    queried node must answer, even if it is disconnected from its peers. Does nothing in runs without a hostile client. Of the
+    other runs, only a share has such an attack (`ATTACK_SHARE`). It lasts until `Healing.heal` ends it."""
+
+    def __init__(self, world: BaseWorld) -> None:
+        self._world = world
+        self._rng = rng = world.streams.of("siege")
+        hostile = [running for running in world.running if running.fault.kind == "hostile client"]
+        # Only one: if the nodes allow few client sessions, there is room for only one client besides the normal ones.
+        attack = rng.choice(hostile) if hostile and rng.random() < ATTACK_SHARE else None
+        if attack is not None:
+            world.start(attack)
+        self._silent: dict[str, Operation | None] = dict.fromkeys(
+            [name for name in world.names if name not in world.witnesses] if attack else ()
+        )
+        """Nodes that have not answered yet -> the latest query to them."""
+        self._asks_from = world.timeline.now + HEAD_START
+
+    def silent(self) -> list[str]:
+        """Returns the nodes that could answer a query but have not answered any yet. Sends them another one if it is time."""
+        world = self._world
+        now = world.timeline.now
+        found = []
+        for name, asked in list(self._silent.items()):
+            host = world.hosts[name]
+            if asked is not None and asked.outcome == "ok":
+                del self._silent[name]
+                continue
+            replica = host.replica
+            if replica is None or replica.quarantined or host.paused_until > now or name in world.liars or name in world.diverged:
+                continue
+            found.append(name)
+            if now >= self._asks_from and (asked is None or now - asked.invoke > QUERY_WAIT):
+                self._silent[name] = self._rng.choice(world.clients).ask(name)
+        return found

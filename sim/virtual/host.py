@@ -8,32 +8,36 @@ between and after these steps (`TRAPS`).
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import traceback
+from collections import Counter, deque
+from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
 from consensus import marks
-from consensus.core import CoreView
-from node.disk import DiskError
+from consensus.core import NEVER, CoreView, Record
+from consensus.raft.messages import AppendEntriesReply
+from node.disk import JOURNAL, SNAPSHOT, Append, DiskError, Job, NoSpace, Op, Sync, SyncDirectory
+from node.protocol import Answer, Outcome, QueryRefused
 from node.replica.replica import Replica
-from node.storage.journal import Journal, JournalError
+from node.state.state import ReplicatedState, WatchedState
+from node.storage.disk_contents import read_disk
+from node.storage.journal import Journal, JournalError, merge
 from node.storage.segment import Identity
 from node.storage.snapshot import SnapshotError
-from sim.virtual.clock import Clock
-from sim.virtual.disk.lanes import DiskLanes
 from sim.virtual.disk.memory_disk import Image, MemoryDisk
 from sim.virtual.disk.unsynced_bytes import PowerLoss
-from sim.virtual.lying_host import Lies
-from sim.virtual.recovery import RESERVE, recover
-from sim.virtual.turn_schedule import Input, TurnSchedule
-from sim.virtual.watched_sender import WatchedSender
+from sim.virtual.environment import CoreFailed, Environment, Running, Verdict
+from sim.virtual.network import Link, Network, Receiver
+from sim.virtual.observers import Forgotten
+from sim.virtual.timeline import Clock
+from sim.virtual.trace import Trace
 
 if TYPE_CHECKING:
-    from sim.virtual.faults.running import Running
-    from sim.virtual.oracles.oracle import Forgotten
-    from sim.virtual.trace import Trace
-    from sim.virtual.world import World
+    from sim.faults.byzantine.strategy import Strategy
+
 
 CLUSTER: Final = "virtual"
 TURN: Final = 200
@@ -46,6 +50,7 @@ RESTART_DELAY: Final = 400_000
 _PEER: Final = 0  # sender, message
 _CLIENT: Final = 1  # connection, message
 _DONE: Final = 2  # queue of the disk, number of the job that is done
+Input = tuple[int, Any, Any]
 _BAD_PIECE: Final = "a snapshot's piece was not what had been announced"
 AMID_THE_START: Final = "amid the start"
 TRAPS: Final = (
@@ -54,15 +59,36 @@ TRAPS: Final = (
 """Moments at which a fault can end a process: before and after a sync of the journal, before a turn writes and sends, after it
 has sent its first message, and while a starting process reads and repairs its disk."""
 
+BY_ITSELF: Final = "of its own accord"
+"""Key in `Lies.counts` for messages that replace no message of the replica."""
 
-class Host:
+JobPosition = tuple[int, int, list[Op], int, int, int]
+"""Where a job continues: (number of the process, lane, operations, index of the next operation, number of the job, time at which
+the last operation began)."""
+
+JOURNAL_SYNC: Final = (120, 500)
+"""Duration of a journal sync in microseconds: the first number, plus a random share of the second."""
+SLOW_JOURNAL_SYNC: Final = 6_000
+"""Duration of one in a hundred journal syncs, in microseconds."""
+SNAPSHOT_SYNC: Final = (500, 8_000)
+"""Duration of a sync of a snapshot in microseconds: the first number, plus a random share of the second."""
+RETRY_DELAY: Final = 250_000
+"""Microseconds until an operation that failed for lack of disk space is retried."""
+
+RESERVE: Final = 16384
+"""Bytes of disk space that are reserved for each segment, that is, for each file of the journal."""
+
+
+class Host(Receiver):
     """One machine. `replica` is None while its process does not run. `lost` says why the node can never start again; it is empty
     if the node can start. All times are virtual, in microseconds."""
 
-    def __init__(self, world: World, name: str, clock: Clock) -> None:
+    def __init__(self, world: Environment, name: str, clock: Clock) -> None:
         self.world = world
         self.name = name
         self.clock = clock
+        self.network: Network
+        """Set by `listen`."""
         self.identity = Identity(CLUSTER, name)
         self.replica: Replica | None = None
         self.life = 0
@@ -112,7 +138,7 @@ class Host:
         self.hears_only: Callable[[str, Any], bool] | None = None
         """If set: (sender, message) -> whether a message from another node reaches the replica."""
         self.lied = False
-        """Whether the node has ever been Byzantine. Oracles (the checks of the run) accept whatever such a node sends."""
+        """Whether the node has ever been Byzantine. Oracles accept whatever such a node sends."""
 
     # ---------------------------------------------------------------------------------- start and end of the process
 
@@ -164,7 +190,7 @@ class Host:
         try:
             replica.start(local)
         except Exception as error:
-            world.core_failed(self, error)
+            self.core_failed(error)
             return
         self._turn(now, local)
 
@@ -176,6 +202,19 @@ class Host:
             self.no_reboot.took_effect("restarts without a reboot")
             self.kill()
         self.world.timeline.after(RESTART_DELAY, lambda host: host.boot(), self)
+
+    def core_failed(self, error: Exception) -> None:
+        """Handle an exception of a core, replica or state machine: end the run or only the process (see `World`)."""
+        frames = traceback.extract_tb((error.__cause__ or error).__traceback__)
+        where = f"{frames[-1].filename.rsplit('/', 1)[-1]}:{frames[-1].lineno}" if frames else "?"
+        text = f"{self.name}: {type(error).__name__}: {error} ({where})"
+        if self.world.on_crash == "stop":
+            raise CoreFailed(text) from error
+        self.world.core_error = self.world.core_error or text
+        for hook in self.world.observers.crashed:
+            hook(self, text)
+        self.crashed = text
+        self.kill()
 
     def _refuse_start(self, why: str) -> None:
         """Mark the node as lost: because of damaged or missing files, it can never start again."""
@@ -276,14 +315,15 @@ class Host:
 
     # ----------------------------------------------------------------------------------- incoming messages and timer
 
-    def listen(self) -> None:
+    def listen(self, network: Network) -> None:
         """Register this machine as the receiver of all links that lead to it."""
-        links = self.world.network.links
+        self.network = network
+        links = network.links
         for other in self.world.names:
             if other != self.name:
                 links[other, self.name].host = self
                 self.sender.links[other] = links[self.name, other]
-        for client in self.world.network.clients:
+        for client in network.clients:
             links[client, self.name].deliver = self.hear_client
 
     def hear_peer(self, sender: str, message: Any) -> None:
@@ -311,7 +351,7 @@ class Host:
         except SnapshotError:
             self.world.count(_BAD_PIECE)
         except Exception as error:
-            self.world.core_failed(self, error)
+            self.core_failed(error)
             return
         hooks = self._heard.get(type(message))
         if hooks is not None:
@@ -366,10 +406,10 @@ class Host:
                     replica.job_done(whom, what, local)
                 else:
                     whom.pass_on(what, replica, local)
-        except self.world.verdicts:
+        except Verdict:
             raise  # a violation, found by an oracle
         except Exception as error:
-            self.world.core_failed(self, error)
+            self.core_failed(error)
             return
         self._turn(now, local)
 
@@ -381,10 +421,10 @@ class Host:
         world = self.world
         try:
             effects = replica.turn(local)
-        except world.verdicts:
+        except Verdict:
             raise  # a violation, found by an oracle
         except Exception as error:
-            world.core_failed(self, error)
+            self.core_failed(error)
             return
         world.turns += 1
         schedule = self.schedule
@@ -395,7 +435,7 @@ class Host:
         if effects.events and world.harmed:
             for name, fields in effects.events:
                 if name == "installed":  # before any message is sent that depends on the new state
-                    world.state_replaced(self, fields["index"])
+                    world.state_replaced(self.name, fields["index"])
         applied = replica.state.applied_index
         moved = applied != self.applied
         if moved:
@@ -415,7 +455,7 @@ class Host:
             if self.replica is None:  # a trap has ended the process
                 return
         for name, fields in effects.events:  # before the replies: a repaired replica may answer in the same turn
-            world.replica_event(self, name, fields)
+            self.replica_event(name, fields)
         if effects.clients:
             self.sender.to_clients(effects.clients)
             for connection, _ in effects.dropped:
@@ -438,6 +478,23 @@ class Host:
         reach = (view.last_index, view.durable_index, view.commit_index, replica.state.applied_index)
         trace.tell_log(now, self.name, reach)
         trace.tell_marks(now, self.name, marks.reached())
+
+    def replica_event(self, name: str, fields: dict[str, Any]) -> None:
+        """Count an event that the replica has reported, and pass it on to the oracles and the trace. A change of role is not
+        passed on, and is only counted if the node became the leader."""
+        if name == "role":
+            if fields["role"] == "leader":
+                self.world.notes["leaders"] += 1
+            return
+        self.world.notes[name] += 1
+        if name == "diverged":
+            self.world.divergence_noticed = True
+        if name == "snapshot" and self.replica is not None:
+            self.world.snapshots[self.name] = self.replica.core.observe().last_index
+        for hook in self.world.observers.event:
+            hook(self, name, fields)
+        if self.world.trace is not None:
+            self.world.trace.tell(self.world.timeline.now, "event", self.name, name=name, fields=fields)
 
     def _changed(self) -> None:
         """Report a change of `view`, such as a new role, term or leader, to the trace and the oracles."""
@@ -464,8 +521,457 @@ class Host:
         """Called when the disk has finished job `number` of a queue (lane)."""
         self.schedule.queue_or_handle((_DONE, lane, number))
 
+    def disk_failed(self, error: DiskError) -> None:
+        """Stop the process after a failed disk operation, and restart it later."""
+        self.world.count("nodes stopped by their disk")
+        self.crashed = f"stopped: {error}"
+        self.restart_after_disk_error()
+
     def unstall(self) -> None:
         """End a stall: blocked syncs finish after their usual time."""
         self.stall = None
         self.stall_journal_only = False
         self.lanes.unstall()
+
+
+class TurnSchedule:
+    """The queue and the timer of a host. Inputs that arrive while its CPU is busy or paused are queued, and
+    the next turn handles all of them. A turn also starts when a timeout of the protocol has passed."""
+
+    def __init__(self, host: Host) -> None:
+        self._host = host
+        self._timeline = host.world.timeline
+        self.free_at = 0
+        """Virtual time at which the next turn can start."""
+        self.inbox: list[Input] = []
+        self.timer_at = NEVER
+        """Virtual time at which the timer will fire, or NEVER."""
+        self._waking = False
+        """Whether a turn for the queued inputs is scheduled."""
+        self._overdue = 0
+        """Number of turns in a row that each ended with the next deadline already due."""
+
+    def restart(self) -> None:
+        """Drop the inputs and the timer of the previous process."""
+        self.inbox = []
+        self._waking = False
+        self.timer_at = NEVER
+
+    def queue(self, item: Input, earliest: int = 0) -> None:
+        """Handle an input in the next turn. If none is scheduled, schedule one, but not before time `earliest`."""
+        self.inbox.append(item)
+        self.wake(earliest)
+
+    def queue_or_handle(self, item: Input) -> None:
+        """Handle an input in a turn of its own if the CPU is free, else queue it."""
+        if self._timeline.now >= self.free_at and not self._waking:
+            self.inbox.append(item)
+            self._handle_inbox()
+        else:
+            self.queue(item)
+
+    def wake(self, earliest: int = 0) -> None:
+        """Schedule a turn as soon as the CPU is free, but not before time `earliest`. Does nothing if one is scheduled
+        already."""
+        if not self._waking:
+            self._wake_at(max(self.free_at, earliest))
+
+    def free(self) -> None:
+        """End a pause: the next turn can start now."""
+        now = self._timeline.now
+        self.free_at = now
+        # `_waking`: the turn was postponed to the end of the pause, which may have been planned for much later.
+        if self.inbox or self._waking or self.timer_at <= now:
+            self._wake_at(now)
+
+    def _wake_at(self, when: int) -> None:
+        self._waking = True
+        self._timeline.at(when, self._wake, self._host.life)
+
+    def _wake(self, life: int) -> None:
+        if life != self._host.life or self._host.replica is None:
+            return
+        if self._timeline.now < self.free_at:  # paused meanwhile
+            self._wake_at(self.free_at)
+            return
+        self._waking = False
+        self._handle_inbox()
+
+    def _handle_inbox(self) -> None:
+        inputs, self.inbox = self.inbox, []
+        self._host.handle(inputs)
+
+    def set_timer(self, due: int) -> None:
+        """Called after a turn. `due`: virtual time of the replica's next deadline."""
+        if due > self._timeline.now:
+            self._overdue = 0
+        else:
+            self._overdue += 1
+            for hook in self._host.world.observers.overdue:
+                hook(self._host, self._overdue)
+        if due < self.timer_at:
+            self.arm(due if due > self.free_at else self.free_at)
+
+    def arm(self, due: int) -> None:
+        """Set the timer to virtual time `due`. This replaces an earlier setting."""
+        self.timer_at = due
+        self._timeline.at(due, self._timer_fired, (self._host.life, due))
+
+    def _timer_fired(self, armed: tuple[int, int]) -> None:
+        life, when = armed
+        host = self._host
+        if life != host.life or when != self.timer_at or host.replica is None:
+            return
+        now = self._timeline.now
+        due = host.due()
+        if due > now:  # the deadline has moved, as a follower's election timeout does at every heartbeat
+            self.arm(due)
+            return
+        self.timer_at = NEVER
+        if now < self.free_at:
+            self.wake()
+        else:
+            self._handle_inbox()
+
+
+class WatchedSender:
+    """Sends the messages of a host. The oracles see them first, except repeated replies and parts of snapshots. While the node is
+    Byzantine, `host.lies` changes and sends them."""
+
+    def __init__(self, host: Host) -> None:
+        self._host = host
+        self.links: dict[str, Link] = {}
+        """Other node -> the link to it."""
+        self.asserted: dict[str, tuple[int, bool, int]] = {}
+        """Other node -> the last AppendEntriesReply sent to it (term, success, index), unless the journal has recorded something
+        since."""
+
+    def to_peers(self, messages: Sequence[tuple[str, Any]]) -> None:
+        """Send (receiver, message) pairs to other nodes. A fault can end the process after the first one."""
+        host, links = self._host, self.links
+        if host.lies is not None:
+            host.lies.to_peers(messages)
+            return
+        observers = host.world.observers
+        said = observers.overheard if host.lied else observers.said
+        if host.trap is not None and len(messages) > 1:
+            (dest, message), *messages = messages
+            for hook in said.get(type(message), ()):
+                hook(host, dest, message)
+            links[dest].send(message)
+            if host.spring_trap("amid the messages"):
+                return
+        asserted = self.asserted
+        for dest, message in messages:
+            kind = type(message)
+            hooks = said.get(kind)
+            if hooks:
+                # Most replies repeat the previous one. If nothing was recorded since, the oracles need not check them again.
+                if kind is AppendEntriesReply:
+                    assertion = (message.term, message.success, message.index)
+                    if asserted.get(dest) == assertion:
+                        links[dest].send(message)
+                        continue
+                    asserted[dest] = assertion
+                for hook in hooks:
+                    hook(host, dest, message)
+            links[dest].send(message)
+
+    def to_clients(self, replies: Sequence[tuple[Any, Any]]) -> None:
+        """Send (connection, message) pairs to clients."""
+        host = self._host
+        if host.lies is not None:
+            host.lies.to_clients(replies)
+            return
+        observers = host.world.observers
+        for connection, message in replies:
+            kind = type(message)
+            if (kind is Outcome or kind is Answer) and not host.lied:
+                for hook in observers.replied:
+                    hook(host, message)
+            if kind is Answer or kind is QueryRefused:
+                for hook in observers.queried:
+                    hook(host, connection, message)
+            if connection.forgotten:
+                for hook in observers.sent_in_vain:
+                    hook(host, message)
+            connection.to_client(message)
+
+    def bulk_to_peers(self, messages: Sequence[tuple[str, Any]]) -> None:
+        """Send parts of snapshots to other nodes, on separate connections."""
+        host = self._host
+        for dest, message in messages:
+            size = len(getattr(message, "data", b""))
+            if size:
+                host.world.count("snapshot pieces")
+            if host.lies is not None:
+                host.lies.to_peers([(dest, message)])
+                continue
+            self.links[dest].send(message, size * host.world.bulk // 1024)
+
+
+class Lies:
+    """Makes a node Byzantine, and counts the lies. Its replica stays correct, but a strategy changes the messages that the
+    replica sends and receives. `by`: the fault that made the node Byzantine."""
+
+    def __init__(self, host: Host, strategy: Strategy, by: Running) -> None:
+        self._host = host
+        self.strategy = strategy
+        self._by = by
+        self._over = False
+        self.counts: Counter[str] = Counter()
+        """Type of a message of the replica -> how often the node sent something other than that message."""
+        host.world.timeline.after(strategy.every, self._prompt, None)
+
+    def end(self) -> None:
+        """Stop. Messages that the strategy has delayed are never sent."""
+        self._over = True
+
+    def hear(self, sender: str, message: Any) -> None:
+        """Let the strategy change an incoming message, and pass the result to the replica."""
+        for who, heard in self.strategy.hear(sender, message, self._host.world.timeline.now):
+            self._host.pass_to_replica(who, heard)
+
+    def to_peers(self, messages: Sequence[tuple[str, Any]]) -> None:
+        """Let the strategy change the replica's messages to other nodes, and send the result."""
+        now, strategy = self._host.world.timeline.now, self.strategy
+        for dest, message in messages:
+            before = strategy.lies
+            sent = strategy.say(dest, message, now)
+            if strategy.lies != before:
+                self._by.took_effect("lies to nodes")
+                self.counts[type(message).__name__] += strategy.lies - before
+            self._send(sent)
+
+    def to_clients(self, replies: Sequence[tuple[Any, Any]]) -> None:
+        """Let the strategy change the replica's replies to clients, and send the result."""
+        now, strategy = self._host.world.timeline.now, self.strategy
+        for connection, message in replies:
+            before = strategy.lies
+            for sent in strategy.answer(message, now):
+                connection.to_client(sent)
+            if strategy.lies != before:
+                self._by.took_effect("lies to clients")
+                self.counts[type(message).__name__] += strategy.lies - before
+
+    def _prompt(self, _nothing: None) -> None:
+        """Called regularly: send what the strategy sends by itself."""
+        if self._over:
+            return
+        host, strategy = self._host, self.strategy
+        now = host.world.timeline.now
+        before = strategy.lies
+        sent = strategy.pass_time(now)
+        if host.running and now >= host.paused_until:
+            self._send(sent)
+            if strategy.lies != before:
+                self._by.took_effect(f"lies {BY_ITSELF}")
+                self.counts[BY_ITSELF] += strategy.lies - before
+        host.world.timeline.after(strategy.every, self._prompt, None)
+
+    def _send(self, sent: Sequence[tuple[str, Any]]) -> None:
+        host = self._host
+        for dest, message in sent:
+            link = host.sender.links.get(dest)
+            if link is None:
+                continue
+            for hook in host.world.observers.overheard.get(type(message), ()):
+                hook(host, dest, message)
+            link.send(message)
+
+
+class DiskLanes:
+    """The queues ("lanes") in front of a host's disk, one for the journal and one for snapshots. Each performs its jobs, which
+    are lists of writes and syncs, one after the other. A sync takes virtual time, and faults can happen meanwhile."""
+
+    def __init__(self, host: Host) -> None:
+        self._host = host
+        self._draw = host.world.streams.of(f"disk/{host.name}").random
+        self._queues: dict[int, deque[Job]] = {}
+        self._working: dict[int, bool] = {}
+        self._blocked: list[JobPosition] = []
+        """Jobs whose sync does not return, because a fault has stalled the disk."""
+        self.restart()
+
+    def restart(self) -> None:
+        """Drop the jobs of the previous process."""
+        self._queues = {JOURNAL: deque(), SNAPSHOT: deque()}
+        self._working = {JOURNAL: False, SNAPSHOT: False}
+
+    def take(self, jobs: list[Job]) -> None:
+        """Queue jobs, and start those whose lane is idle."""
+        host = self._host
+        for job in jobs:
+            if job.lane == JOURNAL:
+                for hook in host.world.observers.written:
+                    hook(host, job.number)
+            self._queues[job.lane].append(job)
+            if not self._working[job.lane]:
+                self._work(job.lane)
+                if host.replica is None:  # a fault has ended the process at this moment
+                    return
+
+    def unstall(self) -> None:
+        """End a stall: blocked syncs finish after their usual time."""
+        blocked, self._blocked = self._blocked, []
+        for step in blocked:
+            self._host.world.timeline.after(self._sync_time(step[1]), self._continue, step)
+
+    def _work(self, lane: int) -> None:
+        """Begin the next job of a lane. For the journal, first merge all queued jobs into one, so that they share a sync."""
+        queue = self._queues[lane]
+        self._working[lane] = True
+        if lane == JOURNAL and len(queue) > 1:
+            ops = merge([job.ops for job in queue])
+            number = queue[-1].number
+            queue.clear()
+        else:
+            job = queue.popleft()
+            ops, number = job.ops, job.number
+        self._continue((self._host.life, lane, ops, 0, number, 0))
+
+    def _continue(self, step: JobPosition) -> None:
+        """Continue a job until its next sync begins or the job is done."""
+        life, lane, ops, place, number, began = step
+        host = self._host
+        if life != host.life:
+            return
+        world, disk = host.world, host.disk
+        try:
+            if place:
+                # Either a sync whose duration has passed, or an operation that is retried after a lack of space.
+                disk.perform(ops[place - 1 : place])
+                if world.trace is not None and type(ops[place - 1]) is not Append:
+                    file = getattr(ops[place - 1], "name", "")
+                    now = world.timeline.now
+                    world.trace.tell(now, "sync", host.name, file=file, took=now - began)
+            end = len(ops)
+            while place < end:
+                op = ops[place]
+                place += 1
+                if type(op) is Sync or type(op) is SyncDirectory:
+                    if host.trap is not None and lane == JOURNAL and host.spring_trap("before the sync"):
+                        return
+                    after = (life, lane, ops, place, number, world.timeline.now)
+                    if host.stall is not None and (lane == JOURNAL or not host.stall_journal_only):
+                        host.stall.bite("stalled syncs")
+                        self._blocked.append(after)
+                    else:
+                        world.timeline.after(self._sync_time(lane), self._continue, after)
+                    return
+                disk.perform([op])
+                if world.trace is not None and type(op) is Append:
+                    world.trace.tell(world.timeline.now, "write", host.name, bytes=len(op.data), file=op.name)
+        except NoSpace:
+            world.count("writes that waited for disk space")
+            world.timeline.after(RETRY_DELAY, self._continue, (life, lane, ops, place, number, world.timeline.now))
+            return
+        except DiskError as error:
+            host.disk_failed(error)
+            return
+        self._working[lane] = False
+        if lane == JOURNAL:
+            for hook in world.observers.synced:
+                hook(host, number)
+            if host.trap is not None and host.spring_trap("after the sync"):
+                return
+        host.disk_done(lane, number)
+        if host.life == life and self._queues[lane] and not self._working[lane]:
+            self._work(lane)
+
+    def is_idle(self) -> bool:
+        """Whether no job is being performed."""
+        return not any(self._working.values())
+
+    def _sync_time(self, lane: int) -> int:
+        draw, slowness = self._draw(), self._host.slowness
+        if lane != JOURNAL:
+            return (SNAPSHOT_SYNC[0] + int(SNAPSHOT_SYNC[1] * draw)) * slowness
+        return (JOURNAL_SYNC[0] + int(JOURNAL_SYNC[1] * draw) if draw < 0.99 else SLOW_JOURNAL_SYNC) * slowness
+
+
+class WatchedJournal:
+    """A journal that shows records to the oracles before they are written."""
+
+    def __init__(self, host: Host, journal: Journal) -> None:
+        self._host = host
+        self._journal = journal
+        self.rotate = journal.rotate
+        self.mark_synced = journal.mark_synced
+        self.reserve = journal.reserve
+        self.room = journal.room
+
+    @property
+    def size(self) -> int:
+        """Bytes in the current file of the journal, without the copy of the core's state that it begins with."""
+        return self._journal.size
+
+    def append(self, records: Sequence[Record]) -> tuple[list[Op], int]:
+        """Show `records` to the oracles. Returns what `Journal.append` returns."""
+        self._host.sender.asserted.clear()
+        for hook in self._host.world.observers.recorded:
+            hook(self._host, records)
+        return self._journal.append(records)
+
+
+def recover(host: Host) -> tuple[Replica, list[Record], list[str]]:
+    """Returns the new replica, the records in its journal, and notes about what was repaired. If a part of the journal or the
+    newest snapshot is damaged, the records describe the state that the protocol could recover. Raises DiskError if the disk
+    fails, and JournalError, SnapshotError or ValueError if files are missing, or damaged in such a way that the node cannot
+    start."""
+    world = host.world
+    rng = world.streams.fresh(f"core/{host.name}/{host.life}")
+    core = world.protocol.core(host.name, world.first_members, rng, world.plan)
+    found = read_disk(host.disk, host.identity, core, archive=True, reserve=RESERVE)
+    machine = world.machine.make()
+    if world.observers.entered:
+        hooks = [partial(hook, host) for hook in world.observers.entered]
+        state: ReplicatedState = WatchedState(machine, world.first_limits, hooks, host.settings.witness)
+    else:
+        state = ReplicatedState(machine, world.first_limits, host.settings.witness)
+    extra: dict[str, Any] = {}
+    if world.protocol.requests is not None:
+        extra["requests"] = world.protocol.requests(world.plan)
+    replica = Replica(
+        host.name, host.identity, core, WatchedJournal(host, found.journal), found.recovered, state, host.disk, found.newest,
+        host.settings, **extra,
+    )  # fmt: skip
+    host.healing = bool(found.recovered.after_damage)
+    return replica, core.state_records() if host.healing else found.recovered.records, found.notes
+
+
+def of_host(host: Host) -> str:
+    """Returns one line: what a node is doing, and what blocks it."""
+    if host.replica is None:
+        return f"{host.name}: {'; '.join(obstacles(host))}"
+    view = host.replica.core.observe()
+    facts = [
+        f"{host.name}: {view.role}, term {view.term}, vote {view.voted_for}, leader {view.leader}",
+        f"log {view.first_index}..{view.last_index}, durable {view.durable_index}, commit {view.commit_index}",
+        f"applied {host.replica.state.applied_index}",
+    ]
+    return "; ".join(facts + obstacles(host))
+
+
+def obstacles(host: Host) -> list[str]:
+    """Returns the reasons why a node does not work normally. Empty if there are none."""
+    world = host.world
+    if host.lost:
+        return [f"lost: {host.lost}"]
+    if host.replica is None:
+        return [(host.crashed or "not running") if world.power.powered(host.name) else "without power"]
+    found: list[str] = []
+    now = world.timeline.now
+    if host.paused_until > now:
+        found.append(f"paused for another {host.paused_until - now} us")
+    view = host.replica.core.observe()
+    if view.storage_stalled or host.stall is not None:
+        found.append("its disk is stalled")
+    if view.lost_up_to:
+        found.append(f"a damaged disk has lost entries that it had confirmed, up to {view.lost_up_to}")
+    if host.replica.quarantined:
+        found.append(host.replica.quarantined)
+    cut_off = [link.source for link in host.network.peer_links() if link.dest == host.name and link.cuts]
+    if cut_off:
+        found.append(f"receives nothing from {', '.join(cut_off)}")
+    return found

@@ -15,18 +15,16 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Sequence
 from itertools import combinations
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from consensus.core import CoreView
+from sim.virtual.base_world import BaseWorld
 from sim.virtual.faults.lasting import add_permanent_fault, cut_links, make_sluggish
 from sim.virtual.faults.members import Operator, is_sound, with_learners
 from sim.virtual.final_checks import committed
 from sim.virtual.healing import MEMBERS_AGAIN, Healing, Stuck
 from sim.virtual.oracles.oracle import Violation
 from sim.virtual.oracles.raft_quorums import Voters, can_commit, can_work, is_quorum, names_of, voters_of
-
-if TYPE_CHECKING:
-    from sim.virtual.world import World
 
 REST: Final = 1_500_000
 """The elections have come to an end if no term has begun for this many microseconds."""
@@ -49,7 +47,7 @@ Link = tuple[str, str]
 class LastingRounds:
     """Runs the rounds. Raises Stuck or Violation if the cluster fails in one."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         self._world = world
         self._healing = Healing(world)
         self._rng = world.streams.of("rounds")

@@ -10,16 +10,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from random import Random
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from consensus import wire
 from node.protocol import Chunk
-from sim.virtual.faults.running import Running
+from sim.virtual.environment import Environment, Running
+from sim.virtual.plan import LinkProperties
 from sim.virtual.streams import between
-
-if TYPE_CHECKING:
-    from sim.virtual.host import Host
-    from sim.virtual.world import World
 
 LINK_BITS: Final = 13
 """A link's number has at most this many bits: 31 nodes and 64 clients have fewer than 5,000 links."""
@@ -27,21 +24,6 @@ OUTSIDE: Final = "outside"
 """Stands for all clients where a sender or receiver is expected."""
 
 Deliver = Callable[[Any], None]
-
-
-@dataclass(slots=True, frozen=True)
-class LinkProperties:
-    """Properties of links without faults. Times are in microseconds. Delays are uniform in [low, low + spread). `tail`: share of
-    messages that take ten times as long. `loss`: share of lost messages."""
-
-    low: int = 150
-    spread: int = 900
-    tail: float = 0.01
-    loss: float = 0.0
-    ordered: bool = True
-    """Messages of one direction arrive in the order in which they were sent, as on a TCP connection."""
-    bulk: int = 10
-    """Additional microseconds for each KiB of a snapshot. Snapshots have their own connection."""
 
 
 @dataclass(slots=True)
@@ -63,9 +45,17 @@ class Condition:
     """For `capacity`: bandwidth, or 0 if the size of a message does not matter."""
 
 
+class Receiver:
+    """The node at the end of a link. This is a base class and no callable, because compiled code calls methods much faster."""
+
+    def hear_peer(self, sender: str, message: Any) -> None:
+        """Receive a message from another node."""
+        raise NotImplementedError
+
+
 class Link:
-    """One direction of a connection, from `source` to `dest`. `number` identifies it in `World.ledger`, the list of all delivered
-    messages.
+    """One direction of a connection, from `source` to `dest`. `number` identifies it in `Environment.ledger`, the list of all
+    delivered messages.
 
     Messages between two nodes are delivered to `host`, all others to `deliver`. Messages from and to clients are (connection,
     message) pairs."""
@@ -93,10 +83,10 @@ class Link:
         "world",
     )
 
-    def __init__(self, world: World, source: str, dest: str, number: int, properties: LinkProperties) -> None:
+    def __init__(self, world: Environment, source: str, dest: str, number: int, properties: LinkProperties) -> None:
         self.world = world
         self.source, self.dest, self.number = source, dest, number
-        self.host: Host | None = None
+        self.host: Receiver | None = None
         self.deliver: Deliver = _ignore
         self._timeline = world.timeline
         self._log_arrival = world.ledger.append
@@ -273,7 +263,7 @@ class Link:
                     return False
                 late += waits
                 continue
-            by.took_effect(_BITES[kind])
+            by.took_effect(_EFFECTS[kind])
             drawn = between(condition.rng, (condition.low, condition.high))
             if kind == "duplicate":
                 self._deliver_at(message, number, self._timeline.now + self._low + drawn)
@@ -316,11 +306,11 @@ class Link:
                 condition.by.took_effect("corrupted, unreadable")
         self._drop(message, number, "corrupt", condition.by, "corrupted")
 
-    def _drop(self, message: Any, number: int, why: str, by: Running | None, bite: str) -> None:
+    def _drop(self, message: Any, number: int, why: str, by: Running | None, effect: str) -> None:
         """Count a message that is not delivered. `why`: the reason, for the trace. `by`: the fault that caused the loss, if any.
-        It counts the effect under the name `bite`."""
+        It counts the effect under the name `effect`."""
         if by is not None:
-            by.took_effect(bite)
+            by.took_effect(effect)
         world = self.world
         world.dropped += 1
         if world.trace is not None:
@@ -334,7 +324,7 @@ def _ignore(message: Any) -> None:
     """Ignore a message: the link has no receiver."""
 
 
-_BITES: Final = {"delay": "delayed", "duplicate": "duplicated", "reorder": "reordered"}
+_EFFECTS: Final = {"delay": "delayed", "duplicate": "duplicated", "reorder": "reordered"}
 
 
 def size_of(message: Any) -> int:
@@ -354,7 +344,7 @@ def recoded(message: Any) -> Any:
 class Network:
     """All links: between any two nodes, and between each client and each node."""
 
-    def __init__(self, world: World, nodes: Iterable[str], clients: Iterable[str], properties: LinkProperties) -> None:
+    def __init__(self, world: Environment, nodes: Iterable[str], clients: Iterable[str], properties: LinkProperties) -> None:
         self.links: dict[tuple[str, str], Link] = {}
         self.nodes, self.clients = list(nodes), list(clients)
         self._world, self._properties = world, properties

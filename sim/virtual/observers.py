@@ -1,11 +1,29 @@
-"""Lists which oracles want to be told of which events of a simulated run. Oracles are the checks that watch a run."""
+"""How the parts of a simulated run reach the oracles without depending on them: lists of methods, by kind of event."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, ClassVar
 
-from sim.virtual.oracles.oracle import Oracle, hooks
+Forgotten = tuple[str, int, int]
+"""(leader, its term, index of the last entry that a node had acknowledged to it)."""
+
+
+class Observer:
+    """What a run knows of an oracle. Derive from `sim.virtual.oracles.oracle.Oracle`, which has the hooks."""
+
+    name = "oracle"
+    listens: ClassVar[tuple[type, ...]] = ()
+    """Message classes for which `said` and `overheard` are called."""
+    hears: ClassVar[tuple[type, ...]] = ()
+    """Message classes for which `heard` is called."""
+
+    def __init__(self, world: object) -> None:
+        """Called once for each run, before its hosts and clients exist."""
+
+    def overrides(self, hook: str) -> bool:
+        """Whether the oracle wants the method of this name to be called."""
+        raise NotImplementedError
 
 
 class Observers:
@@ -13,29 +31,29 @@ class Observers:
     event; `sim.virtual.oracles.oracle.Oracle` describes all hooks. The attribute with the name of a hook lists the methods that
     override it. So an event that no oracle needs costs nothing."""
 
-    def __init__(self, oracles: Sequence[Oracle]) -> None:
+    def __init__(self, oracles: Sequence[Observer] = ()) -> None:
         self.oracles = oracles
-        self.formatted = hooks(oracles, "formatted")
-        self.restored = hooks(oracles, "restored")
-        self.recovered = hooks(oracles, "recovered")
-        self.lost = hooks(oracles, "lost")
-        self.recorded = hooks(oracles, "recorded")
-        self.written = hooks(oracles, "written")
-        self.synced = hooks(oracles, "synced")
-        self.went_down = hooks(oracles, "went_down")
-        self.crashed = hooks(oracles, "crashed")
-        self.changed = hooks(oracles, "changed")
-        self.overdue = hooks(oracles, "overdue")
-        self.turned = hooks(oracles, "turned")
-        self.applied = hooks(oracles, "applied")
-        self.entered = hooks(oracles, "entered")
-        self.event = hooks(oracles, "event")
-        self.replied = hooks(oracles, "replied")
-        self.queried = hooks(oracles, "queried")
-        self.sent_in_vain = hooks(oracles, "sent_in_vain")
-        self.invoked = hooks(oracles, "invoked")
-        self.returned = hooks(oracles, "returned")
-        self.finished = hooks(oracles, "finished")
+        self.formatted = _hooks(oracles, "formatted")
+        self.restored = _hooks(oracles, "restored")
+        self.recovered = _hooks(oracles, "recovered")
+        self.lost = _hooks(oracles, "lost")
+        self.recorded = _hooks(oracles, "recorded")
+        self.written = _hooks(oracles, "written")
+        self.synced = _hooks(oracles, "synced")
+        self.went_down = _hooks(oracles, "went_down")
+        self.crashed = _hooks(oracles, "crashed")
+        self.changed = _hooks(oracles, "changed")
+        self.overdue = _hooks(oracles, "overdue")
+        self.turned = _hooks(oracles, "turned")
+        self.applied = _hooks(oracles, "applied")
+        self.entered = _hooks(oracles, "entered")
+        self.event = _hooks(oracles, "event")
+        self.replied = _hooks(oracles, "replied")
+        self.queried = _hooks(oracles, "queried")
+        self.sent_in_vain = _hooks(oracles, "sent_in_vain")
+        self.invoked = _hooks(oracles, "invoked")
+        self.returned = _hooks(oracles, "returned")
+        self.finished = _hooks(oracles, "finished")
         self.said: dict[type, list[Any]] = {}
         """Message class -> hooks for messages sent by honest nodes."""
         self.overheard: dict[type, list[Any]] = {}
@@ -43,9 +61,16 @@ class Observers:
         self.heard: dict[type, list[Any]] = {}
         """Message class -> hooks called after a node has handled such a message."""
         for oracle in oracles:
-            for kind in oracle.listens:
-                self.said.setdefault(kind, []).append(oracle.said)
-                if type(oracle).overheard is not Oracle.overheard:
-                    self.overheard.setdefault(kind, []).append(oracle.overheard)
-            for kind in oracle.hears:
-                self.heard.setdefault(kind, []).append(oracle.heard)
+            for name, table, kinds in (
+                ("said", self.said, oracle.listens),
+                ("overheard", self.overheard, oracle.listens),
+                ("heard", self.heard, oracle.hears),
+            ):
+                if oracle.overrides(name):
+                    for kind in kinds:
+                        table.setdefault(kind, []).append(getattr(oracle, name))
+
+
+def _hooks(oracles: Sequence[Observer], name: str) -> list[Any]:
+    """Returns the bound method `name` of every oracle that overrides it."""
+    return [getattr(oracle, name) for oracle in oracles if oracle.overrides(name)]

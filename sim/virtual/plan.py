@@ -15,11 +15,50 @@ from sim.faults import fault
 from sim.faults.fault import MOST_NUMBER, Fault, ScheduleError
 from sim.faults.rules import MOST_US
 from sim.json_checks import shown, whole
-from sim.virtual.clients.client import Load
-from sim.virtual.network import LinkProperties
 from sim.virtual.plan_rules import objection
 
 FORMAT: Final = 1
+
+
+@dataclass(slots=True, frozen=True)
+class LinkProperties:
+    """Properties of links without faults. Times are in microseconds. Delays are uniform in [low, low + spread). `tail`: share of
+    messages that take ten times as long. `loss`: share of lost messages."""
+
+    low: int = 150
+    spread: int = 900
+    tail: float = 0.01
+    loss: float = 0.0
+    ordered: bool = True
+    """Messages of one direction arrive in the order in which they were sent, as on a TCP connection."""
+    bulk: int = 10
+    """Additional microseconds for each KiB of a snapshot. Snapshots have their own connection."""
+
+
+@dataclass(slots=True, frozen=True)
+class Load:
+    """How clients behave. Times are in microseconds."""
+
+    pause: tuple[int, int] = (300_000, 900_000)
+    """Shortest and longest time between two actions of a client."""
+    beat: int = 0
+    """If above 0, clients act only at multiples of this time, so that many of them send requests at once."""
+    batch: int = 5
+    """Maximum number of commands in one request."""
+    window: int = 8
+    """Maximum number of unanswered commands of one client."""
+    patience: tuple[int, int] = (60_000, 120_000)
+    """Shortest and longest time without an answer after which a write or a request for a session is repeated. For a write, the
+    time doubles with every attempt, up to `patience_most`."""
+    patience_most: int = 250_000
+    queries: float = 0.8
+    """Share of a client's actions that are followed by a query."""
+    wander: float = 0.15
+    """Share of writes that are sent to a random node instead of the supposed leader."""
+    hang_ups: float = 0.02
+    """Share of a client's actions after which it closes one of its connections."""
+    sleep: float = 0.0
+    """Share of pauses that are so long that the client's session expires."""
 
 
 @dataclass(slots=True, frozen=True)
@@ -74,7 +113,7 @@ class Plan:
     """Whether faults may damage the disks of more nodes than the protocol tolerates. From then on, no progress is required, and
     an acknowledged write is a violation, unless the nodes that are left are a majority of the members."""
     oracles: tuple[str, ...] = ()
-    """Additional oracles (checks that watch the run), as `module:Class`."""
+    """Additional oracles, as `module:Class`."""
     priorities: tuple[int, ...] = ()
     """The priorities of the first nodes as leaders (Raft only, `node.settings.Settings.priority`)."""
     rounds: int = 0
@@ -98,8 +137,8 @@ def dumps(plan: Plan) -> str:
 
 def loads(text: str, where: str = "plan") -> Plan:
     """Read a plan from JSON text that `dumps` has written and that may have been edited by hand. `where`: the beginning of error
-    texts. Raises ScheduleError with the position of the mistake. The parameters of faults are only checked when a `World` (the
-    simulated cluster) is created from the plan."""
+    texts. Raises ScheduleError with the position of the mistake. The parameters of faults are only checked when a `World` is
+    created from the plan."""
     try:
         values = json_checks.read_json(text)
     except ValueError as error:

@@ -1,35 +1,41 @@
 """The *subjects* of a simulated run, that is, what it tests: a protocol and a state machine. Each is either built in or given by
-the user as `module:name`. So are the oracles, the checks that watch the run.
+the user as `module:name`. So are the oracles.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, fields
+from pkgutil import resolve_name
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from consensus.core import Core, NodeId
-from consensus.raft import RaftCore, Timing
-from consensus.raft.records import ENTRY
 from node.io.config import plugins
 from node.io.config.plugins import MachineDescription, PluginError, ProtocolDescription
 from node.kv import KvMachine, append, cas, get, put
 from node.state.signed_requests import RequestCheck
-from sim.virtual.oracles.oracle import Oracle
+from sim.faults.fault import Topology
+from sim.faults.themes import Draw, Theme, Themes
+from sim.virtual.observers import Observer
+from sim.virtual.plan import Plan
 from sim.virtual.streams import below
 
 if TYPE_CHECKING:
-    from sim.faults.fault import Topology
-    from sim.virtual.faults.themes import Draw, Theme, Themes
-    from sim.virtual.plan import Plan
+    from _typeshed import DataclassInstance
 
 
 SubjectError = PluginError
 """A protocol, state machine, fault or oracle cannot be used; the text says why."""
-STOCK: Final = {"bft": "sim.virtual.bft_subject:BFT", "ranking": "sim.virtual.ranking_subject:RANKING"}
-"""Built-in subjects that are only imported when they are used, because this takes long: the ranking machine compiles its
-loops."""
+STOCK: Final = {
+    "raft": "sim.virtual.stock.raft:RAFT",
+    "bft": "sim.virtual.stock.bft:BFT",
+    "ranking": "sim.virtual.stock.ranking:RANKING",
+}
+"""Built-in subjects. Like plugins, they build on the simulator, and are only imported when they are used. That can take long: the
+ranking machine compiles its loops."""
+
+T = TypeVar("T", bound="DataclassInstance")
 
 
 class Workload(Protocol):
@@ -55,7 +61,7 @@ def _five(rng: Random) -> int:
 
 
 def raft_draws(rng: Random) -> dict[str, int]:
-    """Draw Raft's limits for a run. Returns overrides for `Plan.timing`; a plan contains the settings of a run."""
+    """Draw Raft's limits for a run. Returns overrides for `Plan.timing`."""
     return {"retain_bytes": rng.choice((300, 1_500, 16 << 20)), "uncommitted_bytes": rng.choice((2_000, 64 << 20, 64 << 20))}
 
 
@@ -64,9 +70,9 @@ class ProtocolSubject(ProtocolDescription):
     """A protocol under test. The first fields are those that every node needs, see `node.io.config.plugins.ProtocolDescription`.
     The others are only for the simulator. `oracles`: the oracles for this protocol, which know its records and messages."""
 
-    oracles: tuple[type[Oracle], ...] = ()
+    oracles: tuple[type[Observer], ...] = ()
     planned: Callable[[NodeId, Sequence[NodeId], Random, Plan], Core] | None = None
-    """Creates a core (the protocol's state machine on one node) with the settings of a plan. If this is None, `make` creates the
+    """Creates a core with the settings of a plan. If this is None, `make` creates the
     core, without these settings."""
     least: int = 1
     """Minimum number of nodes of a useful run."""
@@ -77,7 +83,7 @@ class ProtocolSubject(ProtocolDescription):
     timing: Callable[[Random], dict[str, int]] = raft_draws
     """Draws overrides for `Plan.timing`."""
     themes: Themes | None = None
-    """Combinations of faults for this protocol (`sim.virtual.faults.themes`). None: those of Raft."""
+    """Combinations of faults for this protocol (`sim.faults.themes`). None: those of Raft."""
     client: Callable[[Any, str], Any] | None = None
     """(world, name) -> a client. `world` is the simulated cluster. None: the standard client."""
     requests: Callable[[Plan], RequestCheck] | None = None
@@ -151,50 +157,20 @@ class KvWorkload:
         self._sizes = variant
 
 
-def raft_timing(plan: Plan) -> Timing:
-    """Returns Raft's default timing with the plan's overrides. Raises SubjectError for an unknown override, and ValueError for an
-    invalid value."""
-    known = {item.name for item in fields(Timing)}
+def timing_of(plan: Plan, kind: type[T], title: str) -> T:
+    """Returns a protocol's default timing with the plan's overrides. `kind`: its dataclass. `title`: the name of the protocol.
+    Raises SubjectError for an unknown override, and ValueError for an invalid value."""
+    known = {item.name for item in fields(kind)}
     unknown = sorted(set(plan.timing) - known)
     if unknown:
-        raise SubjectError(f"timing: unknown {unknown[0]!r}; Raft knows {', '.join(sorted(known))}")
-    return Timing(**plan.timing)
-
-
-def domains_of(plan: Plan) -> dict[NodeId, str]:
-    """Returns node -> its power domain, which is the place above it in the power supply, such as `site/A`."""
-    places = [plan.domains[number % len(plan.domains)] for number in range(plan.nodes)]
-    return {f"n{number}": place.rpartition("/")[0] for number, place in enumerate(places, 1)}
-
-
-def _raft(node: NodeId, members: Sequence[NodeId], rng: Random, plan: Plan) -> Core:
-    return RaftCore(node, members, rng, raft_timing(plan), domains_of(plan))
+        raise SubjectError(f"timing: unknown {unknown[0]!r}; {title} knows {', '.join(sorted(known))}")
+    return kind(**plan.timing)
 
 
 def protocol(spec: str) -> ProtocolSubject:
     """Returns the protocol named by `spec`: `raft`, `bft`, or a plugin (`node.io.config.plugins.protocol`). A plugin may also be
     a `ProtocolSubject`. Raises SubjectError."""
-    if spec == "raft":
-        from sim.virtual.oracles.divergence import DivergenceIsFound
-        from sim.virtual.oracles.leader_stability import LeaderStability
-        from sim.virtual.oracles.raft import RaftLog
-        from sim.virtual.oracles.raft_members import LatestMembers, RemovedServers
-        from sim.virtual.oracles.raft_reads import PromptReads
-        from sim.virtual.oracles.raft_rollback import RollbackAlarms
-        from sim.virtual.oracles.raft_rules import RULES
-
-        oracles: tuple[type[Oracle], ...] = (
-            RaftLog,
-            *RULES,
-            LeaderStability,
-            PromptReads,
-            DivergenceIsFound,
-            LatestMembers,
-            RemovedServers,
-            RollbackAlarms,
-        )
-        return ProtocolSubject("raft", RaftCore, oracles=oracles, planned=_raft, changes_members=True, entry_record=ENTRY)
-    found = plugins.protocol(STOCK.get(spec, spec))
+    found = resolve_name(STOCK[spec]) if spec in ("raft", "bft") else plugins.protocol(spec)
     if isinstance(found, ProtocolSubject):
         return found
     return ProtocolSubject(found.name, found.make, found.vital, found.quorum, found.budget)
@@ -209,10 +185,10 @@ def machine(spec: str) -> MachineSubject:
     return found if isinstance(found, MachineSubject) else MachineSubject(spec, found.make, plugins.workload(spec))
 
 
-def oracle(spec: str) -> type[Oracle]:
+def oracle(spec: str) -> type[Observer]:
     """Returns the oracle class named by `module:Class`. Raises SubjectError."""
     found = plugins.load(spec, "oracle")
-    if not isinstance(found, type) or not issubclass(found, Oracle):
+    if not isinstance(found, type) or not issubclass(found, Observer):
         raise SubjectError(
             f"oracle {spec!r}: it must be a class derived from sim.virtual.oracles.oracle.Oracle, not a {type(found).__name__}"
             + (f" {found.__name__}" if isinstance(found, type) else "")
@@ -223,8 +199,6 @@ def oracle(spec: str) -> type[Oracle]:
 def theme(spec: str) -> Draw:
     """Returns a function that draws a theme (a combination of faults) with the user's function `module:function`. Raises
     SubjectError. The returned function also raises it, if the user's function fails or does not return a `Theme`."""
-    from sim.virtual.faults.themes import Theme
-
     function = plugins.load(spec, "theme")
     if not callable(function):
         raise SubjectError(f"theme {spec!r}: expected a function, found a {type(function).__name__}")

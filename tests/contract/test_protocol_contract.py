@@ -23,9 +23,9 @@ from consensus.core import Core, Out
 from sim.explore.swarm import Options, draw
 from sim.faults.byzantine.committee import committee, notary
 from sim.virtual import subjects
-from sim.virtual.observed import observed
 from sim.virtual.plan import Plan
 from sim.virtual.subjects import ProtocolSubject
+from sim.virtual.world import observed
 
 pytestmark = pytest.mark.simulation
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from sim.virtual.observed import observed
 from sim.virtual.plan import Plan
 from sim.virtual.trace import Moment, Trace
+from sim.virtual.world import observed
 
 PAGE = Path(__file__).parents[2] / "docs/explanation/architecture.md"
 DIAGRAMS = re.findall(r"^```mermaid\n(.*?)^```$", PAGE.read_text(encoding="utf-8"), re.M | re.S)

@@ -18,9 +18,9 @@ from docs.examples.fixed_leader import FixedLeader
 from sim.explore.swarm import Options, draw
 from sim.faults.fault import Fault
 from sim.virtual.faults import catalogue
-from sim.virtual.observed import observed
 from sim.virtual.plan import Plan
 from sim.virtual.result import OK, VIOLATION
+from sim.virtual.world import observed
 
 pytestmark = pytest.mark.simulation
 

@@ -3,8 +3,8 @@ effect."""
 
 from __future__ import annotations
 
+from sim.virtual.environment import Course, Running
 from sim.virtual.faults.kind import UNTIL_THE_END, Kind
-from sim.virtual.faults.running import Course, Running
 from sim.virtual.host import Host
 from sim.virtual.oracles.oracle import Oracle
 from sim.virtual.world import World

@@ -4,7 +4,7 @@ from random import Random
 
 from consensus.core import CoreView
 from sim.faults.fault import Topology
-from sim.virtual.faults.themes import Theme
+from sim.faults.themes import Theme
 from sim.virtual.host import Host
 from sim.virtual.oracles.oracle import Oracle
 from sim.virtual.world import World

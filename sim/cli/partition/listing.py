@@ -11,7 +11,7 @@ from sim.faults import shapes
 from sim.scenario import scenario
 from sim.virtual import subjects
 from sim.virtual.faults import catalogue
-from sim.virtual.oracles.oracle import Oracle
+from sim.virtual.observers import Observer
 from sim.virtual.oracles.standard import STANDARD
 
 
@@ -23,7 +23,7 @@ def _faults() -> dict[str, str]:
     return found
 
 
-def _description(kind: type[Oracle]) -> str:
+def _description(kind: type[Observer]) -> str:
     return " ".join((kind.__doc__ or "").split())
 
 

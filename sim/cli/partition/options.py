@@ -57,7 +57,7 @@ _PLAN_OPTIONS = (
     click.option("--oracle", "oracles", multiple=True, metavar="MODULE:CLASS", help="an additional oracle (invariant checker)"),
     click.option(
         "--theme", "themes", multiple=True, metavar="MODULE:NAME",
-        help="draw all faults with this function, which returns a sim.virtual.faults.themes.Theme; several: one for each seed",
+        help="draw all faults with this function, which returns a sim.faults.themes.Theme; several: one for each seed",
     ),
     click.option(
         "--own", type=OwnFolder(), default=OwnCode(), metavar="FOLDER",

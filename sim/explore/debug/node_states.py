@@ -9,9 +9,7 @@ from typing import Any, Final
 from sim.explore.debug.language import FIELDS
 from sim.explore.debug.paused_run import PausedRun
 from sim.report.facts import seconds
-from sim.virtual.disk.lanes import DiskLanes
-from sim.virtual.explain import obstacles, of_host
-from sim.virtual.host import Host
+from sim.virtual.host import DiskLanes, Host, obstacles, of_host
 from sim.virtual.network import Link
 from sim.virtual.trace import note_of
 

@@ -15,10 +15,10 @@ from sim.faults.fault import Fault, FaultError, Params, Topology
 from sim.typed_table import suggest
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.faults.kind import Kind
-from sim.virtual.observed import observed
 from sim.virtual.plan import Plan, dumps
 from sim.virtual.power import PowerTree
 from sim.virtual.result import OK, Result
+from sim.virtual.world import observed
 
 STEP: Final = 50_000
 """Microseconds. Faults begin and end at multiples of it, so that shrunk examples are easy to read."""

@@ -13,11 +13,10 @@ from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, initial
 from sim.explore.strategies.draws import faults
 from sim.faults import shapes
 from sim.faults.fault import Fault
-from sim.virtual.faults.running import Running
-from sim.virtual.observed import observed
+from sim.virtual.environment import CoreFailed, Running
 from sim.virtual.oracles.oracle import Violation
 from sim.virtual.plan import Plan
-from sim.virtual.world import CoreFailed, World
+from sim.virtual.world import World, observed
 
 # Indexes of nodes, clients and places where power can be cut. Indexes that are too high for the cluster start again from 0.
 NODES = st.integers(0, 6)

@@ -19,7 +19,7 @@ from sim.explore.request import Request
 from sim.explore.swarm import Options, usual_nodes
 from sim.explore.time_limit import Hung, limited
 from sim.virtual import plan as plans
-from sim.virtual.observed import observed
+from sim.virtual.world import observed
 
 Row = dict[str, Any]
 

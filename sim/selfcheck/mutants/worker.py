@@ -160,7 +160,7 @@ def _timed(seed: int | str, patience: float, run: Callable[[], dict[str, Any]]) 
 
 
 def _run_simulation(protocol: str, focus: dict[str, Any], seed: int) -> dict[str, Any]:
-    from sim.virtual.observed import observed
+    from sim.virtual.world import observed
 
     world = observed(plan_of(focus, seed, protocol), on_crash="go_on")
     sent = _hash_messages(world)

@@ -5,7 +5,7 @@ Byzantine, a client accepts a result only when r + 1 nodes have reported it, bec
 from __future__ import annotations
 
 from random import Random
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from consensus.hashing import BLAKE3, SHA256
 from node.protocol import (
@@ -27,13 +27,11 @@ from node.requests.signed import KEYS_A_CONNECTION
 from node.state.signed_requests import SUFFIXES, open_statement, submit_statement
 from sim.check.history import Operation
 from sim.faults.byzantine.keys import Notary, Signer
-from sim.virtual.clients.client import CONSISTENCIES, UNKNOWN_SESSION, Client, Load
+from sim.virtual.clients.client import CONSISTENCIES, UNKNOWN_SESSION, Client, ClientWorld
 from sim.virtual.clients.connection import Connection
 from sim.virtual.host import CLUSTER
+from sim.virtual.plan import Load
 from sim.virtual.streams import pick
-
-if TYPE_CHECKING:
-    from sim.virtual.world import World
 
 QUERY_ATTEMPTS: Final = 4
 """How often a query is sent before its client gives up. Several attempts may be needed, because nodes that have applied different
@@ -66,7 +64,7 @@ class BftClient(Client):
     """Sends a query to all nodes. Sends any other request to one node, and to several if it is not answered. Accepts a result
     when several nodes have reported the same one (`enough`: how many)."""
 
-    def __init__(self, world: World, name: str, load: Load, notary: Notary, enough: int) -> None:
+    def __init__(self, world: ClientWorld, name: str, load: Load, notary: Notary, enough: int) -> None:
         super().__init__(world, name, load)
         self._notary = notary
         self.signer = notary.client(name)

@@ -1,13 +1,12 @@
-"""Simulated clients. They write in sessions (numbered series of commands), retry with the same numbers at other nodes,
+"""Simulated clients. They write in sessions, retry with the same numbers at other nodes,
 disconnect, let sessions expire, and send queries of every consistency level. They record all operations in the history of the run
 (`World.history`), which is checked at the end.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from random import Random
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from node.protocol import (
     Answer,
@@ -26,10 +25,11 @@ from node.requests.queries import LONGEST_PATIENCE
 from node.state.blocks import PLACES
 from sim.check.history import Operation
 from sim.virtual.clients.connection import CONNECT, HANG_UP, Connection
+from sim.virtual.environment import Environment
+from sim.virtual.host import Host
+from sim.virtual.network import Network
+from sim.virtual.plan import Load
 from sim.virtual.streams import below, between, pick
-
-if TYPE_CHECKING:
-    from sim.virtual.world import World
 
 NO_QUORUM: Final = int(Code.NO_QUORUM)
 NOT_LEADER: Final = int(Code.NOT_LEADER)
@@ -47,36 +47,18 @@ UNUSED_SEQ: Final = 60_000
 CONSISTENCIES: Final = ("any", "bounded", "linearizable")
 
 
-@dataclass(slots=True, frozen=True)
-class Load:
-    """How clients behave. Times are in microseconds."""
+class ClientWorld(Environment):
+    """The part of `World` that clients use."""
 
-    pause: tuple[int, int] = (300_000, 900_000)
-    """Shortest and longest time between two actions of a client."""
-    beat: int = 0
-    """If above 0, clients act only at multiples of this time, so that many of them send requests at once."""
-    batch: int = 5
-    """Maximum number of commands in one request."""
-    window: int = 8
-    """Maximum number of unanswered commands of one client."""
-    patience: tuple[int, int] = (60_000, 120_000)
-    """Shortest and longest time without an answer after which a write or a request for a session is repeated. For a write, the
-    time doubles with every attempt, up to `patience_most`."""
-    patience_most: int = 250_000
-    queries: float = 0.8
-    """Share of a client's actions that are followed by a query."""
-    wander: float = 0.15
-    """Share of writes that are sent to a random node instead of the supposed leader."""
-    hang_ups: float = 0.02
-    """Share of a client's actions after which it closes one of its connections."""
-    sleep: float = 0.0
-    """Share of pauses that are so long that the client's session expires."""
+    network: Network
+    hosts: dict[str, Host]
+    clients: list[Client]
 
 
 class Client:
     """One client. `load` says how it behaves, and may be changed during the run."""
 
-    def __init__(self, world: World, name: str, load: Load) -> None:
+    def __init__(self, world: ClientWorld, name: str, load: Load) -> None:
         self.world, self.name, self.load = world, name, load
         self.rng = world.streams.of(f"client/{name}")
         self.workload = world.machine.workload(name, self.rng)
@@ -172,7 +154,7 @@ class Client:
         old = self.connections.get(name)
         if old is not None and old.life == host.life:
             return old
-        made = self.connections[name] = Connection(self, host)
+        made = self.connections[name] = Connection(self.name, host)
         made.to_node(CONNECT)
         return made
 

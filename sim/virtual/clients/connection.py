@@ -5,14 +5,11 @@ Two kinds of clients use it. The simulated client (`sim.virtual.clients.client`)
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from node.protocol import Answer, Hello, Outcome, Ping, Pong, Query
 from node.replica.replica import Replica
-
-if TYPE_CHECKING:
-    from sim.virtual.clients.client import Client
-    from sim.virtual.host import Host
+from sim.virtual.host import Host
 
 
 class Connect:
@@ -28,20 +25,20 @@ HANG_UP: Final = HangUp()
 
 
 class Connection:
-    """A connection between a client and one process of a node. It ends with that process. `life`: the number of the process
-    (`Host.life`)."""
+    """A connection between a client and one process of a node. It ends with that process. `client`: the name of the client.
+    `life`: the number of the process (`Host.life`)."""
 
     __slots__ = ("_back", "_out", "client", "closed", "forgotten", "host", "life")
 
-    def __init__(self, client: Client, host: Host) -> None:
+    def __init__(self, client: str, host: Host) -> None:
         self.client, self.host = client, host
         self.life = host.life
         self.closed = False
         """Whether the client has closed the connection."""
         self.forgotten = False
         """Whether the node's replica knows that the connection has ended."""
-        links = client.world.network.links
-        self._out, self._back = links[client.name, host.name], links[host.name, client.name]
+        links = host.network.links
+        self._out, self._back = links[client, host.name], links[host.name, client]
 
     def to_node(self, message: Any) -> None:
         """Send a message from the client to the node."""
@@ -50,7 +47,7 @@ class Connection:
     def to_client(self, message: Any) -> None:
         """Send a message from the node to the client. Outcomes and answers are dropped if a fault has damaged the node's state,
         because no replicated log can guarantee them."""
-        if self.host.name in self.client.world.diverged and type(message) in (Outcome, Answer):
+        if self.host.name in self.host.world.diverged and type(message) in (Outcome, Answer):
             return
         self._back.send((self, message))
 
@@ -81,4 +78,4 @@ class Connection:
             if type(message) is Query:
                 for hook in host.world.observers.queried:
                     hook(host, self, message)
-            replica.receive_client(self, message, local, self.client.name)
+            replica.receive_client(self, message, local, self.client)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any
 
 import trio
 
@@ -16,13 +16,10 @@ from node.io.config.config import Address, Member
 from node.io.security.direct import Direct
 from node.protocol import Ping, Pong, SignedOpen, SignedSubmit
 from sim.faults.byzantine.committee import notary
+from sim.virtual.clients.client import ClientWorld
 from sim.virtual.clients.connection import HANG_UP, Connection
 from sim.virtual.host import CLUSTER
-
-if TYPE_CHECKING:
-    from sim.virtual.clients.client import Client
-    from sim.virtual.trio_clock import WorldClock
-    from sim.virtual.world import World
+from sim.virtual.trio_clock import WorldClock
 
 
 class Frames:
@@ -70,7 +67,7 @@ class Frames:
 
     async def send(self, bodies: Sequence[bytes]) -> None:
         """Send encoded messages to the node."""
-        signed = self._dialler.world.signed  # requests that nodes may apply; an oracle (a check of the run) reports others
+        signed = self._dialler.world.signed  # requests that nodes may apply; an oracle reports others
         for body in bodies:
             message = wire.decode(body)
             kind = type(message)
@@ -104,7 +101,7 @@ class Dialler:
     """The network endpoint of one client: opens connections to nodes and passes their messages on. In `World.clients` it takes
     the place of a `sim.virtual.clients.client.Client`."""
 
-    def __init__(self, world: World, name: str) -> None:
+    def __init__(self, world: ClientWorld, name: str) -> None:
         self.world, self.name = world, name
         self.clock: WorldClock
         """Runs the client's tasks on virtual time. Must be woken when a message has arrived for one of them. Set by the code that
@@ -134,7 +131,7 @@ class Dialler:
     async def dial(self, member: Member) -> Frames:
         """Connect to a node. Waits forever if the node does not answer, for example because it has no power. See
         `node.io.client.link.Dial`."""
-        connection = Connection(cast("Client", self), self.world.hosts[member.id])
+        connection = Connection(self.name, self.world.hosts[member.id])
         frames = self._open[connection] = Frames(self, connection)
         try:
             connection.to_node(Ping(0))  # one round trip, like the handshake on a real connection

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sim.faults.fault import Params, Topology
 from sim.faults.rules import NUMBER, PACE_OR_ZERO, RATES_OF_CLOCKS, WAIT
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.environment import Course, Running
 from sim.virtual.faults.kind import UNTIL_THE_END, Kind
-from sim.virtual.faults.running import Course, Running
-
-if TYPE_CHECKING:
-    from sim.virtual.world import World
 
 
-def _drift(world: World, running: Running) -> Course:
+def _drift(world: BaseWorld, running: Running) -> Course:
     """Clocks run too fast or too slow until the fault ends. `ppm`: the error of each node's clock in parts per million, 0 for no
     change."""
     changed = []
@@ -41,7 +39,7 @@ def _draw_drift(rng: Random, topology: Topology) -> Params:
     return {"ppm": [rng.randint(-most, most) if rng.random() < 0.6 else 0 for _ in topology.nodes]}
 
 
-def _jump(world: World, running: Running) -> Course:
+def _jump(world: BaseWorld, running: Running) -> Course:
     """A clock jumps ahead, as after the suspension of a machine. `ahead`: by how many microseconds. `every`: microseconds between
     two jumps, 0 for a single jump."""
     params = running.fault.params

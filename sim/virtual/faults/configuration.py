@@ -4,19 +4,16 @@ from __future__ import annotations
 
 import dataclasses
 from random import Random
-from typing import TYPE_CHECKING
 
 from sim.faults.fault import Params, Topology
 from sim.faults.rules import NODE, whole
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.environment import Course, Running
 from sim.virtual.faults.kind import UNTIL_THE_END, Kind
 from sim.virtual.faults.power import victim
-from sim.virtual.faults.running import Course, Running
-
-if TYPE_CHECKING:
-    from sim.virtual.world import World
 
 
-def _other_limits(world: World, running: Running) -> Course:
+def _other_limits(world: BaseWorld, running: Running) -> Course:
     """A node is restarted with a configuration that has other limits for the replicated state. The node must ignore these limits:
     all nodes must refuse the same commands, so the limits that apply are part of the replicated state. `sessions`: maximum number
     of client sessions. `bytes`: maximum size of the results that all sessions together remember."""

@@ -5,26 +5,23 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sim.faults.fault import Params, Topology
 from sim.faults.rules import FLAG, NODE, PACE, SHARE, WAIT, one_of, optional, whole
+from sim.virtual.base_world import BaseWorld
 from sim.virtual.disk.faults import DiskFault, FullDisk, MisdirectedWrite, ReadError, SyncError, WriteError, overwrite
 from sim.virtual.disk.memory_disk import UNLIMITED_SPACE
 from sim.virtual.disk.rot import PARTS, in_window, places
+from sim.virtual.environment import Course, Running
 from sim.virtual.faults.kind import UNTIL_THE_END, Kind
 from sim.virtual.faults.power import draw_node, victim
-from sim.virtual.faults.running import Course, Running
-
-if TYPE_CHECKING:
-    from sim.virtual.host import Host
-    from sim.virtual.world import World
-
+from sim.virtual.host import Host
 
 # -------------------------------------------------------------------------------------------------------- slow disks
 
 
-def _stall(world: World, running: Running) -> Course:
+def _stall(world: BaseWorld, running: Running) -> Course:
     """No sync returns until the fault ends. `journal`: only syncs of the journal are affected. If several faults of this kind
     overlap on a node, all of them end when the one that began last ends."""
     host = victim(world, running)
@@ -41,7 +38,7 @@ def _draw_stall(rng: Random, topology: Topology) -> Params:
     return {"node": draw_node(rng, topology), "journal": rng.random() < 0.4}
 
 
-def _slow(world: World, running: Running) -> Course:
+def _slow(world: BaseWorld, running: Running) -> Course:
     """Every sync is slow until the fault ends. `times`: factor by which it takes longer than usual. If several faults of this
     kind overlap on a node, the factor of the one that began last applies, and all of them end when that one ends."""
     host = victim(world, running)
@@ -63,12 +60,12 @@ def _draw_slow(rng: Random, topology: Topology) -> Params:
 MakeCondition = Callable[[Running, "Host"], DiskFault]
 
 
-def _lay(make: MakeCondition) -> Callable[[World, Running], Course]:
+def _lay(make: MakeCondition) -> Callable[[BaseWorld, Running], Course]:
     """Returns the generator function of a fault. While the fault lasts, the `DiskFault` from `make` acts on one disk. After an
     error the node stops, and is restarted a little later. `restart`: the node loses power first, so that the errors occur while
     it starts. `reboot` (default: true): whether the machine reboots after an error. If not, the kernel keeps its cache."""
 
-    def course(world: World, running: Running) -> Course:
+    def course(world: BaseWorld, running: Running) -> Course:
         host = victim(world, running)
         condition = make(running, host)
         try:
@@ -102,7 +99,7 @@ FULL: Final = ("one", "majority", "all")
 """How many disks are full at the same time."""
 
 
-def _full(world: World, running: Running) -> Course:
+def _full(world: BaseWorld, running: Running) -> Course:
     """Another program fills disks and leaves `room` bytes. No node may stop because of that.
 
     `node`: the first affected node. `disks`: how many nodes are affected (`FULL`). `greedy`: the program also takes what the
@@ -163,7 +160,7 @@ def _draw_full(rng: Random, topology: Topology) -> Params:
 # ------------------------------------------------------------------------------------------------------------ damage
 
 
-def _rot(world: World, running: Running) -> Course:
+def _rot(world: BaseWorld, running: Running) -> Course:
     """A bit flips in synced data, in the part of the files named by `variant` (`sim.virtual.disk.rot.PARTS`). The node is
     restarted and must detect the damage. A Raft node can often get the damaged data from its peers again; otherwise it must not
     start. Damage that a single node cannot distinguish from a torn write (docs/explanation/durability.md) is avoided."""
@@ -224,7 +221,7 @@ def _draw_misdirected(rng: Random, topology: Topology) -> Params:
     return {"node": rng.choice(topology.damageable), "rate": 0.5}
 
 
-def _memory(world: World, running: Running) -> Course:
+def _memory(world: BaseWorld, running: Running) -> Course:
     """A node's memory or CPU is faulty: commands that are not in the log change its state. The nodes regularly compare hashes of
     their states. The next comparison must reveal the error, and the node must stop serving. From the first error on, the
     simulated clients ignore its replies, because no replicated log can guarantee that they are correct. `rest`: microseconds

@@ -6,18 +6,15 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable
 from random import Random
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from sim.faults.fault import Params, Topology
 from sim.faults.rules import one_of
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.clients.client import Client
+from sim.virtual.environment import Course, Running
 from sim.virtual.faults.kind import Kind
-from sim.virtual.faults.running import Course, Running
-from sim.virtual.network import Condition
-
-if TYPE_CHECKING:
-    from sim.virtual.clients.client import Client
-    from sim.virtual.network import Link
-    from sim.virtual.world import World
+from sim.virtual.network import Condition, Link
 
 PAUSE: Final = (30_000, 120_000)
 """Shortest and longest time between two attacks in microseconds."""
@@ -29,7 +26,7 @@ BUSY: Final[dict[str, Any]] = {"pause": (40_000, 150_000), "beat": 0, "sleep": 0
 """Overrides of `sim.virtual.clients.client.Load` for a client that sends requests without long pauses."""
 
 
-def _greedy(world: World, running: Running, client: Client) -> None:
+def _greedy(world: BaseWorld, running: Running, client: Client) -> None:
     """Use far more than a client's share of queries, sessions and memory for results."""
     client.workload.sizes("long results")
     rng = running.rng
@@ -43,7 +40,7 @@ def _links_to(client: Client) -> list[Link]:
     return [link for link in client.world.network.links.values() if link.dest == client.name]
 
 
-def _never_reads(world: World, running: Running, client: Client) -> None:
+def _never_reads(world: BaseWorld, running: Running, client: Client) -> None:
     """Receive nothing more as soon as the client has a session. The client then repeats its commands, and the nodes must keep
     the long results of these commands."""
     client.workload.sizes("long results")
@@ -54,7 +51,7 @@ def _never_reads(world: World, running: Running, client: Client) -> None:
             link.lay(Condition("clog", running, running.rng))
 
 
-def _guessing(world: World, running: Running, client: Client) -> None:
+def _guessing(world: BaseWorld, running: Running, client: Client) -> None:
     """Write in the session of another client. If that client has none, write in sessions that will be opened later."""
     if client.session is None:
         return  # it might guess the number of its own session, and would write there without a record in the history
@@ -65,20 +62,20 @@ def _guessing(world: World, running: Running, client: Client) -> None:
         running.took_effect("used sessions before they were opened")
 
 
-def _flooding(world: World, running: Running, client: Client) -> None:
+def _flooding(world: BaseWorld, running: Running, client: Client) -> None:
     """Send many invalid requests."""
     client.flood(running.rng, 15)
     running.took_effect("invalid requests by the dozen")
 
 
-def _bulky(world: World, running: Running, client: Client) -> None:
+def _bulky(world: BaseWorld, running: Running, client: Client) -> None:
     """Write very large commands, or commands with long results."""
     sizes = running.rng.choice(("huge", "long results"))
     client.workload.sizes(sizes)
     running.took_effect(f"{sizes} from now on")
 
 
-ATTACKS: Final[dict[str, tuple[Callable[[World, Running, Client], None], dict[str, Any]]]] = {
+ATTACKS: Final[dict[str, tuple[Callable[[BaseWorld, Running, Client], None], dict[str, Any]]]] = {
     "greedy": (_greedy, {"batch": 6, "window": 12}),
     "never reads": (_never_reads, {"batch": 4, "window": 64}),
     "guessing": (_guessing, {}),
@@ -88,7 +85,7 @@ ATTACKS: Final[dict[str, tuple[Callable[[World, Running, Client], None], dict[st
 """Variant -> (a function that attacks once, overrides of the client's load)."""
 
 
-def _hostile(world: World, running: Running) -> Course:
+def _hostile(world: BaseWorld, running: Running) -> Course:
     """An additional client sends normal requests without long pauses, and attacks repeatedly. `variant`: the attack."""
     attack, load = ATTACKS[running.fault.params["variant"]]
     client = world.admit(f"x{running.fault.number}")

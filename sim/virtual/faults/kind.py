@@ -18,15 +18,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final
 
 from consensus.core import NEVER
 from sim.faults.fault import Params, Topology
 from sim.faults.rules import Rules
-from sim.virtual.faults.running import Course, Running
-
-if TYPE_CHECKING:
-    from sim.virtual.world import World
+from sim.virtual.environment import Course, Running
 
 UNTIL_THE_END: Final = NEVER
 """A course yields this to wait until the fault's time is over."""
@@ -41,7 +38,8 @@ class Kind:
 
     name: str
     title: str
-    course: Callable[[World, Running], Course]
+    course: Callable[[Any, Running], Course]
+    """Called with a `World`. The function may declare this parameter as `World` or, like the built-in ones, as `BaseWorld`."""
     draw: Callable[[Random, Topology], Params]
     variants: tuple[str, ...] = ()
     damages: bool = False

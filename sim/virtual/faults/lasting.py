@@ -9,30 +9,28 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sim.faults.fault import Fault
-from sim.virtual.faults.running import Running
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.environment import Running
 from sim.virtual.network import Condition
 
-if TYPE_CHECKING:
-    from sim.virtual.world import World
 
-
-def _running(world: World, name: str) -> Running:
+def _running(world: BaseWorld, name: str) -> Running:
     """Returns an object that counts the effects of a lasting fault. The fault is not in the schedule, so its number is
     negative."""
     return Running(world, Fault(-1 - world.names.index(name), "lasting", world.timeline.now, world.timeline.now))
 
 
-def _no_power(world: World, name: str, healthy: Sequence[str]) -> str:
+def _no_power(world: BaseWorld, name: str, healthy: Sequence[str]) -> str:
     for node in world.power.cut(name):
         world.hosts[node].cut_power()
     return "has no power"
 
 
-def _cut(direction: str) -> Callable[[World, str, Sequence[str]], str]:
-    def start(world: World, name: str, healthy: Sequence[str]) -> str:
+def _cut(direction: str) -> Callable[[BaseWorld, str, Sequence[str]], str]:
+    def start(world: BaseWorld, name: str, healthy: Sequence[str]) -> str:
         by = _running(world, name)
         for other in healthy:
             if direction != "in":
@@ -48,7 +46,7 @@ def _cut(direction: str) -> Callable[[World, str, Sequence[str]], str]:
     return start
 
 
-def _half_cut(world: World, name: str, healthy: Sequence[str]) -> str:
+def _half_cut(world: BaseWorld, name: str, healthy: Sequence[str]) -> str:
     by = _running(world, name)
     for other in healthy[: len(healthy) // 2 + 1]:
         world.network.links[name, other].cut(by)
@@ -56,22 +54,22 @@ def _half_cut(world: World, name: str, healthy: Sequence[str]) -> str:
     return "is cut off from some of the healthy nodes"
 
 
-def _paused(world: World, name: str, healthy: Sequence[str]) -> str:
+def _paused(world: BaseWorld, name: str, healthy: Sequence[str]) -> str:
     world.hosts[name].pause(world.timeline.now + 3_600_000_000)
     return "is paused"
 
 
-def _stalled(world: World, name: str, healthy: Sequence[str]) -> str:
+def _stalled(world: BaseWorld, name: str, healthy: Sequence[str]) -> str:
     world.hosts[name].stall = _running(world, name)
     return "has a disk on which no sync returns"
 
 
-def _slow(world: World, name: str, healthy: Sequence[str]) -> str:
+def _slow(world: BaseWorld, name: str, healthy: Sequence[str]) -> str:
     world.hosts[name].turn_cost = 30_000
     return "has a slow CPU"
 
 
-TROUBLES: Final[tuple[Callable[[World, str, Sequence[str]], str], ...]] = (
+TROUBLES: Final[tuple[Callable[[BaseWorld, str, Sequence[str]], str], ...]] = (
     _no_power,
     _cut("both"),
     _cut("in"),
@@ -83,12 +81,12 @@ TROUBLES: Final[tuple[Callable[[World, str, Sequence[str]], str], ...]] = (
 )
 
 
-def add_permanent_fault(world: World, name: str, healthy: Sequence[str], rng: Random) -> str:
+def add_permanent_fault(world: BaseWorld, name: str, healthy: Sequence[str], rng: Random) -> str:
     """Start a random fault of `TROUBLES` on a node. Returns its description."""
     return rng.choice(TROUBLES)(world, name, healthy)
 
 
-def make_sluggish(world: World, name: str, rng: Random) -> str:
+def make_sluggish(world: BaseWorld, name: str, rng: Random) -> str:
     """Let a node answer everything, but late: its disk or its links take about as long as an election timeout, or longer. Returns
     the description."""
     by, host = _running(world, name), world.hosts[name]
@@ -102,7 +100,7 @@ def make_sluggish(world: World, name: str, rng: Random) -> str:
     return "has slow links"
 
 
-def cut_links(world: World, pairs: Sequence[tuple[str, str]]) -> str:
+def cut_links(world: BaseWorld, pairs: Sequence[tuple[str, str]]) -> str:
     """Cut the links between these nodes in both directions. Returns the description."""
     for one, other in pairs:
         by = _running(world, one)
@@ -111,7 +109,7 @@ def cut_links(world: World, pairs: Sequence[tuple[str, str]]) -> str:
     return f"cut links: {', '.join(f'{one}-{other}' for one, other in pairs)}"
 
 
-def stay_byzantine(world: World, name: str, rng: Random) -> str:
+def stay_byzantine(world: BaseWorld, name: str, rng: Random) -> str:
     """Make a node Byzantine again, with the same strategy as before. Returns the description."""
     assert world.protocol.liar is not None
     strategy = world.liars[name]

@@ -6,21 +6,19 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sim.faults import shapes
 from sim.faults.fault import Params, Topology
 from sim.faults.rules import LINKS, LOW, NUMBER, PACE, PACE_OR_ZERO, SHAPE, SHARE, WAIT, optional
 from sim.faults.shapes import Setting
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.environment import Course, Running
 from sim.virtual.faults.kind import UNTIL_THE_END, Kind
-from sim.virtual.faults.running import Course, Running
 from sim.virtual.network import OUTSIDE, Condition, Link
 
-if TYPE_CHECKING:
-    from sim.virtual.world import World
 
-
-def setting(world: World) -> Setting:
+def setting(world: BaseWorld) -> Setting:
     """Returns the nodes, the leader and the power domains (groups of nodes with a common power supply). From these,
     `sim.faults.shapes` chooses the links of a partition."""
     # A node's path lists the places through which it gets power, from the root down. Its domain is the second, or else the first.
@@ -31,7 +29,7 @@ def setting(world: World) -> Setting:
 # ------------------------------------------------------------------------------------------------------------ partitions
 
 
-def _partition(world: World, running: Running) -> Course:
+def _partition(world: BaseWorld, running: Running) -> Course:
     """Links between nodes are cut. `shape`: the rule that chooses them, a name in `sim.faults.shapes`. `deaf`: number of a node
     that is also cut off from clients. `again`: microseconds after which other links are drawn and cut instead, 0 for never."""
     params = running.fault.params
@@ -68,7 +66,7 @@ def _draw_partition(rng: Random, topology: Topology) -> Params:
 # ------------------------------------------------------------------------------------------------- conditions on links
 
 
-def _chosen(world: World, running: Running) -> list[Link]:
+def _chosen(world: BaseWorld, running: Running) -> list[Link]:
     """Returns the links named by the parameter `links`: `all`, `clients`, or the shape of a partition, which stands for the links
     that it would cut."""
     which = running.fault.params.get("links", "all")
@@ -80,11 +78,11 @@ def _chosen(world: World, running: Running) -> list[Link]:
     return [network.links[pair] for pair in shapes.grudge(which, setting(world), running.rng)]
 
 
-def _condition(kind: str) -> Callable[[World, Running], Course]:
+def _condition(kind: str) -> Callable[[BaseWorld, Running], Course]:
     """Returns a fault (a generator function) that does something to the messages of some links until its time is over. `kind`:
     what it does (`Condition.kind`), such as `loss`."""
 
-    def course(world: World, running: Running) -> Course:
+    def course(world: BaseWorld, running: Running) -> Course:
         params = running.fault.params
         chosen = _chosen(world, running)
         try:
@@ -131,7 +129,7 @@ def _draw_capacity(rng: Random, topology: Topology) -> Params:
 # ---------------------------------------------------------------------------------------------------- changing clogs
 
 
-def _swizzle(world: World, running: Running) -> Course:
+def _swizzle(world: BaseWorld, running: Running) -> Course:
     """The links of half the nodes are clogged node by node, and released in another order (FoundationDB's swizzle-clog). `step`:
     microseconds between two nodes."""
     rng, step = running.rng, running.fault.params["step"]
@@ -165,7 +163,7 @@ def _draw_swizzle(rng: Random, topology: Topology) -> Params:
     return {"step": rng.randrange(60_000, 300_000)}
 
 
-def _jam(world: World, running: Running) -> Course:
+def _jam(world: BaseWorld, running: Running) -> Course:
     """A node's messages to the others are held back for some time (`on`) and then sent together. After that, messages are
     delivered normally for some time (`off`), and so on. Both times are in microseconds."""
     params = running.fault.params

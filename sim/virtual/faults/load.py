@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import dataclasses
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sim.faults.fault import Params, Topology
 from sim.faults.rules import one_of, whole
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.environment import Course, Running
 from sim.virtual.faults.kind import UNTIL_THE_END, Kind
-from sim.virtual.faults.running import Course, Running
 from sim.virtual.network import Condition
 
-if TYPE_CHECKING:
-    from sim.virtual.world import World
 
-
-def _storm(world: World, running: Running) -> Course:
+def _storm(world: BaseWorld, running: Running) -> Course:
     """Clients change their behaviour until the fault ends. `variant` says how. `burst`: they send requests much more often.
     `retry`: they resend everything to random nodes before an answer can have arrived. `hang-up`: they often close their
     connections. `huge`, `empty`: size of their commands. `queries`: repeatedly, one client sends many queries to one node at
@@ -59,7 +57,7 @@ def _draw_storm(rng: Random, topology: Topology) -> Params:
     return {"variant": rng.choice(STORMS)}
 
 
-def _deaf(world: World, running: Running) -> Course:
+def _deaf(world: BaseWorld, running: Running) -> Course:
     """A client receives no messages until the fault ends. Then all of them arrive."""
     client = world.clients[running.fault.params["client"] % len(world.clients)]
     links = [link for link in world.network.links.values() if link.dest == client.name]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from random import Random
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from consensus.quorum import most_witnesses
 from node.protocol import ChangeMembers, MembersAnswer
@@ -12,14 +12,12 @@ from node.replica.replica import Replica
 from sim.faults.fault import Params, Topology
 from sim.faults.rules import PACE, SHARE, optional, plain
 from sim.json_checks import texts
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.environment import Course, Running
 from sim.virtual.faults.kind import Kind
-from sim.virtual.faults.running import Course, Running
+from sim.virtual.host import Host
 from sim.virtual.oracles.raft_quorums import can_work, names_of, voters_of
-
-if TYPE_CHECKING:
-    from sim.virtual.host import Host
-    from sim.virtual.plan import Plan
-    from sim.virtual.world import World
+from sim.virtual.plan import Plan
 
 MEMBERS: Final = "members"
 
@@ -71,7 +69,7 @@ def with_learners(host: Host, voters: list[str], share: float, rng: Random) -> l
     return [*voters, *(f"{name} learner" for name in host.world.names if name not in taken and rng.random() < share)]
 
 
-def _members(world: World, running: Running) -> Course:
+def _members(world: BaseWorld, running: Running) -> Course:
     """Every `pace` microseconds, an operator asks a node that considers itself the leader to replace the members by a random
     selection of nodes. `damaged`: the nodes that other faults may damage permanently. They are a minority in each selection.
     `learners`: share of the other nodes that become or stay learners."""

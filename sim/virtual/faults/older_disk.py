@@ -16,21 +16,19 @@ from __future__ import annotations
 from collections.abc import Generator
 from dataclasses import dataclass
 from random import Random
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from consensus.raft import RaftCore
 from consensus.raft.messages import AppendEntries, Confirmed, InstallSnapshot
 from consensus.raft.records import Position
 from sim.faults.fault import Params, Topology
 from sim.faults.rules import NAME, WAIT
+from sim.virtual.base_world import BaseWorld
 from sim.virtual.disk.memory_disk import Image
+from sim.virtual.environment import Course, Running
 from sim.virtual.faults.kind import Kind
-from sim.virtual.faults.running import Course, Running
+from sim.virtual.host import Host
 from sim.virtual.oracles.raft_quorums import is_quorum, voters_of
-
-if TYPE_CHECKING:
-    from sim.virtual.host import Host
-    from sim.virtual.world import World
 
 OLDER_DISK: Final = "older disk"
 _POLL: Final = 3_000
@@ -57,19 +55,19 @@ def _idle_core(host: Host) -> RaftCore | None:
     return replica.core if replica is not None and not replica.busy and isinstance(replica.core, RaftCore) else None
 
 
-def _leading_core(world: World, name: str, term: int) -> RaftCore | None:
+def _leading_core(world: BaseWorld, name: str, term: int) -> RaftCore | None:
     core = world.core(name)
     return core if isinstance(core, RaftCore) and core.leading is not None and core.state.term == term else None
 
 
-def _settled(host: Host) -> _Follower | None:
+def _settled(world: BaseWorld, host: Host) -> _Follower | None:
     core = _idle_core(host)
-    if core is None or host.hears_only is not None or host.name in host.world.harmed:
+    if core is None or host.hears_only is not None or host.name in world.harmed:
         return None
     view = core.observe()
     if view.leader is None or view.lost_up_to or is_quorum(voters_of(view.membership), [host.name]):
         return None  # a node that is a quorum alone would not wait for a reminder
-    leader = _leading_core(host.world, view.leader, view.term)
+    leader = _leading_core(world, view.leader, view.term)
     if leader is None or leader is core or leader.observe().match_index.get(host.name) != view.last_index:
         return None
     if view.last_index < leader.state.log.base_index:
@@ -77,12 +75,12 @@ def _settled(host: Host) -> _Follower | None:
     return _Follower(view.leader, view.term, view.voted_for, tuple(view.membership), core.state.position)
 
 
-def _copy_and_wait(host: Host, age: int) -> Generator[int, None, tuple[Image, _Follower, _Follower]]:
+def _copy_and_wait(world: BaseWorld, host: Host, age: int) -> Generator[int, None, tuple[Image, _Follower, _Follower]]:
     """Copy the disk, and wait at least `age` microseconds until the node has acknowledged more. Returns the copy, and the node
     then and now."""
     copy: tuple[Image, _Follower] | None = None
     while True:
-        now = _settled(host)
+        now = _settled(world, host)
         if now is None:
             yield _POLL
         elif copy is None or not now.has_only_added_entries(copy[1]):
@@ -94,11 +92,11 @@ def _copy_and_wait(host: Host, age: int) -> Generator[int, None, tuple[Image, _F
             yield _POLL
 
 
-def _older_disk(world: World, running: Running) -> Course:
+def _older_disk(world: BaseWorld, running: Running) -> Course:
     """`age`: the least age of the copy. `rest`: how long the node is down. Both in microseconds."""
     params = running.fault.params
     host = world.hosts[params["node"]]
-    older, then, now = yield from _copy_and_wait(host, params["age"])
+    older, then, now = yield from _copy_and_wait(world, host, params["age"])
 
     def can_only_remind(sender: str, message: Any) -> bool:
         if sender != now.leader or type(message) not in (AppendEntries, InstallSnapshot, Confirmed) or message.term != now.term:

@@ -8,41 +8,38 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from random import Random
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from node.disk import Append, Create, Remove, Rename, Reserve, Sync, SyncDirectory, Truncate
 from sim.faults.fault import Params, Topology
 from sim.faults.rules import FLAG, NAME, NUMBER_OR_LEADER, PACE, PLACE, WAIT, one_of, optional, whole
+from sim.virtual.base_world import BaseWorld
 from sim.virtual.disk.faults import DiskFault
 from sim.virtual.disk.memory_disk import Handler, MemoryDisk
+from sim.virtual.environment import Course, Running
 from sim.virtual.faults.kind import UNTIL_THE_END, Kind
-from sim.virtual.faults.running import Course, Running
-from sim.virtual.host import AMID_THE_START, TRAPS
-
-if TYPE_CHECKING:
-    from sim.virtual.host import Host
-    from sim.virtual.world import World
+from sim.virtual.host import AMID_THE_START, TRAPS, Host
 
 
-def _cut(world: World, place: str, running: Running) -> None:
+def _cut(world: BaseWorld, place: str, running: Running) -> None:
     """Cut the power of a place. `running`: the fault that counts the effects."""
     for name in world.power.cut(place):
         world.hosts[name].cut_power(running)
         running.took_effect("nodes dark")
 
 
-def _restore(world: World, place: str) -> None:
+def _restore(world: BaseWorld, place: str) -> None:
     """Restore the power of a place, and start its nodes."""
     _boot(world, world.power.restore(place))
 
 
-def _boot(world: World, names: Sequence[str], stagger: int = 0) -> None:
+def _boot(world: BaseWorld, names: Sequence[str], stagger: int = 0) -> None:
     """Start nodes one after the other, with `stagger` microseconds between them."""
     for turn, name in enumerate(names):
         world.timeline.after(stagger * turn, lambda host: host.boot(), world.hosts[name])
 
 
-def _place(world: World, running: Running) -> str:
+def _place(world: BaseWorld, running: Running) -> str:
     """Returns the place named by the parameter `place`: a path, a node, or `leader` for the place of the current leader."""
     place: str = running.fault.params["place"]
     if place == "leader":
@@ -50,11 +47,11 @@ def _place(world: World, running: Running) -> str:
     return place
 
 
-def _has_unsynced_bytes(world: World, place: str) -> bool:
+def _has_unsynced_bytes(world: BaseWorld, place: str) -> bool:
     return any(world.hosts[name].disk.unsynced_bytes for name in world.power.below(place) if world.hosts[name].running)
 
 
-def _outage(world: World, running: Running) -> Course:
+def _outage(world: BaseWorld, running: Running) -> Course:
     """A place loses power until the fault ends. `wait`: maximum microseconds to wait until a disk has unsynced bytes, before the
     power is cut. `stagger`: microseconds between the restarts of two nodes. `reverse`: they restart in reverse order."""
     params = running.fault.params
@@ -79,7 +76,7 @@ def _draw_outage(rng: Random, topology: Topology) -> Params:
     return {"place": place, "wait": rng.choice((0, 20_000)), "stagger": stagger, "reverse": rng.random() < 0.3}
 
 
-def _flap(world: World, running: Running) -> Course:
+def _flap(world: BaseWorld, running: Running) -> Course:
     """A place has no power for `off` microseconds, then power for `on` microseconds, and so on."""
     params = running.fault.params
     place = _place(world, running)
@@ -102,7 +99,7 @@ def _draw_flap(rng: Random, topology: Topology) -> Params:
     return {"place": place, "off": rng.randrange(20_000, 250_000), "on": rng.randrange(30_000, 400_000)}
 
 
-def _rolling(world: World, running: Running) -> Course:
+def _rolling(world: BaseWorld, running: Running) -> Course:
     """The places of one level of the power tree lose power one after the other. `level`: 0 is the root. `dark`: microseconds
     without power. `gap`: microseconds until the next cut."""
     params = running.fault.params
@@ -127,7 +124,7 @@ def _draw_rolling(rng: Random, topology: Topology) -> Params:
     return {"level": rng.choice((1, 2)), "dark": rng.randrange(100_000, 500_000), "gap": rng.randrange(20_000, 300_000)}
 
 
-def _blackout(world: World, running: Running) -> Course:
+def _blackout(world: BaseWorld, running: Running) -> Course:
     """All nodes lose power at the same time, if possible when a disk has unsynced bytes, and restart in random order. `stagger`:
     microseconds between the restarts of two nodes."""
     root = world.power.places()[0]
@@ -144,7 +141,7 @@ def _blackout(world: World, running: Running) -> Course:
         _boot(world, names, running.fault.params["stagger"])
 
 
-def victim(world: World, running: Running) -> Host:
+def victim(world: BaseWorld, running: Running) -> Host:
     """Returns the node named by the parameter `node`: `leader`, a number, or a name."""
     node = running.fault.params["node"]
     if node == "leader":
@@ -157,7 +154,7 @@ def draw_node(rng: Random, topology: Topology) -> int | str:
     return rng.choice(("leader", rng.randrange(len(topology.nodes))))
 
 
-def _kill(world: World, running: Running) -> Course:
+def _kill(world: BaseWorld, running: Running) -> Course:
     """A process is repeatedly killed and restarted. `times`: how often. `rest`: microseconds from each kill to the restart, and
     from there to the next kill."""
     params = running.fault.params
@@ -177,7 +174,7 @@ def _draw_kill(rng: Random, topology: Topology) -> Params:
     return {"node": draw_node(rng, topology), "times": rng.randint(1, 4), "rest": rng.randrange(5_000, 400_000)}
 
 
-def _trap(world: World, running: Running) -> Course:
+def _trap(world: BaseWorld, running: Running) -> Course:
     """A process ends exactly at one of the moments in `TRAPS`, such as before a sync. `variant`: the moment. `how`: `power` or
     `kill`. `rest`: microseconds until the process is restarted. `again`: repeat this until the fault ends."""
     params = running.fault.params
@@ -204,7 +201,7 @@ def _trap(world: World, running: Running) -> Course:
         host.boot()
 
 
-def _amid_the_start(world: World, running: Running, host: Host) -> Course:
+def _amid_the_start(world: BaseWorld, running: Running, host: Host) -> Course:
     """The machine stops while the node starts, that is, while it reads and repairs its disk. With `again` this is repeated, each
     time one disk operation later."""
     halt = None
@@ -257,7 +254,7 @@ def _draw_trap(rng: Random, topology: Topology) -> Params:
     }
 
 
-def _leave(world: World, running: Running) -> Course:
+def _leave(world: BaseWorld, running: Running) -> Course:
     """A node is shut down in an orderly way: it hands over leadership, finishes its writes and ends. `linger`: microseconds
     between two checks whether it has finished. `rest`: microseconds until it is restarted."""
     params = running.fault.params
@@ -287,7 +284,7 @@ def _draw_leave(rng: Random, topology: Topology) -> Params:
     return {"node": draw_node(rng, topology), "linger": rng.choice((2_000, 20_000)), "rest": rest}
 
 
-def _pause(world: World, running: Running) -> Course:
+def _pause(world: BaseWorld, running: Running) -> Course:
     """A process repeatedly pauses for `on` microseconds (SIGSTOP, garbage collection, live migration) and then runs for `off`."""
     params = running.fault.params
     host = victim(world, running)
@@ -306,7 +303,7 @@ def _draw_pause(rng: Random, topology: Topology) -> Params:
     return {"node": draw_node(rng, topology), "on": on, "off": rng.randrange(20_000, 500_000)}
 
 
-def _slow(world: World, running: Running) -> Course:
+def _slow(world: BaseWorld, running: Running) -> Course:
     """The CPU is slow: a node needs `cost` microseconds for each *turn*, in which it handles the messages that have arrived."""
     host = victim(world, running)
     host.turn_cost = world.overrides.begin(("turn cost", host.name), running, running.fault.params["cost"], host.turn_cost)
@@ -321,7 +318,7 @@ def _draw_slow(rng: Random, topology: Topology) -> Params:
     return {"node": draw_node(rng, topology), "cost": rng.choice((1_000, 6_000, 30_000))}
 
 
-def _battery(world: World, running: Running) -> Course:
+def _battery(world: BaseWorld, running: Running) -> Course:
     """A node repeatedly runs on battery power for `on` microseconds, and then on mains power for `off`. A leader on battery power
     hands over leadership."""
     params = running.fault.params
@@ -342,7 +339,7 @@ def _draw_battery(rng: Random, topology: Topology) -> Params:
     return {"node": draw_node(rng, topology), "on": on, "off": rng.randrange(20_000, 500_000)}
 
 
-def _wipe(world: World, running: Running) -> Course:
+def _wipe(world: BaseWorld, running: Running) -> Course:
     """A node loses power, and its disk is erased. When power returns, it must refuse to start, and counts as lost."""
     host = world.hosts[running.fault.params["node"]]
     yield 0
@@ -360,7 +357,7 @@ def _draw_wipe(rng: Random, topology: Topology) -> Params:
     return {"node": rng.choice(topology.damageable)}
 
 
-def _gone(world: World, running: Running) -> Course:
+def _gone(world: BaseWorld, running: Running) -> Course:
     """A node loses power and never returns."""
     host = world.hosts[running.fault.params["node"]]
     yield 0

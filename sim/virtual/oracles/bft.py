@@ -12,22 +12,20 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 import msgpack
 
 from consensus.bft.messages import Blocks, Certificates, CheckpointVote, Proposal, ReadReply, Timeout, Vote
 from consensus.core import EntryKind, Record, entry_payload, entry_position
 from node.protocol import DigestReport
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.host import Host
 from sim.virtual.oracles.bft_promises import DurableMessages, OneMessagePerRound
 from sim.virtual.oracles.bft_reader import BLOCK_RECORD, CHECKPOINT, SAFETY_RECORD, Bad, Reader, SeenBlock
 from sim.virtual.oracles.bft_reads import TrueAges
 from sim.virtual.oracles.bft_rules import VoteRules
 from sim.virtual.oracles.oracle import Oracle, Violation
-
-if TYPE_CHECKING:
-    from sim.virtual.host import Host
-    from sim.virtual.world import World
 
 _COMMANDS: Final = 3
 _OPENING: Final = 4
@@ -41,7 +39,7 @@ class BftLog(Oracle):
 
     name = "bft log"
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._entries: list[bytes] = []
         self._first: list[str] = []
@@ -96,7 +94,7 @@ class Chain(Oracle):
     name = "certified chain"
     listens: ClassVar[tuple[type, ...]] = (Proposal, Vote, Timeout, Blocks, Certificates, ReadReply)
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._reader = Reader(world.names, world.plan.clients, world.may_lie)
         # Blocks are identified by their digest.
@@ -289,7 +287,7 @@ class Checkpoints(Oracle):
     name = "checkpoints"
     listens: ClassVar[tuple[type, ...]] = (CheckpointVote, DigestReport)
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._reader = Reader(world.names, world.plan.clients, world.may_lie)
         self._said: dict[int, tuple[bytes, str]] = {}
@@ -327,7 +325,7 @@ class Blame(Oracle):
 
     name = "blame"
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._calls = 0
 

@@ -10,19 +10,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 import msgpack
 from blake3 import blake3
 
 from consensus.bft.messages import Proposal, Timeout, Vote
 from consensus.core import EntryKind, Record, entry_position
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.host import Host
 from sim.virtual.oracles.bft_reader import BASE_RECORD, BATCH_RECORD, BLOCK_RECORD, SAFETY_RECORD, Bad, Reader
 from sim.virtual.oracles.oracle import JournalOracle, Oracle
-
-if TYPE_CHECKING:
-    from sim.virtual.host import Host
-    from sim.virtual.world import World
 
 VOTED: Final = 0
 TIMED_OUT: Final = 2
@@ -39,7 +37,7 @@ class OneMessagePerRound(Oracle):
     name = "one message per round"
     listens: ClassVar[tuple[type, ...]] = (Vote, Timeout, Proposal)
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._reader = Reader(world.names, world.plan.clients, world.may_lie)
         self._votes: dict[tuple[str, int], bytes] = {}
@@ -95,7 +93,7 @@ class DurableMessages(JournalOracle):
     name = "durable messages"
     listens: ClassVar[tuple[type, ...]] = (Vote, Timeout, Proposal)
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._reader = Reader(world.names, world.plan.clients, world.may_lie)
         self._recorded: dict[str, _Contents] = {}

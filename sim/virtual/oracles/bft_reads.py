@@ -7,16 +7,13 @@ one node are broken. (With a read barrier, a node asks a quorum how far the log 
 from __future__ import annotations
 
 from bisect import bisect_left
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from node.protocol import Answer
 from sim.check.history import Operation
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.host import Host
 from sim.virtual.oracles.oracle import Oracle
-
-if TYPE_CHECKING:
-    from sim.virtual.host import Host
-    from sim.virtual.world import World
-
 
 MILLION: Final = 1_000_000
 
@@ -28,7 +25,7 @@ class TrueAges(Oracle):
 
     name = "true ages"
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._times: list[int] = []
         """Times (virtual microseconds) at which a client learned of a higher index than all clients before."""

@@ -6,17 +6,15 @@ It detects the first message that breaks a rule. Such a message rarely leads to 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 import msgpack
 
 from consensus.bft.messages import Proposal, Timeout, Vote
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.host import Host
 from sim.virtual.oracles.bft_reader import Bad, Reader, SeenBlock
 from sim.virtual.oracles.oracle import Oracle
-
-if TYPE_CHECKING:
-    from sim.virtual.host import Host
-    from sim.virtual.world import World
 
 _MARK: Final = 9
 _SCHEDULE: Final = 12
@@ -34,7 +32,7 @@ class VoteRules(Oracle):
     name = "vote rules"
     listens: ClassVar[tuple[type, ...]] = (Proposal, Vote, Timeout)
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._reader = Reader(world.names, world.plan.clients, world.may_lie)
         self._blocks: dict[bytes, SeenBlock] = {}

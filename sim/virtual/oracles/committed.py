@@ -3,14 +3,10 @@ protocols whose journals have a format of their own."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from consensus.core import entry_position
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.host import Host
 from sim.virtual.oracles.oracle import Oracle
-
-if TYPE_CHECKING:
-    from sim.virtual.host import Host
-    from sim.virtual.world import World
 
 
 class CommittedLog(Oracle):
@@ -20,7 +16,7 @@ class CommittedLog(Oracle):
 
     name = "committed log"
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._entries: list[bytes] = []
         self._first: list[str] = []

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 
 from node.protocol import DigestReport
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.host import Host
 from sim.virtual.oracles.oracle import Oracle
-
-if TYPE_CHECKING:
-    from sim.virtual.host import Host
-    from sim.virtual.world import World
 
 
 class DivergenceIsFound(Oracle):
@@ -20,7 +18,7 @@ class DivergenceIsFound(Oracle):
     listens: ClassVar[tuple[type, ...]] = (DigestReport,)
     hears: ClassVar[tuple[type, ...]] = (DigestReport,)
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._majority = len(world.names) // 2 + 1
         self._known: dict[str, tuple[int, int, dict[str, bytes]]] = {}

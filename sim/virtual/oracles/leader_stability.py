@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from consensus.core import Core, CoreView
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.host import Host
 from sim.virtual.oracles.oracle import Oracle
 from sim.virtual.oracles.raft_quorums import can_commit, voters_of
-
-if TYPE_CHECKING:
-    from sim.virtual.host import Host
-    from sim.virtual.world import World
 
 SETTLED: Final = 1_000_000
 """Microseconds. An election counts as a violation only if the old leader has led for at least this long, and a partition was the
@@ -24,7 +22,7 @@ class LeaderStability(Oracle):
 
     name = "leader stability"
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._leader: tuple[str, int, int, int] | None = None
         """The newest leader: (name, term, number of its process, virtual time in microseconds when it became leader)."""

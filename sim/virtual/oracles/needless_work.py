@@ -4,12 +4,10 @@ nobody reads. No client gets a wrong result because of them, but a real node was
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from sim.virtual.host import Host
 from sim.virtual.oracles.oracle import Oracle
-
-if TYPE_CHECKING:
-    from sim.virtual.host import Host
 
 MOST: Final = 10
 """Maximum number of turns in a row that each end with the next timer already due. In a correct node a single turn sometimes ends

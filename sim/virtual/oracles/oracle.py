@@ -9,20 +9,17 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, ClassVar, NoReturn
+from typing import Any, NoReturn
 
 from consensus.core import CoreView, Record
-
-if TYPE_CHECKING:
-    from sim.check.history import Operation
-    from sim.virtual.host import Host
-    from sim.virtual.world import World
-
-Forgotten = tuple[str, int, int]
-"""(leader, its term, index of the last entry that a node had acknowledged to it)."""
+from sim.check.history import Operation
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.environment import Verdict
+from sim.virtual.host import Host
+from sim.virtual.observers import Forgotten, Observer
 
 
-class Violation(Exception):
+class Violation(Verdict):
     """A safety property was violated. `oracle` names the oracle that found it; `nodes` are the nodes involved."""
 
     def __init__(self, oracle: str, text: str, nodes: Sequence[str] = ()) -> None:
@@ -32,20 +29,19 @@ class Violation(Exception):
         self.nodes = list(nodes)
 
 
-class Oracle:
+class Oracle(Observer):
     """Override the hooks that you need; the world calls only those. To report a violation, call `self.violated`. `host` is the
     simulated machine of a node.
 
+    `name` identifies the oracle in reports. `listens` and `hears` select the messages that it sees (`Observer`).
+
     `host.lied` is true for a node that is or was Byzantine. The hooks `said`, `replied` and `applied` are not called for it."""
 
-    name = "oracle"
-    listens: ClassVar[tuple[type, ...]] = ()
-    """Message classes for which `said` and `overheard` are called."""
-    hears: ClassVar[tuple[type, ...]] = ()
-    """Message classes for which `heard` is called."""
-
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         self.world = world
+
+    def overrides(self, hook: str) -> bool:
+        return getattr(type(self), hook) is not getattr(Oracle, hook)
 
     def violated(self, text: str, *nodes: str) -> NoReturn:
         """Stop the run by raising `Violation`."""
@@ -135,7 +131,7 @@ class JournalOracle(Oracle):
     """Base class of oracles that must know which records are on a node's disk. A subclass passes new records to `store`. Its
     method `durable` receives them as soon as they are synced."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._unwritten: dict[str, list[Any]] = {name: [] for name in world.names}
         self._written: dict[str, deque[tuple[int, list[Any]]]] = {name: deque() for name in world.names}
@@ -163,9 +159,3 @@ class JournalOracle(Oracle):
     def durable(self, host: Host, records: list[Any]) -> None:
         """The records of one journal write are on disk."""
         raise NotImplementedError
-
-
-def hooks(oracles: Sequence[Oracle], name: str) -> list[Any]:
-    """Returns the bound method `name` of every oracle that overrides it."""
-    plain = getattr(Oracle, name)
-    return [getattr(oracle, name) for oracle in oracles if getattr(type(oracle), name) is not plain]

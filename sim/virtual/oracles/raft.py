@@ -13,16 +13,15 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import dropwhile
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 from consensus.core import CoreView, EntryKind, Record
 from consensus.raft.messages import AppendEntriesReply, RequestVote, RequestVoteReply
-from sim.virtual.oracles.oracle import Forgotten, JournalOracle
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.host import Host
+from sim.virtual.observers import Forgotten
+from sim.virtual.oracles.oracle import JournalOracle
 from sim.virtual.oracles.raft_quorums import KIND, Voters, can_commit, is_quorum, voters_in, voters_of
-
-if TYPE_CHECKING:
-    from sim.virtual.host import Host
-    from sim.virtual.world import World
 
 HARD_STATE: Final = 1
 ENTRY: Final = 2
@@ -82,7 +81,7 @@ class RaftLog(JournalOracle):
     name = "raft log"
     listens: ClassVar[tuple[type, ...]] = (AppendEntriesReply, RequestVote, RequestVoteReply)
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._recorded: dict[str, Shadow] = {}
         """Node -> its log, including records that are not synced yet."""

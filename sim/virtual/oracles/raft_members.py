@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from consensus.core import CoreView, EntryKind, entry_position
 from consensus.raft import RaftCore
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.host import Host
 from sim.virtual.oracles.oracle import Oracle
 from sim.virtual.oracles.raft_quorums import KIND, Voters, voters_in, voters_of
-
-if TYPE_CHECKING:
-    from sim.virtual.host import Host
-    from sim.virtual.world import World
 
 FAREWELL: Final = 500_000
 """Microseconds for which a leader may continue to lead after it has committed its own removal."""
@@ -23,7 +21,7 @@ class LatestMembers(Oracle):
 
     name = "latest members"
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._founders = voters_of(world.first_members)
         self._changes: dict[int, Voters] = {}
@@ -56,7 +54,7 @@ class RemovedServers(Oracle):
 
     name = "removed servers"
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._removed: dict[str, int] = {}
         """Leader -> since when it has known that it is no longer a member."""

@@ -4,14 +4,12 @@ protocol's own code, which may be wrong."""
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgpack
 
 from consensus.core import ENTRY_HEADER_SIZE
-
-if TYPE_CHECKING:
-    from sim.virtual.plan import Plan
+from sim.virtual.plan import Plan
 
 KIND: Final = ENTRY_HEADER_SIZE - 1
 """Position of the kind in an encoded log entry."""

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from consensus.core import CoreView
 from sim.check.history import Operation
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.host import Host
 from sim.virtual.oracles.oracle import Oracle
-
-if TYPE_CHECKING:
-    from sim.virtual.host import Host
-    from sim.virtual.world import World
 
 LONGEST: Final = 30_000
 """Maximum duration of a read in microseconds. A read needs about eight messages one after the other. If it waited for the next
@@ -28,7 +26,7 @@ class PromptReads(Oracle):
 
     name = "prompt reads"
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         weather = world.plan.weather
         self._fast = weather.low + weather.spread <= FAST and not weather.loss

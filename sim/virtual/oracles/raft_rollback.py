@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from consensus.raft import Timing
-from sim.virtual.oracles.oracle import Forgotten, Oracle
-
-if TYPE_CHECKING:
-    from sim.virtual.host import Host
-    from sim.virtual.world import World
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.host import Host
+from sim.virtual.observers import Forgotten
+from sim.virtual.oracles.oracle import Oracle
 
 HEARTBEATS: Final = 16
 """A node must notice its older disk within this many heartbeats in which nothing disturbs it, its leader or their links. One is
@@ -36,7 +35,7 @@ class RollbackAlarms(Oracle):
 
     name = "rollback alarms"
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._rollbacks: dict[str, _Rollback] = {}
         self._interval = 1 + world.plan.timing.get("heartbeat", Timing().heartbeat) // _LOOKS

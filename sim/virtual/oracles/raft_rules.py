@@ -7,17 +7,16 @@ rare conditions, but these oracles detect the broken rule immediately.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 from consensus.core import CoreView, Record
 from consensus.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshot, PreVoteReply, RequestVoteReply
-from sim.virtual.oracles.oracle import Forgotten, JournalOracle, Oracle
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.host import Host
+from sim.virtual.observers import Forgotten
+from sim.virtual.oracles.oracle import JournalOracle, Oracle
 from sim.virtual.oracles.raft import BASE, ENTRY, HARD_STATE, INDEX_AND_TERM, TERM
 from sim.virtual.oracles.raft_quorums import is_quorum, voters_of
-
-if TYPE_CHECKING:
-    from sim.virtual.host import Host
-    from sim.virtual.world import World
 
 
 class VotesOnDisk(JournalOracle):
@@ -25,7 +24,7 @@ class VotesOnDisk(JournalOracle):
 
     name = "votes on disk"
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._given: dict[int, dict[str, str]] = {}  # term -> voter -> candidate
         self._checked: dict[str, int] = {}  # leader -> the latest term that it has won
@@ -63,7 +62,7 @@ class AcknowledgementsKept(Oracle):
     name = "kept acknowledgements"
     listens: ClassVar[tuple[type, ...]] = (AppendEntriesReply,)
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._acknowledged: dict[tuple[str, str], tuple[int, int]] = {}  # (node, leader) -> (term, index)
 
@@ -96,7 +95,7 @@ class OwnTermCommits(Oracle):
 
     name = "commit rule"
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._terms: dict[str, dict[int, int]] = {name: {} for name in world.names}
         """Node -> index -> term of the entry that the node has recorded there."""
@@ -174,7 +173,7 @@ class CandidatesPersist(Oracle):
 
     name = "candidates persist"
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._candidates: dict[str, tuple[int, int]] = {}
         """Candidate -> (number of its process, term)."""
@@ -203,7 +202,7 @@ class RepeatedEntries(Oracle):
     name = "repeated entries"
     listens: ClassVar[tuple[type, ...]] = (AppendEntries,)
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._sent: dict[tuple[str, str, int], int] = {}
         """(leader, peer, index before the first entry) -> how many messages with these entries were sent since `_since`."""

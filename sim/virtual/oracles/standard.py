@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 import msgpack
 
@@ -12,12 +12,10 @@ from node.protocol import Answer, Code, Consistency, DigestReport, Outcome, Quer
 from node.replica.repair import FILE
 from node.requests.queries import LONGEST_PATIENCE
 from sim.check.history import Operation
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.host import Host
 from sim.virtual.oracles.needless_work import BusyLoop, ClosedConnections
 from sim.virtual.oracles.oracle import Oracle
-
-if TYPE_CHECKING:
-    from sim.virtual.host import Host
-    from sim.virtual.world import World
 
 MANY_RESULTS: Final = 1 << 20
 """No client in a simulated run causes more bytes of results than this."""
@@ -30,7 +28,7 @@ class ElectionSafety(Oracle):
 
     name = "election safety"
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._leaders: dict[int, str] = {}
 
@@ -48,7 +46,7 @@ class Monotonic(Oracle):
 
     name = "monotonic state"
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         # (node, number of its process) identifies a node until it restarts.
         self._terms: dict[tuple[str, int], int] = {}
@@ -91,7 +89,7 @@ class OneHistory(Oracle):
     name = "state-machine safety"
     listens: ClassVar[tuple[type, ...]] = (DigestReport,)
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._chains: dict[int, tuple[bytes, str]] = {}
         """Index -> (chain value, first node that reported it)."""
@@ -127,7 +125,7 @@ class Replies(Oracle):
 
     name = "exactly-once replies"
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._replies: dict[tuple[int, int], tuple[int, int, bytes, bytes]] = {}
         """Command (session, sequence number) -> (index, place within the entry, chain value, result) in its first reply."""
@@ -161,7 +159,7 @@ class FreshReads(Oracle):
 
     name = "fresh reads"
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._highest = 0
         """The highest index that any client has learned of from a write or a linearizable read."""
@@ -200,7 +198,7 @@ class AnswersSayTheirIndex(Oracle):
 
     name = "answers name their state"
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._chains: dict[int, bytes] = {}
 
@@ -222,7 +220,7 @@ class Quarantined(Oracle):
 
     name = "quarantine"
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._wrong: dict[str, tuple[int, int]] = {}
         """Node -> (the index at which its state was found to be wrong, the time at which the node found that out)."""
@@ -249,7 +247,7 @@ class ResultsFitIntoMemory(Oracle):
 
     name = "memory for results"
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         limit = world.settings.max_result_bytes
         # 0: not checked, because no client of a run could reach a limit that high.
@@ -292,7 +290,7 @@ class AnswersContainOwnWrites(Oracle):
 
     name = "own writes"
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._demands: dict[tuple[Any, int], int] = {}
         """(connection, request) -> the log entry that the answer must contain."""
@@ -319,7 +317,7 @@ class QueriesInTime(Oracle):
 
     name = "queries in time"
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._open: dict[tuple[str, int], dict[tuple[Any, int], tuple[int, int, int]]] = {}
         """(node, number of its process) -> (connection, request) -> (deadline by the node's clock, deadline in virtual time,
@@ -377,7 +375,7 @@ class IdleSessions(Oracle):
 
     name = "idle sessions"
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._ttl = world.settings.session_ttl
         self._reached = [0]
@@ -425,7 +423,7 @@ class FatalEntry(Oracle):
 
     name = "fatal entry"
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._victims: dict[int, dict[str, str]] = {}
         """Index of an entry -> node that crashed when it applied the entry -> the exception."""

@@ -31,8 +31,7 @@ from sim.selfcheck.mutants.comparison import compare, save_plans, summary
 from sim.selfcheck.mutants.findings import Terms
 from sim.virtual.faults import catalogue
 from sim.virtual.faults.catalogue import KINDS
-from sim.virtual.network import LinkProperties
-from sim.virtual.plan import Plan, dumps
+from sim.virtual.plan import LinkProperties, Plan, dumps
 from sim.virtual.power import PowerTree
 from sim.virtual.result import OK, Result
 

@@ -39,7 +39,7 @@ from random import Random
 from sim.faults.fault import Topology
 from sim.virtual.faults.kind import Kind
 from sim.virtual.oracles.oracle import Oracle
-from sim.virtual.faults.themes import Theme
+from sim.faults.themes import Theme
 
 class FirstTermOnly(Oracle):
     name = "first term only"

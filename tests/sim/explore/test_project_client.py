@@ -19,9 +19,8 @@ from sim.explore.summary import Summary
 from sim.explore.swarm import Options
 from sim.faults.fault import Fault, ScheduleError
 from sim.virtual import plan as plans
-from sim.virtual.clients.project_clients import UNSUITED
-from sim.virtual.network import LinkProperties
-from sim.virtual.plan import Plan
+from sim.virtual.plan import LinkProperties, Plan
+from sim.virtual.project_clients import UNSUITED
 from sim.virtual.result import OK, VIOLATION
 
 REQUEST = Request(project_client=True)

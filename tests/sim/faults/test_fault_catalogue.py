@@ -10,15 +10,13 @@ from typing import Any
 import pytest
 
 from sim.faults.fault import Fault, FaultError, Topology, decode, encode, label
-from sim.virtual.clients.client import Load
+from sim.virtual.environment import Running
 from sim.virtual.faults import catalogue
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.faults.kind import Kind
-from sim.virtual.faults.running import Running
-from sim.virtual.observed import observed
-from sim.virtual.plan import Plan
+from sim.virtual.plan import Load, Plan
 from sim.virtual.power import PowerTree
-from sim.virtual.world import World
+from sim.virtual.world import World, observed
 
 NODES = ["n1", "n2", "n3", "n4", "n5"]
 PLAN = Plan(

@@ -156,7 +156,7 @@ def test_kinds_of_faults_can_be_chosen_and_excluded_by_name() -> None:
 
 
 def test_prepared_combinations_of_byzantine_faults_are_drawn_and_have_one_byzantine_node() -> None:
-    # Only plans with such a prepared combination (`sim.virtual.faults.bft_themes`) have these pauses.
+    # Only plans with such a prepared combination (`sim.faults.bft_themes`) have these pauses.
     themed = [plan for plan in bft_plans() if plan.load.pause in ((130_000, 400_000), (90_000, 300_000))]
     lying = [{fault.params["node"] for fault in plan.schedule if fault.kind == "byzantine"} for plan in themed]
     assert sum(map(bool, lying)) > 10

@@ -23,12 +23,10 @@ from sim.faults.byzantine.client_lies import STRATEGIES
 from sim.faults.byzantine.committee import budget, committee, liars, quorum
 from sim.faults.fault import Fault, FaultError
 from sim.virtual.clients.bft_client import BftClient
-from sim.virtual.clients.client import Load
-from sim.virtual.observed import observed
-from sim.virtual.plan import Plan, dumps
+from sim.virtual.plan import Load, Plan, dumps
 from sim.virtual.result import Result
 from sim.virtual.subjects import SubjectError
-from sim.virtual.world import World
+from sim.virtual.world import World, observed
 
 pytestmark = pytest.mark.simulation
 
@@ -139,7 +137,7 @@ def test_an_equivocator_is_found_out() -> None:
 @pytest.mark.process
 def test_the_same_seed_gives_the_same_trace_in_a_fresh_process_whatever_the_hash_seed() -> None:
     program = (
-        "from sim.virtual.plan import loads; from sim.virtual.observed import observed; import sys\n"
+        "from sim.virtual.plan import loads; from sim.virtual.world import observed; import sys\n"
         "for text in sys.argv[1:]: print(observed(loads(text)).run().trace_hash)"
     )
     plans = [dataclasses.replace(QUICK, schedule=(lying(name),)) for name in ("whimsical", "equivocate")]

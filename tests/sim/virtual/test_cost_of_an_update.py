@@ -14,11 +14,10 @@ from consensus import wire
 from consensus.bft import messages as bft
 from consensus.raft import messages as raft
 from sim.explore.swarm import draw
-from sim.virtual.clients.client import Load
-from sim.virtual.observed import observed
 from sim.virtual.oracles.oracle import Oracle
-from sim.virtual.plan import Plan
+from sim.virtual.plan import Load, Plan
 from sim.virtual.result import OK
+from sim.virtual.world import observed
 
 SECONDS = 20
 LONE = Load(pause=(50_000, 60_000), batch=1, window=1, queries=0.0, wander=0.0, hang_ups=0.0)

@@ -12,9 +12,7 @@ import pytest
 from node.replica.replica import Settings
 from sim.explore.swarm import Options, draw
 from sim.faults.fault import ScheduleError
-from sim.virtual.clients.client import Load
-from sim.virtual.network import LinkProperties
-from sim.virtual.plan import Plan, dumps, loads
+from sim.virtual.plan import LinkProperties, Load, Plan, dumps, loads
 from sim.virtual.plan_rules import LOAD, PLAN, SETTINGS, TIMINGS, WEATHER
 
 NAN, INFINITE = float("nan"), float("inf")

@@ -12,10 +12,9 @@ from sim.faults.fault import Fault
 from sim.virtual.clients.connection import Connection
 from sim.virtual.final_checks import committed
 from sim.virtual.healing import Healing
-from sim.virtual.observed import observed
 from sim.virtual.oracles.oracle import Violation
 from sim.virtual.plan import Plan
-from sim.virtual.world import World
+from sim.virtual.world import World, observed
 
 
 def begun() -> World:
@@ -30,7 +29,7 @@ def test_a_divergence_that_was_noticed_and_repaired_does_not_count_as_the_detect
     world = begun()
     first, second = world.hosts["n1"], world.hosts["n2"]
     world.state_diverged(first, 3, "test")
-    world.replica_event(second, "diverged", {"node": "n1", "index": 5, "forked": False})
+    second.replica_event("diverged", {"node": "n1", "index": 5, "forked": False})
     assert Healing(world).divergence_is_detected()
     world.diverged.clear()
     world.state_diverged(second, 9, "test")
@@ -41,9 +40,9 @@ def test_a_divergence_that_was_noticed_and_repaired_does_not_count_as_the_detect
 def test_a_node_may_reply_in_the_turn_that_ends_its_quarantine_but_not_before() -> None:
     world = begun()
     host = world.hosts["n1"]
-    connection = Connection(world.clients[0], host)
+    connection = Connection(world.clients[0].name, host)
     reply: list[tuple[Any, Any]] = [(connection, Answer(1, 0, b"", None, "stale", b""))]
-    world.replica_event(host, "diverged", {"node": "n1", "index": 5, "forked": False})
+    host.replica_event("diverged", {"node": "n1", "index": 5, "forked": False})
     host.sender.to_clients(reply)  # made before the finding, in the same turn
     world.timeline.run(world.timeline.now + 1)
     with pytest.raises(Violation, match="n1 replies, although"):

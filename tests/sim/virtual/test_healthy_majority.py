@@ -8,11 +8,9 @@ import pytest
 
 from consensus import marks
 from sim.faults.fault import Fault
-from sim.virtual.clients.client import Load
 from sim.virtual.faults.members import Operator
-from sim.virtual.network import LinkProperties
-from sim.virtual.observed import observed
-from sim.virtual.plan import Plan
+from sim.virtual.plan import LinkProperties, Load, Plan
+from sim.virtual.world import observed
 
 pytestmark = pytest.mark.simulation
 

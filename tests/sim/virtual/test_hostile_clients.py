@@ -8,9 +8,8 @@ import pytest
 
 from sim.faults.fault import Fault
 from sim.virtual.faults.hostile import ATTACKS
-from sim.virtual.observed import observed
 from sim.virtual.plan import Plan
-from sim.virtual.world import World
+from sim.virtual.world import World, observed
 
 PLANS = {"raft": Plan(0, duration=3_000_000), "bft": Plan(0, protocol="bft", nodes=4, duration=3_000_000)}
 SETTINGS = {"queries_in_queue": 32}

@@ -17,9 +17,9 @@ from consensus.raft import reads
 from consensus.raft.leader import LeaderState
 from sim.faults.fault import Fault
 from sim.virtual import plan
-from sim.virtual.faults.running import Running
-from sim.virtual.observed import observed
+from sim.virtual.environment import Running
 from sim.virtual.result import LIVENESS, OK, Result
+from sim.virtual.world import observed
 
 # bft-snapshots-that-nobody-else-has-signed: nodes kept only their two newest snapshots, and no node had the one that a quorum had
 # signed. tests/node/replica/test_replica_snapshots.py tests that it is kept. Since clients ask for one entry at a time, this plan

@@ -11,10 +11,10 @@ import pytest
 
 from sim.faults.fault import Fault, ScheduleError
 from sim.virtual.faults.members import is_sound
-from sim.virtual.observed import observed
 from sim.virtual.oracles.raft_quorums import can_work, voters_of
 from sim.virtual.plan import Plan, loads
 from sim.virtual.result import OK
+from sim.virtual.world import observed
 
 pytestmark = pytest.mark.simulation
 
@@ -73,7 +73,7 @@ from sim.selfcheck.mutants.import_hook import activate
 
 activate(sys.argv[1])
 from sim.explore.swarm import draw
-from sim.virtual.observed import observed
+from sim.virtual.world import observed
 
 results = (observed(plan).run() for plan in map(draw, range(2000)) if plan.rounds)
 print(next(result.text for result in results if result.text))

@@ -10,12 +10,11 @@ import pytest
 
 from consensus.raft.messages import RequestVoteReply
 from sim.faults.fault import Fault
-from sim.virtual.faults.running import Running
-from sim.virtual.network import OUTSIDE, Condition, Link, LinkProperties
-from sim.virtual.observed import observed
-from sim.virtual.plan import Plan
+from sim.virtual.environment import Running
+from sim.virtual.network import OUTSIDE, Condition, Link
+from sim.virtual.plan import LinkProperties, Plan
 from sim.virtual.streams import Streams
-from sim.virtual.world import World
+from sim.virtual.world import World, observed
 
 
 def world_of(**weather: Any) -> World:

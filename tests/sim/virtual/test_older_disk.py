@@ -7,11 +7,10 @@ import pytest
 from consensus.raft import core as raft_core
 from sim.explore.swarm import Options, draw
 from sim.faults.fault import Fault
-from sim.virtual.clients.client import Load
 from sim.virtual.faults.older_disk import OLDER_DISK
-from sim.virtual.observed import observed
 from sim.virtual.oracles.oracle import Violation
-from sim.virtual.plan import Plan
+from sim.virtual.plan import Load, Plan
+from sim.virtual.world import observed
 
 pytestmark = pytest.mark.simulation
 
@@ -74,7 +73,7 @@ def test_the_oracle_notices_an_alarm_without_a_cause(event: str, on_follower: bo
     run = Run(1_000)
     index = run.leader.replica.core.observe().match_index[run.follower.name] + beyond
     with pytest.raises(Violation) as caught:
-        run.world.replica_event(run.follower if on_follower else run.leader, event, {"index": index})
+        (run.follower if on_follower else run.leader).replica_event(event, {"index": index})
     assert caught.value.oracle == "rollback alarms"
 
 

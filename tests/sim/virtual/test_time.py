@@ -8,10 +8,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from sim.virtual.clock import Clock
 from sim.virtual.power import PowerTree
 from sim.virtual.streams import Streams, below, between, pick
-from sim.virtual.timeline import Timeline
+from sim.virtual.timeline import Clock, Timeline
 
 laws = settings(max_examples=60, derandomize=True, deadline=None)
 

@@ -8,11 +8,9 @@ import pytest
 from consensus import marks
 from node.protocol import Consistency
 from sim.faults.fault import Fault
-from sim.virtual.clients.client import Load
-from sim.virtual.faults.running import Running
-from sim.virtual.observed import observed
-from sim.virtual.plan import Plan
-from sim.virtual.world import World
+from sim.virtual.environment import Running
+from sim.virtual.plan import Load, Plan
+from sim.virtual.world import World, observed
 
 FULL = {"n1", "n2"}
 BUSY = Load(beat=0, pause=(10_000, 40_000), sleep=0.0, wander=0.0)

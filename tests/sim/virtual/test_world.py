@@ -18,14 +18,13 @@ from node.protocol import Code, Refused
 from sim.explore.swarm import Options, draw
 from sim.faults.fault import Fault, FaultError
 from sim.virtual import final_checks, subjects
-from sim.virtual.clients.client import Load
 from sim.virtual.host import Host
-from sim.virtual.observed import observed
 from sim.virtual.oracles.oracle import Oracle, Violation
-from sim.virtual.plan import Plan, dumps, loads
+from sim.virtual.plan import Load, Plan, dumps, loads
 from sim.virtual.result import CRASH, LIVENESS, OK, VIOLATION, Result
 from sim.virtual.subjects import KvWorkload, SubjectError
 from sim.virtual.trace import Trace
+from sim.virtual.world import observed
 
 pytestmark = pytest.mark.simulation
 
@@ -65,7 +64,7 @@ def test_a_run_goes_well_and_the_same_plan_gives_the_same_hash_traced_or_not(see
 def test_the_hash_is_the_same_in_a_fresh_process_whatever_its_hash_seed() -> None:
     plan = replace(draw(3), duration=2_000_000, operations=40)
     program = (
-        "import sys; from sim.virtual.plan import loads; from sim.virtual.observed import observed;"
+        "import sys; from sim.virtual.plan import loads; from sim.virtual.world import observed;"
         "print(observed(loads(sys.stdin.read())).run().trace_hash)"
     )
     here = run(plan).trace_hash

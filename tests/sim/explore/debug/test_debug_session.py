@@ -21,8 +21,7 @@ from sim.explore.debug.session import Answer, Session
 from sim.explore.request import Request, play
 from sim.explore.swarm import Options
 from sim.faults.fault import Fault
-from sim.virtual.clients.client import Load
-from sim.virtual.plan import Plan
+from sim.virtual.plan import Load, Plan
 
 pytestmark = pytest.mark.simulation
 

@@ -21,11 +21,10 @@ from sim.explore.swarm import budget
 from sim.faults.fault import Fault, FaultError
 from sim.virtual.faults import catalogue
 from sim.virtual.faults.catalogue import KINDS
-from sim.virtual.observed import observed
 from sim.virtual.oracles.oracle import Oracle, Violation
 from sim.virtual.plan import Plan, dumps, loads
 from sim.virtual.result import VIOLATION
-from sim.virtual.world import World
+from sim.virtual.world import World, observed
 
 pytestmark = pytest.mark.simulation
 

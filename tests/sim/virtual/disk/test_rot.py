@@ -17,8 +17,8 @@ from sim.faults.fault import Fault
 from sim.virtual.disk.faults import LostWrite, LyingSync, MisdirectedWrite, overwrite
 from sim.virtual.disk.memory_disk import Condition, MemoryDisk
 from sim.virtual.disk.rot import PARTS, in_window, places, rot
-from sim.virtual.observed import observed
 from sim.virtual.plan import Plan
+from sim.virtual.world import observed
 
 ME = Identity("feed", "n1")
 NEWEST = "journal-0000000000000002.seg"

@@ -17,10 +17,10 @@ from consensus.bft.timing import Timing
 from node.protocol import Answer
 from sim.check.history import Operation
 from sim.faults.byzantine.committee import committee, notary
-from sim.virtual.clock import Clock
 from sim.virtual.oracles.bft_reads import TrueAges
 from sim.virtual.oracles.bft_rules import VoteRules
 from sim.virtual.oracles.oracle import Violation
+from sim.virtual.timeline import Clock
 
 NAMES = ["n1", "n2", "n3", "n4"]
 HERE = committee(NAMES)

@@ -1,12 +1,11 @@
 """Lets simulated runs test the BFT protocol, which tolerates Byzantine nodes. `BFT` at the end collects the functions of this
-module; `sim.virtual.subjects.ProtocolSubject` describes them. A *plan* contains the faults and settings of a run."""
+module; `sim.virtual.subjects.ProtocolSubject` describes them."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import fields, replace
+from dataclasses import replace
 from random import Random
-from typing import TYPE_CHECKING
 
 from consensus.bft.committee import Committee, CommitteeError
 from consensus.bft.core import BftCore
@@ -14,27 +13,21 @@ from consensus.bft.timing import Timing
 from consensus.core import Core, NodeId
 from consensus.hashing import SHA256
 from node.state.signed_requests import RequestCheck
+from sim.faults.bft_themes import BFT_THEMES
 from sim.faults.byzantine.client_lies import STRATEGIES
 from sim.faults.byzantine.committee import CLUSTER, EPOCH, budget, committee, liars, notary, quorum
 from sim.faults.byzantine.strategy import Own, Statement, Strategy
 from sim.virtual import subjects
+from sim.virtual.base_world import BaseWorld
 from sim.virtual.clients.bft_client import BftClient
-from sim.virtual.faults.bft_themes import BFT_THEMES
 from sim.virtual.oracles.bft import BFT_ORACLES
 from sim.virtual.plan import Plan
 from sim.virtual.subjects import ProtocolSubject, SubjectError
 
-if TYPE_CHECKING:
-    from sim.virtual.world import World
-
 
 def timing(plan: Plan) -> Timing:
     """Returns the default timing with the plan's overrides. Raises SubjectError for an unknown override."""
-    known = {item.name for item in fields(Timing)}
-    unknown = sorted(set(plan.timing) - known)
-    if unknown:
-        raise SubjectError(f"timing: unknown {unknown[0]!r}; BFT knows {', '.join(sorted(known))}")
-    return Timing(**plan.timing)
+    return subjects.timing_of(plan, Timing, "BFT")
 
 
 def requests(plan: Plan) -> RequestCheck:
@@ -46,7 +39,7 @@ def requests(plan: Plan) -> RequestCheck:
 
 
 def make(node: NodeId, members: Sequence[NodeId], rng: Random) -> Core:
-    """Returns the core of a node, that is, the state machine of its protocol, with the default settings."""
+    """Returns the core of a node with the default settings."""
     return planned(node, members, rng, Plan(0, nodes=len(members)))
 
 
@@ -66,13 +59,13 @@ def _committee(members: Sequence[NodeId], plan: Plan) -> Committee:
         raise SubjectError(f"committee: {error}") from None
 
 
-def client(world: World, name: str) -> BftClient:
+def client(world: BaseWorld, name: str) -> BftClient:
     """Returns a client that accepts a result after r + 1 nodes have reported it, if r nodes may be Byzantine."""
     keys = notary(tuple(world.names), world.plan.clients)
     return BftClient(world, name, world.plan.load, keys, world.may_lie + 1)
 
 
-def leader(world: World) -> NodeId | None:
+def leader(world: BaseWorld) -> NodeId | None:
     """Returns the leader of the highest round that an honest node has reached, or None if it is unknown. Each round has one
     leader, like a term in Raft."""
     best, found = -1, None
@@ -85,7 +78,7 @@ def leader(world: World) -> NodeId | None:
     return found if found in world.hosts else None
 
 
-def liar(world: World, node: NodeId, name: str, rng: Random) -> Strategy:
+def liar(world: BaseWorld, node: NodeId, name: str, rng: Random) -> Strategy:
     """Returns the strategy called `name`, which changes what a Byzantine node sends. Raises SubjectError for an unknown name."""
     if name not in STRATEGIES:
         raise SubjectError(f"no strategy {name!r} for Byzantine nodes; known: {', '.join(STRATEGIES)}")

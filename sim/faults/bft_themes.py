@@ -9,7 +9,7 @@ from random import Random
 from typing import Final
 
 from sim.faults.fault import Topology
-from sim.virtual.faults.themes import Theme, Themes, crowd, hard_starts
+from sim.faults.themes import Theme, Themes, crowd, hard_starts
 
 _BUSY: Final = {"pause": (130_000, 400_000), "beat": 0, "batch": 5, "window": 12, "sleep": 0.0}
 """Fields of `sim.virtual.clients.client.Load` for clients that write often."""

@@ -1,0 +1,141 @@
+"""The simulated cluster as oracles, faults and the checks of liveness see it: everything of `World` except assembling and running
+it. They cannot depend on `World`, because it depends on them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from consensus.core import NEVER, Core
+from sim.faults.fault import Fault
+from sim.virtual.clients.client import Client, ClientWorld
+from sim.virtual.environment import Course, Running
+from sim.virtual.host import Host, of_host
+
+
+class BaseWorld(ClientWorld):
+    """The hosts, links, clients and faults of a run. `World` creates them."""
+
+    running: list[Running]
+    """The faults of the schedule and the injected ones, whether or not they are active."""
+
+    def make_client(self, name: str) -> Client:
+        """Create a client. Subclasses may return another class with the same interface."""
+        if self.protocol.client is not None:
+            made: Client = self.protocol.client(self, name)
+            return made
+        return Client(self, name, self.plan.load)
+
+    def admit(self, name: str) -> Client:
+        """Add a client during the run, and return it. The run does not require it to make progress, but its history is checked
+        like that of other clients. If `name` is taken, the client gets a longer name."""
+        while (name, self.names[0]) in self.network.links:
+            name += "'"
+        self.connect(name)
+        return self.make_client(name)
+
+    def connect(self, name: str) -> None:
+        """Create the links between a new client and all nodes."""
+        self.network.admit(name)
+        for host in self.hosts.values():
+            self.network.links[name, host.name].deliver = host.hear_client
+
+    # ----------------------------------------------------------------------------------------------------------- faults
+
+    def check_faults(self, faults: Sequence[Fault]) -> None:
+        """Raise FaultError if one of the faults is invalid."""
+        raise NotImplementedError
+
+    def course_of(self, running: Running) -> Course:
+        """Returns a new generator that carries out the fault."""
+        raise NotImplementedError
+
+    def inject(self, fault: Fault) -> Running:
+        """Start a fault now. Its times `at` and `until` are ignored: it lasts until `end_fault`, unless it ends by itself. Has no
+        effect after the first part of the run, the one with faults. Raises FaultError if the fault is invalid."""
+        self.check_faults([fault])
+        running = Running(self, fault)
+        self.running.append(running)
+        self._begin(running)
+        return running
+
+    def _begin(self, running: Running) -> None:
+        """Start a fault for the first time, if the part of the run with faults has not ended."""
+        if self.phase != "faults":
+            return  # an edited schedule may contain faults that begin after this part
+        if self.trace is not None:
+            fault = running.fault
+            self.trace.tell(self.timeline.now, "fault", number=fault.number, name=running.label, text=str(fault))
+        self.start(running)
+
+    def start(self, running: Running) -> None:
+        """Start a fault, for the first time or again. `end_fault` ends it."""
+        running.course = self.course_of(running)
+        self._step(running)
+
+    def _step(self, running: Running) -> None:
+        """Run the generator of a fault until it yields a number of microseconds, and schedule its next step after that time."""
+        course = running.course
+        if course is None:
+            return
+        try:
+            wait = next(course)
+        except StopIteration:
+            self._ended(running)
+            return
+        if wait < NEVER:
+            self.timeline.after(wait, self._step, running)
+
+    def end_fault(self, running: Running) -> None:
+        """End a fault if it is still active."""
+        course = running.course
+        if course is not None:
+            course.close()
+            self._ended(running)
+
+    def _ended(self, running: Running) -> None:
+        running.course = None
+        if self.trace is not None:
+            self.trace.tell(self.timeline.now, "calm", number=running.fault.number)
+
+    def state_diverged(self, host: Host, index: int, why: str) -> None:
+        """Note that a fault has made a node's state wrong from `index` on. `why`: for `excused`."""
+        self.note_divergence(host.name, index, why)
+
+    # ------------------------------------------------------------------------------------------- the state of the cluster
+
+    def leader(self) -> str | None:
+        """Returns the node that leads in the highest term, according to the nodes themselves, or None."""
+        if self.protocol.leader is not None:
+            return self.protocol.leader(self)
+        best, found = -1, None
+        for host in self.hosts.values():
+            if host.view is not None and host.view.role == "leader" and host.view.term > best:
+                best, found = host.view.term, host.name
+        return found
+
+    def core(self, name: str) -> Core | None:
+        """Returns the consensus core of a node, or None if the node does not run."""
+        replica = self.hosts[name].replica
+        return replica.core if replica else None
+
+    def members_change(self) -> bool:
+        """Whether the members of the cluster may change in this run."""
+        return len(self.founders) < len(self.names) or any(running.fault.kind == "members" for running in self.running)
+
+    def lost(self) -> dict[str, str]:
+        """Returns the nodes that can never start again -> the reason."""
+        return {host.name: host.lost for host in self.hosts.values() if host.lost}
+
+    def has_lost_too_many(self) -> bool:
+        """Whether more nodes are lost than the protocol tolerates, and the plan allows that."""
+        return self.plan.over_budget and len(self.lost()) > self.budget
+
+    def able_to_serve(self) -> list[str]:
+        """Returns the nodes with a correct state: not lost, not diverged, and no witnesses."""
+        unable = {*self.lost(), *self.diverged, *self.witnesses}
+        return [name for name in self.names if name not in unable]
+
+    def explain(self) -> str:
+        """Returns one line for each node and client: what it is doing and waiting for."""
+        return "\n".join([*map(of_host, self.hosts.values()), *[client.explain() for client in self.clients]])

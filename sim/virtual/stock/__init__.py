@@ -1,0 +1,1 @@
+"""The built-in protocols and state machines as subjects of simulated runs. `sim.virtual.subjects` loads them by name."""

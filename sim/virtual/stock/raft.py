@@ -1,0 +1,45 @@
+"""Lets simulated runs test Raft. `sim.virtual.subjects.ProtocolSubject` describes the fields of `RAFT`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from random import Random
+from typing import Final
+
+from consensus.core import Core, NodeId
+from consensus.raft import RaftCore, Timing
+from consensus.raft.records import ENTRY
+from sim.virtual.oracles.divergence import DivergenceIsFound
+from sim.virtual.oracles.leader_stability import LeaderStability
+from sim.virtual.oracles.raft import RaftLog
+from sim.virtual.oracles.raft_members import LatestMembers, RemovedServers
+from sim.virtual.oracles.raft_reads import PromptReads
+from sim.virtual.oracles.raft_rollback import RollbackAlarms
+from sim.virtual.oracles.raft_rules import RULES
+from sim.virtual.plan import Plan
+from sim.virtual.subjects import ProtocolSubject, timing_of
+
+
+def raft_timing(plan: Plan) -> Timing:
+    """Returns the default timing with the plan's overrides. Raises SubjectError for an unknown override."""
+    return timing_of(plan, Timing, "Raft")
+
+
+def domains_of(plan: Plan) -> dict[NodeId, str]:
+    """Returns node -> its power domain, which is the place above it in the power supply, such as `site/A`."""
+    places = [plan.domains[number % len(plan.domains)] for number in range(plan.nodes)]
+    return {f"n{number}": place.rpartition("/")[0] for number, place in enumerate(places, 1)}
+
+
+def _raft(node: NodeId, members: Sequence[NodeId], rng: Random, plan: Plan) -> Core:
+    return RaftCore(node, members, rng, raft_timing(plan), domains_of(plan))
+
+
+RAFT: Final = ProtocolSubject(
+    "raft",
+    RaftCore,
+    oracles=(RaftLog, *RULES, LeaderStability, PromptReads, DivergenceIsFound, LatestMembers, RemovedServers, RollbackAlarms),
+    planned=_raft,
+    changes_members=True,
+    entry_record=ENTRY,
+)
