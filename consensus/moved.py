@@ -189,6 +189,7 @@ MOVED: Final = {
     "sim.bench.measurement": "sim.cli.bench.measurement",
     "sim.bench.outage_command": "sim.cli.bench.outages",
     "sim.bench.output": "sim.cli.bench.output",
+    "sim.bench.reproduce.cluster": "sim.cores",
     "sim.bench.reproduce.command": "sim.cli.bench.reproduce",
     "sim.bench.throughput_command": "sim.cli.bench.throughput",
     "sim.bench.wan.command": "sim.cli.bench.wan",

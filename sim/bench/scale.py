@@ -16,7 +16,7 @@ from typing import Any, Final
 from consensus.core import EntryKind, NodeId
 from consensus.raft.core import RaftCore
 from consensus.raft.timing import Timing
-from sim.bench.reproduce.cluster import Cluster
+from sim.cores import Cluster
 
 MESSAGE_US: Final = 1_000
 SYNC_US: Final = 200

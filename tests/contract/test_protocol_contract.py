@@ -141,11 +141,11 @@ def test_read_barriers_are_answered_or_refused_and_cover_all_earlier_commits(mak
     for token in range(40):
         leader = lead(bench)
         bench.propose(leader, b"%d" % token)
-        for number, node in enumerate(bench.nodes.values()):
+        for number, node in enumerate(bench.hosts.values()):
             bench.read(node, 10 * token + number)
         bench.run(token * 200)
-    assert bench.run(20_000_000, lambda: not any(node.waiting for node in bench.nodes.values()))
-    assert bench.answered >= 20
+    assert bench.run(20_000_000, lambda: not any(node.reads for node in bench.hosts.values()))
+    assert bench.stats["reads"] >= 20
 
 
 # ------------------------------------------------------------------------------------------------------ rules 1 to 5
@@ -178,32 +178,32 @@ def test_after_power_cuts_of_all_nodes_no_delivered_entry_is_lost(seed: int, mak
 def test_no_entries_are_delivered_while_all_disks_are_stalled(make: Any) -> None:
     bench = Bench(make, 3, seed=3)
     bench.settle()
-    for node in bench.nodes.values():
+    for node in bench.hosts.values():
         node.stalled = True
-    before = {name: node.handed_out for name, node in bench.nodes.items()}
+    before = {name: node.index for name, node in bench.hosts.items()}
     durable = len(bench.committed)
     leader = lead(bench)
     for number in range(10):
         bench.propose(leader, b"%d" % number)
         bench.run(20_000)
     assert len(bench.committed) == durable
-    assert {name: node.handed_out for name, node in bench.nodes.items()} == before
+    assert {name: node.index for name, node in bench.hosts.items()} == before
     bench.settle()
 
 
 def test_a_node_whose_disk_does_not_sync_delivers_no_entries_while_the_others_do(make: Any, subject: ProtocolSubject) -> None:
     bench = Bench(make, 3, seed=4)
     bench.settle()
-    slow = bench.nodes[expendable(bench, subject)[0]]
+    slow = bench.hosts[expendable(bench, subject)[0]]
     slow.stalled = True
     bench.run(50_000)  # finish what was in progress when the disk stalled
-    before, common = slow.handed_out, len(bench.committed)
+    before, common = slow.index, len(bench.committed)
     for number in range(30):
         node = lead(bench)
         bench.propose(node, b"%d" % number)
         bench.run(60_000)
     assert len(bench.committed) > common + 10
-    assert slow.handed_out == before
+    assert slow.index == before
     bench.settle()
 
 
@@ -222,7 +222,7 @@ def test_state_records_and_snapshot_are_all_that_a_restart_needs(seed: int, make
             bench.crash(name)
             bench.boot(name)
     bench.settle(60_000_000)
-    assert any(node.snapshot is not None for node in bench.nodes.values())
+    assert any(node.snapshot is not None for node in bench.hosts.values())
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -243,7 +243,7 @@ def test_a_node_that_does_not_lead_refuses_entries_and_they_are_never_committed(
         return
     refused = 0
     for number in range(60):
-        for node in bench.nodes.values():
+        for node in bench.hosts.values():
             payload = b"%d/%s" % (number, node.name.encode())
             leads = node.up.observe().role == "leader"
             refusal = bench.propose(node, payload)
@@ -258,7 +258,7 @@ def test_a_node_that_does_not_lead_refuses_entries_and_they_are_never_committed(
 def everybody_takes_requests(bench: Bench) -> None:
     """Every node accepts requests. Each payload is eventually committed, or was refused with a reason."""
     for number in range(20):
-        for node in bench.nodes.values():
+        for node in bench.hosts.values():
             bench.propose(node, b"%d/%s" % (number, node.name.encode()))
         bench.run(10_000)
     bench.settle()
@@ -273,13 +273,13 @@ class Stranger:
 def test_messages_from_other_senders_than_peers_and_of_other_protocols_are_ignored(make: Any) -> None:
     bench = Bench(make, 3, seed=6)
     heard: list[Any] = []
-    plain = bench._deliver
-    bench._deliver = lambda source, dest, data: (heard.append(wire.decode(data)), plain(source, dest, data))[1]  # type: ignore[func-returns-value,method-assign]
+    plain = bench.deliver
+    bench.deliver = lambda source, dest, data: (heard.append(wire.decode(data)), plain(source, dest, data))[1]  # type: ignore[func-returns-value,method-assign]
     bench.settle()
     bench.run(200_000)
     assert heard
     kinds = {type(message): message for message in heard}
-    for node in bench.nodes.values():
+    for node in bench.hosts.values():
         core = node.up
         before = stand(core.observe()), core.state_records(), core.deadline
         # If the members can change, an unknown sender may be a new one.
@@ -300,13 +300,13 @@ def test_messages_from_other_senders_than_peers_and_of_other_protocols_are_ignor
 def test_messages_that_arrive_again_much_later_do_no_harm(seed: int, make: Any) -> None:
     bench = Bench(make, 3, seed)
     heard: list[tuple[str, str, bytes]] = []
-    plain = bench._deliver
+    plain = bench.deliver
 
     def deliver(source: str, dest: str, data: bytes) -> None:
         heard.append((source, dest, data))
         plain(source, dest, data)
 
-    bench._deliver = deliver  # type: ignore[method-assign]
+    bench.deliver = deliver  # type: ignore[method-assign]
     storm(bench, 50)
     for _ in range(150):
         plain(*bench.rng.choice(heard))
@@ -324,9 +324,9 @@ def test_resigning_is_safe_at_any_time_and_a_node_that_has_resigned_never_leads_
     bench.run(bench.rng.choice((0, 100_000, 400_000)))
     others = bench.names[subject.vital :]
     for name in bench.rng.sample(others, min(2, len(others))):
-        bench.resign(bench.nodes[name])
+        bench.resign(bench.hosts[name])
         bench.run(bench.rng.choice((1_000, 300_000)))
-        bench.resign(bench.nodes[name])
+        bench.resign(bench.hosts[name])
     if not subject.vital:
         leader = lead(bench)
         bench.resign(leader)
@@ -334,7 +334,7 @@ def test_resigning_is_safe_at_any_time_and_a_node_that_has_resigned_never_leads_
         bench.run(100_000)
         bench.boot(leader.name)
     bench.settle()
-    for node in bench.nodes.values():
+    for node in bench.hosts.values():
         bench.resign(node)
     bench.run(2_000_000)
     assert bench.leader() is None

@@ -149,14 +149,14 @@ def run_tests(kind: Any) -> None:
     for seed in range(3 if issubclass(kind, BftCore) else 8):
         bench = Bench(make, 3, seed)
         bench.settle()
-        for token, node in enumerate(bench.nodes.values()):
+        for token, node in enumerate(bench.hosts.values()):
             bench.propose(node, b"%d" % token)
             bench.read(node, token)
             bench.run(300_000)
         storm(bench, 60)
         bench.settle(60_000_000)
         bench.replay()
-        for node in bench.nodes.values():
+        for node in bench.hosts.values():
             bench.resign(node)
         bench.run(1_000_000)
 

@@ -6,6 +6,8 @@ import random
 from collections.abc import Sequence
 from typing import Any, TypeVar
 
+from solo_core import SoloCore
+
 from consensus.bft import chain
 from consensus.bft.block import Block, batch_digest, genesis, genesis_qc
 from consensus.bft.certificates import QuorumCertificate, TimeoutCertificate
@@ -14,7 +16,7 @@ from consensus.bft.core import BftCore
 from consensus.bft.messages import Batch, Proposal, Timeout, Vote
 from consensus.bft.signing import Keyring, proposal_statement, timeout_statement, vote_statement
 from consensus.bft.timing import Timing
-from consensus.core import EntryKind, Out, Record, Refusal, SnapshotMeta
+from consensus.core import EntryKind, Record, SnapshotMeta
 from sim.faults.byzantine.keys import Notary
 
 T = TypeVar("T")
@@ -45,9 +47,8 @@ def bare_core(committee: Committee, timing: Timing, node: str = "a") -> BftCore:
     return BftCore(node, committee, Notary(committee.members).keyring(node), random.Random(1), timing)
 
 
-class Solo:
-    """Member `node` of a committee. `now`: messages that it wants to send at once. `wait`: messages that it wants to send after
-    its `records` are on disk. `sync` writes these records."""
+class Solo(SoloCore[BftCore]):
+    """Member `node` of a committee."""
 
     def __init__(
         self,
@@ -62,47 +63,13 @@ class Solo:
         self.committee = committee or Committee.usual("solo", 1, members)
         self.notary = Notary(tuple(members))
         self.keys = Counting(self.notary.keyring(node))
-        self.core = BftCore(node, self.committee, self.keys, random.Random(1), timing, **options)
         self.timing = timing
-        self.clock = 1_000_000
-        self.out = Out()
-        self.journal = list(journal)
-        self.records: list[Record] = []
-        self.now: list[tuple[str, Any]] = []
-        self.wait: list[tuple[str, Any]] = []
-        self.committed: list[bytes] = []
-        self.reads: list[tuple[int, int]] = []
-        self.refused: list[tuple[int, Refusal]] = []
-        self.installs: list[tuple[str, SnapshotMeta]] = []
-        self.core.recover(self.journal, snapshot)
-        self.core.start(self.clock, self.out)
-        self.take()
-
-    def take(self) -> None:
-        """Collect the output of the core."""
-        out = self.out
-        self.now += out.now
-        self.wait += out.wait
-        self.records += out.records
-        self.committed += out.committed
-        self.reads += out.reads
-        self.refused += out.refused_reads
-        if out.install is not None:
-            self.installs.append(out.install)
-        out.clear()
-
-    def give(self, sender: str, message: Any) -> None:
-        """Deliver a message to the core."""
-        self.core.receive(sender, message, self.clock, self.out)
-        self.take()
+        super().__init__(BftCore(node, self.committee, self.keys, random.Random(1), timing, **options), journal, snapshot)
 
     def sync(self) -> None:
         """Make all records durable, including those that the core writes in response."""
         while self.records:
-            self.journal += self.records
-            self.records = []
-            self.core.persisted(self.out.ticket, self.clock, self.out)
-            self.take()
+            super().sync()
 
     def pass_time(self, duration: int) -> None:
         """Advance the clock by `duration`, and handle every timeout on the way."""
@@ -113,11 +80,6 @@ class Solo:
             self.take()
             self.sync()
         self.clock = end
-
-    def propose(self, *payloads: bytes) -> Refusal | None:
-        refusal = self.core.propose([(BLOCK, payload) for payload in payloads], self.clock, self.out)
-        self.take()
-        return refusal
 
     def said(self, kind: type[T], box: str = "wait") -> list[T]:
         """Returns all messages of one kind so far. A message to several receivers counts once."""

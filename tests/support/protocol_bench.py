@@ -2,49 +2,86 @@
 seeded network and disks that lose unsynced records, and it checks the rules of `consensus.core` after every input. An
 AssertionError names the violated rule, the node and the input.
 
-The bench does the work of a replica: it delays messages until records are durable, writes the journal and takes snapshots. It
-uses only the public interface of a core: `Out`, `deadline`, `observe()` and `state_records()`.
+Some of the rules are in `faulty_cluster`. The bench uses only
+the public interface of a core: `Out`, `deadline`, `observe()` and `state_records()`.
 """
 
 from __future__ import annotations
 
-import heapq
 import itertools
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Any
 
-from protocol_node import LEADERLESS, Life, Node, check_early_timeout, show, stand
+from faulty_cluster import FaultyCluster, FaultyHost
 
 from consensus import wire
-from consensus.core import (
-    Core,
-    CoreAbilities,
-    CoreView,
-    EntryKind,
-    NodeId,
-    Out,
-    Record,
-    Refusal,
-    SnapshotMeta,
-    entry_payload,
-    entry_position,
-)
+from consensus.core import Core, CoreAbilities, CoreView, EntryKind, NodeId, Out, Record, Refusal, SnapshotMeta, entry_position
+from sim.cores import Input
 
 Make = Callable[[NodeId, Sequence[NodeId], Random], Core]
 
+LEADERLESS = "replica"
+"""The role of nodes in a protocol without a leader. All of them accept requests."""
 
-class Bench:
-    """The simulated cluster. Tests control it with `run`, `crash`, `boot`, `propose`, `read` and so on. Times are in
-    microseconds."""
+
+def show(out: Out, deadline: int) -> tuple[Any, ...]:
+    """Returns everything that a core requests, as a value that does not change when the core reuses `out`."""
+    messages = [[(dest, wire.encode(message)) for dest, message in box] for box in (out.now, out.wait)]
+    refused = [(token, repr(refusal)) for token, refusal in out.refused_reads]
+    asked = (list(out.committed), list(out.reads), refused, out.install, out.changed)
+    return (list(out.records), out.ticket, messages, *asked, deadline)
+
+
+def stand(view: CoreView) -> tuple[Any, ...]:
+    """Returns the state that a node must not lose after it has sent a message that depends on it."""
+    if view.role == LEADERLESS:
+        # After a restart, a node can learn its round and the log from messages that others have signed. It cannot learn from them
+        # what it has signed itself.
+        return tuple(view.facts[name] for name in ("voted_round", "timeout_round", "proposed_round"))
+    return view.term, view.voted_for, view.last_index
+
+
+@dataclass
+class Life:
+    """All inputs and outputs of a core from one `recover` to the next."""
+
+    node: str
+    number: int
+    records: list[Record]
+    snapshot: SnapshotMeta | None
+    inputs: list[tuple[str, tuple[Any, ...]]] = field(default_factory=list)
+    outputs: list[tuple[Any, ...]] = field(default_factory=list)
+
+
+class Node(FaultyHost[Core]):
+    def __init__(self, name: str) -> None:
+        super().__init__(name)
+        self.resigned = False
+        self.recording = Life(name, 0, [], None)
+
+
+def check_early_timeout(node: Node, now: int) -> None:
+    """Check that neither `observe()` nor a timeout before the deadline has an effect."""
+    core = node.up
+    deadline, seen, state = core.deadline, core.observe(), core.state_records()
+    assert core.observe() == seen, f"{node.name}: observe() changes what it shows"
+    out, nothing = Out(), Out()
+    out.ticket = nothing.ticket = node.out.ticket
+    core.timeout(now, out)
+    early = f"{node.name}: timeout at {now}, before its deadline {deadline}, is not without effect"
+    assert show(out, core.deadline) == show(nothing, deadline), early
+    after = replace(core.observe(), storage_stalled=seen.storage_stalled)  # it depends only on the time
+    assert (after, core.state_records()) == (seen, state), early
+
+
+class Bench(FaultyCluster[Node]):
+    """The simulated cluster. Tests control it with `run`, `crash`, `boot`, `propose`, `read` and so on."""
 
     def __init__(self, make: Make, size: int = 3, seed: int = 0, loss: float = 0.0) -> None:
-        self.make, self.seed, self.loss = make, seed, loss
-        self.rng = Random(f"bench/{seed}")
-        self.now = 1_000_000
-        self.names = [f"n{number}" for number in range(1, size + 1)]
-        self.nodes = {name: Node(name) for name in self.names}
-        self.committed: list[bytes] = []
+        super().__init__((Node(f"n{number}") for number in range(1, size + 1)), Random(f"bench/{seed}"), loss)
+        self.make, self.seed = make, seed
         self.leaders: dict[int, str] = {}
         self.refused: list[bytes] = []
         self.recovery_check_every = 1
@@ -52,69 +89,22 @@ class Bench:
         """Payloads that were accepted, for protocols in which all nodes accept requests."""
         self.lives: list[Life] = []
         """The inputs and outputs of every core, from each start of a node to its next one."""
-        self.answered = 0
-        """Number of completed read barriers."""
-        self.installed = 0
-        self.sync_us = (100, 8_000)
-        self.delay_us = (100, 5_000)
-        self.repeats = 0.0
-        """Share of the messages that are sent twice."""
-        self._events: list[tuple[int, int, Callable[[], None]]] = []
-        self._count = itertools.count()
+        self.delay_us, self.fsync_us = (100, 5_000), (100, 8_000)
         self._inputs = itertools.count()
         self._recovery_checks = itertools.count()
         for name in self.names:
             self.boot(name)
-        view = self.nodes[self.names[0]].up.observe()
+        view = self.hosts[self.names[0]].up.observe()
         self.leaderless = view.role == LEADERLESS
         # In a protocol without a leader all nodes sign messages all the time. Checking after each of them what a restart would
         # recover is too slow, so only one in twelve is checked.
         self.recovery_check_every = 12 if self.leaderless else 1
 
-    # ------------------------------------------------------------------------------------------------ time and nodes
-
-    def _after(self, delay: int, action: Callable[[], None]) -> None:
-        heapq.heappush(self._events, (self.now + delay, next(self._count), action))
-
-    def step(self) -> None:
-        """Process the next event or timeout."""
-        late = min(
-            (node for node in self.nodes.values() if node.core is not None), key=lambda node: node.up.deadline, default=None
-        )
-        due = late.up.deadline if late is not None else 1 << 62
-        if self._events and self._events[0][0] <= due:
-            self.now, _, action = heapq.heappop(self._events)
-            action()
-            return
-        assert late is not None, "no node is up and no event is pending"
-        self.now = max(self.now, due)
-        self.give(late, "timeout", self.now)
-        assert late.up.deadline > self.now, f"{late.name}: after a timeout, the next deadline is not in the future"
-
-    def run(self, duration: int, until: Callable[[], bool] = lambda: False) -> bool:
-        """Advance time by `duration`, or until `until()` is true. Returns whether it became true."""
-        end = self.now + duration
-        while not until():
-            upcoming = [node.up.deadline for node in self.nodes.values() if node.core is not None]
-            upcoming += [self._events[0][0]] if self._events else []
-            if min(upcoming, default=1 << 62) > end:
-                self.now = end
-                return until()
-            self.step()
-        return True
-
-    def boot(self, name: str) -> None:
-        """Start a node that is down, with the contents of its disk."""
-        node = self.nodes[name]
-        if node.core is not None:
-            return
-        node.number += 1
-        node.life = Life(name, node.number, list(node.disk), node.snapshot)
-        self.lives.append(node.life)
-        node.core = self.fresh(node.life)
-        node.out, node.synced, node.waiting, node.resigned = Out(), 0, {}, False
-        node.handed_out = node.snapshot.index if node.snapshot else 0
-        self.give(node, "start", self.now)
+    def recover(self, node: Node) -> Core:
+        node.resigned = False
+        node.recording = Life(node.name, node.life + 1, list(node.disk), node.snapshot)
+        self.lives.append(node.recording)
+        return self.fresh(node.recording)
 
     def fresh(self, life: Life) -> Core:
         """Returns a new core that has recovered from the records and the snapshot with which `life` began."""
@@ -122,21 +112,9 @@ class Bench:
         core.recover(life.records, life.snapshot)
         return core
 
-    def crash(self, name: str) -> None:
-        """Cut a node's power. A random prefix of the batches that are being written survives."""
-        node = self.nodes[name]
-        if node.core is None:
-            return
-        keep = self.rng.randint(0, len(node.flying))
-        for _, batch in list(node.flying)[:keep]:
-            node.disk += batch
-        node.flying.clear()
-        node.gate.clear()
-        node.core = None
-
     # ------------------------------------------------------------------------------------------------------- inputs
 
-    def give(self, node: Node, method: str, *args: Any) -> Any:
+    def call(self, node: Node, method: Input, *args: Any) -> Any:
         """Pass one input to a core, and then check all rules that can be checked."""
         core, out = node.up, node.out
         assert out.ticket >= node.synced
@@ -145,16 +123,15 @@ class Bench:
             check_early_timeout(node, self.now)
         # Store the message as bytes, because the core may change the lists in it.
         kept = (args[0], wire.encode(args[1]), args[2]) if method == "receive" else args
-        node.life.inputs.append((method, kept))
-        answer = getattr(core, method)(*args, out)
-        node.life.outputs.append(show(out, core.deadline))
+        node.recording.inputs.append((method, kept))
+        answer = super().call(node, method, *args)
+        node.recording.outputs.append(show(out, core.deadline))
         what = f"{node.name}, {method} at {self.now}"
         assert bool(out.records) == (out.ticket > ticket), (
             f"{what}: the ticket must grow exactly if there are records: {len(out.records)} records, {ticket} became {out.ticket}"
         )
         self._view(node, before, what)
         self._messages(node, what)
-        self._drain(node, what)
         return answer
 
     def _view(self, node: Node, before: CoreView, what: str) -> None:
@@ -181,7 +158,8 @@ class Bench:
         if out.wait and next(self._recovery_checks) % self.recovery_check_every == 0:
             # Rules 1 and 2: messages in `out.wait` leave when all records so far are durable. A restart from these records must
             # recover everything that the messages promise.
-            found = self._recovered(node, [*node.disk, *node.unsynced(), *out.records])
+            unsynced = [record for write in node.writes for record in write.records]
+            found = self._recovered(node, [*node.disk, *unsynced, *out.records])
             now = node.up.observe()
             assert stand(found) == stand(now), (
                 f"{what}: a restart after sending {out.wait[0][1]} would recover {stand(found)}, not {stand(now)}"
@@ -195,85 +173,23 @@ class Bench:
             raise AssertionError(f"{node.name}: a core cannot recover from its own records: {error}") from error
         return core.observe()
 
-    def _drain(self, node: Node, what: str) -> None:
-        """Do what a replica does with the output of a core."""
-        out = node.out
-        for dest, message in out.now:
-            self._send(node.name, dest, wire.encode(message))
-        for dest, message in out.wait:
-            if out.ticket > node.synced:
-                node.gate.append((out.ticket, dest, wire.encode(message)))
-            else:
-                self._send(node.name, dest, wire.encode(message))
-        if out.records:
-            node.flying.append((out.ticket, list(out.records)))
-            self._sync(node, out.ticket, node.number)
-        if out.committed:
-            self._handed_out(node, what)
-        for token, index in out.reads:
-            assert token in node.waiting, f"{what}: an answer to read barrier {token}, which is not in progress"
-            floor = node.waiting.pop(token)
-            assert index >= floor, f"{what}: read barrier at index {index}, but {floor} entries were committed before its request"
-            self.answered += 1
-        for token, refusal in out.refused_reads:
-            assert token in node.waiting, f"{what}: a refusal of read barrier {token}, which is not in progress"
-            assert refusal.reason, f"{what}: a refusal without a reason"
-            del node.waiting[token]
-        if out.install is not None and out.install[1].index > node.handed_out:
-            meta, number = out.install[1], node.number
-            self._after(self.rng.randint(1_000, 60_000), lambda: self._install(node, number, meta))
-        out.clear()
-        marks, node.marks = node.marks, []
-        for index in marks:
+    def serve(self, node: Node) -> None:
+        super().serve(node)
+        if node.out.committed and next(self._recovery_checks) % self.recovery_check_every == 0:
+            held = self._recovered(node, node.disk).last_index
+            assert held >= node.index, (
+                f"{node.name} at {self.now}: entry {node.index} is handed out but not durable (rule 3): a restart would recover "
+                f"{held} entries"
+            )
+
+    def apply(self, node: Node, entry: bytes, first: bool) -> None:
+        if entry_position(entry)[2] in (EntryKind.DIGEST, EntryKind.CHECKPOINT):
             # The digest may depend on the index alone, because every replica has the same state there.
-            self.give(node, "applied", index, index.to_bytes(32, "big"), self.now)
+            node.digests.append((node.index, node.index.to_bytes(32, "big")))
 
-    def _handed_out(self, node: Node, what: str) -> None:
-        for entry in node.out.committed:
-            index, _, kind = entry_position(entry)
-            if kind in (EntryKind.DIGEST, EntryKind.CHECKPOINT):
-                node.marks.append(index)
-            assert index == node.handed_out + 1, f"{what}: entry {index} is handed out after entry {node.handed_out}"
-            node.handed_out = index
-            if index <= len(self.committed):
-                assert self.committed[index - 1] == entry, f"{what}: entry {index} differs from the one that was committed first"
-            else:
-                assert index == len(self.committed) + 1, f"{what}: entry {index} is committed before the one in front of it"
-                self.committed.append(entry)
-        if next(self._recovery_checks) % self.recovery_check_every:
-            return
-        held = self._recovered(node, node.disk).last_index
-        assert held >= node.handed_out, (
-            f"{what}: entry {node.handed_out} is handed out but not durable (rule 3): a restart would recover {held} entries"
-        )
-
-    def _sync(self, node: Node, ticket: int, number: int) -> None:
-        def done() -> None:
-            if node.number != number or node.core is None or node.synced >= ticket:
-                return
-            if node.stalled:
-                self._after(5_000, done)
-                return
-            while node.flying and node.flying[0][0] <= ticket:
-                node.disk += node.flying.popleft()[1]
-            node.synced = ticket
-            while node.gate and node.gate[0][0] <= ticket:
-                _, dest, data = node.gate.popleft()
-                self._send(node.name, dest, data)
-            self.give(node, "persisted", ticket, self.now)
-
-        self._after(self.rng.randint(*self.sync_us), done)
-
-    def _send(self, source: str, dest: str, data: bytes) -> None:
-        if self.rng.random() < self.loss:
-            return
-        for _ in range(2 if self.rng.random() < self.repeats else 1):
-            self._after(self.rng.randint(*self.delay_us), lambda: self._deliver(source, dest, data))
-
-    def _deliver(self, source: str, dest: str, data: bytes) -> None:
-        node = self.nodes[dest]
-        if node.core is not None:
-            self.give(node, "receive", source, wire.decode(data), self.now)
+    def fetch(self, node: Node, peer: str, meta: SnapshotMeta) -> None:
+        life = node.life
+        self.after(self.rng.randint(1_000, 60_000), lambda: self._install(node, life, meta))
 
     # -------------------------------------------------------------------------------------------------------- requests
 
@@ -281,7 +197,7 @@ class Bench:
         """Returns the leader of the highest term. In a protocol without a leader, returns a node that accepts requests."""
         leading = [
             node
-            for node in self.nodes.values()
+            for node in self.hosts.values()
             if node.core is not None and (node.core.observe().role == "leader" or (self.leaderless and not node.resigned))
         ]
         return max(leading, key=lambda node: node.up.observe().term, default=None)
@@ -291,7 +207,7 @@ class Bench:
         view = node.up.observe()
         before = view.last_index
         asked = [(int(EntryKind.BLOCK), payload) for payload in payloads]
-        refusal: Refusal | None = self.give(node, "propose", asked, self.now)
+        refusal: Refusal | None = self.give(node, "propose", asked)
         if refusal is None and self.leaderless:
             self.accepted += payloads
         elif refusal is None:
@@ -304,17 +220,16 @@ class Bench:
 
     def read(self, node: Node, token: int) -> None:
         """Request a read barrier from a node."""
-        node.waiting[token] = len(self.committed)
-        self.give(node, "read", token, self.now)
+        self.request_read(node, token)
 
     def resign(self, node: Node) -> None:
         """Tell a node not to lead any more until it is restarted."""
         node.resigned = True
-        self.give(node, "resign", self.now)
+        self.give(node, "resign")
 
     def snapshot(self, name: str) -> None:
         """Take a snapshot of a node, and replace its journal by the core's state records."""
-        node = self.nodes[name]
+        node = self.hosts[name]
         if not self._written(node):
             return
         index = self._snapshot_index(node)
@@ -323,7 +238,7 @@ class Bench:
         term = entry_position(self.committed[index - 1])[1]
         meta = SnapshotMeta(index, term, bytes(32), tuple(self.names), bytes(32), 0)
         node.snapshot = meta
-        self.give(node, "snapshot_taken", meta, self.now)
+        self.give(node, "snapshot_taken", meta)
         if not self._written(node):
             return
         before = stand(node.up.observe())
@@ -333,37 +248,33 @@ class Bench:
     def _written(self, node: Node) -> bool:
         """Returns whether a node is up and has no unfinished writes. Nodes that write all the time get up to 100 ms to finish."""
         if self.leaderless and node.core is not None and not node.stalled:
-            self.run(100_000, lambda: not node.flying)
-        return node.core is not None and not node.flying and not node.out.records
+            self.run(100_000, lambda: not node.writes)
+        return node.core is not None and not node.writes and not node.out.records
 
     def _snapshot_index(self, node: Node) -> int:
         """Returns the index at which a node may take a snapshot: its current position or, if the protocol requires it, the last
         checkpoint entry."""
-        index = node.handed_out
+        index = node.index
         if CoreAbilities(node.up).snapshots_at_checkpoints:
             while index and entry_position(self.committed[index - 1])[2] != EntryKind.CHECKPOINT:
                 index -= 1
         return index
 
-    def _install(self, node: Node, number: int, meta: SnapshotMeta) -> None:
-        if node.core is None or node.number != number or meta.index <= node.handed_out:
+    def _install(self, node: Node, life: int, meta: SnapshotMeta) -> None:
+        if node.core is None or node.life != life or meta.index <= node.index:
             return
         node.snapshot = meta
-        node.handed_out = meta.index
-        self.installed += 1
-        self.give(node, "snapshot_installed", meta, self.now)
+        node.index = meta.index
+        self.stats["installed"] += 1
+        self.give(node, "snapshot_installed", meta)
 
     # --------------------------------------------------------------------------------------------------------- final checks
 
-    def payloads(self) -> list[bytes]:
-        """Returns the payloads of the committed entries, without the protocol's own entries."""
-        return [entry_payload(entry) for entry in self.committed if entry_position(entry)[2] == EntryKind.BLOCK]
-
-    def settle(self, patience: int = 30_000_000) -> None:
+    def settle(self, timeout: int = 30_000_000) -> None:
         """Start all nodes and end all faults. Then check that a new entry is committed and that every node receives all
         entries."""
         self.loss = self.repeats = 0.0
-        for node in self.nodes.values():
+        for node in self.hosts.values():
             node.stalled = False
             self.boot(node.name)
         mark, asked = b"settle/%d/" % len(self.lives), 0
@@ -376,16 +287,10 @@ class Bench:
                 if leader is not None and not leader.resigned:
                     asked = self.now + 500_000
                     self.propose(leader, mark + b"%d" % self.now)
-            return there and all(node.handed_out == len(self.committed) for node in self.nodes.values())
+            return there and all(node.index == len(self.committed) for node in self.hosts.values())
 
-        assert self.run(patience, done), f"no progress in {patience / 1e6:g} s without any faults: {self.explain()}"
+        assert self.run(timeout, done), f"no progress in {timeout / 1e6:g} s without any faults: {self.explain()}"
         assert not set(self.refused) & set(self.payloads()), "a refused entry was committed"
-
-    def explain(self) -> str:
-        """Describes the state of every node, for error messages."""
-        return "; ".join(
-            f"{n.name} handed out {n.handed_out}, {n.core.observe() if n.core else 'down'}" for n in self.nodes.values()
-        )
 
     def replay(self) -> None:
         """Give the inputs of every life to a new core, and check that its outputs are the same."""
@@ -409,7 +314,7 @@ def storm(bench: Bench, rounds: int) -> None:
     bench.delay_us = (100, rng.choice((2_000, 30_000)))
     for number in range(rounds // 2 if bench.leaderless else rounds):
         bench.run(rng.choice((500, 5_000, 50_000, 300_000)))
-        node = bench.nodes[rng.choice(bench.names)]
+        node = bench.hosts[rng.choice(bench.names)]
         draw = rng.random()
         if node.core is None:
             bench.boot(node.name)

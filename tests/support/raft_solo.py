@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from raft_properties import check_invariants
+from solo_core import SoloCore
 
-from consensus.core import EntryKind, Out, Record, Refusal, Role, SnapshotMeta, encode_entry, entry_position
+from consensus.core import EntryKind, Record, Role, SnapshotMeta, encode_entry, entry_position
 from consensus.raft import RaftCore, Timing
 from consensus.raft.messages import AppendEntries, AppendEntriesReply, PreVote, PreVoteReply, RequestVote, RequestVoteReply
 from consensus.raft.records import COMMIT
@@ -27,9 +28,8 @@ def snapshot(index: int, term: int, members: Sequence[str] = THREE) -> SnapshotM
     return SnapshotMeta(index, term, bytes(32), tuple(members), bytes(32), 0)
 
 
-class Solo:
-    """Server n1. `now`: messages that it wants to send at once. `wait`: messages that it wants to send after its `records` are on
-    disk. `sync` writes these records."""
+class Solo(SoloCore[RaftCore]):
+    """Server n1. Its invariants are checked after every input."""
 
     def __init__(
         self,
@@ -39,45 +39,16 @@ class Solo:
         timing: Timing | None = None,
     ) -> None:
         self.members = members
-        self.core = RaftCore("n1", members, random.Random(1), timing)
-        self.clock = 1_000_000
-        self.out = Out()
-        self.now: list[tuple[str, Any]] = []
-        self.wait: list[tuple[str, Any]] = []
-        self.records: list[Record] = []
-        self.journal: list[Record] = list(journal)
-        self.committed: list[bytes] = []
-        self.reads: list[tuple[int, int]] = []
-        self.refused: list[tuple[int, Refusal]] = []
-        self.install: tuple[str, SnapshotMeta] | None = None
-        self.core.recover(journal, snap)
-        self.core.start(self.clock, self.out)
-        self.take()
+        super().__init__(RaftCore("n1", members, random.Random(1), timing), journal, snap)
+
+    @property
+    def install(self) -> tuple[str, SnapshotMeta] | None:
+        """The latest request to fetch a snapshot."""
+        return self.installs[-1] if self.installs else None
 
     def take(self) -> None:
-        """Collect the output of the core, and check its invariants."""
-        out = self.out
-        self.now += out.now
-        self.wait += out.wait
-        self.records += out.records
-        self.committed += out.committed
-        self.reads += out.reads
-        self.refused += out.refused_reads
-        self.install = out.install or self.install
-        out.clear()
+        super().take()
         check_invariants(self.core)
-
-    def give(self, sender: str, message: Any) -> None:
-        """Deliver a message to the core."""
-        self.core.receive(sender, message, self.clock, self.out)
-        self.take()
-
-    def sync(self) -> None:
-        """Make all records durable."""
-        self.journal += self.records
-        self.records = []
-        self.core.persisted(self.out.ticket, self.clock, self.out)
-        self.take()
 
     def later(self, duration: int) -> None:
         """Advance the clock by `duration`, and handle every timeout on the way."""
@@ -94,15 +65,6 @@ class Solo:
     def expire(self) -> None:
         """Advance the clock to the next deadline, and handle the timeout."""
         self.later(max(0, self.core.deadline - self.clock))
-
-    def propose(self, *payloads: bytes) -> Refusal | None:
-        refusal = self.core.propose([(EntryKind.BLOCK, data) for data in payloads], self.clock, self.out)
-        self.take()
-        return refusal
-
-    def read(self, token: int, lazy: bool = False) -> None:
-        self.core.read(token, self.clock, self.out, lazy)
-        self.take()
 
     def said(self, kind: type[T], lists: str = "now wait") -> list[tuple[str, T]]:
         """Returns the messages of one kind that the server wants to send, and discards them."""

@@ -1,5 +1,5 @@
 """Transcripts: text files with commands for a few servers, and everything that the servers then send and write. A server is a
-protocol core (a state machine without clock, network or disk) with a simulated disk.
+protocol core with a simulated disk.
 
 A line that begins with `$ ` is a command, and the lines below it are its output. `#` begins a comment. `Session.run` carries out
 one command. The commands:
@@ -26,7 +26,6 @@ from __future__ import annotations
 import hashlib
 import random
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from typing import Any
 
 from consensus.bft.block import Block, batch_digest, decode_block
@@ -37,9 +36,10 @@ from consensus.bft.core import BftCore
 from consensus.bft.messages import Batch, Certificates, Proposal, Timeout, Vote
 from consensus.bft.signing import proposal_statement
 from consensus.bft.timing import Timing as BftTiming
-from consensus.core import Core, EntryKind, Out, Record, SnapshotMeta, entry_payload, entry_position
+from consensus.core import Core, EntryKind, SnapshotMeta, entry_payload, entry_position
 from consensus.raft import RaftCore, Timing
 from consensus.raft.messages import RequestVote
+from sim.cores import Host, Input
 from sim.faults.byzantine.keys import Notary
 
 Sent = tuple[str, str, Any]
@@ -47,23 +47,12 @@ STEPS = 100
 """The most rounds that `settle` and `timeout` try."""
 
 
-@dataclass(slots=True)
-class Server:
-    """A core with its disk."""
-
-    name: str
-    core: Core
-    out: Out = field(default_factory=Out)
-    disk: list[Record] = field(default_factory=list)
-    written: list[Record] = field(default_factory=list)
-    """Records that are not synced yet."""
-    waiting: list[tuple[str, Any]] = field(default_factory=list)
-    """Messages that wait for the next sync."""
-    committed: int = 0
-    snapshot: SnapshotMeta | None = None
-    said: str = ""
-    """The role that was printed last."""
-    up: bool = True
+class Server(Host[Core]):
+    def __init__(self, name: str) -> None:
+        super().__init__(name)
+        self.committed = 0
+        self.said = ""
+        """The role that was printed last."""
 
 
 class Session:
@@ -93,7 +82,7 @@ class Session:
     def do_raft(self, *names: str) -> None:
         timing = Timing(retain_bytes=0)
         for number, name in enumerate(names):
-            self._add(name, RaftCore(name, names, random.Random(number), timing))
+            self._start(Server(name), RaftCore(name, names, random.Random(number), timing))
 
     def do_bft(self, *names: str) -> None:
         self.committee = Committee.usual("transcript", 1, names)
@@ -101,40 +90,34 @@ class Session:
         self.timing = BftTiming(mark_heights=1 << 40, turns=1 << 40)
         for number, name in enumerate(names):
             keys = self.notary.keyring(name)
-            self._add(name, BftCore(name, self.committee, keys, random.Random(number), self.timing))
+            self._start(Server(name), BftCore(name, self.committee, keys, random.Random(number), self.timing))
 
-    def _add(self, name: str, core: Core) -> None:
-        server = self.servers[name] = Server(name, core)
-        core.recover([], None)
-        core.start(self.clock, server.out)
-        self._take(server)
+    def _start(self, server: Server, core: Core) -> None:
+        self.servers[server.name] = server
+        core.recover(server.disk, server.snapshot)
+        server.boot(core)
+        server.committed, server.said = core.observe().commit_index, ""
+        self._give(server, "start")
 
     def do_timeout(self, name: str) -> None:
         server = self.servers[name]
-        before = len(self.lines), len(server.written)
+        before = len(self.lines), len(server.writes)
         for _ in range(STEPS):
-            self.clock = max(self.clock, server.core.deadline)
-            server.core.timeout(self.clock, server.out)
-            self._take(server)
-            if (len(self.lines), len(server.written)) != before:
+            self.clock = max(self.clock, server.up.deadline)
+            self._give(server, "timeout")
+            if (len(self.lines), len(server.writes)) != before:
                 return
 
     def do_sync(self, name: str) -> None:
         server = self.servers[name]
-        server.disk += server.written
-        server.written = []
-        waiting, server.waiting = server.waiting, []
-        self._send(name, waiting)
-        server.core.persisted(server.out.ticket, self.clock, server.out)
-        self._take(server)
+        if server.writes:
+            self._send(name, server.sync(server.writes[-1]))
+        self._give(server, "persisted", server.out.ticket)
 
     def do_deliver(self, sender: str = "", receiver: str = "") -> None:
         for one, other, message in self._pick(sender, receiver):
-            server = self.servers[other]
-            if not server.up:
-                continue
-            server.core.receive(one, message, self.clock, server.out)
-            self._take(server)
+            if self.servers[other].core is not None:
+                self._give(self.servers[other], "receive", one, message)
 
     def do_drop(self, sender: str = "", receiver: str = "") -> None:
         self._pick(sender, receiver)
@@ -152,7 +135,7 @@ class Session:
         self.quiet = True
         for _ in range(STEPS):
             for server in self.servers.values():
-                if server.up and (server.written or server.waiting):
+                if server.writes:
                     self.do_sync(server.name)
             if not self.flying:
                 break
@@ -161,7 +144,7 @@ class Session:
 
     def do_elect(self, name: str, *voters: str) -> None:
         self.quiet = True
-        core = self.servers[name].core
+        core = self.servers[name].up
         while core.observe().role != "leader":
             if not self.flying:
                 self.do_timeout(name)
@@ -179,44 +162,34 @@ class Session:
     def do_propose(self, name: str, *words: str) -> None:
         server = self.servers[name]
         payload = " ".join(words).encode()
-        refusal = server.core.propose([(EntryKind.BLOCK, payload)], self.clock, server.out)
+        refusal = server.up.propose([(EntryKind.BLOCK, payload)], self.clock, server.out)
         if refusal is not None:
             self._say(f"{name} refuses: {refusal.reason}")
         self._take(server)
 
     def do_read(self, name: str) -> None:
-        server = self.servers[name]
         self.reads += 1
-        server.core.read(self.reads, self.clock, server.out)
-        self._take(server)
+        self._give(self.servers[name], "read", self.reads)
 
     def do_crash(self, name: str) -> None:
         server = self.servers[name]
-        server.up = False
-        lost = len(server.written)
-        server.written, server.waiting = [], []
+        lost = sum(len(write.records) for write in server.writes)
+        server.crash()
         self.flying = [sent for sent in self.flying if name not in sent[:2]]
         self._say(f"{name} is down" + (f"; {lost} records were not synced and are lost" if lost else ""))
 
     def do_restart(self, name: str) -> None:
-        old = self.servers[name]
-        members = tuple(self.servers)
-        core = RaftCore(name, members, random.Random(name), Timing(retain_bytes=0))
-        server = self.servers[name] = Server(name, core, disk=old.disk, snapshot=old.snapshot)
-        core.recover(old.disk, old.snapshot)
-        server.committed = core.observe().commit_index
-        core.start(self.clock, server.out)
-        self._take(server)
+        self._start(self.servers[name], RaftCore(name, tuple(self.servers), random.Random(name), Timing(retain_bytes=0)))
 
     def do_snapshot(self, name: str) -> None:
         server = self.servers[name]
-        view = server.core.observe()
+        view = server.up.observe()
         index = server.committed
         meta = SnapshotMeta(index, view.term, bytes(32), tuple(self.servers), bytes(32), 100)
-        server.core.snapshot_taken(meta, self.clock, server.out)
+        server.up.snapshot_taken(meta, self.clock, server.out)
         server.snapshot = meta
-        server.disk = list(server.core.state_records())
-        self._say(f"{name} has a snapshot up to entry {index}; its log begins at {server.core.observe().first_index}")
+        server.disk = list(server.up.state_records())
+        self._say(f"{name} has a snapshot up to entry {index}; its log begins at {server.up.observe().first_index}")
         self._take(server)
 
     def do_equivocate(self, name: str) -> None:
@@ -238,10 +211,10 @@ class Session:
 
     def do_status(self) -> None:
         for server in self.servers.values():
-            if not server.up:
+            if server.core is None:
                 self._say(f"{server.name}: down")
                 continue
-            view = server.core.observe()
+            view = server.up.observe()
             self._say(f"{server.name}: {_role(view)}, log up to {view.last_index}, committed up to {view.commit_index}")
 
     # ---------------------------------------------------------------------------------------------- network and output
@@ -255,21 +228,25 @@ class Session:
         self.flying = rest
         return chosen
 
+    def _give(self, server: Server, method: Input, *arguments: Any) -> None:
+        getattr(server.up, method)(*arguments, self.clock, server.out)
+        self._take(server)
+
     def _take(self, server: Server) -> None:
         """Print and carry out what a core requests."""
         out = server.out
-        view = server.core.observe()
+        view = server.up.observe()
         said = _role(view)
         if said != server.said:
             server.said = said
             self._say(f"{server.name}: {said}", always=True)
-        server.written += out.records
+        if out.records:
+            server.write(out.records)
         self._send(server.name, out.now)
-        if out.wait and not server.written:
-            self._send(server.name, out.wait)
-        elif out.wait:
+        if server.hold():
             self._messages(server.name, out.wait, "  (after its sync)")
-            server.waiting += out.wait
+        else:
+            self._send(server.name, out.wait)
         for data in out.committed:
             server.committed = entry_position(data)[0]
             word = "term" if self.committee is None else "round"

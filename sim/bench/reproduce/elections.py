@@ -18,9 +18,9 @@ from typing import Any, Final
 from consensus.core import EntryKind, NodeId, encode_entry
 from consensus.raft import RaftCore, Timing, records
 from consensus.raft.messages import AppendEntries, RequestVoteReply
-from sim.bench.reproduce.cluster import Cluster
 from sim.bench.reproduce.comparison import Comparison, Tolerance, near
 from sim.bench.reproduce.plain_raft import intercept
+from sim.cores import Cluster
 
 NAME: Final = "elections"
 CRASHED: Final = "n5"

@@ -19,9 +19,9 @@ from typing import Any, Final
 from consensus.core import EntryKind, NodeId, entry_position
 from consensus.raft import RaftCore
 from consensus.raft.messages import LentEntries
-from sim.bench.reproduce.cluster import Cluster
 from sim.bench.reproduce.comparison import Comparison, Tolerance
 from sim.bench.reproduce.plain_raft import intercept
+from sim.cores import Cluster
 
 NAME: Final = "partitions"
 MESSAGE_US: Final = 500

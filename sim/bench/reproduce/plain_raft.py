@@ -12,7 +12,7 @@ from typing import Any
 from consensus.core import NodeId
 from consensus.raft import RaftCore
 from consensus.raft.messages import PreVote, PreVoteReply, RequestVoteReply
-from sim.bench.reproduce.cluster import Cluster
+from sim.cores import Cluster
 
 
 def intercept(cluster: Cluster, cores: Mapping[NodeId, RaftCore], sender: NodeId, receiver: NodeId, message: Any) -> bool:

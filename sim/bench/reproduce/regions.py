@@ -23,9 +23,9 @@ from consensus.bft.core import BftCore
 from consensus.bft.messages import Batch, Proposal, Vote
 from consensus.bft.timing import Timing
 from consensus.core import EntryKind, NodeId, entry_position
-from sim.bench.reproduce.cluster import Cluster
 from sim.bench.reproduce.comparison import Comparison, near
 from sim.bench.reproduce.geography import Latency
+from sim.cores import Cluster
 from sim.faults.byzantine.keys import Notary
 
 NAME: Final = "regions"

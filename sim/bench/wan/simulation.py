@@ -21,9 +21,9 @@ from consensus.raft.core import RaftCore
 from consensus.raft.messages import PreVote
 from consensus.raft.timing import Timing as RaftTiming
 from node.io.config.config import RAFT
-from sim.bench.reproduce.cluster import Cluster
 from sim.bench.systems import BenchError
 from sim.bench.wan.network import Conditions, Network
+from sim.cores import Cluster
 from sim.faults.byzantine.keys import Notary
 from sim.virtual.timeline import Timeline
 

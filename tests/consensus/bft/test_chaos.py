@@ -16,7 +16,7 @@ def test_despite_random_faults_logs_agree_no_node_votes_twice_and_the_log_grows(
     world = BftWorld(seed)
     world.storm(90)
     world.settle()
-    assert world.stats["crash"]
+    assert world.stats["crashes"]
 
 
 @pytest.mark.parametrize("seed", range(2))
@@ -152,9 +152,9 @@ def test_the_index_of_a_read_covers_all_entries_committed_before_the_request() -
         for name in world.names:
             world.read(name, number)
         world.run(world.rng.randrange(20_000))
-    assert world.run(5_000_000, lambda: not world.read_index)
+    assert world.run(5_000_000, lambda: not any(host.reads for host in world.hosts.values()))
     assert world.stats["reads"] > 200
-    assert not world.stats["refused reads"]
+    assert not world.stats["refused_reads"]
 
 
 def test_a_node_that_is_cut_off_from_the_others_refuses_a_read() -> None:
@@ -162,5 +162,5 @@ def test_a_node_that_is_cut_off_from_the_others_refuses_a_read() -> None:
     world.settle()
     world.arrives = lambda source, dest, message: "n1" not in (source, dest)
     world.read("n1", 1)
-    assert world.run(3_000_000, lambda: not world.read_index)
-    assert world.stats["refused reads"] == 1
+    assert world.run(3_000_000, lambda: not any(host.reads for host in world.hosts.values()))
+    assert world.stats["refused_reads"] == 1

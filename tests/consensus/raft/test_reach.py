@@ -32,7 +32,7 @@ def committed_of_100(world: CoreWorld) -> int:
     for _ in range(100):
         world.propose(tag)
         world.run(50_000)
-    return sum(entry.endswith(tag) for entry in world.committed.values())
+    return sum(entry.endswith(tag) for entry in world.committed)
 
 
 @pytest.mark.parametrize("why", ["battery", "removal", "priority"])
