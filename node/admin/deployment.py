@@ -25,7 +25,7 @@ from typing import Any, Final, Protocol
 
 from consensus.hashing import BLAKE3, SHA256
 from node.disk import DiskError
-from node.io import toml_table
+from node.io import documents
 from node.io.client import file as client_file
 from node.io.client.file import CLIENT_FILE
 from node.io.config import file as config_file
@@ -34,6 +34,7 @@ from node.io.disk.file_disk import FileDisk
 from node.io.durable_file import replace
 from node.io.security import certificates
 from node.io.security.certificates import AUTHORITY, CERTIFICATE, KEY, CertificateError
+from node.io.security.names import is_name
 from node.io.security.revocation import REVOKED, write_revoked
 from node.storage.journal import Journal
 from node.storage.segment import Identity
@@ -190,7 +191,7 @@ def _create_node(made: Deployment, member: Member, platform: Platform, days: flo
     certificates.issue_node(authority, home, made.cluster, member.id, platform.hosts(member), days=days)
     for name in (AUTHORITY, REVOKED):
         shutil.copy(authority / name, home)
-    (home / CONFIG).write_text(toml_table.dump({**_node_config(made, member), **platform.settings(member)}), encoding="utf-8")
+    (home / CONFIG).write_text(documents.dump({**_node_config(made, member), **platform.settings(member)}), encoding="utf-8")
     try:
         _, warnings = config_file.load(home / CONFIG)
     except ConfigError as error:
@@ -230,7 +231,7 @@ def _members(made: Deployment) -> list[dict[str, str]]:
 
 def _describe(made: Deployment, platform: Platform) -> None:
     """Write or overwrite the files that list all nodes."""
-    text = toml_table.dump({"cluster": made.cluster, "tls": _TLS, "members": _members(made)})
+    text = documents.dump({"cluster": made.cluster, "tls": _TLS, "members": _members(made)})
     for client in (DEFAULT_CLIENT, OPERATOR):
         (made.client_folder(client) / CLIENT_FILE).write_text(text, encoding="utf-8")
     platform.add_files(made)
@@ -244,7 +245,7 @@ def read_hosts(texts: Sequence[str], port: int) -> tuple[Member, ...]:
     members: list[Member] = []
     for number, text in enumerate(texts, 1):
         host, equals, domain = text.rpartition("=")
-        if not equals or not certificates.is_name(domain):
+        if not equals or not is_name(domain):
             raise ClusterError(
                 f"--host {text}: write ADDRESS=DOMAIN, such as 10.0.0.1=A. Hosts that lose power together have the same domain"
             )

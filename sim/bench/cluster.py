@@ -20,7 +20,7 @@ from typing import Any, Final
 import trio
 
 from consensus.hashing import BLAKE3
-from node.io import toml_table
+from node.io import documents
 from node.io.client.bft_writes import BftWrites
 from node.io.client.client import Client, open_client
 from node.io.client.commands import Pending
@@ -81,7 +81,7 @@ def write_cluster(folder: Path, nodes: int, protocol: str, settings: dict[str, d
             "members": members,
             **settings,
         }
-        (home / "config.toml").write_text(toml_table.dump(values), encoding="utf-8")
+        (home / "config.toml").write_text(documents.dump(values), encoding="utf-8")
     certificates.issue_client(folder / "ca", folder / "client", cluster, "bench")
     (folder / "cluster").write_text(cluster, encoding="utf-8")
     return tuple(config.Member(str(m["id"]), str(m["domain"]), config.parse_address(str(m["address"]))) for m in members)

@@ -13,8 +13,9 @@ import json
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
+from node.io.schema import Number, Share, Whole
 from sim.check.audit.audit import AuditReport, NodeLog
 from sim.check.history import Operation
 from sim.check.run.acknowledged_writes import Replay
@@ -80,30 +81,30 @@ class Requirements:
     """What a scenario (the description of an experiment) requires of a run. The run is void if one of the first requirements,
     `min_cuts` to `min_writes_per_s`, is not met. It fails if one of the others is not met."""
 
-    min_cuts: int = 3
+    min_cuts: Annotated[int, Whole(0, 10_000)] = 3
     leader_cut: bool = True
     """At least one cut must hit the leader's domain."""
     cut_between_write_and_fsync: bool = True
     unsynced_bytes: bool = True
     """At least one cut must drop unsynced bytes."""
-    min_writes_per_s: float = 200.0
+    min_writes_per_s: Annotated[float, Number(0, 10_000)] = 200.0
     """Minimum number of writes that clients send per second around each cut. 0: write outages are not checked."""
-    max_outage_ms: float = 1000.0
-    max_progress_ms: float = 3000.0
+    max_outage_ms: Annotated[float, Number(0, 86_400_000)] = 1000.0
+    max_progress_ms: Annotated[float, Number(0, 86_400_000)] = 3000.0
     """Longest allowed time without an acknowledged write, after a fault ended and during a fault that leaves a quorum."""
-    max_times_slower: float = 3.0
+    max_times_slower: Annotated[float, Number(1, 1000)] = 3.0
     """Largest allowed latency (99th percentile) during an attack by a hostile client, as a multiple of the latency while a
     harmless program uses as much processor time."""
-    min_in_time: float = 0.0
+    min_in_time: Share = 0.0
     """Minimum share of rank requests answered before their deadline, by the model or by a fallback. 0: not checked."""
-    max_recovery_s: float = 0.0
+    max_recovery_s: Annotated[float, Number(0, 3600)] = 0.0
     """Longest allowed time from the last return of power until nearly all answers come from fresh models. 0: not checked."""
-    rank_requests_may_fail: int = 0
+    rank_requests_may_fail: Annotated[int, Whole(0, 100_000_000)] = 0
     """How many rank requests may get no answer by the model in time. With a key-value load: how many reads with consistency `any`
     may fail."""
-    max_quality_change: float = 0.005
+    max_quality_change: Share = 0.005
     """Largest allowed difference between the ranking quality with and without power cuts (see `Quality`)."""
-    max_quality_below_reference: float = 0.01
+    max_quality_below_reference: Share = 0.01
     """How far the ranking quality may be below the published value."""
 
 

@@ -20,8 +20,8 @@ from sim.drill.world import Attacks, DiskDamage, HangingDisks, SlowLinks, Upgrad
 from sim.faults.shapes import Pair, reach
 from sim.local.folder.layout import ClusterError
 from sim.scenario import targets
-from sim.scenario.planned_faults import BY_CLIENTS, MEMBERS, ON_LINKS, FaultPlan
-from sim.scenario.plugins import stopped_by_partition
+from sim.scenario.scenario import BY_CLIENTS, MEMBERS, ON_LINKS, FaultPlan
+from sim.scenario.targets import stopped_by_partition
 from sim.workload.hostile import idle_ways
 
 THROTTLE_S: Final = 0.04

@@ -29,9 +29,7 @@ from sim.drill.ranking_quality import measure_quality
 from sim.drill.recorded_run import RecordedRun, read_run
 from sim.drill.run_checks import check_reads, check_record, check_without_log, reasons_for_void, stopping_cuts
 from sim.local.folder.folder import load as load_cluster
-from sim.scenario.planned_faults import MEMBERS, ON_DISKS
-from sim.scenario.plugins import plugin_of
-from sim.scenario.scenario import Scenario
+from sim.scenario.scenario import MEMBERS, ON_DISKS, Scenario, plugin_of
 from sim.workload.stream import Stream
 
 ROUNDING_S: Final = 0.01

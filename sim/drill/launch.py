@@ -19,8 +19,7 @@ from sim.local.folder.layout import NAMESPACES, NETWORKS, RELAY
 from sim.local.network import namespaces
 from sim.report.html import render
 from sim.scenario import scenario as scenarios
-from sim.scenario.plugins import with_machine
-from sim.scenario.scenario import Scenario, ScenarioError
+from sim.scenario.scenario import Scenario, ScenarioError, with_machine
 from sim.workload import movielens
 from sim.workload.stream import Stream
 from sim.workload.synthetic import synthetic

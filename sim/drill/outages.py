@@ -17,8 +17,8 @@ from sim.drill.live import Live
 from sim.drill.world import Batteries, NetworkOutages, World, require
 from sim.faults.effects import CutEffects
 from sim.scenario import targets
-from sim.scenario.scenario import PowerCut
-from sim.scenario.targets import ALL, Undrawable
+from sim.scenario.scenario import ALL, PowerCut
+from sim.scenario.targets import Undrawable
 
 RECOVERY_S: Final = 20.0
 """Longest wait for the nodes to catch up before the next cut."""

@@ -29,9 +29,7 @@ from sim.drill.outages import Outages
 from sim.drill.recorder import Recorder
 from sim.drill.world import Cluster, Member
 from sim.report import run_folder
-from sim.scenario.planned_faults import MEMBERS
-from sim.scenario.plugins import plugin_of
-from sim.scenario.scenario import Scenario
+from sim.scenario.scenario import MEMBERS, Scenario, plugin_of
 from sim.workload.stream import Stream
 
 SAMPLE_S: Final = 0.25

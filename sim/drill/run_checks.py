@@ -15,8 +15,7 @@ from sim.check.run.healing import Window, check_progress_after, check_progress_d
 from sim.check.run.under_attack import check_under_attack
 from sim.check.verdict import Check, Requirements
 from sim.drill.recorded_run import RecordedRun
-from sim.scenario.planned_faults import MEMBERS, ON_NODES
-from sim.scenario.scenario import Scenario, Served
+from sim.scenario.scenario import MEMBERS, ON_NODES, Scenario, Served
 
 GENERAL_S: Final = 20.0
 """Time limit in seconds for the general linearizability checker, which searches for a valid order of the operations. A few

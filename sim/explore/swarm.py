@@ -13,10 +13,10 @@ from typing import Final
 
 from consensus.hashing import BLAKE3, SHA256
 from consensus.quorum import most_witnesses
+from node.io.schema import suggest
 from sim.explore.disk_variants import with_older_disk, with_process_restarts
 from sim.faults.fault import Fault, FaultError, Topology
 from sim.faults.themes import THEMES, Themes
-from sim.typed_table import suggest
 from sim.virtual import subjects
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.faults.members import MEMBERS, is_sound

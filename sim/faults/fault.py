@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
-from sim.json_checks import read_json, shown
+from node.io.documents import parse_json
+from node.io.schema import Reader, Whole, shown
 
-MOST_NUMBER: Final = 1 << 62
+MAX_US: Final = 10**10
+"""The longest time in the plan of a simulated run, in microseconds: almost three hours."""
+MAX_NUMBER: Final = 1 << 62
 """Highest allowed value of `Fault.number`."""
 
 Params = dict[str, Any]
@@ -39,7 +42,7 @@ class Fault:
     needs, as JSON values. They are fixed when the schedule is made. For random choices during the run, each fault has a random
     number generator of its own, which depends on its number."""
 
-    number: int
+    number: Annotated[int, Whole(-MAX_NUMBER, MAX_NUMBER)]
     """Identifies the fault. It stays the same when other faults are removed from the schedule, so this fault then still makes the
     same random choices."""
     kind: str
@@ -74,29 +77,31 @@ def encode(schedule: Sequence[Fault]) -> list[dict[str, Any]]:
 def decode(rows: Any, where: str = "schedule") -> list[Fault]:
     """Convert what `encode` returned, possibly edited by hand, to faults. `where`: the beginning of error texts. Raises
     ScheduleError."""
-    if not isinstance(rows, list):
-        raise ScheduleError(f"{where}: expected a list of faults")
-    faults = []
-    for place, row in enumerate(rows):
-        here = f"{where}[{place}]"
-        if not isinstance(row, dict):
-            raise ScheduleError(f"{here}: expected an object with number, kind, at, until, params")
-        unknown = sorted(set(row) - {"number", "kind", "at", "until", "params"})
-        if unknown:
-            raise ScheduleError(f"{here}: unknown key {shown(unknown[0])}")
-        at, until = row.get("at"), row.get("until", row.get("at"))
-        number, kind, params = row.get("number", place), row.get("kind"), row.get("params", {})
-        if type(at) is not int or type(until) is not int or not 0 <= at <= until:
-            raise ScheduleError(
-                f"{here}: at and until must be microseconds with 0 <= at <= until, not {shown(at)} and {shown(until)}"
-            )
-        if type(number) is not int or type(kind) is not str or not isinstance(params, dict):
-            raise ScheduleError(f"{here}: number is an integer, kind is a text, params is an object")
-        faults.append(Fault(number, kind, at, until, params))
+    reader = Reader(json=True)
+    faults = read_schedule(rows, reader)
+    if reader.problems:
+        raise ScheduleError(f"{where}: {reader.summary()}")
+    return list(faults)
+
+
+def read_schedule(rows: Any, reader: Reader) -> tuple[Fault, ...]:
+    """Convert the key `schedule` of a file. By default a fault's number is its position, and it takes no time. Returns no faults
+    if `reader` has found a problem."""
+    if isinstance(rows, list):
+        rows = [
+            {"number": place, "until": row.get("at", 0), **row} if isinstance(row, dict) else row
+            for place, row in enumerate(rows)
+        ]
+    faults: tuple[Fault, ...] = reader.value(tuple[Fault, ...], rows, "schedule")
+    if reader.problems:
+        return ()
     seen: set[int] = set()
     for place, fault in enumerate(faults):
+        if not 0 <= fault.at <= fault.until:
+            times = f"{shown(fault.at)} and {shown(fault.until)}"
+            reader.problem(f"schedule[{place}]", f"at and until must be microseconds with 0 <= at <= until, not {times}")
         if fault.number in seen:
-            raise ScheduleError(f"{where}[{place}]: two faults have the same number, {shown(fault.number)}")
+            reader.problem(f"schedule[{place}]", f"two faults have the same number, {fault.number}")
         seen.add(fault.number)
     return faults
 
@@ -104,8 +109,7 @@ def decode(rows: Any, where: str = "schedule") -> list[Fault]:
 def loads(text: str, where: str = "schedule") -> list[Fault]:
     """Read a schedule from JSON text. `where`: the beginning of error texts. Raises ScheduleError."""
     try:
-        return decode(read_json(text), where)
-    except ScheduleError:
-        raise
+        rows = parse_json(text)
     except ValueError as error:
-        raise ScheduleError(f"{where}: the JSON cannot be read: {error}") from None
+        raise ScheduleError(f"{where}: {error}") from None
+    return decode(rows, where)

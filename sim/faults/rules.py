@@ -6,14 +6,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from sim import json_checks
+from node.io import schema
+from node.io.schema import Check, Whole, shown
 from sim.faults import shapes
-from sim.faults.fault import Params, Topology
-from sim.json_checks import Check, shown
+from sim.faults.fault import MAX_US, Params, Topology
 
-MOST_US: Final = 10**10
-"""The longest time in the plan of a simulated run, in microseconds: almost three hours."""
-LEAST_PACE: Final = 100
+MIN_PACE: Final = 100
 """The shortest interval in microseconds for repeated actions. Shorter intervals would leave the simulation no time for anything
 else."""
 
@@ -44,28 +42,28 @@ def optional(rule: Rule) -> Rule:
     return replace(rule, needed=False)
 
 
-SHARE: Final = plain(json_checks.SHARE)
-FLAG: Final = plain(json_checks.flag)
-WAIT: Final = plain(json_checks.whole(0, MOST_US))
-"""Microseconds from 0 to `MOST_US`. Only for waits that may be 0 without causing an endless loop; for others, see `PACE`."""
-PACE: Final = plain(json_checks.whole(LEAST_PACE, MOST_US))
-"""Microseconds between actions that repeat without end. At least `LEAST_PACE`."""
+SHARE: Final = plain(schema.SHARE)
+FLAG: Final = plain(schema.flag)
+WAIT: Final = plain(Whole(0, MAX_US))
+"""Microseconds from 0 to `MAX_US`. Only for waits that may be 0 without causing an endless loop; for others, see `PACE`."""
+PACE: Final = plain(Whole(MIN_PACE, MAX_US))
+"""Microseconds between actions that repeat without end. At least `MIN_PACE`."""
 
 
 def whole(low: int, high: int) -> Rule:
     """Returns a rule for an integer from `low` to `high`."""
-    return plain(json_checks.whole(low, high))
+    return plain(Whole(low, high))
 
 
 def one_of(*allowed: str) -> Rule:
     """Returns a rule for one of the given texts."""
-    return plain(json_checks.one_of(*allowed))
+    return plain(schema.one_of(*allowed))
 
 
 def _pace_or_zero(value: Any) -> str:
-    if type(value) is int and (value == 0 or LEAST_PACE <= value <= MOST_US):
+    if type(value) is int and (value == 0 or MIN_PACE <= value <= MAX_US):
         return ""
-    return f"{shown(value)} is neither 0 nor an integer from {LEAST_PACE:,} to {MOST_US:,}"
+    return f"{shown(value)} is neither 0 nor an integer from {MIN_PACE:,} to {MAX_US:,}"
 
 
 PACE_OR_ZERO: Final = plain(_pace_or_zero)
@@ -90,7 +88,7 @@ LINKS: Final = plain(lambda value: "" if value in ("all", "clients") else _shape
 
 def _at_most_high(value: Any, params: Params, topology: Topology | None) -> str:
     high = params.get("high", 0)
-    wrong = json_checks.whole(0, MOST_US)(value)
+    wrong = Whole(0, MAX_US)(value)
     return wrong or (f"{value:,} is above high, {high:,}" if type(high) is int and value > high else "")
 
 
@@ -145,9 +143,7 @@ def _by_node(check: Check, expected: str) -> Rule:
     return Rule(wrong, fitted=lambda value, nodes: value[:nodes] if isinstance(value, list) else value)
 
 
-RATES_OF_CLOCKS: Final = _by_node(
-    json_checks.whole(-900_000, 900_000), "a list with the error of each node's clock in parts per million"
-)
+RATES_OF_CLOCKS: Final = _by_node(Whole(-900_000, 900_000), "a list with the error of each node's clock in parts per million")
 
 
 def objection(rules: Rules, params: Params, topology: Topology | None) -> str:

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Final
 
-from sim.typed_table import suggest
+from node.io.schema import suggest
 
 Pair = tuple[str, str]
 """(sender, receiver). In a grudge: no message from this sender reaches this receiver."""

@@ -17,8 +17,7 @@ from sim.engine import processes
 from sim.incidents.power.grid import Grid
 from sim.incidents.power.placement import CutSet, Study
 from sim.scenario import scenario
-from sim.scenario.scenario import PowerCut, Scenario
-from sim.scenario.targets import deal
+from sim.scenario.scenario import PowerCut, Scenario, deal
 
 CUT_S: Final = 1.0
 """When the power fails, in seconds after the load began."""

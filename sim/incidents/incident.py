@@ -13,14 +13,26 @@ import dataclasses
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import Annotated, Final
 
+from node.io.schema import Number, shown, suggest
 from sim.check.verdict import Requirements
 from sim.incidents.power.grid import FOREVER, Failure, Grid, GridError, Part, darkness
-from sim.incidents.power.site import read_parts
-from sim.scenario.bounds import check_words, name_of
-from sim.scenario.scenario import ClusterShape, PowerCut, Protections, Ranking, Scenario, Workload, Writing
-from sim.typed_table import Bounds, ScenarioError, read_table, read_toml, shown, suggest
+from sim.incidents.power.site import Site
+from sim.scenario.scenario import (
+    ClusterShape,
+    PowerCut,
+    Protections,
+    Ranking,
+    Scenario,
+    ScenarioError,
+    ScenarioName,
+    Workload,
+    Writing,
+    name_of,
+    read_as,
+    read_file,
+)
 
 FOLDER: Final = Path(__file__).parent / "library"
 SITE: Final = "site"
@@ -64,18 +76,15 @@ ALWAYS_ASSUMED: Final = (
     "and the results say nothing about the operator's systems."
 )
 
-_INCIDENT: Final[Mapping[str, Bounds]] = {"minute_s": (1e-6, 60.0), "cold_s": (0.0, 60.0)}
-_FAILURE: Final[Mapping[str, Bounds]] = {"at_min": (0.0, 1e6), "lasts_min": (0.001, 1e6)}
-
 
 @dataclass(slots=True, frozen=True)
 class Event:
     """Table [[failures]] of an incident's file: one failure of a node or of a part of the site."""
 
     part: str
-    at_min: float
+    at_min: Annotated[float, Number(0, 1e6)]
     """When it fails, in minutes since the incident began."""
-    lasts_min: float = FOREVER
+    lasts_min: Annotated[float, Number(0.001, 1e6)] = FOREVER
     """For how many minutes it failed."""
     note: str = ""
     """What the failure stands for, as text for people."""
@@ -87,15 +96,15 @@ class Event:
 class Incident:
     """One incident: everything that its file contains, together with the parts of the site."""
 
-    name: str
+    name: ScenarioName
     title: str
     happened: str
     """A summary of what was published about the real outage. What the model adds belongs in `assumed`."""
     lesson: str
     """What can be learned from the incident, in one sentence for people."""
-    minute_s: float
+    minute_s: Annotated[float, Number(1e-6, 60)]
     """Seconds of the drill for each minute of the incident."""
-    cold_s: float = 3.0
+    cold_s: Annotated[float, Number(0, 60)] = 3.0
     """For this many seconds after its start, a node answers only a quarter of its usual requests."""
     parts: tuple[Part, ...] = ()
     failures: tuple[Event, ...] = field(default=())
@@ -159,22 +168,11 @@ def load(name_or_path: str) -> Incident:
         if name_or_path not in names():
             raise ScenarioError(f"no incident {shown(name_or_path)}; {suggest(name_or_path, names())}")
         path = FOLDER / f"{name_or_path}.toml"
-    values = read_toml(path)
-    where = str(path)
-    own = read_parts(values, where)
-    failures = _failures(values, where)
-    site = read_parts(read_toml(FOLDER / f"{SITE}.toml"), SITE)
-    parts = {part.name: part for part in (*site, *own)}
-    given = {
-        "name": name_of(path.stem),
-        **values,
-        "asked": name_or_path,
-        "parts": tuple(parts.values()),
-        "failures": tuple(failures),
-    }
-    incident: Incident = read_table(Incident, given, where, _INCIDENT)
-    check_words(incident.name, "", "", where)
-    for event in failures:
+    where, site = str(path), FOLDER / f"{SITE}.toml"
+    incident = read_as(Incident, {"name": name_of(path.stem), **read_file(path)}, path, asked=name_or_path)
+    parts = {part.name: part for part in (*read_as(Site, read_file(site), site).parts, *incident.parts)}
+    incident = dataclasses.replace(incident, parts=tuple(parts.values()))
+    for event in incident.failures:
         if event.only not in ("", *LAYOUTS):
             raise ScenarioError(f"{where}: only: {event.only!r} is not a layout; known: {', '.join(LAYOUTS)}")
     try:
@@ -188,13 +186,6 @@ def load(name_or_path: str) -> Incident:
             f"{where}: the drill would take {seconds:,.0f} s, and at most {LONGEST_DRILL_S:,.0f} s are possible; reduce minute_s"
         )
     return incident
-
-
-def _failures(values: dict[str, Any], where: str) -> list[Event]:
-    tables = values.pop("failures", [])
-    if not isinstance(tables, list):
-        raise ScenarioError(f"{where}: failures must be tables written as [[failures]]")
-    return [read_table(Event, table, f"{where}: [[failures]] number {place}", _FAILURE) for place, table in enumerate(tables, 1)]
 
 
 @dataclass(slots=True, frozen=True)

@@ -19,9 +19,10 @@ from consensus.hashing import SHA256
 from consensus.quorum import is_quorum
 from consensus.raft.membership import LEARNER, Membership, read_texts
 from node.disk import DiskError
-from node.io import toml_table
+from node.io import documents
 from node.io.config.config import RAFT
 from node.io.disk.file_disk import FileDisk
+from node.io.documents import read_toml
 from node.io.server.recovery import make_machine
 from node.machine import ApplyFailed
 from node.replica import salvage
@@ -36,7 +37,6 @@ from sim.local.folder import layout
 from sim.local.folder.folder import DEFAULT_CLIENT, RELAY, SETTINGS, Cluster, Origin
 from sim.local.folder.layout import FAILED, ClusterError
 from sim.local.supervisor.control import Control
-from sim.typed_table import parse_toml, read_text
 
 BACKUP_FILE: Final = "backup.toml"
 VERSION: Final = 1
@@ -88,7 +88,7 @@ def backup(folder: Path, target: Path) -> dict[str, Any]:
     unfinished = Path(tempfile.mkdtemp(prefix=f".{target.name}.", dir=target.parent))
     try:
         _perform(unfinished, None, state, Identity(cluster.cluster, "backup"), [place.id for place in cluster.nodes])
-        layout.write_text(unfinished / BACKUP_FILE, toml_table.dump(about))
+        layout.write_text(unfinished / BACKUP_FILE, documents.dump(about))
         unfinished.rename(target)
     except BaseException:
         shutil.rmtree(unfinished, ignore_errors=True)
@@ -149,7 +149,7 @@ def _peculiarities(cluster: Cluster, members: Membership) -> list[str]:
 def _read_backup(folder: Path) -> Survey:
     path = folder / BACKUP_FILE
     try:
-        about = parse_toml(read_text(path))
+        about = read_toml(path)
         if about.get("version") != VERSION:
             raise ClusterError(f"{path}: version {about.get('version')}; this program reads version {VERSION}")
         machine, cluster = str(about["machine"]), str(about["cluster"])

@@ -1,61 +1,104 @@
 """Scenarios: descriptions of experiments, read from TOML files (`sim/scenarios/`).
 
 A scenario names the cluster, its load, the faults and power cuts, and the requirements that the run is checked against. Start
-reading at `Scenario` and `load`.
-
-The protocol is Raft or BFT (Byzantine fault tolerance). A BFT cluster also works if some nodes are Byzantine, which means that
-they may send false messages.
+reading at `Scenario` and `load`. The dataclasses define the keys of the file with their defaults and bounds; a test compares
+docs/how-to/write-a-scenario.md with them.
 """
 
 from __future__ import annotations
 
 import dataclasses
+import re
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import Annotated, Any, Final, TypeVar
 
 from consensus.bft.committee import Committee, CommitteeError
+from consensus.quorum import majority, most_witnesses
 from node.formats import take_version
-from node.io.config import plugins
+from node.io.config import config, plugins
+from node.io.config.config import MachineName, ProtocolName
+from node.io.config.plugins import PluginError, ProtocolDescription
+from node.io.documents import read_text, read_toml
+from node.io.schema import Keys, Number, Reader, Share, Whole, bounds, shown, suggest, text_of_form
 from sim.check.verdict import Requirements
+from sim.faults import shapes
 from sim.faults.byzantine import naming
 from sim.faults.byzantine.naming import LiarsError
-from sim.scenario.bounds import TABLES, TOP, check_cuts, check_shape, check_words, name_of
-from sim.scenario.planned_faults import FaultPlan, check_fault, check_faults
-from sim.scenario.plugins import check_machine, check_protocol
-from sim.scenario.targets import committee_counts, deal
-from sim.typed_table import ScenarioError as ScenarioError
-from sim.typed_table import parse_toml, read_table, read_text, shown, suggest
+from sim.faults.shapes import Setting
 
 FOLDER: Final = Path(__file__).parents[1] / "scenarios"
 FORMAT: Final = 1
 """Version of scenario files, under the optional key `format`."""
+MAX_NODES: Final = 25
+"""The largest number of nodes that a local cluster supports."""
+DAY: Final = 86_400.0
+HOUR: Final = 3_600.0
+"""A day and an hour in seconds."""
+HOUR_MS: Final = 3_600_000
+ALL: Final = "all"
+"""Used in place of a domain's name in a cut: all domains at once."""
+ANY_LOAD: Final = 1.0
+"""Writes per second that suffice to measure how long a power cut stops them."""
+
+ON_LINKS: Final = ("partition", "delay", "rate")
+"""Faults of links, which are the network connections between nodes."""
+ON_DISKS: Final = ("hang", "damage", "erase")
+"""Faults of a node's disk."""
+ON_NODES: Final = ("pause", "kill", "throttle", "upgrade", *ON_DISKS)
+"""Faults of one node: of its process or of its disk."""
+BY_CLIENTS: Final = ("hostile", "busy")
+"""Additional load from another program. The nodes and the network work as usual."""
+MEMBERS: Final = "members"
+"""Not a fault: an operator changes the members of the cluster."""
+KINDS: Final = (*ON_LINKS, *ON_NODES, *BY_CLIENTS, MEMBERS)
+OUTSIDE: Final = "outside"
+"""In a direction such as `outside>n3`: every process that is not a node of the cluster, such as a client."""
+
+ScenarioName = Annotated[
+    str,
+    text_of_form(
+        re.compile(r"[A-Za-z0-9_-][A-Za-z0-9_.-]{0,79}").fullmatch,
+        "at most 80 letters (a to z), digits, dots, dashes and underscores, not starting with a dot",
+    ),
+]
+"""The name becomes part of a run's folder name, so it must not contain a path."""
+_Line = Annotated[str, text_of_form(lambda text: text.isprintable() and len(text) <= 200, "one line of at most 200 characters")]
+_T = TypeVar("_T")
+
+
+class ScenarioError(ValueError):
+    """A scenario, an incident or a site is invalid. The text names the file, the key, and what would be valid."""
+
+
+# ------------------------------------------------------------------------------------------------------------------ tables
 
 
 @dataclass(slots=True, frozen=True)
 class ClusterShape:
     """Table [cluster]. The nodes are divided into power domains. The nodes of a domain lose their power together."""
 
-    nodes: int = 5
-    founders: int = 0
+    nodes: Annotated[int, Whole(1, MAX_NODES)] = 5
+    founders: Annotated[int, Whole(0, MAX_NODES)] = 0
     """Raft only: how many of the nodes are members at first. Faults of kind `members` can add the others. If this is 0, all nodes
     are members at first."""
-    witnesses: int = 0
+    witnesses: Annotated[int, Whole(0, MAX_NODES)] = 0
     """Raft only: number of witnesses. These are the last of the nodes. They vote and store the log, but do not apply it."""
-    domains: int = 3
-    protocol: str = "raft"
+    domains: Annotated[int, Whole(1, MAX_NODES)] = 3
+    protocol: ProtocolName = "raft"
     """`raft`, `bft`, or a plugin (`node.io.config.plugins`)."""
-    stop: int | None = None
+    stop: Annotated[int, Whole(0, MAX_NODES)] | None = None
     """BFT only: how many nodes may fail in total. None: (nodes - 1) / 3, rounded down."""
-    lie: int | None = None
+    lie: Annotated[int, Whole(0, MAX_NODES)] | None = None
     """BFT only: how many of those may be Byzantine. None: all of them, but at most (nodes - 1) / 3."""
-    timing: dict[str, int] = field(default_factory=dict)
+    timing: Annotated[dict[str, int], Keys(bounds(config.Timing))] = field(default_factory=dict)
     """Values that replace those of [timing] in each node's configuration."""
-    storage: dict[str, int] = field(default_factory=dict)
+    storage: Annotated[dict[str, int], Keys(bounds(config.Storage))] = field(default_factory=dict)
     """Values that replace those of [storage] in each node's configuration."""
-    rank_per_s: float = 0.0
+    rank_per_s: Annotated[float, Number(0, 1_000_000)] = 0.0
     """Rank requests per second that one node can answer. 0: no limit."""
-    cold_s: float = 0.0
+    cold_s: Annotated[float, Number(0, HOUR)] = 0.0
     """For this many seconds after its start, a node answers only a quarter of `rank_per_s`."""
 
     @property
@@ -91,15 +134,15 @@ class Writing:
     """Table [writes]: training data for the ranking model. Each command contains interactions (user, item) from a recorded
     stream. The commands are sent at a fixed rate, whether or not earlier ones were answered."""
 
-    per_s: float = 220.0
+    per_s: Annotated[float, Number(0.1, 10_000)] = 220.0
     """Commands per second."""
-    batch: int = 4
+    batch: Annotated[int, Whole(1, 256)] = 4
     """Interactions per command."""
-    interactions: int = 0
+    interactions: Annotated[int, Whole(0, 100_000_000)] = 0
     """How many interactions of the stream are replayed. 0: all."""
-    before: int = 0
+    before: Annotated[int, Whole(0, 100_000_000)] = 0
     """How many of those are written at full speed before the load begins."""
-    deadline_s: float = 30.0
+    deadline_s: Annotated[float, Number(0.01, HOUR)] = 30.0
     """A client gives up a write after this time; its outcome may stay unknown."""
 
 
@@ -107,25 +150,25 @@ class Writing:
 class Ranking:
     """Table [rank]: requests for a ranking of items, sent at a fixed rate, for users whose updates have been acknowledged."""
 
-    per_s: float = 40.0
-    k: int = 10
+    per_s: Annotated[float, Number(0, 10_000)] = 40.0
+    k: Annotated[int, Whole(1, 1000)] = 10
     """Number of items in a ranking."""
-    any: float = 0.5
-    bounded: float = 0.3
-    linearizable: float = 0.2
+    any: Share = 0.5
+    bounded: Share = 0.3
+    linearizable: Share = 0.2
     """Shares of the three consistency levels among the requests. They must add up to 1. `any`: any node answers from its own
     state, however old that is."""
-    max_age_ms: int = 1000
+    max_age_ms: Annotated[int, Whole(0, HOUR_MS)] = 1000
     """Largest age of the state that answers a `bounded` request."""
-    patience_ms: int = 500
+    patience_ms: Annotated[int, Whole(1, HOUR_MS)] = 500
     """Users wait this long for an answer."""
     popular: bool = True
     """Users get popular items if their own ranking takes too long."""
-    retries: int = 0
+    retries: Annotated[int, Whole(0, 100)] = 0
     """How often a user repeats a request that was not answered within `patience_ms`."""
-    hedge_ms: int = 40
+    hedge_ms: Annotated[int, Whole(0, HOUR_MS)] = 40
     """Without an answer within this time, the client also asks a node in another domain."""
-    fallback_after_ms: int = 300
+    fallback_after_ms: Annotated[int, Whole(0, HOUR_MS)] = 300
     """Without an answer within this time, consistency `any` is accepted instead. The reply and the results of the run record
     this."""
 
@@ -135,9 +178,9 @@ class Served:
     """Tables [steady] and [stop]: a threshold for the share of requests answered in time. `Scenario.steady` and
     `Scenario.stop` say what happens below it."""
 
-    in_time: float = 0.0
+    in_time: Share = 0.0
     """Lowest acceptable share of rank requests (or of key-value reads) answered in time. 0: not checked."""
-    seconds: float = 3.0
+    seconds: Annotated[float, Number(0.5, HOUR)] = 3.0
     """Length of the time window over which the share is measured."""
 
 
@@ -158,9 +201,9 @@ class Protections:
 class PowerCut:
     """Table [[cuts]]: one power cut, of one domain or of all."""
 
-    at_s: float
+    at_s: Annotated[float, Number(0, DAY)]
     """When the power fails, in seconds after the load began."""
-    dark_s: float
+    dark_s: Annotated[float, Number(0.01, HOUR)]
     """How long it is off, in seconds."""
     domain: str
     """A domain's name, or one of: `leader`, the leader's domain; `untouched`, a domain that has not been cut yet; `all`, every
@@ -168,7 +211,7 @@ class PowerCut:
     with power. `leader` and `untouched` never select a domain with Byzantine nodes."""
     trap: bool = False
     """Let the power fail exactly when a node has written to its disk and not yet called fsync."""
-    battery_s: float = 0.0
+    battery_s: Annotated[float, Number(0, HOUR)] = 0.0
     """For this many seconds before the cut, the domain runs on battery, and its nodes are informed."""
     network: bool = False
     """Only the domain's network loses power. Its nodes keep running but cannot be reached."""
@@ -177,31 +220,103 @@ class PowerCut:
 
 
 @dataclass(slots=True, frozen=True)
+class FaultPlan:
+    """Table [[faults]]: one fault of links, a process or a disk. It can also be additional load, or a change of the members. The
+    power stays on."""
+
+    at_s: Annotated[float, Number(0, DAY)]
+    """When the fault begins, in seconds after the load began."""
+    for_s: Annotated[float, Number(0.01, HOUR)]
+    """How long it lasts, in seconds."""
+    kind: str
+    """Faults of links: `partition`, `delay`, `rate`. Faults of a process: `pause`, `kill`, `throttle`, `upgrade` (an orderly
+    restart, perhaps with another version). Faults of a disk: `hang` (no write becomes durable), `damage` (a byte of the journal
+    changes while the node is down), `erase` (all files are deleted, and the node never returns). `hostile`: an additional client
+    with a valid TLS certificate attacks the cluster. `busy`: a program uses as much CPU time as that client did, for
+    comparison. `members`: an operator changes the members of the cluster."""
+    shape: str = ""
+    """Faults of links only: a rule that selects links, such as `bridge`, optionally with a direction, as in `bridge:out`.
+    `sim.faults.shapes` has all rules. Without `shape` and `pairs`, the fault affects all links between nodes; a partition needs
+    one of the two."""
+    pairs: tuple[str, ...] = ()
+    """Affected directions (sender>receiver), given instead of a shape, for example `n1>n2`, `outside>n3` or `leader>outside`."""
+    node: str = ""
+    """Faults of a process or a disk only: a node's name, `leader`, `any` (a member that has power and its files) or `follower`
+    (the same, but not the leader)."""
+    delay_ms: Annotated[float, Number(0, 60_000)] = 0.0
+    jitter_ms: Annotated[float, Number(0, 60_000)] = 0.0
+    """Delays only: upper limit of a random additional delay, drawn for each piece of data."""
+    kbytes_per_s: Annotated[float, Number(0, 1_000_000_000)] = 0.0
+    """Rates only: thousands of bytes per second in each direction."""
+    members: tuple[str, ...] = ()
+    """Only with `members`: the nodes that will be the members of the cluster."""
+    share: Annotated[float, Number(0, 0.95)] = 0.0
+    """Throttling only: the share of CPU time that the process loses."""
+    progress: bool = True
+    """Whether the run fails if writes stop during the fault. Only checked for faults that leave a connected majority."""
+
+    @property
+    def what(self) -> str:
+        """A short description of the affected links or process."""
+        if self.kind in BY_CLIENTS:
+            return "client" if self.kind == "hostile" else "program"
+        return self.shape or ", ".join(self.pairs) or ", ".join(self.members) or self.node or "all links"
+
+    @property
+    def quorum(self) -> bool:
+        """Whether a connected majority remains in a cluster with an odd number of nodes, at least 3, whichever nodes or links are
+        chosen at random. False for `pairs` and for rates, whose effect is not computed."""
+        if self.kind == "rate" or self.pairs:
+            return False
+        return self.kind != "partition" or shapes.parse(self.shape)[0].quorum
+
+    def leaves_quorum(self, scenario: Scenario) -> bool:
+        """Whether a connected quorum remains in the cluster of `scenario`. For Raft, one node must be able to communicate with a
+        majority. With BFT, the quorum must consist of honest nodes that receive each other's
+        messages."""
+        if not self.quorum or self.kind in (*BY_CLIENTS, MEMBERS):
+            return self.quorum
+        nodes, committee = scenario.cluster.node_names, scenario.cluster.committee
+        changes = [fault.members for fault in scenario.faults if fault.kind == MEMBERS and fault.at_s < self.at_s]
+        members = changes[-1] if changes else nodes[: scenario.cluster.founders or None]
+        quorum = majority(members) if committee is None else committee.quorum
+        liars = [liar.node for liar in scenario.liars]
+        honest = [name for name in members if name not in liars]
+        if self.kind in ON_NODES:
+            return len(honest) - 1 >= quorum
+        cut = self.shape if self.kind == "partition" else ""
+        setting = Setting(nodes, None, scenario.cluster.domain_of)  # a shape refers to all nodes, not only to the members
+        if committee is None:
+            return shapes.smallest_reach(cut, setting, members) >= quorum
+        return shapes.smallest_connected_group(cut, setting, honest) >= quorum
+
+
+@dataclass(slots=True, frozen=True)
 class Workload:
     """Table [workload]: the state machine that the nodes run, and the load on it. The load on a ranking machine is described by
     [writes] and [rank] instead."""
 
-    machine: str = "ranking"
+    machine: MachineName = "ranking"
     """`ranking`, `kv` (a key-value store), or a plugin."""
-    clients: int = 6
+    clients: Annotated[int, Whole(1, 256)] = 6
     """Each client runs one operation at a time."""
-    per_s: float = 120.0
+    per_s: Annotated[float, Number(0.1, 10_000)] = 120.0
     """Operations started per second by all clients together, as long as the cluster keeps up."""
-    keys: int = 4
+    keys: Annotated[int, Whole(1, 10_000)] = 4
     """Half of the keys, rounded up, are registers (put, compare-and-set). The others are lists (append)."""
-    read: float = 0.45
+    read: Share = 0.45
     """Share of reads."""
-    cas: float = 0.5
+    cas: Share = 0.5
     """Share of compare-and-set operations among the writes to registers."""
-    linearizable: float = 0.7
-    bounded: float = 0.15
-    any: float = 0.15
+    linearizable: Share = 0.7
+    bounded: Share = 0.15
+    any: Share = 0.15
     """Shares of the three consistency levels among the reads. They must add up to 1."""
-    max_age_ms: int = 1000
+    max_age_ms: Annotated[int, Whole(0, HOUR_MS)] = 1000
     """Largest age of the state that answers a `bounded` read."""
-    deadline_s: float = 2.0
+    deadline_s: Annotated[float, Number(0.01, HOUR)] = 2.0
     """A client gives up a write after this time; its outcome stays unknown."""
-    patience_ms: int = 1000
+    patience_ms: Annotated[int, Whole(1, HOUR_MS)] = 1000
     """A read that gets no answer within this time has failed."""
 
 
@@ -209,8 +324,8 @@ class Workload:
 class Scenario:
     """One experiment: everything that a scenario file contains."""
 
-    name: str
-    title: str
+    name: ScenarioName
+    title: _Line
     cluster: ClusterShape
     writes: Writing
     rank: Ranking
@@ -219,20 +334,20 @@ class Scenario:
     workload: Workload
     require: Requirements
     protections: Protections = Protections()
-    hypothesis: str = ""
+    hypothesis: _Line = ""
     """What the experiment should confirm or refute, as text for people."""
     steady: Served = Served()
     """Checked just before the first cut or fault. If the share is below this threshold, no fault is injected and the run is void
     (it proves nothing)."""
     stop: Served = Served()
     """If the share falls below this threshold, all power is restored immediately and the run ends."""
-    evaluate_last: int = 50_000
+    evaluate_last: Annotated[int, Whole(1, 100_000_000)] = 50_000
     """How many interactions at the end of the replayed stream are used to measure ranking quality."""
     liars: tuple[ByzantineNode, ...] = ()
     """The Byzantine nodes."""
     compare_with_reference: bool = False
     """Compare the ranking quality with published figures. Only valid for the complete MovieLens data set."""
-    seconds: float = 0.0
+    seconds: Annotated[float, Number(0, DAY)] = 0.0
     """The load ends after this many seconds, but not before every cut and fault is over. If this is 0, the load on a ranking
     model ends with the recorded stream, and any other load with the last cut or fault."""
 
@@ -241,6 +356,29 @@ class Scenario:
         """How long a user of this scenario's workload waits for an answer, in microseconds."""
         table = self.rank if self.workload.machine == "ranking" else self.workload
         return table.patience_ms * 1000
+
+
+def deal(nodes: int, domains: int) -> dict[str, str]:
+    """Returns node -> domain. Deals the nodes n1, n2... to the domains A, B... in order: of 5 nodes in 3 domains, n1 and n2 are
+    in A, n3 and n4 in B, and n5 in C."""
+    share, extra = divmod(nodes, domains)
+    sizes = [share + (1 if place < extra else 0) for place in range(domains)]
+    names = [chr(ord("A") + place) for place, size in enumerate(sizes) for _ in range(size)]
+    return {f"n{number}": name for number, name in enumerate(names, 1)}
+
+
+def committee_counts(nodes: int, stop: int | None, lie: int | None) -> tuple[int, int]:
+    """Returns how many nodes of a BFT cluster may fail, and how many of those may be Byzantine. Without
+    `stop`, (nodes - 1) / 3 may fail, rounded down. Without `lie`, all of those may be Byzantine, but at most (nodes - 1) / 3.
+    Raises CommitteeError if no node would be left."""
+    most = (nodes - 1) // 3
+    stop = most if stop is None else stop
+    if stop >= nodes:
+        raise CommitteeError(
+            f"{stop} of {nodes} nodes may stop: none would be left to order the log. Of {nodes}, {most} may fail if all "
+            f"of those may be Byzantine, and {(nodes - 1) // 2} if none may"
+        )
+    return stop, min(most, stop) if lie is None else lie
 
 
 def serving_of(scenario: Scenario) -> dict[str, int | bool]:
@@ -254,6 +392,14 @@ def serving_of(scenario: Scenario) -> dict[str, int | bool]:
     }
 
 
+def plugin_of(shape: ClusterShape) -> ProtocolDescription | None:
+    """Returns the description of a cluster's protocol if it is a plugin, else None."""
+    return plugins.protocol(shape.protocol) if plugins.is_plugin(shape.protocol) else None
+
+
+# ----------------------------------------------------------------------------------------------------------------- reading
+
+
 def names() -> list[str]:
     """Returns the names of the scenarios that ship with the project."""
     return sorted(path.stem for path in FOLDER.glob("*.toml"))
@@ -261,13 +407,48 @@ def names() -> list[str]:
 
 def load(name_or_path: str) -> Scenario:
     """Load a shipped scenario by name, or a scenario file by path. Raises ScenarioError."""
-    path, text = _path(name_or_path), source(name_or_path)
+    path = _path(name_or_path)
+    values = read_file(path)
     try:
-        values = parse_toml(text)
         take_version("the scenario", values, FORMAT)
     except ValueError as error:
         raise ScenarioError(f"{path}: {error}") from None
-    return _scenario(values, str(path), path.stem)
+    name = name_of(path.stem)
+    tables: dict[str, Any] = {"cluster": {}, "writes": {}, "rank": {}, "workload": {}, "require": {}, "cuts": [], "faults": []}
+    values = {"name": name, "title": name, **tables, **values}
+    if (values["faults"] or values.get("liars")) and not values["cuts"] and isinstance(values["require"], dict):
+        values["require"] = _NO_CUTS | values["require"]
+    scenario = read_as(Scenario, values, path)
+    _check(scenario, str(path))
+    return scenario
+
+
+_NO_CUTS: Final = {
+    "min_cuts": 0,
+    "leader_cut": False,
+    "cut_between_write_and_fsync": False,
+    "unsynced_bytes": False,
+    "min_writes_per_s": 0,
+}
+"""Default requirements for scenarios that have faults or Byzantine nodes, but no power cuts."""
+
+
+def read_file(path: Path) -> dict[str, Any]:
+    """Returns the content of a TOML file. Raises ScenarioError."""
+    try:
+        return read_toml(path)
+    except ValueError as error:
+        raise ScenarioError(f"{path}: {error}") from None
+
+
+def read_as(kind: type[_T], values: dict[str, Any], where: Path | str, **given: Any) -> _T:
+    """Returns a table as the dataclass `kind`. `where`: the beginning of error texts. `given`: the fields that are no keys of
+    the table. Raises ScenarioError."""
+    reader = Reader()
+    found = reader.read(kind, values, given=given)
+    if reader.problems:
+        raise ScenarioError(f"{where}: {reader.summary()}")
+    return found
 
 
 def source(name_or_path: str) -> str:
@@ -275,8 +456,6 @@ def source(name_or_path: str) -> str:
     path = _path(name_or_path)
     try:
         return read_text(path)
-    except FileNotFoundError:
-        raise ScenarioError(f"{path}: cannot be read: no such file or directory") from None
     except ValueError as error:
         raise ScenarioError(f"{path}: {error}") from None
 
@@ -291,42 +470,17 @@ def _path(name_or_path: str) -> Path:
     return FOLDER / f"{name_or_path}.toml"
 
 
-def _scenario(values: dict[str, Any], where: str, stem: str) -> Scenario:
-    cuts, faults, liars = values.pop("cuts", []), values.pop("faults", []), values.pop("liars", [])
-    for name, tables in (("cuts", cuts), ("faults", faults), ("liars", liars)):
-        if not isinstance(tables, list):
-            raise ScenarioError(f"{where}: {name} must be tables written as [[{name}]]")
-    required = values.pop("require", {})
-    if (faults or liars) and not cuts and isinstance(required, dict):
-        required = {**_NO_CUTS, **required}
+def name_of(stem: str) -> str:
+    """Returns a valid scenario name, derived from the name of its file."""
+    return re.sub(r"[^A-Za-z0-9_.-]", "-", stem).lstrip(".")[:80] or "scenario"
 
-    def read_one(kind: type[Any], name: str, table: Any) -> Any:
-        return read_table(kind, table, f"{where}: [{name}]", TABLES[name])
 
-    def read_each(kind: type[Any], name: str, tables: list[Any]) -> tuple[Any, ...]:
-        return tuple(
-            read_table(kind, table, f"{where}: [[{name}]] number {place}", TABLES[name]) for place, table in enumerate(tables, 1)
-        )
+# -------------------------------------------------------------------------------------------------- checks of several keys
 
-    parts = {
-        "cluster": read_one(ClusterShape, "cluster", values.pop("cluster", {})),
-        "writes": read_one(Writing, "writes", values.pop("writes", {})),
-        "rank": read_one(Ranking, "rank", values.pop("rank", {})),
-        "workload": read_one(Workload, "workload", values.pop("workload", {})),
-        "protections": read_one(Protections, "protections", values.pop("protections", {})),
-        "steady": read_one(Served, "steady", values.pop("steady", {})),
-        "stop": read_one(Served, "stop", values.pop("stop", {})),
-        "require": read_one(Requirements, "require", required),
-        "cuts": read_each(PowerCut, "cuts", cuts),
-        "faults": read_each(FaultPlan, "faults", faults),
-        "liars": read_each(ByzantineNode, "liars", liars),
-    }
-    values.setdefault("name", name_of(stem))
-    values.setdefault("title", name_of(stem))
-    scenario: Scenario = read_table(Scenario, {**values, **parts}, where, TOP)
-    check_words(scenario.name, scenario.title, scenario.hypothesis, where)
-    check_shape(scenario.cluster, where)
-    check_cuts(scenario.cuts, scenario.cluster, where)
+
+def _check(scenario: Scenario, where: str) -> None:
+    _check_shape(scenario.cluster, where)
+    _check_cuts(scenario.cuts, scenario.cluster, where)
     for name, mixture in (("rank", scenario.rank), ("workload", scenario.workload)):
         shares = mixture.any + mixture.bounded + mixture.linearizable
         if not 0.999 < shares < 1.001:
@@ -334,22 +488,60 @@ def _scenario(values: dict[str, Any], where: str, stem: str) -> Scenario:
     _check_committee(scenario.cluster, where)
     _check_liars(scenario, where)
     _check_workload(scenario, where)
-    check_faults(scenario, where)
-    return scenario
+    _check_faults(scenario, where)
 
 
-_NO_CUTS: Final = {
-    "min_cuts": 0,
-    "leader_cut": False,
-    "cut_between_write_and_fsync": False,
-    "unsynced_bytes": False,
-    "min_writes_per_s": 0,
-}
-"""Default requirements for scenarios that have faults or Byzantine nodes, but no power cuts."""
+def _check_shape(shape: ClusterShape, where: str) -> None:
+    """Check that the numbers in [cluster] fit together."""
+    if shape.founders > shape.nodes or (shape.founders and shape.protocol != "raft"):
+        raise ScenarioError(f"{where}: [cluster] founders must be at most the number of nodes, and needs the protocol raft")
+    most = most_witnesses(shape.nodes)
+    if shape.witnesses > most or (shape.witnesses and shape.protocol != "raft"):
+        raise ScenarioError(
+            f"{where}: [cluster] witnesses: at most {most} of {shape.nodes} nodes, and only with the protocol raft"
+        )
+    if shape.domains > shape.nodes:
+        raise ScenarioError(
+            f"{where}: [cluster] domains must be from 1 to the number of nodes, {shape.nodes}, not {shape.domains}"
+        )
+
+
+def _check_cuts(cuts: Sequence[PowerCut], shape: ClusterShape, where: str) -> None:
+    """Check that each power cut names an existing domain, and that no domain is cut again while it has no power. Which domain
+    `leader` and `untouched` select is only known during the run, so their overlaps with named domains are not found."""
+    times = [cut.at_s for cut in cuts]
+    if times != sorted(times):
+        raise ScenarioError(f"{where}: [[cuts]] must be sorted by at_s")
+    domains = list(dict.fromkeys(shape.domain_of.values()))
+    known = ["leader", "untouched", ALL, *domains]
+    until: dict[str, tuple[float, int]] = {}
+    for place, cut in enumerate(cuts, 1):
+        if cut.domain not in known:
+            raise ScenarioError(
+                f"{where}: [[cuts]] number {place}: domain must be one of {', '.join(known)}, not {shown(cut.domain)}"
+            )
+        if cut.battery_s and (cut.domain not in (ALL, "leader", *domains) or cut.battery_s > cut.at_s):
+            raise ScenarioError(
+                f"{where}: [[cuts]] number {place}: battery_s needs a domain's name, 'leader' or {ALL!r}, and is at most at_s"
+            )
+        named = [ALL, cut.domain] if cut.domain in domains else [ALL]
+        rivals = list(until) if cut.domain == ALL else named
+        for rival in rivals:
+            end, earlier = until.get(rival, (0.0, 0))
+            if cut.at_s < end:
+                raise ScenarioError(
+                    f"{where}: [[cuts]] number {place} of {cut.domain!r} begins at {cut.at_s:g} s, before number {earlier} of "
+                    f"{rival!r} ends at {end:g} s; a domain without power cannot be cut again"
+                )
+        until[cut.domain] = max(until.get(cut.domain, (0.0, 0)), (cut.at_s + cut.dark_s, place))
 
 
 def _check_committee(shape: ClusterShape, where: str) -> None:
-    check_protocol(shape, where)
+    try:
+        if plugins.is_plugin(shape.protocol):
+            plugins.check_protocol(shape.protocol, shape.node_names)
+    except PluginError as error:
+        raise ScenarioError(f"{where}: [cluster] {error}") from None
     if shape.protocol != "bft":
         if (shape.stop, shape.lie) != (None, None):
             raise ScenarioError(f'{where}: [cluster] stop and lie need protocol = "bft"')
@@ -376,37 +568,116 @@ def _check_liars(scenario: Scenario, where: str) -> None:
 
 def _check_workload(scenario: Scenario, where: str) -> None:
     load = scenario.workload
-    check_machine(load.machine, where)
+    _check_plugin_machine(load.machine, where)
     if load.machine != "ranking" and not (scenario.seconds or scenario.faults or scenario.cuts):
         raise ScenarioError(f"{where}: a load by [workload] needs an end; give `seconds`, [[faults]] or [[cuts]]")
 
 
-def with_protocol(scenario: Scenario, protocol: str) -> Scenario:
-    """Returns the scenario with another protocol. Raises ScenarioError if the scenario is not possible with it."""
-    if protocol == scenario.cluster.protocol:
-        return scenario
-    shape = dataclasses.replace(scenario.cluster, protocol=protocol, stop=None, lie=None)
-    _check_committee(shape, scenario.name)
-    changed = dataclasses.replace(scenario, cluster=shape)
-    _check_liars(changed, scenario.name)
-    check_faults(changed, scenario.name)
-    return changed
+def _check_plugin_machine(machine: str, where: str) -> None:
+    """If the name of the state machine is that of a plugin, load the plugin."""
+    try:
+        if plugins.is_plugin(machine):
+            plugins.check_machine(machine)
+            plugins.workload(machine)
+    except PluginError as error:
+        raise ScenarioError(f"{where}: [workload] {error}") from None
 
 
-def on_cluster(scenario: Scenario, nodes: int, domains: int, protocol: str, machine: str) -> Scenario:
-    """Returns the scenario, changed for a cluster that is already running and has these properties. Raises ScenarioError if the
-    cluster cannot run it."""
-    name = scenario.name
-    if scenario.workload.machine != machine:
-        raise ScenarioError(f"{name} needs a cluster with the state machine {scenario.workload.machine}; this one has {machine}")
-    if scenario.liars:
-        raise ScenarioError(f"{name} has [[liars]]; nodes of a running cluster cannot be made Byzantine")
-    shape = dataclasses.replace(ClusterShape(), nodes=nodes, domains=domains, protocol=protocol)
-    check_cuts(scenario.cuts, shape, name)
-    changed = dataclasses.replace(scenario, cluster=shape)
+_KINDS_WITH: Final = {
+    "shape": ON_LINKS,
+    "pairs": ON_LINKS,
+    "node": ON_NODES,
+    "delay_ms": ("delay",),
+    "jitter_ms": ("delay",),
+    "kbytes_per_s": ("rate",),
+    "share": ("throttle",),
+    "members": (MEMBERS,),
+}
+"""Optional key -> the kinds of fault that may have it."""
+
+
+def _check_faults(scenario: Scenario, where: str) -> None:
+    """Check all faults of a scenario. Raises ScenarioError."""
     for place, fault in enumerate(scenario.faults, 1):
-        check_fault(fault, changed, f"{name}: [[faults]] number {place}")
-    return changed
+        _check_fault(fault, scenario, f"{where}: [[faults]] number {place}")
+        _check_length(fault, scenario, f"{where}: [[faults]] number {place}")
+    _check_order(scenario.faults, where)
+
+
+def _check_fault(fault: FaultPlan, scenario: Scenario, where: str) -> None:
+    """Check that the keys of a fault fit together, and that it names only nodes of the scenario. Raises ScenarioError."""
+    if fault.kind not in KINDS:
+        raise ScenarioError(f"{where}: unknown kind {shown(fault.kind)}; {suggest(fault.kind, KINDS)}")
+    for key, kinds in _KINDS_WITH.items():
+        if getattr(fault, key) and fault.kind not in kinds:
+            raise ScenarioError(f"{where}: {key} is only for {', '.join(kinds)}, not for {fault.kind}")
+    if fault.kind == "throttle" and fault.share < 0.01:
+        raise ScenarioError(f"{where}: throttle needs a share from 0.01 to 0.95")
+    if fault.kind == MEMBERS:
+        names = scenario.cluster.node_names
+        if scenario.cluster.protocol != "raft" or not fault.members or not set(fault.members) <= set(names):
+            raise ScenarioError(f"{where}: members must name some of {', '.join(names)}, and needs the protocol raft")
+        return
+    if fault.kind in ON_NODES:
+        nodes = scenario.cluster.node_names
+        known = ["leader", *(["follower"] if len(nodes) > 1 else []), "any", *nodes]
+        if fault.node not in known:
+            raise ScenarioError(f"{where}: node must be one of {', '.join(known)}, not {shown(fault.node)}")
+        if fault.kind in ("damage", "erase") and scenario.cluster.protocol != "raft":
+            raise ScenarioError(
+                f"{where}: {fault.kind} needs the protocol raft; with others, a node that has lost data cannot start again"
+            )
+        return
+    if fault.kind == "busy" and not any(other.kind == "hostile" for other in scenario.faults[: scenario.faults.index(fault)]):
+        raise ScenarioError(
+            f"{where}: busy must come after a fault of kind hostile, because it uses as much CPU time as that one"
+        )
+    if fault.shape and fault.pairs:
+        raise ScenarioError(f"{where}: give shape or pairs, not both")
+    if fault.kind == "partition" and not (fault.shape or fault.pairs):
+        raise ScenarioError(f"{where}: a partition needs a shape ({', '.join(shapes.names())}) or pairs")
+    if fault.kind == "delay" and not fault.delay_ms + fault.jitter_ms:
+        raise ScenarioError(f"{where}: a delay needs delay_ms or jitter_ms")
+    if fault.kind == "rate" and fault.kbytes_per_s < 0.001:
+        raise ScenarioError(f"{where}: a rate needs kbytes_per_s, at least 0.001")
+    if fault.shape:
+        try:
+            shapes.parse(fault.shape)
+        except shapes.ShapeError as error:
+            raise ScenarioError(f"{where}: {error}") from None
+    for pair in fault.pairs:
+        ends = pair.split(">")
+        known = [*scenario.cluster.node_names, "leader", OUTSIDE]
+        if len(ends) != 2 or ends[0] == ends[1] or any(end not in known for end in ends):
+            raise ScenarioError(
+                f"{where}: {shown(pair)} is not a direction; write sender>receiver, with two of {', '.join(known)}"
+            )
+
+
+def _check_length(fault: FaultPlan, scenario: Scenario, where: str) -> None:
+    if fault.progress and fault.leaves_quorum(scenario) and fault.for_s * 1000 <= scenario.require.max_progress_ms:
+        raise ScenarioError(
+            f"{where}: for_s must be longer than [require] max_progress_ms ({scenario.require.max_progress_ms:g} ms) to "
+            "check progress during the fault; make it longer, or set progress = false"
+        )
+
+
+def _check_order(faults: tuple[FaultPlan, ...], where: str) -> None:
+    times = [fault.at_s for fault in faults]
+    if times != sorted(times):
+        raise ScenarioError(f"{where}: [[faults]] must be sorted by at_s")
+    until: dict[str, tuple[float, int]] = {}
+    for place, fault in enumerate(faults, 1):
+        # Groups are, for example, partitions or faults of processes. With two faults of one group at once, nobody could tell
+        # which of them had an effect.
+        group = fault.kind if fault.kind in ON_LINKS else "client" if fault.kind in BY_CLIENTS else "process"
+        end, earlier = until.get(group, (0.0, 0))
+        if fault.at_s < end:
+            raise ScenarioError(
+                f"{where}: [[faults]] number {place} begins at {fault.at_s:g} s, before number {earlier} ends at {end:g} s; "
+                "two partitions, delays, rates, or faults of processes must not overlap"
+            )
+        until[group] = (fault.at_s + fault.for_s, place)
 
 
 def why_unsatisfiable(scenario: Scenario) -> str:
@@ -439,6 +710,57 @@ def why_unsatisfiable(scenario: Scenario) -> str:
                 f"{quorum}: no write can be acknowledged for {cut.dark_s:g} s, and [require] max_outage_ms is {bound:g}"
             )
     return ""
+
+
+# -------------------------------------------------------------------------------------------------------------- variations
+
+
+def with_protocol(scenario: Scenario, protocol: str) -> Scenario:
+    """Returns the scenario with another protocol. Raises ScenarioError if the scenario is not possible with it."""
+    if protocol == scenario.cluster.protocol:
+        return scenario
+    read_as(ClusterShape, {"protocol": protocol}, scenario.name)
+    shape = dataclasses.replace(scenario.cluster, protocol=protocol, stop=None, lie=None)
+    _check_committee(shape, scenario.name)
+    changed = dataclasses.replace(scenario, cluster=shape)
+    _check_liars(changed, scenario.name)
+    _check_faults(changed, scenario.name)
+    return changed
+
+
+def with_machine(scenario: Scenario, machine: str) -> Scenario:
+    """Returns the scenario with another state machine. The rest of its table [workload] stays as it is, but at most `ANY_LOAD`
+    writes per second are required. Raises ScenarioError if the scenario cannot run with this machine."""
+    if machine == scenario.workload.machine:
+        return scenario
+    if machine == "ranking":
+        raise ScenarioError(f"{scenario.name} has a load for another state machine; choose a scenario with a ranking model")
+    read_as(Workload, {"machine": machine}, scenario.name)
+    _check_plugin_machine(machine, scenario.name)
+    if not (scenario.seconds or scenario.faults or scenario.cuts):
+        raise ScenarioError(f"{scenario.name} ends with its training data, which only a ranking model uses; give it `seconds`")
+    required = scenario.require
+    return dataclasses.replace(
+        scenario,
+        workload=dataclasses.replace(scenario.workload, machine=machine),
+        require=dataclasses.replace(required, min_writes_per_s=min(required.min_writes_per_s, ANY_LOAD)),
+    )
+
+
+def on_cluster(scenario: Scenario, nodes: int, domains: int, protocol: str, machine: str) -> Scenario:
+    """Returns the scenario, changed for a cluster that is already running and has these properties. Raises ScenarioError if the
+    cluster cannot run it."""
+    name = scenario.name
+    if scenario.workload.machine != machine:
+        raise ScenarioError(f"{name} needs a cluster with the state machine {scenario.workload.machine}; this one has {machine}")
+    if scenario.liars:
+        raise ScenarioError(f"{name} has [[liars]]; nodes of a running cluster cannot be made Byzantine")
+    shape = dataclasses.replace(ClusterShape(), nodes=nodes, domains=domains, protocol=protocol)
+    _check_cuts(scenario.cuts, shape, name)
+    changed = dataclasses.replace(scenario, cluster=shape)
+    for place, fault in enumerate(scenario.faults, 1):
+        _check_fault(fault, changed, f"{name}: [[faults]] number {place}")
+    return changed
 
 
 def without_reference(scenario: Scenario) -> Scenario:

@@ -1,5 +1,4 @@
-"""Chooses the targets of a fault at the moment when it begins: network links, a process or a power domain (nodes with a common
-power supply).
+"""Chooses the targets of a fault at the moment when it begins: network links, a process or a power domain.
 
 Simulated and real clusters use the same functions. The results depend only on the given random number generator and on the state
 of the cluster at that moment. So a fault affects the same links in a simulated and in a real cluster, if both have the same
@@ -9,46 +8,17 @@ leader.
 from __future__ import annotations
 
 import random
-from collections.abc import Container, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Collection, Container, Mapping, Sequence
+from typing import Any
 
-from consensus.bft.committee import CommitteeError
+from node.io.config import plugins
+from node.io.config.plugins import ProtocolDescription
 from sim.faults import shapes
-
-if TYPE_CHECKING:
-    from sim.scenario.planned_faults import FaultPlan
-    from sim.scenario.scenario import PowerCut
-
-
-ALL: Final = "all"
-"""Used in place of a domain's name in a cut: all domains at once."""
+from sim.scenario.scenario import FaultPlan, PowerCut
 
 
 class Undrawable(Exception):
     """No target can be chosen in the current state of the cluster. The text says why."""
-
-
-def deal(nodes: int, domains: int) -> dict[str, str]:
-    """Returns node -> domain. Deals the nodes n1, n2... to the domains A, B... in order: of 5 nodes in 3 domains, n1 and n2 are
-    in A, n3 and n4 in B, and n5 in C."""
-    share, extra = divmod(nodes, domains)
-    sizes = [share + (1 if place < extra else 0) for place in range(domains)]
-    names = [chr(ord("A") + place) for place, size in enumerate(sizes) for _ in range(size)]
-    return {f"n{number}": name for number, name in enumerate(names, 1)}
-
-
-def committee_counts(nodes: int, stop: int | None, lie: int | None) -> tuple[int, int]:
-    """Returns how many nodes of a BFT cluster may fail, and how many of those may be Byzantine (send false messages). Without
-    `stop`, (nodes - 1) / 3 may fail, rounded down. Without `lie`, all of those may be Byzantine, but at most (nodes - 1) / 3.
-    Raises CommitteeError if no node would be left."""
-    most = (nodes - 1) // 3
-    stop = most if stop is None else stop
-    if stop >= nodes:
-        raise CommitteeError(
-            f"{stop} of {nodes} nodes may stop: none would be left to order the log. Of {nodes}, {most} may fail if all "
-            f"of those may be Byzantine, and {(nodes - 1) // 2} if none may"
-        )
-    return stop, min(most, stop) if lie is None else lie
 
 
 def stream(seed: int, number: int) -> random.Random:
@@ -134,3 +104,19 @@ def domain_to_cut(
     if cut.domain not in domains:
         raise Undrawable(f"the scenario cuts {cut.domain!r}; domains are {', '.join(domains)}")
     return cut.domain
+
+
+def stopped_by_partition(protocol: ProtocolDescription, nodes: Sequence[str], cut: Collection[shapes.Pair]) -> str:
+    """Returns why the protocol cannot make progress during a partition, or an empty string if it can. `cut`: the pairs (sender,
+    receiver) that cannot communicate. The protocol needs a group of nodes that all hear each other: a quorum that contains the
+    nodes which the protocol always needs (`ProtocolDescription.vital`)."""
+    apart = {pair for one, other in cut for pair in ((one, other), (other, one))}
+    vital = plugins.in_order(nodes)[: protocol.vital]
+    for one in vital:
+        for other in vital:
+            if (one, other) in apart:
+                return f"the protocol needs {one} and {other}, which cannot hear each other"
+    rest = [node for node in nodes if node not in vital and not any((node, one) in apart for one in vital)]
+    group, quorum = len(vital) + shapes.largest_clique(rest, apart), protocol.quorum(len(nodes))
+    among = f", among them {', '.join(vital)}," if vital else ""
+    return f"the protocol needs {quorum} nodes{among} that hear each other, and {group} do" if group < quorum else ""

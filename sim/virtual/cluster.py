@@ -35,10 +35,8 @@ from sim.faults.effects import AttackEffects, CutEffects, LinkEffects, MemoryUse
 from sim.faults.fault import Fault
 from sim.faults.journal_damage import place_to_damage
 from sim.faults.shapes import Pair
-from sim.scenario import targets
-from sim.scenario.planned_faults import OUTSIDE
-from sim.scenario.scenario import Scenario, ScenarioError
-from sim.scenario.targets import ALL, Undrawable
+from sim.scenario.scenario import ALL, OUTSIDE, Scenario, ScenarioError, deal
+from sim.scenario.targets import Undrawable
 from sim.virtual.clients.dialling import Dialler
 from sim.virtual.disk.faults import overwrite
 from sim.virtual.disk.unsynced_bytes import FATES, LOST
@@ -109,7 +107,7 @@ class VirtualCluster:
         message for reports, if the run is short. Raises ScenarioError if the scenario cannot run on virtual time."""
         self._seed, self._folder = seed, folder
         shape = scenario.cluster
-        domains = self._domains = targets.deal(shape.nodes, shape.domains)
+        domains = self._domains = deal(shape.nodes, shape.domains)
         liars = {liar.node: strategy_name(liar.strategy) for liar in scenario.liars}
         self.nodes = [Machine(name, domain, liars.get(name, "")) for name, domain in domains.items()]
         self.trace = Trace() if trace_messages and seconds_of(scenario) <= SHORT_S else None

@@ -6,18 +6,106 @@ from __future__ import annotations
 
 import dataclasses
 import json
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final
+from pathlib import Path
+from typing import Annotated, Any, Final
 
+from consensus.bft.timing import Timing as BftTiming
+from consensus.hashing import BLOCK_KINDS
+from consensus.quorum import most_witnesses
+from consensus.raft import Timing as RaftTiming
+from consensus.raft.membership import MOST_VOTES
 from node.formats import newer
-from sim import json_checks
+from node.io.documents import parse_json, read_json
+from node.io.schema import Check, Keys, Reader, Share, Whole, Word, flag, must_be, one_of, pair, shown, texts, word
+from node.settings import Settings
 from sim.faults import fault
-from sim.faults.fault import MOST_NUMBER, Fault, ScheduleError
-from sim.faults.rules import MOST_US
-from sim.json_checks import shown, whole
-from sim.virtual.plan_rules import objection
+from sim.faults.fault import MAX_US, Fault, ScheduleError
+from sim.faults.rules import MIN_PACE
 
 FORMAT: Final = 1
+MAX_NODES: Final = 31
+MAX_CLIENTS: Final = 64
+MAX_SEED: Final = (1 << 64) - 1
+MAX_BYTES: Final = 1 << 40
+
+_TIME: Final = Whole(0, MAX_US)
+_SPAN: Final = Whole(1, MAX_US)
+_COUNT: Final = Whole(1, 1_000_000)
+_SIZE: Final = Whole(0, MAX_BYTES)
+_ROOM: Final = Whole(1, MAX_BYTES)
+"""Checks of times in microseconds, counts, and sizes in bytes. `_SPAN` and `_ROOM` are times and sizes that must not be 0."""
+
+# These three tables are for compiled classes of the node and the protocols, which cannot carry bounds in their fields.
+SETTINGS: Final[Mapping[str, Check]] = {
+    "barrier": _SPAN,
+    "fresh": _TIME,
+    "digest": _SPAN,
+    "digest_parts": _COUNT,
+    "session_ttl": _SPAN,
+    "max_command_bytes": _ROOM,
+    "max_sessions": _COUNT,
+    "max_result_bytes": _ROOM,
+    "max_state_bytes": _ROOM,
+    "limits_revision": _COUNT,
+    "hash": one_of(*BLOCK_KINDS),
+    "priority": Whole(1, 100),
+    "witness": flag,
+    "operator": word,
+    "queries_in_queue": _COUNT,
+    "snapshot_bytes": _ROOM,
+    "snapshot_commands": _COUNT,
+    "snapshot_rest": _TIME,
+    "snapshot_growth": _SIZE,
+    "model": _TIME,
+    "cold": _TIME,
+    "refuse_late": flag,
+    "cheaper": flag,
+}
+"""Fields of `node.settings.Settings`."""
+RAFT: Final[Mapping[str, Check]] = {
+    "heartbeat": _SPAN,
+    "election": _SPAN,
+    "stall": _SPAN,
+    "settle": _TIME,
+    "retain_bytes": _SIZE,
+    "uncommitted_bytes": _ROOM,
+    "commit_domains": _COUNT,
+}
+BFT: Final[Mapping[str, Check]] = {
+    "round": _SPAN,
+    "idle": _SPAN,
+    "backoff_most": _SPAN,
+    "resend": _SPAN,
+    "linger": _TIME,
+    "deferred_bytes": _SIZE,
+    "stall": _SPAN,
+    "mark_heights": _COUNT,
+    "snapshot_bytes": _ROOM,
+    "idle_heights": _COUNT,
+    "block_bytes": _ROOM,
+    "batch_bytes": _ROOM,
+    "turns": _COUNT,
+    "exile": _COUNT,
+    "served_bytes": _ROOM,
+    "author_bytes": _ROOM,
+}
+TIMINGS: Final[Mapping[str, tuple[type[Any], Mapping[str, Check]]]] = {"raft": (RaftTiming, RAFT), "bft": (BftTiming, BFT)}
+"""Protocol -> (its timing class, the checks of its fields). Other protocols accept any integer."""
+
+
+def _domains(value: Any) -> str:
+    if texts(value) or not value or any("" in path.split("/") for path in value):
+        return must_be("a list of at least one path such as site/A/1", value)
+    return ""
+
+
+def _committee(value: Any) -> str:
+    good = isinstance(value, list | tuple) and len(value) == 2
+    if good and not any(map(Whole(0, MAX_NODES), value)) and value[1] <= value[0]:
+        return ""
+    return must_be("null or [how many nodes may fail, how many of these may be Byzantine]", value)
 
 
 @dataclass(slots=True, frozen=True)
@@ -25,13 +113,13 @@ class LinkProperties:
     """Properties of links without faults. Times are in microseconds. Delays are uniform in [low, low + spread). `tail`: share of
     messages that take ten times as long. `loss`: share of lost messages."""
 
-    low: int = 150
-    spread: int = 900
-    tail: float = 0.01
-    loss: float = 0.0
+    low: Annotated[int, _TIME] = 150
+    spread: Annotated[int, _TIME] = 900
+    tail: Share = 0.01
+    loss: Share = 0.0
     ordered: bool = True
     """Messages of one direction arrive in the order in which they were sent, as on a TCP connection."""
-    bulk: int = 10
+    bulk: Annotated[int, _TIME] = 10
     """Additional microseconds for each KiB of a snapshot. Snapshots have their own connection."""
 
 
@@ -39,25 +127,25 @@ class LinkProperties:
 class Load:
     """How clients behave. Times are in microseconds."""
 
-    pause: tuple[int, int] = (300_000, 900_000)
+    pause: Annotated[tuple[int, int], pair(MIN_PACE, MAX_US)] = (300_000, 900_000)
     """Shortest and longest time between two actions of a client."""
-    beat: int = 0
+    beat: Annotated[int, _TIME] = 0
     """If above 0, clients act only at multiples of this time, so that many of them send requests at once."""
-    batch: int = 5
+    batch: Annotated[int, Whole(1, 10_000)] = 5
     """Maximum number of commands in one request."""
-    window: int = 8
+    window: Annotated[int, Whole(1, 100_000)] = 8
     """Maximum number of unanswered commands of one client."""
-    patience: tuple[int, int] = (60_000, 120_000)
+    patience: Annotated[tuple[int, int], pair(MIN_PACE, MAX_US)] = (60_000, 120_000)
     """Shortest and longest time without an answer after which a write or a request for a session is repeated. For a write, the
     time doubles with every attempt, up to `patience_most`."""
-    patience_most: int = 250_000
-    queries: float = 0.8
+    patience_most: Annotated[int, Whole(MIN_PACE, MAX_US)] = 250_000
+    queries: Share = 0.8
     """Share of a client's actions that are followed by a query."""
-    wander: float = 0.15
+    wander: Share = 0.15
     """Share of writes that are sent to a random node instead of the supposed leader."""
-    hang_ups: float = 0.02
+    hang_ups: Share = 0.02
     """Share of a client's actions after which it closes one of its connections."""
-    sleep: float = 0.0
+    sleep: Share = 0.0
     """Share of pauses that are so long that the client's session expires."""
 
 
@@ -65,58 +153,58 @@ class Load:
 class Plan:
     """The plan of one run. Times are in microseconds."""
 
-    seed: int
+    seed: Annotated[int, Whole(0, MAX_SEED)]
     """Determines all random choices that are not part of the plan."""
-    protocol: str = "raft"
+    protocol: Word = "raft"
     """`raft`, `bft`, or one given by the user. See `sim.virtual.subjects.protocol`."""
-    machine: str = "kv"
+    machine: Word = "kv"
     """The replicated state machine: `kv`, `ranking`, or one given by the user. See `sim.virtual.subjects.machine`."""
-    nodes: int = 5
-    clients: int = 5
-    domains: tuple[str, ...] = ("site/A/1", "site/A/2", "site/B/1", "site/B/2", "site/C/1")
+    nodes: Annotated[int, Whole(1, MAX_NODES)] = 5
+    clients: Annotated[int, Whole(1, MAX_CLIENTS)] = 5
+    domains: Annotated[tuple[str, ...], _domains] = ("site/A/1", "site/A/2", "site/B/1", "site/B/2", "site/C/1")
     """Place of each node in the power supply, as a path in a tree (`sim.virtual.power`). If there are more nodes than paths, the
     paths are used again from the first one."""
     schedule: tuple[Fault, ...] = ()
     """The faults, with the times at which they begin and end."""
-    duration: int = 10_000_000
+    duration: Annotated[int, _TIME] = 10_000_000
     """Length of the first part of the run, in which the faults happen. Faults that are still active at its end are ended."""
-    quorum: int = 1_500_000
+    quorum: Annotated[int, _TIME] = 1_500_000
     """Minimum length of the second part, in which only a random quorum is healthy. 0 skips this part."""
-    patience: int = 6_000_000
+    patience: Annotated[int, _SPAN] = 6_000_000
     """Time limit for a healthy majority to make progress, and for all nodes to reach the same state after everything is repaired
     in the last part of the run."""
-    operations: int = 200
+    operations: Annotated[int, Whole(0, 1_000_000)] = 200
     """Minimum number of client operations. The last part of the run, in which everything is repaired, lasts until clients have
     started that many."""
     timing: dict[str, int] = field(default_factory=dict)
     """Values that replace the protocol's default timing and limits. The keys are the fields of its timing class, such as
     `consensus.raft.Timing`."""
-    settings: dict[str, Any] = field(default_factory=dict)
+    settings: Annotated[dict[str, Any], Keys(SETTINGS)] = field(default_factory=dict)
     """Overrides of the nodes' settings (`node.settings.Settings`)."""
     weather: LinkProperties = field(default_factory=LinkProperties)
     """Delays and losses on links without faults."""
     load: Load = field(default_factory=Load)
-    drift: int = 0
+    drift: Annotated[int, Whole(0, 500_000)] = 0
     """Maximum drift of the nodes' clocks in parts per million. Each clock draws its own."""
     coded: bool = False
     """Whether every message is encoded and decoded, as on a real connection. This takes longer."""
-    committee: tuple[int, int] | None = None
+    committee: Annotated[tuple[int, int], _committee] | None = None
     """For BFT: (how many nodes may fail, how many of these may be Byzantine). If None, both numbers are as high
     as the number of nodes allows."""
-    founders: int = 0
+    founders: Annotated[int, Whole(0, MAX_NODES)] = 0
     """How many of the nodes are members at first (Raft only); 0 means all. The others join the cluster during the run."""
-    witnesses: int = 0
+    witnesses: Annotated[int, Whole(0, MAX_NODES)] = 0
     """Number of witnesses (Raft only, `node.settings.Settings.witness`). These are the last of the nodes."""
-    votes: int = 1
+    votes: Annotated[int, Whole(1, MOST_VOTES)] = 1
     """How many votes the first node has (Raft only). All others have one."""
     over_budget: bool = False
     """Whether faults may damage the disks of more nodes than the protocol tolerates. From then on, no progress is required, and
     an acknowledged write is a violation, unless the nodes that are left are a majority of the members."""
-    oracles: tuple[str, ...] = ()
+    oracles: tuple[Word, ...] = ()
     """Additional oracles, as `module:Class`."""
-    priorities: tuple[int, ...] = ()
+    priorities: tuple[Annotated[int, Whole(1, 100)], ...] = ()
     """The priorities of the first nodes as leaders (Raft only, `node.settings.Settings.priority`)."""
-    rounds: int = 0
+    rounds: Annotated[int, Whole(0, 1_000)] = 0
     """Number of further rounds with lasting faults after the second part (Raft only, `sim.virtual.lasting_rounds`)."""
 
     @property
@@ -135,38 +223,63 @@ def dumps(plan: Plan) -> str:
     return json.dumps(values, indent=1)
 
 
+def read(path: Path) -> Plan:
+    """Read a plan from a file, as `loads` does from a text."""
+    try:
+        values = read_json(path)
+    except ValueError as error:
+        raise ScheduleError(f"{path}: {error}") from error
+    return _plan(values, str(path))
+
+
 def loads(text: str, where: str = "plan") -> Plan:
     """Read a plan from JSON text that `dumps` has written and that may have been edited by hand. `where`: the beginning of error
     texts. Raises ScheduleError with the position of the mistake. The parameters of faults are only checked when a `World` is
     created from the plan."""
     try:
-        values = json_checks.read_json(text)
+        values = parse_json(text)
     except ValueError as error:
-        raise ScheduleError(f"{where}: the JSON cannot be read: {error}") from None
+        raise ScheduleError(f"{where}: {error}") from None
+    return _plan(values, where)
+
+
+def _plan(values: Any, where: str) -> Plan:
     given = values.pop("format", None) if isinstance(values, dict) else None
     if type(given) is int and given > FORMAT:
         raise ScheduleError(newer(f"{where}: the plan", given, FORMAT))
     if type(given) is not int or given != FORMAT:
         raise ScheduleError(f"{where}: not a plan of format {FORMAT}; `ridethrough partition replay SEED --save FILE` writes one")
-    known = {item.name for item in dataclasses.fields(Plan)}
-    unknown = sorted(set(values) - known)
-    if unknown:
-        raise ScheduleError(f"{where}: unknown key {shown(unknown[0])}; known: {', '.join(sorted(known))}")
-    if "seed" not in values:
-        raise ScheduleError(f"{where}: the key 'seed' is missing")
-    wrong = objection(values)
-    if wrong:
-        raise ScheduleError(f"{where}: {wrong}")
-    values["schedule"] = tuple(fault.decode(values.get("schedule", []), f"{where}: schedule"))
-    for place, one in enumerate(values["schedule"]):
-        wrong = whole(0, MOST_US)(one.until) or whole(-MOST_NUMBER, MOST_NUMBER)(one.number)
-        if wrong:
-            raise ScheduleError(f"{where}: schedule[{place}]: {wrong}")
-    for name, kind in (("weather", LinkProperties), ("load", Load)):
-        if name in values:
-            parts = {key: tuple(v) if isinstance(v, list) else v for key, v in values[name].items()}
-            values[name] = kind(**parts)  # type: ignore[arg-type]
-    for name in ("domains", "oracles", "committee", "priorities"):
-        if values.get(name) is not None:
-            values[name] = tuple(values[name])
-    return Plan(**values)
+    reader = Reader(json=True)
+    schedule = fault.read_schedule(values.get("schedule", []), reader)
+    plan = reader.read(Plan, values, given={"schedule": schedule}, apart=["schedule"])
+    if not reader.problems:
+        _check(plan, reader)
+    if reader.problems:
+        raise ScheduleError(f"{where}: {reader.summary()}")
+    return plan
+
+
+def _check(plan: Plan, reader: Reader) -> None:
+    """Record the problems that depend on several keys."""
+    nodes, raft = plan.nodes, plan.protocol == "raft"
+    if plan.committee is not None and plan.committee[0] >= nodes:
+        reader.problem("committee", f"{list(plan.committee)}: at most {nodes - 1} of {nodes} nodes may fail")
+    if plan.founders > nodes or (plan.founders and not raft):
+        reader.problem("founders", f"{plan.founders}: at most {nodes}, and only with the protocol raft")
+    most = most_witnesses(nodes)
+    if plan.witnesses > most or (plan.witnesses and not raft):
+        reader.problem("witnesses", f"{plan.witnesses}: at most {most} of {nodes} nodes, and only with the protocol raft")
+    for name, value, usual in (("votes", plan.votes, 1), ("priorities", list(plan.priorities), []), ("rounds", plan.rounds, 0)):
+        if value != usual and not raft:
+            reader.problem(name, f"{shown(value)}: only with the protocol raft")
+    for place, one in enumerate(plan.schedule):
+        reader.check(_TIME, one.until, f"schedule[{place}].until")
+    timing, checks = TIMINGS.get(plan.protocol, (dict, dict.fromkeys(plan.timing, Whole(-MAX_BYTES, MAX_BYTES))))
+    reader.value(Annotated[dict[str, int], Keys(checks)], plan.timing, "timing")
+    # These classes may reject combinations of values.
+    for name, kind in (("settings", Settings), ("timing", timing)):
+        try:
+            if not reader.problems:
+                kind(**getattr(plan, name))
+        except (TypeError, ValueError) as error:
+            reader.problem(name, str(error))

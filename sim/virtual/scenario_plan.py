@@ -1,14 +1,13 @@
-"""Converts a scenario to a plan. A scenario describes a drill, that is, a rehearsal of power cuts and other failures. A plan
-contains the settings of a simulated run."""
+"""Converts a scenario to the plan of a simulated run."""
 
 from __future__ import annotations
 
-import dataclasses
 from typing import Any
 
 from consensus.hashing import BLAKE3
 from consensus.raft import Timing
 from node.io.config import config, plugins
+from node.io.schema import bounds
 from node.io.server.protocols import bft_times
 from sim.scenario.scenario import Scenario, ScenarioError, serving_of
 from sim.virtual.plan import Plan
@@ -23,8 +22,8 @@ def seconds_of(scenario: Scenario) -> float:
 
 
 def plan_of(scenario: Scenario, seed: int, domains: dict[str, str]) -> Plan:
-    """Returns the plan for a scenario, without its faults. `domains`: node -> its power domain (the nodes with a common power
-    supply). The default settings are those of a node's config.toml. Raises ScenarioError."""
+    """Returns the plan for a scenario, without its faults. `domains`: node -> its power domain. The default settings are those
+    of a node's config.toml. Raises ScenarioError."""
     timing = _known(scenario.cluster.timing, config.Timing(), "timing")
     storage = _known(scenario.cluster.storage, config.Storage(), "storage")
     limits = config.Limits()
@@ -95,15 +94,13 @@ def _bft_times(timing: dict[str, int], storage: dict[str, int]) -> dict[str, int
 def _known(given: dict[str, int], defaults: Any, table: str) -> dict[str, int]:
     """Returns the numbers in a table of config.toml: the values in `given`, and `defaults` for the others. Raises ScenarioError
     for a setting that is out of range or has no effect in a simulated run."""
-    numbers = {item.name: item for item in dataclasses.fields(defaults) if "low" in item.metadata}
+    numbers = bounds(type(defaults))
     numbers.pop("reserve_bytes", None)
     for key, value in given.items():
-        item = numbers.get(key)
-        if item is None:
+        if key not in numbers:
             raise ScenarioError(
                 f"[cluster] {table}: {key!r} is no setting of simulated runs; known settings: {', '.join(numbers)}"
             )
-        low, high = item.metadata["low"], item.metadata["high"]
-        if type(value) is not int or not low <= value <= high:
-            raise ScenarioError(f"[cluster] {table}: {key} must be an integer from {low} to {high}, not {value!r}")
+        if wrong := numbers[key](value):
+            raise ScenarioError(f"[cluster] {table}: {key} {wrong}")
     return {name: given.get(name, getattr(defaults, name)) for name in numbers}

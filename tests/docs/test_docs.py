@@ -5,13 +5,24 @@ from __future__ import annotations
 import dataclasses
 import re
 from pathlib import Path
+from typing import get_type_hints
 
 import pytest
 
+from node.io.schema import bounds
 from sim.check.verdict import Requirements
-from sim.scenario.bounds import TABLES, TOP
-from sim.scenario.planned_faults import FaultPlan
-from sim.scenario.scenario import ByzantineNode, ClusterShape, PowerCut, Protections, Ranking, Scenario, Served, Workload, Writing
+from sim.scenario.scenario import (
+    ByzantineNode,
+    ClusterShape,
+    FaultPlan,
+    PowerCut,
+    Protections,
+    Ranking,
+    Scenario,
+    Served,
+    Workload,
+    Writing,
+)
 
 ROOT = Path(__file__).parents[2]
 PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
@@ -81,13 +92,12 @@ def test_the_scenario_page_tells_the_defaults_of_numbers_and_switches() -> None:
 
 def test_the_scenario_page_tells_the_bounds_of_every_number() -> None:
     sections = scenario_sections()
-    assert set(TABLES) == {name.strip("[]") for name in PARTS}
     for name, kind in {"Top level": Scenario, **PARTS}.items():
-        bounds = TOP if kind is Scenario else TABLES[name.strip("[]")]
-        numbers = {field.name for field in dataclasses.fields(kind) if field.type in ("int", "float", "int | None")}
-        assert set(bounds) == numbers, f"{name}: a number without bounds"
+        limits = {key: (one.low, one.high) for key, one in bounds(kind).items()}
+        numbers = {key for key, hint in get_type_hints(kind).items() if hint in (int, float, int | None)}
+        assert set(limits) == numbers, f"{name}: a number without bounds"
         told = re.findall(r"^\| `(\w+)` \| [^|]* \| (\S+) to (\S+) \|", sections[name], re.M)
-        assert {key: (float(low), float(high)) for key, low, high in told} == bounds, name
+        assert {key: (float(low), float(high)) for key, low, high in told} == limits, name
 
 
 def test_the_readme_begins_with_install_run_and_test_and_names_only_targets_of_the_makefile() -> None:

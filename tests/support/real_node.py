@@ -14,7 +14,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from node.io import toml_table
+from node.io import documents
 from node.io.config import config
 from node.io.config import file as config_file
 from node.io.disk.file_disk import FileDisk
@@ -149,7 +149,7 @@ class RealCluster:
         if values.get("protocol") == "bft":
             values["members"] = [{**member, "key": self.keys[member["id"]].public.hex()} for member in values["members"]]
             values = {"committee": {"key": "signing.pem"}, **values}
-        (self.home(name) / "config.toml").write_text(toml_table.dump(values), encoding="utf-8")
+        (self.home(name) / "config.toml").write_text(documents.dump(values), encoding="utf-8")
 
     def init(self, name: str) -> None:
         """Write the first segment of a node's journal."""

@@ -23,12 +23,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from consensus.hashing import BLOCK_KINDS, SHA256
+from consensus.hashing import SHA256
 from node.io.client.types import Signing
 from node.io.config import file as config_file
-from node.io.config.config import RAFT, ConfigError, Member, TlsFiles
-from node.io.security import certificates
-from node.io.toml_table import Table
+from node.io.config.config import RAFT, ConfigError, HashName, Member, TlsFiles
+from node.io.schema import Reader, Whole
+from node.io.security.names import ClusterId
 
 CLIENT_FILE: Final = "client.toml"
 
@@ -37,13 +37,13 @@ CLIENT_FILE: Final = "client.toml"
 class ClusterAddress:
     """What a client needs to know about a cluster."""
 
-    cluster: str
+    cluster: ClusterId
     """Id of the cluster. All of its certificates contain it."""
     members: tuple[Member, ...]
     tls: TlsFiles
     lie: int | None = None
     """With the protocol `bft`: how many nodes may be Byzantine. None with Raft."""
-    hash: str = SHA256
+    hash: HashName = SHA256
     """With the protocol `bft`: the hash function for bundles of commands."""
 
     @property
@@ -57,14 +57,11 @@ def load(path: Path) -> ClusterAddress:
     """Read a `client.toml`. `path`: the file, or the folder that contains it. Raises ConfigError with all problems found."""
     if path.is_dir():
         path /= CLIENT_FILE
-    problems: list[str] = []
-    top = Table(config_file.parse(path), problems)
-    cluster = config_file.read_checked(top, "cluster", certificates.is_cluster_id, certificates.CLUSTER_FORM)
-    members = config_file.read_members(top, "", RAFT)
-    lie = top.integer("lie", 0, 0, len(members)) if top.has("lie") else None
-    hash = top.choice("hash", tuple(BLOCK_KINDS), SHA256)
-    tls = config_file.read_tls(top.table("tls", required=True), path.parent)
-    top.finish()
-    if problems or tls is None:
-        raise ConfigError(path, problems)
-    return ClusterAddress(cluster, members, tls, lie, hash)
+    reader = Reader(path.parent)
+    found = reader.read(ClusterAddress, config_file.parse(path))
+    config_file.check_members(found.members, RAFT, reader)  # with every protocol, this file has no keys of members
+    if found.lie is not None and reader.valid("members"):
+        reader.check(Whole(0, len(found.members)), found.lie, "lie")
+    if reader.problems:
+        raise ConfigError(path, reader.problems)
+    return found

@@ -8,10 +8,10 @@ from typing import Final
 
 from consensus.raft.membership import read_member
 from node.io.config import file as config_file
-from node.io.config.config import ConfigError, Member, NodeConfig, parse_address
-from node.io.toml_table import Table
+from node.io.config.config import RAFT, ConfigError, Member, NodeConfig, parse_address
+from node.io.schema import Reader
 
-MOST_HEARD: Final = 64
+MAX_HEARD: Final = 64
 """Other nodes tell this node their addresses (`AddressBook.heard`). At most this many are remembered."""
 
 
@@ -61,19 +61,20 @@ class AddressBook:
         """Remember the address that another node has sent as its own. That node may be a new member which this node's log does
         not contain yet."""
         member = read_contact(name, text)
-        if member is not None and (name in self._heard or len(self._heard) < MOST_HEARD):
+        if member is not None and (name in self._heard or len(self._heard) < MAX_HEARD):
             self._heard[name] = member
 
     def _read_again(self, source: Path) -> None:
-        problems: list[str] = []
+        reader = Reader()
         try:
             # `find` is called for every message to a node that is not known. So the file is only read if it has changed.
             written = source.stat().st_mtime_ns
             if written == self._read_at:
                 return
             self._read_at = written
-            members = config_file.read_members(Table(config_file.parse(source), problems), "", "")
+            members = reader.value(tuple[Member, ...], config_file.parse(source).get("members"), "members")
         except (ConfigError, OSError):
             return
-        if not problems:
+        config_file.check_members(members, RAFT, reader)
+        if not reader.problems:
             self._configured |= {member.id: member for member in members}

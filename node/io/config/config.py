@@ -6,14 +6,17 @@ every key; a test compares it with the dataclasses.
 
 from __future__ import annotations
 
-import dataclasses
 import ipaddress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 from consensus.bft.committee import Committee
-from consensus.hashing import SHA256
+from consensus.hashing import BLOCK_KINDS, SHA256
+from node.io.config import plugins
+from node.io.schema import Check, Parsed, Whole, Word, one_of
+from node.io.security.names import ClusterId, Name, read_public
+from node.io.security.names import TlsFiles as TlsFiles
 from node.ranking.commands import FORMAT
 
 RAFT, BFT = "raft", "bft"
@@ -84,24 +87,27 @@ def parse_address(text: str) -> Address:
     return Address(host, int(port))
 
 
+def _built_in_or_plugin(built_in: tuple[str, ...]) -> Check:
+    """Returns the check for the name of a protocol or state machine. It does not load a plugin."""
+    known = one_of(*built_in, "module:Class")
+    return lambda name: "" if type(name) is str and plugins.is_plugin(name) else known(name)
+
+
+WrittenAddress = Annotated[Address, Parsed(parse_address)]
+ProtocolName = Annotated[str, _built_in_or_plugin(PROTOCOLS)]
+MachineName = Annotated[str, _built_in_or_plugin(MACHINES)]
+HashName = Annotated[str, one_of(*BLOCK_KINDS)]
+
+
 @dataclass(frozen=True, slots=True)
 class Member:
     """A member of the cluster: its id, its power domain, and the address where this node (or client) reaches it."""
 
-    id: str
-    domain: str
-    address: Address
-    key: bytes = b""
+    id: Name
+    domain: Name
+    address: WrittenAddress
+    key: Annotated[bytes, Parsed(read_public)] = b""
     """With `protocol = "bft"`: the public Ed25519 key of the member, 32 bytes."""
-
-
-@dataclass(frozen=True, slots=True)
-class TlsFiles:
-    """Paths of the authority's certificate, of this process's own certificate, and of its key."""
-
-    ca: Path
-    certificate: Path
-    key: Path
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,32 +122,27 @@ class CommitteeConfig:
     """This node's private Ed25519 key."""
 
 
-def _bounded(default: int, low: int, high: int) -> Any:
-    """Returns a dataclass field for a number from `low` to `high`. `config_file` checks the bounds."""
-    return dataclasses.field(default=default, metadata={"low": low, "high": high})
-
-
 @dataclass(frozen=True, slots=True)
 class Timing:
     """The [timing] section."""
 
-    heartbeat_ms: int = _bounded(50, 1, 60_000)
+    heartbeat_ms: Annotated[int, Whole(1, 60_000)] = 50
     """Interval between a leader's heartbeats."""
-    election_ms: int = _bounded(120, 3, 600_000)
+    election_ms: Annotated[int, Whole(3, 600_000)] = 120
     """Lowest election timeout. The actual one is drawn from [election_ms, 2 * election_ms)."""
-    barrier_ms: int = _bounded(250, 1, 60_000)
+    barrier_ms: Annotated[int, Whole(1, 60_000)] = 250
     """How often a node asks how far the log is committed (a read barrier), to know how old its own state is."""
-    fresh_ms: int = _bounded(1000, 1, 3_600_000)
+    fresh_ms: Annotated[int, Whole(1, 3_600_000)] = 1000
     """Answers are marked as fresh if the last read barrier is younger than this, else as stale."""
-    digest_ms: int = _bounded(1000, 10, 3_600_000)
+    digest_ms: Annotated[int, Whole(10, 3_600_000)] = 1000
     """How often the nodes compare hashes of their replicated state."""
-    session_ttl_s: int = _bounded(600, 1, 31_536_000)
+    session_ttl_s: Annotated[int, Whole(1, 31_536_000)] = 600
     """With Raft, a client's session expires after this time without a request."""
-    settle_s: int = _bounded(10, 0, 86_400)
+    settle_s: Annotated[int, Whole(0, 86_400)] = 10
     """A Raft leader hands over to a member with a higher priority after that member has been available for this long."""
-    round_ms: int = _bounded(300, 10, 600_000)
+    round_ms: Annotated[int, Whole(10, 600_000)] = 300
     """How long the leader of a BFT round may take while commands wait to be ordered."""
-    idle_ms: int = _bounded(150, 1, 600_000)
+    idle_ms: Annotated[int, Whole(1, 600_000)] = 150
     """How long a BFT leader without commands waits before it proposes an empty block."""
 
 
@@ -149,23 +150,23 @@ class Timing:
 class Limits:
     """The [limits] section."""
 
-    max_command_bytes: int = _bounded(65_536, 1, 4 << 20)
-    max_inflight_bytes: int = _bounded(64 << 20, 1 << 16, 16 << 30)
+    max_command_bytes: Annotated[int, Whole(1, 4 << 20)] = 65_536
+    max_inflight_bytes: Annotated[int, Whole(1 << 16, 16 << 30)] = 64 << 20
     """Maximum number of bytes of commands that were accepted and are not committed yet."""
-    max_sessions: int = _bounded(4096, 1, 1_000_000)
-    max_result_bytes: int = _bounded(256 << 20, 1 << 20, 1 << 40)
+    max_sessions: Annotated[int, Whole(1, 1_000_000)] = 4096
+    max_result_bytes: Annotated[int, Whole(1 << 20, 1 << 40)] = 256 << 20
     """Memory for the results that sessions remember, so that a repeated command gets its first result."""
-    max_state_bytes: int = _bounded(1 << 30, 1 << 20, 1 << 40)
+    max_state_bytes: Annotated[int, Whole(1 << 20, 1 << 40)] = 1 << 30
     """Memory for the state machine."""
-    revision: int = _bounded(1, 1, 1 << 30)
+    revision: Annotated[int, Whole(1, 1 << 30)] = 1
     """Version number of `max_sessions`, `max_result_bytes` and `max_state_bytes`, which apply to the whole cluster. Increase it
     whenever you change one of them."""
-    max_clients: int = _bounded(512, 1, 100_000)
+    max_clients: Annotated[int, Whole(1, 100_000)] = 512
     """Maximum number of client connections to this node."""
-    queries_in_queue: int = _bounded(512, 1, 1_000_000)
+    queries_in_queue: Annotated[int, Whole(1, 1_000_000)] = 512
     """Maximum number of queries that may wait to be answered. In addition, the same number may wait for a read barrier (see
     `Timing.barrier_ms`)."""
-    connection_bytes: int = _bounded(128 << 20, 16 << 20, 1 << 40)
+    connection_bytes: Annotated[int, Whole(16 << 20, 1 << 40)] = 128 << 20
     """Memory for connections to peers and clients: queues, incomplete frames, waiting requests."""
 
 
@@ -173,18 +174,18 @@ class Limits:
 class Storage:
     """The [storage] section."""
 
-    snapshot_bytes: int = _bounded(32 << 20, 1 << 16, 1 << 40)
+    snapshot_bytes: Annotated[int, Whole(1 << 16, 1 << 40)] = 32 << 20
     """A new snapshot is taken when the journal has grown by this many bytes since the last one."""
     archive: bool = False
     """Whether old files (segments) of the journal are kept instead of deleted."""
     platter: Path | None = None
     """Folder in which the node records which data is durable, for simulated power cuts (`node.io.disk.durability_marks`). Without
     it, nothing is recorded."""
-    reserve_bytes: int = _bounded(16 << 20, 0, 1 << 40)
+    reserve_bytes: Annotated[int, Whole(0, 1 << 40)] = 16 << 20
     """Disk space that the journal reserves in advance, so that a node with a full disk can still vote."""
-    commit_domains: int = _bounded(1, 1, 25)
+    commit_domains: Annotated[int, Whole(1, 25)] = 1
     """With Raft: a write is acknowledged only when it is on disks in at least this many power domains."""
-    hash: str = SHA256
+    hash: HashName = SHA256
     """The hash function for new log entries (`consensus.hashing`). The default is that of clusters that were made before there
     was a choice."""
 
@@ -193,9 +194,9 @@ class Storage:
 class Serving:
     """The [serving] section."""
 
-    model_us: int = _bounded(0, 0, 10_000_000)
+    model_us: Annotated[int, Whole(0, 10_000_000)] = 0
     """For drills: every query occupies the model for this long, so that nodes have the same capacity on every machine."""
-    cold_ms: int = _bounded(0, 0, 3_600_000)
+    cold_ms: Annotated[int, Whole(0, 3_600_000)] = 0
     """For drills: for this long after a start, queries take four times `model_us`."""
     refuse_late: bool = True
     """Whether queries are refused when their time limit has passed."""
@@ -207,7 +208,7 @@ class Serving:
 class Log:
     """The [log] section."""
 
-    level: str = "info"
+    level: Annotated[str, one_of("debug", "info", "warning", "error")] = "info"
     file: Path | None = None
     """The log file. Without it, the node logs to standard error."""
 
@@ -216,39 +217,38 @@ class Log:
 class NodeConfig:
     """The configuration of a node. In the file, paths are relative to the folder of the file. Here they include that folder."""
 
-    cluster: str
-    """The cluster's id; see `certificates.CLUSTER_FORM`."""
-    node: str
+    cluster: ClusterId
+    node: Name
     """This node's name."""
-    listen: Address
+    listen: WrittenAddress
     """Address for connections from other nodes and from clients."""
     data: Path
     """Folder of the journal and the snapshots."""
     tls: TlsFiles
     members: tuple[Member, ...]
-    http: Address | None = None
+    http: WrittenAddress | None = None
     """Address of the HTTP server; None if this node has none."""
     http_tls: TlsFiles | None = None
     """Certificates of the HTTP server. Without them, it speaks plain HTTP."""
     battery: Path | None = None
     """A file that exists while this node runs on battery power. The program that monitors the power supply creates and removes
     it."""
-    priority: int = 1
+    priority: Annotated[int, Whole(1, 100)] = 1
     """This node's priority as a leader (Raft)."""
     witness: bool = False
     """Whether this node is a witness (Raft): it votes and stores the log, but does not apply it."""
-    http_names: tuple[str, ...] = ()
+    http_names: tuple[Word, ...] = ()
     """Host names that HTTP requests may use for this node, besides the host in `http` and loopback names (see
     `node.io.http.origin`)."""
-    founders: tuple[str, ...] = ()
+    founders: tuple[Word, ...] = ()
     """The members with which the cluster began (Raft), in the text form of `consensus.raft.membership`. By default, all
     `members`. Never change this setting: later changes of the members are in the log."""
-    operator: str = "default"
+    operator: Name = "default"
     """Name of the client certificate that may change the members of the cluster."""
     source: Path | None = field(default=None, compare=False)
     """The file from which this configuration was read."""
-    protocol: str = RAFT
-    machine: str = "ranking"
+    protocol: ProtocolName = RAFT
+    machine: MachineName = "ranking"
     committee: CommitteeConfig | None = None
     """Set if and only if `protocol` is "bft"."""
     timing: Timing = Timing()

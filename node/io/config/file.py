@@ -5,42 +5,19 @@ All problems of a file are reported together. Each problem names the key, what i
 
 from __future__ import annotations
 
-import dataclasses
-import tomllib
 from collections import Counter
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final
 
 from consensus.bft.committee import Committee, CommitteeError
-from consensus.hashing import BLOCK_KINDS, SHA256
 from consensus.quorum import majority
 from consensus.raft.membership import read_texts
 from node.formats import take_version
 from node.io.config import plugins
-from node.io.config.config import (
-    BFT,
-    EPOCH,
-    MACHINES,
-    PROTOCOLS,
-    RAFT,
-    Address,
-    CommitteeConfig,
-    ConfigError,
-    Limits,
-    Log,
-    Member,
-    NodeConfig,
-    Serving,
-    Storage,
-    Timing,
-    TlsFiles,
-    parse_address,
-)
-from node.io.security import certificates, keys, tls_files
-from node.io.toml_table import Table
-
-_LOG_LEVELS: Final = ("debug", "info", "warning", "error")
+from node.io.config.config import BFT, EPOCH, RAFT, Address, ConfigError, Member, NodeConfig, Timing
+from node.io.documents import read_toml
+from node.io.schema import Reader, Whole, must_be
+from node.io.security import keys, tls_files
 
 FORMAT: Final = 1
 """Version of a node's configuration and of `client.toml`. It is not written into them, because released nodes and clients refuse
@@ -53,10 +30,14 @@ def load(path: Path, *, check_files: bool = True) -> tuple[NodeConfig, list[str]
     `check_files`: also check the files in [tls] and, with BFT, the signing key. They must be readable, match each other, and
     belong to this cluster and node. An expired certificate is only a warning. The files in [http_tls] only have to exist. Raises
     ConfigError with all problems found."""
-    problems: list[str] = []
+    values = parse(path)
+    _add_usual_tolerance(values)
+    reader = Reader(path.parent)
+    config = reader.read(NodeConfig, values, given={"source": path})
+    _check(config, reader)
+    problems = reader.problems
     warnings: list[str] = []
-    config = _read_config(Table(parse(path), problems), path.parent)
-    if config is None or problems:
+    if problems:
         raise ConfigError(path, problems)
     if check_files:
         _check_tls_files(config, problems, warnings)
@@ -64,7 +45,6 @@ def load(path: Path, *, check_files: bool = True) -> tuple[NodeConfig, list[str]
             _check_signing_key(config.committee.key, config.me, problems, warnings)
     if problems:
         raise ConfigError(path, problems)
-    config = dataclasses.replace(config, source=path)
     names = [member.id for member in config.members]
     if plugins.is_plugin(config.protocol):
         return config, warnings + _plugin_domain_warnings(config)
@@ -82,87 +62,96 @@ def load(path: Path, *, check_files: bool = True) -> tuple[NodeConfig, list[str]
 def parse(path: Path) -> dict[str, Any]:
     """Return the content of a TOML file. Raises ConfigError if it cannot be read."""
     try:
-        values = tomllib.loads(path.read_text(encoding="utf-8"))
-    except OSError as error:
-        raise ConfigError(path, [f"cannot be read: {(error.strerror or str(error)).lower()}"]) from None
-    except UnicodeDecodeError as error:
-        raise ConfigError(path, [f"not UTF-8 text at byte {error.start}; a TOML file must be UTF-8"]) from None
-    except tomllib.TOMLDecodeError as error:
-        raise ConfigError(path, [f"not TOML: {error}"]) from None
-    try:
+        values = read_toml(path, pipe=True)
         take_version("this file", values, FORMAT)
     except ValueError as error:
         raise ConfigError(path, [str(error)]) from None
     return values
 
 
-# ------------------------------------------------------------------------------------------------ sections
+def _add_usual_tolerance(values: dict[str, Any]) -> None:
+    """Add the defaults of [committee], which depend on the number of members."""
+    committee, members = values.get("committee"), values.get("members")
+    if isinstance(committee, dict):
+        # How many Byzantine members a BFT protocol can tolerate at most.
+        usual = (len(members) - 1) // 3 if isinstance(members, list) and members else 0
+        stop = committee.setdefault("stop", usual)
+        committee.setdefault("lie", min(usual, stop) if type(stop) is int and stop >= 0 else usual)
 
 
-def _read_config(top: Table, base: Path) -> NodeConfig | None:
-    """Read all sections, and add what is wrong to `top.problems`. Returns None if anything is wrong. `base`: the folder that
-    relative paths start at."""
-    cluster = read_checked(top, "cluster", certificates.is_cluster_id, certificates.CLUSTER_FORM)
-    node = read_checked(top, "node", certificates.is_name, certificates.NAME_FORM)
-    listen = _address(top, "listen", required=True)
-    http = _address(top, "http", required=False)
-    data = top.text("data")
-    protocol = built_in_or_plugin(top, "protocol", PROTOCOLS, RAFT)
-    machine = built_in_or_plugin(top, "machine", MACHINES, "ranking")
-    tls = read_tls(top.table("tls", required=True), base)
-    http_tls = read_tls(top.table("http_tls"), base) if top.has("http_tls") else None
-    http_names = top.texts("http_names")
-    battery = _path(top, "battery", base)
-    priority = top.integer("priority", 1, 1, 100)
-    witness = top.boolean("witness", False)
-    founders = top.texts("founders")
-    operator = read_checked(top, "operator", certificates.is_name, certificates.NAME_FORM, "default")
-    members = read_members(top, node, protocol)
-    committee = _committee(top, base, cluster, protocol, members)
-    timing = _numbers(top.table("timing"), Timing)
-    limits = _numbers(top.table("limits"), Limits)
-    table = top.table("storage")
-    archive, platter = table.boolean("archive", False), _path(table, "platter", base)
-    storage = _numbers(table, Storage, archive=archive, platter=platter, hash=table.choice("hash", tuple(BLOCK_KINDS), SHA256))
-    table = top.table("serving")
-    switches = {name: table.boolean(name, True) for name in ("refuse_late", "cheaper")}
-    serving = _numbers(table, Serving, **switches)
-    table = top.table("log")
-    log = Log(table.choice("level", _LOG_LEVELS, "info"), _path(table, "file", base))
-    table.finish()
-    top.finish()
-    _check_timing(timing, top.problems)
-    _check_http(top, http, listen)
-    _check_founders(top, founders)
-    if founders and protocol != RAFT:
-        top.problem(
+# ------------------------------------------------------------------------------------------- checks of several keys
+
+
+def _check(config: NodeConfig, reader: Reader) -> None:
+    """Record the contradictions between keys. A key that has a problem already is left out. Runs the code of plugins."""
+    protocol = config.protocol
+    members = check_members(config.members, protocol, reader)
+    names = [member.id for member in members]
+    if names and reader.valid("node") and config.node not in names:
+        reader.problem(
+            "node", f"{config.node!r} is not among the members ({', '.join(dict.fromkeys(names))}); add it to [[members]]"
+        )
+    _check_committee(config, names, reader)
+    _check_timing(config.timing, reader.problems)
+    _check_http(config, reader)
+    try:
+        read_texts(config.founders)
+    except ValueError as error:
+        reader.problem("founders", str(error))
+    if config.founders and protocol != RAFT:
+        reader.problem(
             "founders", f"only a Raft cluster can change its members, and so have founders; the protocol here is {protocol}"
         )
-    if witness and protocol != RAFT:
-        top.problem("witness", f"only a Raft cluster can have witnesses; the protocol here is {protocol}")
-    _check_plugins(top, protocol, machine, members)
-    _check_commit_domains(storage.commit_domains, protocol, members, top.problems)
-    if top.problems or listen is None or tls is None:
-        return None
-    return NodeConfig(
-        cluster, node, listen, base / data, tls, members,
-        http=http, http_tls=http_tls, http_names=http_names, battery=battery, priority=priority, witness=witness,
-        founders=founders, operator=operator, protocol=protocol,
-        machine=machine, committee=committee, timing=timing, limits=limits, storage=storage, serving=serving, log=log,
-    )  # fmt: skip
+    if config.witness and protocol != RAFT:
+        reader.problem("witness", f"only a Raft cluster can have witnesses; the protocol here is {protocol}")
+    if names:
+        for key, text in plugins.problems(protocol, config.machine, names).items():
+            reader.problem(key, text)
+    _check_commit_domains(config.storage.commit_domains, protocol, members, reader.problems)
 
 
-def built_in_or_plugin(top: Table, key: str, built_in: tuple[str, ...], default: str) -> str:
-    """Read the name of a protocol or state machine. A plugin is not loaded."""
-    name: str = top.text(key, default)
-    return name if plugins.is_plugin(name) else top.choice(key, (*built_in, "module:Class"), default)
+def check_members(members: tuple[Member, ...], protocol: str, reader: Reader) -> tuple[Member, ...]:
+    """Check that there are members, that no two have the same id, address or key, and that they have keys exactly if the
+    protocol is BFT. Returns the members whose id and domain are valid."""
+    if not reader.valid("members"):
+        return ()
+    if not members:
+        reader.problem("members", must_be("one or more tables [[members]]", []))
+    named = []
+    owners: dict[tuple[str, object], str] = {}
+    for number, member in enumerate(members, 1):
+        table = f"members[{number}]"
+        if reader.valid(f"{table}.id", f"{table}.domain"):
+            named.append(member)
+        if member.key and protocol != BFT:
+            reader.problem(f"{table}.key", _only_for_bft(protocol))
+        elif not member.key and protocol == BFT and reader.valid(f"{table}.key"):
+            reader.problem(f"{table}.key", "is missing")
+        for key, subject in (("id", f"{member.id!r} is"), ("address", f"{member.address} is"), ("key", "is")):
+            value = getattr(member, key)
+            if value and (owner := owners.setdefault((key, value), table)) != table:
+                reader.problem(f"{table}.{key}", f"{subject} already the {key} of {owner}; every member needs its own")
+    return tuple(named)
 
 
-def _check_plugins(top: Table, protocol: str, machine: str, members: tuple[Member, ...]) -> None:
-    """Check the plugins that the file names. This runs their code."""
-    if members:  # otherwise their absence has been recorded as a problem
-        for key, text in plugins.problems(protocol, machine, [member.id for member in members]).items():
-            top.problem(key, text)
+def _only_for_bft(protocol: str) -> str:
+    return f'is only for protocol = "bft"; this file has {protocol!r}'
+
+
+def _check_committee(config: NodeConfig, names: list[str], reader: Reader) -> None:
+    committee = config.committee
+    if committee is None:
+        if config.protocol == BFT and reader.valid("committee"):
+            reader.problem("committee", "is missing; add a table [committee]")
+    elif config.protocol != BFT:
+        reader.problem("committee", _only_for_bft(config.protocol))
+    elif names and reader.valid("committee.stop", "committee.lie"):
+        count = Whole(0, len(config.members))
+        if reader.check(count, committee.stop, "committee.stop") & reader.check(count, committee.lie, "committee.lie"):
+            try:
+                Committee(config.cluster or "", EPOCH, tuple(names), committee.stop, committee.lie)
+            except CommitteeError as error:
+                reader.problem("committee", str(error))
 
 
 def _check_timing(timing: Timing, problems: list[str]) -> None:
@@ -178,42 +167,18 @@ def _check_timing(timing: Timing, problems: list[str]) -> None:
         )
 
 
-def _check_http(top: Table, http: Address | None, listen: Address | None) -> None:
+def _check_http(config: NodeConfig, reader: Reader) -> None:
+    http = config.http
     if http is None:
         return
-    if listen is not None and _collide(http, listen):
-        top.problem("http", f"{http} is also the address in `listen`; give http its own port")
-    if not http.is_loopback and not top.has("http_tls"):
-        top.problem(
+    if reader.valid("listen") and _collide(http, config.listen):
+        reader.problem("http", f"{http} is also the address in `listen`; give http its own port")
+    if not http.is_loopback and config.http_tls is None and reader.valid("http_tls"):
+        reader.problem(
             "http",
             f"{http} is not loopback, so plain HTTP is refused; use 127.0.0.1, or add [http_tls] with"
             " ca, certificate and key (client certificates are then required)",
         )
-
-
-def read_checked(table: Table, key: str, accepts: Callable[[str], bool], form: str, default: str = "") -> str:
-    """Read a text for which `accepts` must be true. `form`: describes the right form. `default`: the value if the key is missing.
-    Without a default, the key is required."""
-    value: str = table.text(key, default) if default else table.text(key)
-    if value and not accepts(value):
-        table.problem(key, f"{value!r} is invalid; it must be {form}")
-    return value
-
-
-def _path(table: Table, key: str, base: Path) -> Path | None:
-    text = table.text(key, None)
-    return None if text is None else base / text
-
-
-def _address(table: Table, key: str, *, required: bool) -> Address | None:
-    text = table.text(key) if required else table.text(key, None)
-    if not text:
-        return None
-    try:
-        return parse_address(text)
-    except ValueError as error:
-        table.problem(key, str(error))
-        return None
 
 
 def _collide(one: Address, other: Address) -> bool:
@@ -222,112 +187,15 @@ def _collide(one: Address, other: Address) -> bool:
     return one.port == other.port and (one.host == other.host or one.host in every_host or other.host in every_host)
 
 
-def read_tls(table: Table, base: Path) -> TlsFiles | None:
-    """Read the paths of a certificate, its key and its authority. Relative paths start at `base`. Returns None if one of the
-    paths is missing."""
-    ca, certificate, key = table.text("ca"), table.text("certificate"), table.text("key")
-    table.finish()
-    return TlsFiles(base / ca, base / certificate, base / key) if ca and certificate and key else None
-
-
-_Section = TypeVar("_Section", Timing, Limits, Storage, Serving)
-
-
-def _numbers(table: Table, section: type[_Section], **values: Any) -> _Section:
-    """Read the bounded numbers of a section. Returns the whole section. `values`: the values of its other keys."""
-    for field in dataclasses.fields(section):
-        if "low" in field.metadata:
-            low, high = field.metadata["low"], field.metadata["high"]
-            values[field.name] = table.integer(field.name, cast(int, field.default), low, high)
-    table.finish()
-    return section(**values)
-
-
-def _committee(top: Table, base: Path, cluster: str, protocol: str, members: tuple[Member, ...]) -> CommitteeConfig | None:
-    if protocol != BFT:
-        if top.has("committee"):
-            top.table("committee")
-            top.problem("committee", f'is only for protocol = "bft"; this file has {protocol!r}')
-        return None
-    table = top.table("committee", required=True)
-    usual = (len(members) - 1) // 3  # how many Byzantine members a BFT protocol can tolerate at most
-    stop = table.integer("stop", usual, 0, len(members))
-    lie = table.integer("lie", min(usual, stop), 0, len(members))
-    key = table.text("key")
-    table.finish()
-    if members:
-        try:
-            Committee(cluster, EPOCH, tuple(member.id for member in members), stop, lie)
-        except CommitteeError as error:
-            top.problem("committee", str(error))
-    return CommitteeConfig(stop, lie, base / key)
-
-
-def _public_key(table: Table, protocol: str, seen: dict[bytes, str]) -> bytes:
-    """Read a member's public key. Returns b"" if there is none or it is invalid. `seen`: key -> member that has it."""
-    if protocol != BFT:
-        if table.has("key"):
-            table.text("key")
-            table.problem("key", f'is only for protocol = "bft"; this file has {protocol!r}')
-        return b""
-    text = table.text("key")
-    if not text:
-        return b""
-    try:
-        raw = keys.read_public(text)
-    except ValueError as error:
-        table.problem("key", str(error))
-        return b""
-    if raw in seen:
-        table.problem("key", f"is already the key of {seen[raw]}; every member needs its own")
-    seen[raw] = table.path
-    return raw
-
-
-def read_members(top: Table, node: str, protocol: str) -> tuple[Member, ...]:
-    """Read the members of a cluster. `node`: if it is not empty, one of them must have this id."""
-    members: list[Member] = []
-    seen_key: dict[bytes, str] = {}
-    seen_id: dict[str, str] = {}
-    seen_address: dict[Address, str] = {}
-    for table in top.tables("members"):
-        name = read_checked(table, "id", certificates.is_name, certificates.NAME_FORM)
-        domain = read_checked(table, "domain", certificates.is_name, certificates.NAME_FORM)
-        address = _address(table, "address", required=True)
-        key = _public_key(table, protocol, seen_key)
-        table.finish()
-        if name and name in seen_id:
-            table.problem("id", f"{name!r} is already the id of {seen_id[name]}; every member needs its own")
-        elif name:
-            seen_id[name] = table.path
-        if address is not None and address in seen_address:
-            table.problem("address", f"{address} is already the address of {seen_address[address]}")
-        elif address is not None:
-            seen_address[address] = table.path
-        if address is not None:
-            members.append(Member(name, domain, address, key))
-    if members and node and node not in seen_id:
-        known = ", ".join(seen_id) or "none"
-        top.problem("node", f"{node!r} is not among the members ({known}); add it to [[members]]")
-    return tuple(members)
-
-
-# --------------------------------------------------------------------------------------------------- checks
-
-
-def _check_founders(top: Table, founders: tuple[str, ...]) -> None:
-    try:
-        read_texts(founders)
-    except ValueError as error:
-        top.problem("founders", str(error))
-
-
 def _check_commit_domains(count: int, protocol: str, members: tuple[Member, ...], problems: list[str]) -> None:
     domains = sorted({member.domain for member in members})
     if count > 1 and protocol != RAFT:
         problems.append(f"storage.commit_domains: only Raft can do this; the protocol here is {protocol}")
-    elif count > max(1, len(domains)):
+    elif count > len(domains) > 0:
         problems.append(f"storage.commit_domains: {count} power domains, but the members are only in {', '.join(domains)}")
+
+
+# ------------------------------------------------------------------------------------------------ warnings and files
 
 
 def _domain_warnings(members: tuple[Member, ...], quorum: int, even: bool) -> list[str]:

@@ -25,6 +25,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from node.io.durable_file import remove, write_new
+from node.io.security.names import CLUSTER_FORM, NAME_FORM, is_cluster_id, is_name
 
 Role = Literal["node", "client"]
 
@@ -45,12 +46,7 @@ once."""
 _EARLIEST: Final = datetime(2026, 1, 1, tzinfo=UTC)
 """This program is newer than this date, so a clock that shows an earlier date is certainly wrong."""
 
-_CLUSTER: Final = re.compile(r"[0-9a-f]{6,64}")
-_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 _URI: Final = re.compile(r"ridethrough://([0-9a-f]{6,64})/(?:(node|client)/([A-Za-z0-9][A-Za-z0-9._-]{0,62})|authority)")
-
-CLUSTER_FORM: Final = "6 to 64 hexadecimal digits in lower case"
-NAME_FORM: Final = "a letter or digit, then at most 62 letters, digits, dots, dashes or underscores"
 
 
 class CertificateError(Exception):
@@ -118,16 +114,6 @@ class CertificateInfo:
 def new_cluster_id() -> str:
     """Returns a new random cluster id, 16 hexadecimal digits."""
     return secrets.token_hex(8)
-
-
-def is_cluster_id(text: str) -> bool:
-    """Whether `text` has the form of a cluster id (`CLUSTER_FORM`)."""
-    return _CLUSTER.fullmatch(text) is not None
-
-
-def is_name(text: str) -> bool:
-    """Whether `text` has the form of a node's, client's or domain's name (`NAME_FORM`)."""
-    return _NAME.fullmatch(text) is not None
 
 
 def identity_from_uris(uris: Sequence[str]) -> Identity:

@@ -27,11 +27,11 @@ from typing import Any, Final
 
 import trio
 
-from node.io.config.config import TlsFiles
 from node.io.durable_file import NEW
 from node.io.security import certificates
 from node.io.security.certificates import CertificateError, Identity
 from node.io.security.expiry import date, system_clock
+from node.io.security.names import TlsFiles
 from node.io.security.revocation import REVOKED, read_revoked
 from node.io.security.tls import HandshakeError, TlsStream, client_context, peer_identity, server_context
 from node.io.security.tls_files import check_files

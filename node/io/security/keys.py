@@ -21,8 +21,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from consensus.core import NodeId
 from node.io.durable_file import write_new
+from node.io.security.names import PUBLIC_BYTES
 
-PUBLIC_BYTES: Final = 32
 """Length of a public key."""
 SIGNATURE_BYTES: Final = 64
 
@@ -90,17 +90,6 @@ def load_key(path: Path) -> SigningKey:
     if not isinstance(key, Ed25519PrivateKey):
         raise SigningKeyError(f"{path}: not an Ed25519 key")
     return SigningKey(key)
-
-
-def read_public(text: str) -> bytes:
-    """Parse a public key from 64 hexadecimal digits in lower case. Raises ValueError for any other text."""
-    try:
-        raw = bytes.fromhex(text)
-    except ValueError:
-        raw = b""
-    if len(raw) != PUBLIC_BYTES or text != raw.hex():
-        raise ValueError(f"{text!r:.80} is not a public key; it must be {2 * PUBLIC_BYTES} hexadecimal digits in lower case")
-    return raw
 
 
 def verify(key: bytes, data: bytes, signature: bytes) -> bool:

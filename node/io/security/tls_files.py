@@ -9,9 +9,9 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import serialization
 
-from node.io.config.config import TlsFiles
 from node.io.durable_file import NEW
 from node.io.security.certificates import CertificateError, Role, inspect, load_certificate, load_key
+from node.io.security.names import TlsFiles
 
 
 def check_files(files: TlsFiles, *, cluster: str, role: Role, name: str | None = None) -> tuple[list[str], list[str]]:

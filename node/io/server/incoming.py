@@ -24,8 +24,9 @@ from node.io.net.memory import CONNECTION_BYTES, Memory
 from node.io.net.mistakes import MALFORMED, Mistakes
 from node.io.net.outbox import Outbox
 from node.io.net.reactor import Reactor
-from node.io.security.certificates import Identity, is_name
+from node.io.security.certificates import Identity
 from node.io.security.credentials import Credentials
+from node.io.security.names import is_name
 from node.io.security.tls import close_after_reading
 from node.io.server.http_thread import MAX_CALLERS
 from node.protocol import (

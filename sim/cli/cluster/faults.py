@@ -11,7 +11,7 @@ import click
 from sim.cli.cluster.options import common, say
 from sim.finite import Finite
 from sim.local.local_cluster import START_SECONDS, LocalCluster
-from sim.scenario.targets import ALL
+from sim.scenario.scenario import ALL
 
 
 def _named(domain: str) -> str:

@@ -20,7 +20,7 @@ from sim.incidents import compare
 from sim.incidents.compare import Outcome
 from sim.incidents.incident import AFTER_S, CONFIGURATIONS, Configuration, Incident, load, names
 from sim.incidents.report import HEADINGS, row, write_page, write_post_mortem
-from sim.typed_table import ScenarioError
+from sim.scenario.scenario import ScenarioError
 
 AFTER_ALL_S: Final = 12.0
 """When several incidents are run, the load continues for this many seconds after the last restore of each."""

@@ -14,7 +14,6 @@ an existing build, if there is one.
 from __future__ import annotations
 
 import itertools
-import json
 import signal
 import subprocess
 import sys
@@ -22,10 +21,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from node.io.documents import read_json
 from sim import native
 from sim.command_line import INTERRUPTED
 from sim.installation import module_command
-from sim.json_checks import read_text
 from sim.native import console
 from sim.native.build import CannotCompile, CompileError
 
@@ -68,11 +67,11 @@ def reason(words: Sequence[str]) -> str:
 def _names_plugin_code(path: Path) -> bool:
     """Whether a saved plan names plugin code. True if the plan cannot be read; the command will report that error."""
     try:
-        plan = json.loads(read_text(path))
+        plan = read_json(path)
         protocol, machine = plan.get("protocol", "raft"), plan.get("machine", "kv")
         stock = protocol in STOCK["--protocol"] and machine in STOCK["--machine"]
         return not stock or bool(plan.get("oracles"))
-    except (OSError, ValueError, AttributeError, TypeError, RecursionError):
+    except (ValueError, AttributeError, TypeError):
         return True
 
 

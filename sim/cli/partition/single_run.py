@@ -13,6 +13,8 @@ from typing import Any
 
 import click
 
+from node.io.documents import UnreadableFile
+from node.io.schema import shown
 from sim.cli.partition import options as shared
 from sim.cli.partition import show
 from sim.cli.partition.mutants import with_mutant_option
@@ -26,12 +28,10 @@ from sim.explore.summary import EXIT_CRASH, EXIT_OK, EXITS
 from sim.explore.worker import run_plan
 from sim.faults.fault import FaultError, ScheduleError
 from sim.finite import Finite
-from sim.json_checks import read_text, shown
 from sim.report import terminal
 from sim.report.divergence import lines as divergence_lines
 from sim.virtual import plan as plans
-from sim.virtual.plan import Plan
-from sim.virtual.plan_rules import MOST_SEED
+from sim.virtual.plan import MAX_SEED, Plan
 from sim.virtual.result import Result
 from sim.virtual.subjects import SubjectError
 
@@ -56,15 +56,18 @@ def load_plan(what: str, request: Request) -> tuple[Plan, str]:
     SubjectError."""
     check(request)
     if what.isdecimal():
-        if len(what) > len(str(MOST_SEED)) or int(what) > MOST_SEED:
-            raise ScheduleError(f"{shown(what)} is not a seed; seeds are numbers from 0 to {MOST_SEED}")
+        if len(what) > len(str(MAX_SEED)) or int(what) > MAX_SEED:
+            raise ScheduleError(f"{shown(what)} is not a seed; seeds are numbers from 0 to {MAX_SEED}")
         return request.plan(int(what)), replay_line(request, int(what))
     path = Path(what)
     try:
-        text = read_text(path)
-    except (OSError, ValueError) as error:
-        raise ScheduleError(f"{shown(what)} is neither a seed nor a file that can be read: {error}") from None
-    plan = plans.loads(text, what)
+        plan = plans.read(path)
+    except ScheduleError as error:
+        if isinstance(error.__cause__, UnreadableFile):
+            raise ScheduleError(
+                f"{shown(what)} is neither a seed nor a file that can be read: {error.__cause__.reason}"
+            ) from None
+        raise
     try:
         check_plan(request, plan)
     except (SubjectError, FaultError) as error:

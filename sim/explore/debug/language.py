@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from sim.typed_table import shown, suggest
+from node.io.schema import shown, suggest
 from sim.virtual.trace import KINDS
 
 LEADER: Final = "leader"

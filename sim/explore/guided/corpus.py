@@ -15,7 +15,6 @@ from pathlib import Path
 from sim.explore.guided.changes import CLIENTS, sizes
 from sim.explore.request import Request, check_plan
 from sim.faults.fault import FaultError, ScheduleError
-from sim.json_checks import read_text
 from sim.virtual import plan as plans
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.faults.members import MEMBERS
@@ -31,11 +30,7 @@ def load(folder: Path, request: Request) -> list[Plan]:
     Raises ScheduleError if a file cannot be read or its plan is invalid."""
     found = []
     for path in sorted(folder.glob("*.json")):
-        try:
-            text = read_text(path)
-        except (OSError, ValueError) as error:
-            raise ScheduleError(f"{path}: {error}") from None
-        plan = plans.loads(text, str(path))
+        plan = plans.read(path)
         if not _suits(plan, request):
             continue
         # Oracles (checks of a run) can contain any code. So a plan from elsewhere must not decide which of them are loaded.

@@ -10,9 +10,9 @@ from typing import Final
 
 from hypothesis import strategies as st
 
+from node.io.schema import suggest
 from sim.explore.swarm import budget
 from sim.faults.fault import Fault, FaultError, Params, Topology
-from sim.typed_table import suggest
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.faults.kind import Kind
 from sim.virtual.plan import Plan, dumps

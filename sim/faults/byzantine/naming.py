@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from consensus.core import NodeId
+from node.io.schema import suggest
 from sim.faults.byzantine.client_lies import STRATEGIES
-from sim.typed_table import suggest
 
 
 class LiarsError(ValueError):

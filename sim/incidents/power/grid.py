@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Annotated, Final
+
+from node.io.schema import Number
 
 Intervals = list[tuple[float, float]]
 """(from, until) in minutes, in order, without overlaps."""
@@ -26,11 +28,11 @@ class Part:
     name: str
     feeds: tuple[str, ...] = ()
     """The parts that supply this one. Any one of them is enough. Empty for a source, such as the utility or a generator."""
-    battery_min: float = 0.0
+    battery_min: Annotated[float, Number(0, 1e6)] = 0.0
     """For this many minutes the part works without its feeds. The battery counts as full again as soon as a feed is back."""
     backs: str = ""
     """Generators only: the part that it replaces. The generator starts when this part supplies no power."""
-    start_min: float = 0.5
+    start_min: Annotated[float, Number(0, 1e6)] = 0.5
     """Generators only: minutes until it supplies power."""
 
 

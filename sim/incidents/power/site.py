@@ -2,37 +2,34 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from sim.incidents.power.grid import Grid, GridError, Part
-from sim.typed_table import ScenarioError, read_table, read_toml
+from sim.scenario.scenario import ScenarioError, read_as, read_file
 
-MOST_PARTS: Final = 60
+MAX_PARTS: Final = 60
 """Maximum number of parts of a site. With more, the search for the failures that stop the cluster would take minutes."""
 
 
-def read_parts(values: dict[str, Any], where: str) -> list[Part]:
-    """Read the tables [[parts]] of a file, and remove them from `values`. Raises ScenarioError."""
-    tables = values.pop("parts", [])
-    if not isinstance(tables, list):
-        raise ScenarioError(f"{where}: parts must be tables written as [[parts]]")
-    bounds = {"battery_min": (0.0, 1e6), "start_min": (0.0, 1e6)}
-    return [read_table(Part, table, f"{where}: [[parts]] number {place}", bounds) for place, table in enumerate(tables, 1)]
+@dataclass(slots=True, frozen=True)
+class Site:
+    """The content of a site's file."""
+
+    parts: tuple[Part, ...] = ()
+    nodes: dict[str, str] = field(default_factory=dict)
+    """Node -> its power domain."""
 
 
 def load(path: Path) -> tuple[Grid, dict[str, str]]:
-    """Load a site. Returns its grid, and for each node the name of its power domain (the nodes with a common power supply).
-    Raises ScenarioError."""
-    values = read_toml(path)
-    parts = read_parts(values, str(path))
-    nodes = values.pop("nodes", {})
-    if not isinstance(nodes, dict) or not nodes or not all(isinstance(label, str) for label in nodes.values()):
+    """Load a site. Returns its grid, and for each node the name of its power domain. Raises ScenarioError."""
+    site = read_as(Site, read_file(path), path)
+    parts, nodes = site.parts, site.nodes
+    if not nodes:
         raise ScenarioError(f'{path}: [nodes] must name the power domain of each node, as in n1 = "zone A"')
-    if values:
-        raise ScenarioError(f"{path}: unknown key {next(iter(values))!r}; known: parts, nodes")
-    if len(parts) > MOST_PARTS:
-        raise ScenarioError(f"{path}: {len(parts)} parts; at most {MOST_PARTS} can be studied")
+    if len(parts) > MAX_PARTS:
+        raise ScenarioError(f"{path}: {len(parts)} parts; at most {MAX_PARTS} can be studied")
     try:
         grid = Grid(parts)
     except GridError as error:

@@ -6,28 +6,27 @@ from __future__ import annotations
 import os
 import re
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 from consensus.bft.committee import Committee, CommitteeError
 from consensus.hashing import BLAKE3, SHA256
 from consensus.raft.membership import MOST_VOTES
 from node.io.client.file import CLIENT_FILE
 from node.io.client.types import Signing
-from node.io.config import config, plugins
-from node.io.config.config import BFT, RAFT
-from node.io.config.file import built_in_or_plugin
+from node.io.config import config
+from node.io.config.config import BFT, RAFT, MachineName, ProtocolName
 from node.io.disk.durability_marks import overwrite
-from node.io.security import certificates
-from node.io.toml_table import Table
+from node.io.documents import MissingFile, read_toml
+from node.io.schema import Reader, Whole, Word, must_be, one_of, shown, text_of_form
+from node.io.security.names import ClusterId, Name
 from sim.faults.byzantine import naming
 from sim.local.folder.ports import HOST, LAST_PORT
 from sim.local.network import namespaces
 from sim.local.network.links import OUTSIDE
 from sim.local.network.relay import Link
-from sim.typed_table import parse_toml, read_text, shown
 
 VERSION: Final = 1
 CLUSTER_FILE: Final = "cluster.toml"
@@ -40,6 +39,8 @@ SETTINGS: Final = ("timing", "limits", "storage", "serving", "log")
 """Tables of cluster.toml that are copied to every node's config.toml."""
 LEAST_PORT: Final = 1024
 _KEY: Final = re.compile(r"[0-9a-f]{64}")
+
+Port = Annotated[int, Whole(LEAST_PORT, LAST_PORT)]
 
 USAGE, NOT_RUNNING, FAILED = 2, 3, 1
 """Exit codes of commands: invalid input, cluster not running or unreachable, and a failed check or operation."""
@@ -58,15 +59,15 @@ class ClusterError(Exception):
 class Place:
     """A node, its power domain (the nodes with a common power supply) and its ports."""
 
-    id: str
-    domain: str
-    listen: int
+    id: Name
+    domain: Name
+    listen: Port
     """Port on which the node itself accepts peers and clients. If there is a relay, only the relay connects to it."""
-    http: int
+    http: Port
     """Port on which the node itself accepts HTTP. If there is a relay, only the relay connects to it."""
-    client_port: int
+    client_port: Port
     """The relay's port for clients of this node."""
-    http_port: int
+    http_port: Port
     """The relay's port for HTTP requests to this node."""
     key: str = ""
     """BFT only: the node's public signing key in hexadecimal."""
@@ -74,7 +75,7 @@ class Place:
     """How a Byzantine node misbehaves (a name in `sim.faults.byzantine.strategies`); empty for an honest node."""
     witness: bool = False
     """Raft only: whether the node votes and stores the log, but does not apply it."""
-    votes: int = 1
+    votes: Annotated[int, Whole(1, MOST_VOTES)] = 1
 
 
 @dataclass(slots=True, frozen=True)
@@ -82,8 +83,8 @@ class Origin:
     """The state with which a cluster began, if it was created from a backup or from what was left of another cluster. Its log
     begins after the entry `index`. `chain`: the hash chain value of this entry, in hexadecimal."""
 
-    index: int
-    chain: str
+    index: Annotated[int, Whole(0, 1 << 62)]
+    chain: Annotated[str, text_of_form(_KEY.fullmatch, "64 hexadecimal digits")]
 
 
 @dataclass(slots=True, frozen=True)
@@ -91,27 +92,27 @@ class Cluster:
     """The contents of cluster.toml."""
 
     folder: Path
-    cluster: str
+    cluster: ClusterId
     """Id of the cluster. All of its certificates contain it."""
-    machine: str
+    machine: MachineName
     """Replicated state machine: `ranking`, `kv`, or a plugin (`node.io.config.plugins`)."""
-    base_port: int
+    base_port: Port
     nodes: tuple[Place, ...]
     links: tuple[tuple[str, str, int], ...]
     """(from, to, the relay's port) for each ordered pair of nodes."""
     settings: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     """Tables `timing`, `limits`, `storage`, `serving` and `log` of every node's config.toml. Contain only values that differ
     from the defaults."""
-    network: str = RELAY
+    network: Annotated[str, one_of(*NETWORKS)] = RELAY
     """Implementation of the links: `relay`, or `namespaces`, where nodes connect to each other's addresses directly."""
-    protocol: str = RAFT
+    protocol: ProtocolName = RAFT
     """`raft`, `bft`, or a plugin."""
     stop: int = 0
     lie: int = 0
     """BFT only: the cluster tolerates `stop` faulty nodes in total, of which `lie` may be Byzantine."""
     origin: Origin | None = None
     """None if the cluster began with an empty log."""
-    founders: tuple[str, ...] = ()
+    founders: tuple[Word, ...] = ()
     """The nodes with which the cluster began. Empty: all `nodes`."""
 
     @property
@@ -214,8 +215,8 @@ def load(folder: Path) -> Cluster:
     if not folder.is_dir():
         raise ClusterError(f"{folder}: no such folder; make a cluster with `init`")
     try:
-        values = parse_toml(read_text(path))
-    except FileNotFoundError:
+        values = read_toml(path)
+    except MissingFile:
         if (folder / "clients" / DEFAULT_CLIENT / CLIENT_FILE).exists():
             raise ClusterError(f"{folder}: this cluster runs on other machines, and the command is for local ones") from None
         raise ClusterError(f"{folder}: not a cluster's folder (it has no {CLUSTER_FILE}); make one with `init`") from None
@@ -224,96 +225,37 @@ def load(folder: Path) -> Cluster:
     version = values.get("version")
     if version != VERSION:
         raise ClusterError(f"{path}: has version {shown(version)}, this program reads version {VERSION}")
-    problems: list[str] = []
-    try:
-        found = _cluster(folder.resolve(), values, problems)
-    except ValueError:  # an integer with too many digits to print
-        problems.append("a number in it has too many digits")
-    if problems:
+    reader = Reader()
+    found = _cluster(folder.resolve(), values, reader)
+    if problems := reader.problems or _contradictions(found):
         raise ClusterError(f"{path}: damaged or edited by hand: {'; '.join(problems)}")
     return found
 
 
-def _cluster(folder: Path, values: dict[str, Any], problems: list[str]) -> Cluster:
-    """Convert the values of the file. If this adds any `problems`, the result must not be used."""
-    # A cluster of one node has no links, so `links` is an empty list in its file. `Table.tables` would reject that.
-    no_links = values.get("links") == []
-    top = Table({key: value for key, value in values.items() if not (no_links and key == "links")}, problems)
-    top.integer("version", VERSION, VERSION, VERSION)
-    nodes = tuple(_place(table) for table in top.tables("nodes"))
-    links = () if no_links else tuple(_link(table) for table in top.tables("links"))
-    for name in SETTINGS:
-        top.table(name)
-    cluster = Cluster(
-        folder=folder,
-        cluster=_checked_text(top, "cluster", certificates.is_cluster_id, certificates.CLUSTER_FORM),
-        machine=_checked_text(top, "machine", _is_machine, f"{' or '.join(config.MACHINES)} or module:Class"),
-        base_port=_port(top, "base_port"),
-        nodes=nodes,
-        links=links,
-        settings={name: values[name] for name in SETTINGS if name in values},
-        network=top.choice("network", NETWORKS, RELAY),
-        protocol=built_in_or_plugin(top, "protocol", config.PROTOCOLS, RAFT),
-        stop=top.integer("stop", 0, 0, len(nodes)),
-        lie=top.integer("lie", 0, 0, len(nodes)),
-        origin=_origin(top.table("origin")) if top.has("origin") else None,
-        founders=top.texts("founders"),
-    )
-    top.finish()
-    if not problems:
-        problems += _contradictions(cluster)
+@dataclass(slots=True, frozen=True)
+class _LinkTable:
+    from_: Word
+    to: Word
+    port: Port
+
+
+def _cluster(folder: Path, values: dict[str, Any], reader: Reader) -> Cluster:
+    """Convert the values of the file. If `reader` finds problems, the result must not be used."""
+    if "links" not in values:
+        reader.problem("links", "is missing")
+    links = reader.value(tuple[_LinkTable, ...], values.get("links", []), "links") or ()
+    given = {
+        "folder": folder,
+        "links": tuple((link.from_, link.to, link.port) for link in links),
+        "settings": {name: reader.value(dict[str, Any], values[name], name) for name in SETTINGS if name in values},
+    }
+    cluster = reader.read(Cluster, values, given=given, apart=("version", "links", *SETTINGS))
+    if cluster.nodes == ():
+        reader.problem("nodes", must_be("one or more tables [[nodes]]", []))
+    elif reader.valid("nodes"):
+        reader.check(Whole(0, len(cluster.nodes)), cluster.stop, "stop")
+        reader.check(Whole(0, len(cluster.nodes)), cluster.lie, "lie")
     return cluster
-
-
-def _place(table: Table) -> Place:
-    place = Place(
-        id=_checked_text(table, "id", certificates.is_name, certificates.NAME_FORM),
-        domain=_checked_text(table, "domain", certificates.is_name, certificates.NAME_FORM),
-        listen=_port(table, "listen"),
-        http=_port(table, "http"),
-        client_port=_port(table, "client_port"),
-        http_port=_port(table, "http_port"),
-        key=table.text("key", ""),
-        lies=table.text("lies", ""),
-        witness=table.boolean("witness", False),
-        votes=table.integer("votes", 1, 1, MOST_VOTES),
-    )
-    table.finish()
-    return place
-
-
-def _origin(table: Table) -> Origin:
-    origin = Origin(
-        table.integer("index", 0, 0, 1 << 62),
-        _checked_text(table, "chain", lambda text: _KEY.fullmatch(text) is not None, "64 hexadecimal digits"),
-    )
-    table.finish()
-    return origin
-
-
-def _link(table: Table) -> tuple[str, str, int]:
-    link = (table.text("from"), table.text("to"), _port(table, "port"))
-    table.finish()
-    return link
-
-
-def _checked_text(table: Table, key: str, accepts: Callable[[str], bool], form: str) -> str:
-    text: str = table.text(key)
-    if text and not accepts(text):
-        table.problem(key, f"{shown(text)} is invalid; it must be {form}")
-    return text
-
-
-def _is_machine(name: str) -> bool:
-    # A plugin is not loaded here: commands such as `down` do not need it.
-    return name in config.MACHINES or plugins.is_plugin(name)
-
-
-def _port(table: Table, key: str) -> int:
-    port = table.integer(key, 0, LEAST_PORT, LAST_PORT)
-    if not table.has(key):
-        table.problem(key, "is missing")
-    return port
 
 
 def _contradictions(cluster: Cluster) -> list[str]:

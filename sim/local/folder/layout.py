@@ -28,7 +28,7 @@ from typing import Any, Final
 from consensus.bft.committee import Committee, CommitteeError
 from consensus.quorum import most_witnesses
 from node.disk import DiskError
-from node.io import toml_table
+from node.io import documents
 from node.io.client.file import CLIENT_FILE
 from node.io.config import config, plugins
 from node.io.config import file as config_file
@@ -60,8 +60,7 @@ from sim.local.folder.folder import (
     write_text,
 )
 from sim.local.folder.ports import HOST, LAST_PORT, NoPorts
-from sim.scenario.bounds import MAX_NODES
-from sim.scenario.targets import committee_counts, deal
+from sim.scenario.scenario import MAX_NODES, committee_counts, deal
 
 __all__ = [
     "CLUSTER_FILE", "DEFAULT_CLIENT", "FAILED", "HOST", "MAX_NODES", "NAMESPACES", "NETWORKS", "NOT_RUNNING", "RELAY", "USAGE",
@@ -99,7 +98,7 @@ def create(
     `base_port`: first of the consecutive ports to use; None finds free ones. `settings`: tables that are added to every node's
     configuration. `network`: how the nodes are connected, `relay` (through `sim.local.network.relay`) or `namespaces` (network
     namespaces of Linux). `stop`, `lie`: how many nodes of a BFT cluster may fail in total, and how many of those may be
-    Byzantine. `sim.scenario.targets.committee_counts` describes the defaults. `liars`: Byzantine node -> how it misbehaves (a
+    Byzantine. `sim.scenario.scenario.committee_counts` describes the defaults. `liars`: Byzantine node -> how it misbehaves (a
     strategy of `sim.faults.byzantine`). `founders`: Raft only, how many of the nodes are members at first; 0: all. `witnesses`:
     Raft only, how many of the nodes vote and store the log but do not apply it; these are the last ones.
 
@@ -268,13 +267,13 @@ def write_configs(cluster: Cluster) -> None:
     }
     for place in cluster.nodes:
         path = cluster.node_folder(place.id) / "config.toml"
-        write_text(path, toml_table.dump(_node_config(cluster, place)))
+        write_text(path, documents.dump(_node_config(cluster, place)))
         try:
             config_file.load(path)
         except config.ConfigError as error:
             raise ClusterError("; ".join(error.problems)) from None
     write_client_file(cluster)
-    write_text(cluster.folder / CLUSTER_FILE, toml_table.dump(top))
+    write_text(cluster.folder / CLUSTER_FILE, documents.dump(top))
 
 
 def write_client_file(cluster: Cluster) -> None:
@@ -291,7 +290,7 @@ def write_client_file(cluster: Cluster) -> None:
         },
         "members": [{"id": one.id, "domain": one.domain, "address": str(one.address)} for one in cluster.members()],
     }
-    write_text(cluster.folder / CLIENT_FILE, toml_table.dump(values))
+    write_text(cluster.folder / CLIENT_FILE, documents.dump(values))
 
 
 def warnings(cluster: Cluster) -> list[str]:

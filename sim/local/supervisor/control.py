@@ -16,13 +16,13 @@ from typing import Any, Final
 import trio
 
 from node.io.config import plugins
+from node.io.schema import shown
 from sim.installation import module_command
 from sim.local.folder.layout import FAILED, NOT_RUNNING, ClusterError
 from sim.local.supervisor import log as supervisor_log
 from sim.local.supervisor.daemon import SOCKET_FILE, STATE_FILE, anchored, is_locked
 from sim.local.supervisor.log import LOG_FILE
 from sim.local.supervisor.process import is_alive, wait_gone
-from sim.typed_table import shown
 
 DOWN_SECONDS: Final = 20.0
 """How long the nodes, and then the supervisor, may take to stop."""

@@ -33,7 +33,7 @@ from sim.local.supervisor.netfaults import LinkFaults
 from sim.local.supervisor.node_processes import Command, Node, NodeProcesses
 from sim.local.supervisor.phases import Phase
 from sim.local.supervisor.process import ended, is_stopped
-from sim.scenario.targets import ALL
+from sim.scenario.scenario import ALL
 
 TRAP_SECONDS: Final = 0.3
 _ELECTION_SECONDS: Final = 0.5

@@ -31,9 +31,10 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
+from node.io.documents import read_toml
+from node.io.schema import suggest
 from sim.installation import ROOT
 from sim.selfcheck.mutants import conditions
-from sim.typed_table import ScenarioError, read_toml, suggest
 
 CATALOGUE: Final = Path(__file__).parent / "tables"
 SEEDS_FOLDER: Final = "partition-seeds-"
@@ -263,8 +264,8 @@ def instrument_of(focus: dict[str, Any]) -> str:
 def _read(path: Path, family: str, protocol: str) -> list[Mutant]:
     try:
         rows = read_toml(path)
-    except ScenarioError as error:
-        raise MutantError(str(error)) from None
+    except ValueError as error:
+        raise MutantError(f"{path}: {error}") from None
     if set(rows) != {"mutant"} or not isinstance(rows["mutant"], list):
         raise MutantError(f"{path.name}: expected tables [[mutant]] and nothing else")
     return [

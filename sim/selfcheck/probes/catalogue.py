@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from node.io.schema import suggest
 from sim.selfcheck.probes import connections, load, trust
 from sim.selfcheck.probes.probe import Probe, ProbeError
-from sim.typed_table import suggest
 
 PROBES: Final[dict[str, Probe]] = {probe.name: probe for module in (connections, trust, load) for probe in module.PROBES}
 

@@ -6,10 +6,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
+from node.io.schema import shown, suggest
 from sim.faults.fault import Fault, FaultError, Topology
 from sim.faults.rules import objection
-from sim.json_checks import shown
-from sim.typed_table import suggest
 from sim.virtual.faults import byzantine, clocks, configuration, disks, hostile, links, load, members, older_disk, power
 from sim.virtual.faults.kind import Kind
 

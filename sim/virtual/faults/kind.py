@@ -6,7 +6,7 @@ fault. The function injects the fault, yields how many microseconds to wait befo
 a run has any effect, the run proves nothing.
 
 To add a kind, append it to `KINDS` in a module of `sim/virtual/faults`. `catalogue.py` there collects the kinds of all modules.
-The faults of drill scenarios (scripted outages of a cluster under load) are in `sim/scenario/planned_faults.py` and
+The faults of drill scenarios (scripted outages of a cluster under load) are in `sim/scenario/scenario.py` and
 `sim/drill/faults.py`.
 
 Parameters are plain JSON values. `draw` chooses them in advance, so that a schedule can be saved and edited. For random choices

@@ -7,11 +7,11 @@ from random import Random
 from typing import Any, Final
 
 from consensus.quorum import most_witnesses
+from node.io.schema import texts
 from node.protocol import ChangeMembers, MembersAnswer
 from node.replica.replica import Replica
 from sim.faults.fault import Params, Topology
 from sim.faults.rules import PACE, SHARE, optional, plain
-from sim.json_checks import texts
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.environment import Course, Running
 from sim.virtual.faults.kind import Kind

@@ -6,7 +6,7 @@ from __future__ import annotations
 import dataclasses
 from typing import Final
 
-from sim.faults.fault import MOST_NUMBER, Fault
+from sim.faults.fault import MAX_NUMBER, Fault
 from sim.virtual.oracles.oracle import Oracle
 
 LAG: Final = 60_000
@@ -39,4 +39,4 @@ class ConstrainedElection(Oracle):
 
 
 def _partition(number: int, shape: str) -> Fault:
-    return Fault(MOST_NUMBER - number, "partition", 0, 0, {"shape": shape})
+    return Fault(MAX_NUMBER - number, "partition", 0, 0, {"shape": shape})

@@ -20,9 +20,8 @@ from sim.drill.run_checks import check_reads, faults_without_effect, inactive_by
 from sim.faults.effects import LinkEffects
 from sim.faults.shapes import Pair
 from sim.local.folder.layout import ClusterError
-from sim.scenario.planned_faults import FaultPlan
-from sim.scenario.scenario import ScenarioError
-from sim.scenario.targets import Undrawable, deal, directions
+from sim.scenario.scenario import FaultPlan, ScenarioError, deal
+from sim.scenario.targets import Undrawable, directions
 from sim.virtual.cluster import Machine
 
 

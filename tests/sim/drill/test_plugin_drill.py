@@ -15,8 +15,8 @@ from node.io.config.plugins import ProtocolDescription
 from sim.check.verdict import PASSED, Cut, exit_code
 from sim.drill.recorded_run import RecordedRun
 from sim.drill.run_checks import stopping_cuts
-from sim.scenario.plugins import stopped_by_partition, with_machine
-from sim.typed_table import ScenarioError
+from sim.scenario.scenario import ScenarioError, with_machine
+from sim.scenario.targets import stopped_by_partition
 
 pytestmark = pytest.mark.simulation
 

@@ -101,7 +101,7 @@ def bad() -> Iterator[tuple[Fault, str]]:
     """Yields invalid faults and the expected error messages."""
     yield of("loss", rat=0.5), r"params: unknown 'rat'; known: links, rate"
     for value in (-0.1, 1.1, NAN, float("inf"), "0.5", None, True, []):
-        yield of("loss", rate=value), r"params\.rate: .* is not a number from 0 to 1"
+        yield of("loss", rate=value), r"params\.rate: is .*; it must be (a number )?from 0 to 1"
     yield of("sync error", rate=2), r"params\.rate"
     yield of("kill", node=...), r"params: 'node' is missing"
     for value in ("n1", 5, -1, 1.0, True, None, "boss", [1]):
@@ -110,7 +110,7 @@ def bad() -> Iterator[tuple[Fault, str]]:
         yield of("wipe", node=value), r"params\.node: .* is not the name of a node"
     yield of("rot", node="n9"), r"params\.node"
     yield of("jump", node="leader"), r"params\.node: 'leader' is not the number of a node"
-    yield of("byzantine", node="n1", variant="charm"), r"params\.variant: 'charm' is not one of silent"
+    yield of("byzantine", node="n1", variant="charm"), r"params\.variant: 'charm' is not known; it must be 'silent'"
     for value in ("sitte/A", "site/A/9", "n9", 5, None, ""):
         yield of("outage", place=value), r"params\.place: "
     yield of("partition", shape="brige"), r"params\.shape: no partition shape 'brige'; did you mean 'bridge'"
@@ -121,16 +121,16 @@ def bad() -> Iterator[tuple[Fault, str]]:
     yield of("delay", low=500, high=400), r"params\.low: 500 is above high, 400"
     yield of("delay", low=500, high=...), r"params\.low: 500 is above high, 0"
     yield of("jump", every=-1), r"params\.every: -1 is neither 0"
-    yield of("flap", on=0), r"params\.on: 0 is not an integer from 100"
+    yield of("flap", on=0), r"params\.on: is 0; it must be from 100"
     yield of("kill", times=0), r"params\.times"
     yield of("kill", rest=-1), r"params\.rest"
     yield of("kill", rest=0.5), r"params\.rest"
-    yield of("trap", again=1), r"params\.again: 1 is neither true nor false"
-    yield of("trap", variant="before", how="power"), r"params\.variant: 'before' is not one of before the sync"
+    yield of("trap", again=1), r"params\.again: is 1; it must be true or false"
+    yield of("trap", variant="before", how="power"), r"params\.variant: 'before' is not known; it must be 'before the sync'"
     yield of("trap", how="knife"), r"params\.how"
     yield of("drift", ppm=5), r"params\.ppm: 5 is not a list"
     yield of("drift", ppm=[0] * 6), r"params\.ppm: 6 values for 5 nodes"
-    yield of("drift", ppm=[0, 10**7]), r"params\.ppm: \[1\]: 10000000 is not"
+    yield of("drift", ppm=[0, 10**7]), r"params\.ppm: \[1\]: is 10000000; it must be"
     yield of("storm", variant=5), r"params\.variant"
 
 

@@ -49,18 +49,18 @@ GOOD: dict[str, Any] = {"number": 1, "kind": "kill", "at": 5, "until": 9, "param
 @pytest.mark.parametrize(
     ("rows", "words"),
     [
-        ({}, "expected a list of faults"),
-        (["kill"], r"\[0\]: expected an object"),
-        ([GOOD | {"when": 3}], r"\[0\]: unknown key 'when'"),
+        ({}, "it must be a list of objects"),
+        (["kill"], r"is \['kill'\]; it must be a list of objects"),
+        ([GOOD | {"when": 3}], r"\[0\]\.when: is not a known key"),
         ([GOOD | {"at": 10}], "0 <= at <= until, not 10 and 9"),
         ([GOOD | {"at": -1}], "0 <= at"),
-        ([GOOD | {"at": 0.5}], "microseconds"),
-        ([GOOD | {"at": True}], "microseconds"),
-        ([GOOD | {"kind": 7}], "kind is a text"),
-        ([GOOD | {"params": []}], "params is an object"),
-        ([GOOD | {"number": "1"}], "number is an integer"),
+        ([GOOD | {"at": 0.5}], "at: is 0.5; it must be an integer"),
+        ([GOOD | {"at": True}], "at: is true; it must be an integer"),
+        ([GOOD | {"kind": 7}], "kind: is 7; it must be a string"),
+        ([GOOD | {"params": []}], "params: .* it must be an object"),
+        ([GOOD | {"number": "1"}], "number: .* it must be an integer"),
         ([GOOD, GOOD], "two faults have the same number"),
-        ([GOOD, {"kind": "kill"}], r"\[1\]: at and until"),
+        ([GOOD, {"kind": "kill"}], r"\[1\]\.at: is missing"),
     ],
 )
 def test_an_invalid_schedule_is_refused_with_the_place_of_the_mistake(rows: Any, words: str) -> None:

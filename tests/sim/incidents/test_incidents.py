@@ -16,8 +16,7 @@ from sim.incidents import incident as incidents
 from sim.incidents.compare import Outcome, run_one, training_data
 from sim.incidents.incident import AFTER_S, CONFIGURATIONS, ONE_FEED, SEPARATE, Configuration, Incident, scenario_of
 from sim.incidents.report import write_page, write_post_mortem
-from sim.scenario.scenario import Protections
-from sim.typed_table import ScenarioError
+from sim.scenario.scenario import Protections, ScenarioError
 
 pytestmark = pytest.mark.slow
 

@@ -12,7 +12,7 @@ from script_inside import run_inside
 from consensus.core import EntryKind, encode_entry
 from consensus.raft import records
 from consensus.raft.membership import read_texts
-from node.io import toml_table
+from node.io import documents
 from node.io.config import file as config_file
 from node.io.disk.file_disk import FileDisk
 from node.replica import repair
@@ -139,6 +139,6 @@ def test_a_recovered_cluster_has_the_old_settings_and_the_command_names_what_it_
 def test_a_backup_of_an_earlier_version_is_said_to_have_no_settings(tmp_path: Path) -> None:
     about = disaster.backup(stopped_cluster(tmp_path / "c", n1=[1], n2=[1], n3=[1]).folder, tmp_path / "backup")
     del about["not_kept"], about["storage"]
-    (tmp_path / "backup" / disaster.BACKUP_FILE).write_text(toml_table.dump(about))
+    (tmp_path / "backup" / disaster.BACKUP_FILE).write_text(documents.dump(about))
     (missing,) = disaster.survey(tmp_path / "backup").not_kept
     assert "storage.commit_domains" in missing

@@ -5,23 +5,23 @@ from __future__ import annotations
 
 import json
 from dataclasses import fields
-from typing import Any
+from typing import Any, get_type_hints
 
 import pytest
 
+from node.io.schema import bounds
 from node.replica.replica import Settings
 from sim.explore.swarm import Options, draw
 from sim.faults.fault import ScheduleError
-from sim.virtual.plan import LinkProperties, Load, Plan, dumps, loads
-from sim.virtual.plan_rules import LOAD, PLAN, SETTINGS, TIMINGS, WEATHER
+from sim.virtual.plan import SETTINGS, TIMINGS, LinkProperties, Load, Plan, dumps, loads
 
 NAN, INFINITE = float("nan"), float("inf")
 
 
 def test_every_field_has_a_check() -> None:
-    others = {"schedule", "timing", "settings", "weather", "load"}
-    assert {item.name for item in fields(Plan)} == set(PLAN) | others
-    for kind, checks in ((LinkProperties, WEATHER), (Load, LOAD), (Settings, SETTINGS), *TIMINGS.values()):
+    for kind in (Plan, LinkProperties, Load):
+        assert {name for name, hint in get_type_hints(kind).items() if hint in (int, float)} == set(bounds(kind))
+    for kind, checks in ((Settings, SETTINGS), *TIMINGS.values()):
         assert {item.name for item in fields(kind)} == set(checks)
 
 
@@ -45,30 +45,30 @@ def test_every_field_has_a_check() -> None:
         ({"coded": "yes"}, "coded: "),
         ({"timing": {"heartbeat": 0}}, r"timing\.heartbeat: "),
         ({"timing": {"heartbeat": 300_000}}, "timing: heartbeat 300000 us and election"),
-        ({"timing": {"hartbeat": 5}}, "timing: unknown 'hartbeat'; did you mean 'heartbeat'"),
+        ({"timing": {"hartbeat": 5}}, "timing.hartbeat: is not a known key; did you mean 'heartbeat'"),
         ({"timing": {"round": 0}, "protocol": "bft"}, r"timing\.round: "),
         ({"timing": {"mine": "5"}, "protocol": "my:Own"}, r"timing\.mine: "),
-        ({"timing": []}, r"timing: \[\] is not an object"),
-        ({"settings": {"max_sessions": 0}}, r"settings\.max_sessions: 0 is not an integer from 1"),
-        ({"settings": {"x": 1}}, "settings: unknown 'x'; known: barrier"),
+        ({"timing": []}, r"timing: is \[\]; it must be an object"),
+        ({"settings": {"max_sessions": 0}}, r"settings\.max_sessions: is 0; it must be from 1"),
+        ({"settings": {"x": 1}}, "settings.x: is not a known key; known here: barrier"),
         ({"load": {"pause": [5, 1]}}, r"load\.pause: "),
         ({"load": {"pause": [0, 0]}}, r"load\.pause: "),
         ({"load": {"pause": [900, 800]}}, r"load\.pause: .*the lower one first"),
         ({"load": {"batch": 0}}, r"load\.batch: "),
         ({"load": {"patience_most": 0}}, r"load\.patience_most: "),
         ({"load": {"patience": [0, 0]}}, r"load\.patience: "),
-        ({"load": {"queries": NAN}}, r"load\.queries: nan is not a number from 0 to 1"),
-        ({"load": 5}, "load: 5 is not an object"),
-        ({"weather": []}, "weather: .* is not an object"),
+        ({"load": {"queries": NAN}}, r"load\.queries: is nan; it must be from 0 to 1"),
+        ({"load": 5}, "load: is 5; it must be an object"),
+        ({"weather": []}, "weather: .* it must be an object"),
         *(({"weather": {"loss": value}}, r"weather\.loss: ") for value in (NAN, 2, True, "0")),
         *(({"weather": {"tail": value}}, r"weather\.tail: ") for value in (INFINITE, -1)),
         *(({"weather": {name: -1}}, rf"weather\.{name}: ") for name in ("low", "spread", "bulk")),
         ({"weather": {"ordered": 1}}, r"weather\.ordered: "),
         *(({"format": value}, "not a plan of format 1") for value in (1.0, True, 0, None)),
         ({"format": 2}, "the plan has format version 2; this program reads up to version 1"),
-        ({"schedule": [{"kind": "kill", "at": 1, "until": 10**11}]}, r"schedule\[0\]: "),
+        ({"schedule": [{"kind": "kill", "at": 1, "until": 10**11}]}, r"schedule\[0\]\.until: "),
         ({"schedule": [{"kind": "kill", "at": 1}, {"kind": "kill", "at": 1, "number": 0}]}, r"schedule\[1\]: two faults"),
-        ({"schedule": 5}, "schedule: expected a list"),
+        ({"schedule": 5}, "schedule: is 5; it must be a list"),
     ],
 )  # fmt: skip
 def test_a_value_of_another_type_or_range_is_refused_with_its_place(edit: Any, place: str) -> None:
@@ -83,7 +83,7 @@ def test_a_value_of_another_type_or_range_is_refused_with_its_place(edit: Any, p
         ("[" * 100_000, "more than 24 deep"),
         ('{"format": 1, "seed": 1, "domains": ' + "[" * 200 + "]" * 200 + "}", "more than 24 deep"),
         ('{"format": 1, "seed": ' + "9" * 5000 + "}", "digits"),
-        ('{"format": 1}', "the key 'seed' is missing"),
+        ('{"format": 1}', "seed: is missing"),
         ("[1]", "not a plan of format 1"),
         ("{", "the JSON cannot be read"),
     ],

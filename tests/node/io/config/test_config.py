@@ -14,11 +14,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.io import toml_table
+from node.io import documents
 from node.io.config import config
 from node.io.config import file as config_file
 from node.io.config.config import Address, ConfigError, Member
 from node.io.disk.file_disk import FileDisk
+from node.io.schema import bounds
 from node.io.security import certificates
 from node.io.server.recovery import recover
 from node.storage.journal import Identity, Journal
@@ -43,7 +44,7 @@ def good(**changes: Any) -> dict[str, Any]:
 
 def load(folder: Path, values: dict[str, Any] | str, **kwargs: Any) -> tuple[config.NodeConfig, list[str]]:
     path = folder / "config.toml"
-    path.write_text(values if isinstance(values, str) else toml_table.dump(values))
+    path.write_text(values if isinstance(values, str) else documents.dump(values))
     return config_file.load(path, **{"check_files": False, **kwargs})
 
 
@@ -129,7 +130,7 @@ def test_all_problems_are_listed_at_once_each_with_its_path(tmp_path: Path) -> N
         ({"tls": None}, "tls: is missing; add a table [tls]"),
         ({"tls": "ca.pem"}, "tls: is 'ca.pem'; it must be a table [tls]"),
         ({"tls": {"ca": "a", "certificate": "b"}}, "tls.key: is missing"),
-        ({"members": []}, "members: is an array; it must be one or more tables [[members]]"),
+        ({"members": []}, "members: is []; it must be one or more tables [[members]]"),
         ({"members": None}, "members: is missing"),
         ({"htpt": "127.0.0.1:1"}, "htpt: is not a known key; did you mean 'http'?"),
         ({"zzz": "red"}, "zzz: is not a known key; known here: cluster, node"),
@@ -154,7 +155,7 @@ def test_a_wrong_value_is_named_with_what_would_be_right(tmp_path: Path, changes
 
 
 def test_nan_and_infinity_are_refused(tmp_path: Path) -> None:
-    text = toml_table.dump(good()) + "\n[timing]\nheartbeat_ms = nan\nbarrier_ms = inf\n"
+    text = documents.dump(good()) + "\n[timing]\nheartbeat_ms = nan\nbarrier_ms = inf\n"
     assert [problem.split(";")[0] for problem in problems(tmp_path, text)] == [
         "timing.heartbeat_ms: is nan",
         "timing.barrier_ms: is inf",
@@ -244,13 +245,13 @@ tables = st.dictionaries(st.text(max_size=8), scalars, max_size=4)
     )
 )
 def test_values_written_as_toml_are_read_back_unchanged(values: dict[str, Any]) -> None:
-    assert tomllib.loads(toml_table.dump(values)) == values
+    assert tomllib.loads(documents.dump(values)) == values
 
 
 def test_values_that_cannot_be_written_as_toml_are_refused() -> None:
     for value in (math.nan, {"a": {"b": 1}}, datetime.now(UTC)):
         with pytest.raises(ValueError, match="cannot write"):
-            toml_table.dump({"x": value})
+            documents.dump({"x": value})
 
 
 def test_the_reference_lists_every_key_with_its_default_and_bounds() -> None:
@@ -262,9 +263,8 @@ def test_the_reference_lists_every_key_with_its_default_and_bounds() -> None:
         assert list(rows) == [f"`{field.name}`" for field in dataclasses.fields(section)]
         for field in dataclasses.fields(section):
             row = rows[f"`{field.name}`"]
-            if "low" in field.metadata:
-                bounds = f"{field.metadata['low']} to {field.metadata['high']}"
-                assert f"| {field.default} | {bounds} |" in row, row
+            if field.name in bounds(section):
+                assert f"| {field.default} | {bounds(section)[field.name]} |" in row, row
     for field in dataclasses.fields(config.NodeConfig):
         assert field.name == "source" or f"`{field.name}`" in text or f"[{field.name}]" in text or f"[[{field.name}]]" in text
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from node.io import toml_table
+from node.io import documents
 from node.io.config import config
 from node.io.config import file as config_file
 from node.io.config.config import ConfigError
@@ -38,7 +38,7 @@ def good(nodes: int = 4, **changes: Any) -> dict[str, Any]:
 
 def load(folder: Path, values: dict[str, Any], check_files: bool = False) -> tuple[config.NodeConfig, list[str]]:
     path = folder / "config.toml"
-    path.write_text(toml_table.dump(values))
+    path.write_text(documents.dump(values))
     return config_file.load(path, check_files=check_files)
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from docs.examples import fixed_leader
 from docs.examples.fixed_leader import FixedLeader
-from node.io import toml_table
+from node.io import documents
 from node.io.config import config, plugins
 from node.io.config import file as config_file
 from node.io.config.plugins import PluginError
@@ -34,7 +34,7 @@ def load(folder: Path, **changes: Any) -> tuple[config.NodeConfig, list[str]]:
         **changes,
     }
     path = folder / "config.toml"
-    path.write_text(toml_table.dump(values))
+    path.write_text(documents.dump(values))
     return config_file.load(path, check_files=False)
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from sim.incidents.power import site
 from sim.incidents.power.placement import advice, better, study
-from sim.typed_table import ScenarioError
+from sim.scenario.scenario import ScenarioError
 
 EXAMPLE = Path(__file__).parents[4] / "docs" / "examples" / "site.toml"
 
@@ -59,7 +59,7 @@ def test_with_a_better_placement_fewer_nodes_lose_power_at_once() -> None:
         ("", r"\[nodes\] must name"),
         ('nodes = { n1 = "A" }', "needs a table"),
         ('nodes = { n1 = "A" }\n[[parts]]\nname = "n1"\nfeed = ["x"]', "did you mean 'feeds'"),
-        ('moon = 1\nnodes = { n1 = "A" }', "unknown key 'moon'"),
+        ('moon = 1\nnodes = { n1 = "A" }', "moon: is not a known key"),
     ],
 )
 def test_an_invalid_site_is_refused_with_the_reason(text: str, words: str, tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from node.io.config import file as config_file
 from sim.local.folder import layout, ports
 from sim.local.folder.layout import HOST, ClusterError
-from sim.scenario.targets import deal
+from sim.scenario.scenario import deal
 
 SMALL = {"storage": {"reserve_bytes": 0}}
 
@@ -159,19 +159,19 @@ def test_load_says_what_is_wrong_with_a_folder(tmp_path: Path, made: layout.Clus
 @pytest.mark.parametrize(
     ("old", "new", "words"),
     [
-        ('network = "relay"', 'network = ""', "network: is ''; it must be a non-empty string"),
+        ('network = "relay"', 'network = ""', "network: '' is not known; it must be 'relay' or"),
         ('network = "relay"', 'network = "string"', "network: 'string' is not known; it must be 'relay' or 'namespaces'"),
         ('network = "relay"', 'networks = "relay"', "networks: is not a known key; did you mean 'network'?"),
-        ('machine = "ranking"', 'machine = "nope"', "machine: 'nope' is invalid; it must be ranking or kv"),
+        ('machine = "ranking"', 'machine = "nope"', "machine: 'nope' is not known; it must be 'ranking' or 'kv'"),
         ('machine = "ranking"', "", "machine: is missing"),
         ('id = "n1"', 'id = "n2"', "nodes: two are called n2"),
-        ('id = "n1"', "id = []", "nodes[1].id: is an array; it must be a non-empty string"),
+        ('id = "n1"', "id = []", "nodes[1].id: is []; it must be a non-empty string"),
         ('id = "n1"', 'id = "../n1"', "nodes[1].id: '../n1' is invalid"),
         ('domain = "A"', "domain = 5", "nodes[1].domain: is 5; it must be a non-empty string"),
         ("listen = ", 'listen = "x" # ', "nodes[1].listen: is 'x'; it must be an integer from 1024 to 65535"),
         ("listen = ", "listen = -1 # ", "nodes[1].listen: is -1; it must be from 1024 to 65535"),
         ("listen = ", "# ", "nodes[1].listen: is missing"),
-        ("http_port = ", "http_port = 0x" + "f" * 5_000 + " # ", "a number in it has too many digits"),
+        ("http_port = ", "http_port = 0x" + "f" * 5_000 + " # ", "http_port: is a value that cannot be shown"),
         ("base_port = ", "base_port = " + "7" * 5_000, "not TOML: a number in it has too many digits"),
         ("base_port = ", "x = " + "[" * 50_000, "not TOML: nested too deeply"),
         ("version = 1", "version = 1\ntiming = 5", "timing: is 5; it must be a table [timing]"),
