@@ -14,9 +14,7 @@ from __future__ import annotations
 
 import dataclasses
 import ipaddress
-import secrets
 import shutil
-import tempfile
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from importlib import import_module, metadata
@@ -24,26 +22,23 @@ from pathlib import Path
 from typing import Any, Final, Protocol
 
 from consensus.hashing import BLAKE3, SHA256
-from node.disk import DiskError
+from node.admin.errors import FAILED, ClusterError
+from node.admin.folder import CONFIG, DEFAULT_CLIENT, ClusterFolder, all_or_nothing, member_tables, require_empty
 from node.io import documents
 from node.io.client import file as client_file
 from node.io.client.file import CLIENT_FILE
 from node.io.config import file as config_file
 from node.io.config.config import Address, ConfigError, Member, parse_address
-from node.io.disk.file_disk import FileDisk
 from node.io.durable_file import replace
 from node.io.security import certificates
 from node.io.security.certificates import AUTHORITY, CERTIFICATE, KEY, CertificateError
 from node.io.security.names import is_name
 from node.io.security.revocation import REVOKED, write_revoked
-from node.storage.journal import Journal
-from node.storage.segment import Identity
-from sim.local.folder.folder import DEFAULT_CLIENT, FAILED, ClusterError
 
 OPERATOR: Final = "operator"
 """Name of the client that may change the members."""
+_CLIENTS: Final = (DEFAULT_CLIENT, OPERATOR)
 README: Final = "README.txt"
-CONFIG: Final = "config.toml"
 PACKAGES: Final = (
     "blake3", "click", "cryptography", "llvmlite", "msgpack", "numba", "numpy", "prometheus_client", "pynacl", "structlog",
     "trio", "zlib_ng",
@@ -55,11 +50,9 @@ _TLS: Final = {"ca": AUTHORITY, "certificate": CERTIFICATE, "key": KEY}
 
 
 @dataclass(frozen=True, slots=True)
-class Deployment:
+class Deployment(ClusterFolder):
     """A cluster on several machines. `folder`: its files on the operator's machine."""
 
-    folder: Path
-    cluster: str
     members: tuple[Member, ...]
     """The nodes, with the addresses at which others reach them."""
     machine: str
@@ -68,14 +61,6 @@ class Deployment:
     """Names of the members with which the cluster began."""
     hash: str = BLAKE3
     """The setting `storage.hash` of all nodes."""
-
-    def node_folder(self, name: str) -> Path:
-        """Return the folder with the files of one node."""
-        return self.folder / "nodes" / name
-
-    def client_folder(self, name: str) -> Path:
-        """Return the folder with the files of a client."""
-        return self.folder / "clients" / name
 
 
 class Platform(Protocol):
@@ -99,29 +84,21 @@ def create(
 ) -> tuple[Deployment, list[str]]:
     """Create the folder of a new cluster, completely or not at all. Returns the cluster, and warnings for the operator. Raises
     ClusterError if the folder is not empty, or if a node would reject its configuration."""
-    if folder.exists() and (not folder.is_dir() or any(folder.iterdir())):
-        raise ClusterError(f"{folder}: not an empty folder; give another one, or empty it first")
-    folder.parent.mkdir(parents=True, exist_ok=True)
-    unfinished = Path(tempfile.mkdtemp(prefix=f".{folder.name}.", dir=folder.parent))
+    require_empty(folder)
     names = tuple(member.id for member in members)
-    made = Deployment(unfinished, certificates.new_cluster_id(), tuple(members), machine, http_port, founders=names)
-    authority, count = unfinished / "ca", len(members) + 2
     warnings: list[str] = []
     try:
-        certificates.create_authority(authority, made.cluster)
-        write_revoked(authority / REVOKED, {})
-        for number, member in enumerate(members):
-            warnings = _create_node(made, member, platform, certificates.days_of(number, count))
-        for number, client in enumerate((DEFAULT_CLIENT, OPERATOR), len(members)):
-            days = certificates.days_of(number, count)
-            certificates.issue_client(authority, made.client_folder(client), made.cluster, client, days=days)
-            shutil.copy(authority / AUTHORITY, made.client_folder(client))
-        _describe(made, platform)
-        unfinished.rename(folder)
-    except (CertificateError, DiskError) as error:
+        with all_or_nothing(folder) as unfinished:
+            made = Deployment(unfinished, certificates.new_cluster_id(), tuple(members), machine, http_port, founders=names)
+            made.create_certificates({member.id: platform.hosts(member) for member in members}, _CLIENTS)
+            write_revoked(made.authority / REVOKED, {})
+            for member in members:
+                warnings = _complete_node(made, member, platform)
+            for client in _CLIENTS:
+                shutil.copy(made.authority / AUTHORITY, made.client_folder(client))
+            _describe(made, platform)
+    except CertificateError as error:
         raise ClusterError(str(error), FAILED) from None
-    finally:
-        shutil.rmtree(unfinished, ignore_errors=True)
     return dataclasses.replace(made, folder=folder), warnings
 
 
@@ -146,21 +123,19 @@ def add_node(made: Deployment, host: str, platform: Platform, replaced: str | No
     Raises ClusterError.
 
     `replaced`: the member whose place the new node will take. If both have the same host, the files list only the new node from
-    now on. Otherwise, they also list the old member until `drop_node`, because it votes until then.
-
-    The new node gets a name that no earlier node had: a node without data must not act under a name that has voted before."""
+    now on. Otherwise, they also list the old member until `drop_node`, because it votes until then."""
     [new] = read_hosts([host], made.members[0].address.port)
     if new.address in (member.address for member in made.members if member.id != replaced):
         raise ClusterError(f"--host {host}: that host has a node already")
-    number = max(int(path.name[1:]) for path in (made.folder / "nodes").iterdir() if path.name[1:].isdigit()) + 1
-    new = dataclasses.replace(new, id=f"n{number}")
+    new = dataclasses.replace(new, id=made.unused_name())
     changed = dataclasses.replace(made, members=(*(one for one in made.members if one.address != new.address), new))
     try:
-        _create_node(changed, new, platform, certificates.LONGEST_DAYS)
+        changed.certify_node(new.id, platform.hosts(new))
+        _complete_node(changed, new, platform)
         _describe(changed, platform)
     except BaseException as error:
         undo_add(made, new.id, platform)
-        if isinstance(error, CertificateError | DiskError):
+        if isinstance(error, CertificateError):
             raise ClusterError(str(error), FAILED) from None
         raise
     return new
@@ -185,23 +160,13 @@ def distribute(folder: Path) -> None:
                 replace(home / name, (folder / "ca" / name).read_bytes(), 0o644)
 
 
-def _create_node(made: Deployment, member: Member, platform: Platform, days: float) -> list[str]:
-    """Create the folder of a node. Returns warnings about its configuration."""
-    home, authority = made.node_folder(member.id), made.folder / "ca"
-    certificates.issue_node(authority, home, made.cluster, member.id, platform.hosts(member), days=days)
+def _complete_node(made: Deployment, member: Member, platform: Platform) -> list[str]:
+    """Write all files of a node that has its certificate. Returns warnings about its configuration."""
     for name in (AUTHORITY, REVOKED):
-        shutil.copy(authority / name, home)
-    (home / CONFIG).write_text(documents.dump({**_node_config(made, member), **platform.settings(member)}), encoding="utf-8")
-    try:
-        _, warnings = config_file.load(home / CONFIG)
-    except ConfigError as error:
-        raise ClusterError("; ".join(error.problems)) from None
-    disk = FileDisk(home / "data")
-    try:
-        # Reserve no disk space yet, so that the journal is small to copy. The node reserves space when it starts.
-        disk.perform(Journal.create_ops(Identity(made.cluster, member.id), 0, secrets.randbits(32)))
-    finally:
-        disk.close()
+        shutil.copy(made.authority / name, made.node_folder(member.id))
+    warnings = made.write_config(member.id, {**_node_config(made, member), **platform.settings(member)})
+    # Reserve no disk space yet, so that the journal is small to copy. The node reserves space when it starts.
+    made.create_journal(member.id, reserve_bytes=0)
     platform.add_node_files(made, member)
     return warnings
 
@@ -220,19 +185,15 @@ def _node_config(made: Deployment, member: Member) -> dict[str, Any]:
         "operator": OPERATOR,
         "tls": _TLS,
         "http_tls": _TLS,
-        "members": _members(made),
+        "members": member_tables(made.members),
         **({} if made.hash == SHA256 else {"storage": {"hash": made.hash}}),  # older versions do not know the key
     }
 
 
-def _members(made: Deployment) -> list[dict[str, str]]:
-    return [{"id": one.id, "domain": one.domain, "address": str(one.address)} for one in made.members]
-
-
 def _describe(made: Deployment, platform: Platform) -> None:
     """Write or overwrite the files that list all nodes."""
-    text = documents.dump({"cluster": made.cluster, "tls": _TLS, "members": _members(made)})
-    for client in (DEFAULT_CLIENT, OPERATOR):
+    text = documents.dump({"cluster": made.cluster, "tls": _TLS, "members": member_tables(made.members)})
+    for client in _CLIENTS:
         (made.client_folder(client) / CLIENT_FILE).write_text(text, encoding="utf-8")
     platform.add_files(made)
 

@@ -13,13 +13,13 @@ from pathlib import Path
 from typing import Any, Final
 
 from consensus.quorum import majority
-from node.admin.deployment import CONFIG, CREDENTIALS, README, Deployment, copy_program, fill
+from node.admin.deployment import CREDENTIALS, README, Deployment, copy_program, fill
+from node.admin.errors import ClusterError
+from node.admin.folder import CONFIG
 from node.io.config.config import Address, Member
 from node.io.durable_file import replace
-from node.io.security import certificates
 from node.io.security.certificates import CERTIFICATE, KEY
 from node.storage.journal_reader import segment_name
-from sim.local.folder.folder import ClusterError
 
 NAME: Final = "ridethrough"
 """Name of the StatefulSet and of the service that gives each pod a host name."""
@@ -79,7 +79,7 @@ class Kubernetes:
 
     def add_files(self, deployment: Deployment) -> None:
         """Write the manifests, the folder of the image, and a README.txt."""
-        certificates.issue_client(deployment.folder / "ca", deployment.client_folder(PROBE), deployment.cluster, PROBE)
+        deployment.certify_client(PROBE)
         folder, image = deployment.folder, deployment.folder / "image"
         copy_program(image)
         probe = import_module("node.admin.pod_probe").__file__

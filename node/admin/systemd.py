@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from node.admin.deployment import README, Deployment, copy_program, fill
+from node.admin.folder import BATTERY
 from node.io.config.config import Member
-from sim.local.folder.layout import BATTERY
 
 UNIT: Final = "ridethrough.service"
 PROGRAM: Final = "/opt/ridethrough"

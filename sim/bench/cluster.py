@@ -20,25 +20,23 @@ from typing import Any, Final
 import trio
 
 from consensus.hashing import BLAKE3
-from node.io import documents
+from node.admin.folder import LOOPBACK, SIGNING_KEY, ClusterFolder, member_tables, with_hash
 from node.io.client.bft_writes import BftWrites
 from node.io.client.client import Client, open_client
 from node.io.client.commands import Pending
 from node.io.client.types import ClientError, Settings, Signing
 from node.io.config import config
 from node.io.config.config import BFT
-from node.io.disk.file_disk import FileDisk
 from node.io.net.reactor import run_hosted
-from node.io.security import certificates, keys
+from node.io.security import certificates
 from node.kv import get, put
 from node.protocol import Consistency
-from node.storage.journal import Identity, Journal
 from sim.bench.loads import READ, Load, Recorder
 from sim.bench.processor import Meter, timer
 from sim.bench.reads import drive_reads
 from sim.bench.systems import DRAIN_S, READ_KEYS, START_S, BenchError, Measured, Servers, key, keys_for, killed
 from sim.local.folder.ports import HOST, find_row
-from sim.local.supervisor.process import NodeProcess
+from sim.local.process import NodeProcess
 from sim.native import node_program
 
 PATIENCE_MS: Final = 10_000
@@ -47,44 +45,43 @@ _DEADLINE_S: Final = 30.0
 """How long an update may take."""
 
 
+class _BenchFolder(ClusterFolder):
+    """The nodes and the only client have their folders at the top."""
+
+    def node_folder(self, name: str) -> Path:
+        return self.folder / name
+
+    def client_folder(self, name: str = "") -> Path:
+        return self.folder / "client"
+
+
 def write_cluster(folder: Path, nodes: int, protocol: str, settings: dict[str, dict[str, Any]]) -> tuple[config.Member, ...]:
     """Create the folders of a cluster whose nodes connect to each other directly. `nodes`: their number. `settings`: further
     tables of their configuration. Returns the members."""
-    cluster = certificates.new_cluster_id()
-    certificates.create_authority(folder / "ca", cluster)
+    files = _BenchFolder(folder, certificates.new_cluster_id())
     base = find_row(nodes)
-    names = [f"n{number}" for number in range(1, nodes + 1)]
-    members = [{"id": name, "domain": name.upper(), "address": f"{HOST}:{base + place}"} for place, name in enumerate(names)]
-    settings = {**settings, "storage": {"hash": BLAKE3, **settings.get("storage", {})}}
+    members = tuple(config.Member(f"n{place + 1}", f"N{place + 1}", config.Address(HOST, base + place)) for place in range(nodes))
+    files.create_certificates({member.id: LOOPBACK for member in members}, ["bench"])
+    tables, further = member_tables(members), with_hash(settings)
     if protocol == BFT:
-        settings = {**settings, "committee": {"key": "signing.pem"}}
-        for name, member in zip(names, members, strict=True):
-            signing = keys.SigningKey()
-            (folder / name).mkdir(parents=True)
-            signing.save(folder / name / "signing.pem")
-            member["key"] = signing.public.hex()
-    for name, member in zip(names, members, strict=True):
-        home = folder / name
-        (home / "data").mkdir(parents=True)
-        certificates.issue_node(folder / "ca", home, cluster, name)
-        disk = FileDisk(home / "data")
-        disk.perform(Journal.create_ops(Identity(cluster, name), config.Storage().reserve_bytes))
-        disk.close()
+        further["committee"] = {"key": SIGNING_KEY}
+        tables = [{**table, "key": files.create_signing_key(table["id"])} for table in tables]
+    for member in members:
+        files.create_journal(member.id, config.Storage().reserve_bytes)
         values = {
-            "cluster": cluster,
-            "node": name,
-            "listen": member["address"],
+            "cluster": files.cluster,
+            "node": member.id,
+            "listen": str(member.address),
             "data": "data",
             "machine": "kv",
             "protocol": protocol,
             "tls": {"ca": "../ca/ca.pem", "certificate": "cert.pem", "key": "key.pem"},
-            "members": members,
-            **settings,
+            "members": tables,
+            **further,
         }
-        (home / "config.toml").write_text(documents.dump(values), encoding="utf-8")
-    certificates.issue_client(folder / "ca", folder / "client", cluster, "bench")
-    (folder / "cluster").write_text(cluster, encoding="utf-8")
-    return tuple(config.Member(str(m["id"]), str(m["domain"]), config.parse_address(str(m["address"]))) for m in members)
+        files.write_config(member.id, values)
+    (folder / "cluster").write_text(files.cluster, encoding="utf-8")
+    return members
 
 
 def _disk_bytes(folder: Path) -> int:

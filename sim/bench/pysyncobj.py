@@ -27,7 +27,7 @@ from sim.bench.processor import Meter
 from sim.bench.systems import DRAIN_S, READ_KEYS, START_S, BenchError, Measured, Missing, Servers, fill, key, keys_for
 from sim.installation import module_command
 from sim.local.folder.ports import HOST, find_row
-from sim.local.supervisor.process import NodeProcess
+from sim.local.process import NodeProcess
 
 _TICK_S: Final = 0.002
 """How long a node waits for messages before it looks at its other tasks."""

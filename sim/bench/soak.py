@@ -26,9 +26,9 @@ from sim.bench.plots import COLOURS, STYLE, save
 from sim.bench.systems import START_S, BenchError, key, keys_for
 from sim.exception_groups import first
 from sim.local.folder import layout
+from sim.local.process import ended
 from sim.local.supervisor import control
 from sim.local.supervisor.control import Control
-from sim.local.supervisor.process import ended
 
 FULL_LOAD: Final = 1000
 """Updates in flight."""

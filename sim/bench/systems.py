@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from sim.bench.loads import Load, Recorder, Usage
-from sim.local.supervisor.process import NodeProcess
+from sim.local.process import NodeProcess
 
 DRAIN_S: Final = 10.0
 """How long the client waits for answers after the end of a load."""

@@ -21,7 +21,7 @@ from typing import Final, TypeVar
 from sim import engine
 from sim.bench.systems import BenchError
 from sim.installation import ROOT
-from sim.local.supervisor.process import tie_to_this_process
+from sim.local.process import tie_to_this_process
 
 Result = TypeVar("Result")
 

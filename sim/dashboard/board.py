@@ -44,7 +44,7 @@ class Board:
     faults: dict[str, list[Pair]] = field(default_factory=dict)
     """Label of each active partition -> the directions in which nothing is delivered."""
     phases: dict[str, str] = field(default_factory=dict)
-    """Node -> state of its process (`sim.local.supervisor.phases.Phase`), if it is known."""
+    """Node -> state of its process (`sim.local.supervisor.node_processes.Phase`), if it is known."""
     _samples: dict[str, Mapping[str, Any]] = field(default_factory=dict)
     _requests: dict[str, Requests] = field(default_factory=lambda: {kind: Requests() for kind in KINDS})
     _events: list[dict[str, Any]] = field(default_factory=list)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
-from sim.local.supervisor.process import ended
+from sim.local.process import ended
 
 Event = Mapping[str, Any]
 

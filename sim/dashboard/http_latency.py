@@ -9,7 +9,7 @@ from typing import Final
 
 import trio
 
-from sim.local.folder.layout import HOST
+from sim.local.folder.ports import HOST
 
 INTERVAL_S: Final = 2.0
 """Time between two requests for the metrics. A node needs about 3 ms to render them, so they are not requested more often."""

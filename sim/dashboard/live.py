@@ -13,6 +13,7 @@ from typing import Final
 
 import trio
 
+from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.io.client.client import Client
 from node.io.client.types import NodeUnavailable
 from sim.check.run.samples import sample
@@ -25,10 +26,9 @@ from sim.dashboard.recording import Follower, nodes_of
 from sim.dashboard.request_counts import RequestCounts
 from sim.json_lines import NewLines
 from sim.local.folder import layout
-from sim.local.folder.drill_marker import running_drill
-from sim.local.folder.layout import FAILED, NOT_RUNNING, RELAY, Cluster, ClusterError, Place
-from sim.local.network.links import now_us
+from sim.local.folder.layout import RELAY, Cluster, Place, running_drill
 from sim.local.operate import connected
+from sim.local.process import now_us
 from sim.local.supervisor.control import Control
 from sim.local.supervisor.daemon import EVENTS_FILE
 

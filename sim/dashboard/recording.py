@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from node.admin.errors import ClusterError
 from sim.dashboard.board import KINDS, STEP_US, Board, time_of
 from sim.dashboard.feed import Feed
 from sim.json_lines import NewLines
-from sim.local.folder.layout import ClusterError
 from sim.report.run_folder import RunFolderError, check_format
 
 SAMPLES, HISTORY = "metrics.jsonl", "history.jsonl"

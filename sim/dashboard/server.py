@@ -17,6 +17,7 @@ import jinja2
 import structlog
 import trio
 
+from node.admin.errors import ClusterError
 from node.io.config.config import Address
 from node.io.http.calls import Request
 from node.io.http.limits import Limits
@@ -26,8 +27,8 @@ from node.io.http.parameters import check_text, read_json_object
 from node.io.http.wire import HttpError, Response, bad_request, json_response
 from sim import report
 from sim.dashboard.feed import Feed
-from sim.local.folder.layout import HOST, ClusterError
-from sim.local.network.links import now_us
+from sim.local.folder.ports import HOST
+from sim.local.process import now_us
 
 _PAGE: Final = Path(__file__).parent / "page"
 _FILES: Final = {

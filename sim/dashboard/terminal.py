@@ -11,7 +11,7 @@ from sim.cli.cluster import tables
 from sim.cli.cluster.tables import Grid
 from sim.dashboard.board import KINDS, rates
 from sim.dashboard.feed import Feed
-from sim.local.network.links import now_us
+from sim.local.process import now_us
 
 AVERAGED: Final = 12
 """Rates and latencies are means over this many frames, that is, over three seconds. Some latencies are known only every two

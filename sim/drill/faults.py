@@ -11,6 +11,7 @@ from typing import Any, Final
 import trio
 
 from consensus.raft.membership import read_texts
+from node.admin.errors import ClusterError
 from node.io.client.client import Client
 from node.io.client.types import ClientError, NodeUnavailable
 from node.io.config.plugins import ProtocolDescription
@@ -18,7 +19,6 @@ from sim.drill.live import Live
 from sim.drill.outages import leader_of
 from sim.drill.world import Attacks, DiskDamage, HangingDisks, SlowLinks, Upgrades, World, require
 from sim.faults.shapes import Pair, reach
-from sim.local.folder.layout import ClusterError
 from sim.scenario import targets
 from sim.scenario.scenario import BY_CLIENTS, MEMBERS, ON_LINKS, FaultPlan
 from sim.scenario.targets import stopped_by_partition

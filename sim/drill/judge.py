@@ -28,7 +28,7 @@ from sim.check.verdict import Check, Quality, RunFacts, assemble, write_verdict
 from sim.drill.ranking_quality import measure_quality
 from sim.drill.recorded_run import RecordedRun, read_run
 from sim.drill.run_checks import check_reads, check_record, check_without_log, reasons_for_void, stopping_cuts
-from sim.local.folder.folder import load as load_cluster
+from sim.local.folder.layout import load as load_cluster
 from sim.scenario.scenario import MEMBERS, ON_DISKS, Scenario, plugin_of
 from sim.workload.stream import Stream
 

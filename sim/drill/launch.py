@@ -14,8 +14,8 @@ from sim import invocation
 from sim.check.verdict import PASSED, Check, exit_code, sentence
 from sim.drill import run as drills
 from sim.drill.live import Live, Watcher
-from sim.local.folder.folder import load as load_cluster
 from sim.local.folder.layout import NAMESPACES, NETWORKS, RELAY
+from sim.local.folder.layout import load as load_cluster
 from sim.local.network import namespaces
 from sim.report.html import render
 from sim.scenario import scenario as scenarios

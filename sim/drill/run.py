@@ -8,6 +8,7 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any, Final
 
+from node.admin.errors import ClusterError
 from node.io.client.types import ClientError
 from sim import invocation
 from sim.drill.judge import judge
@@ -17,7 +18,7 @@ from sim.drill.program import Drill
 from sim.drill.world import Cluster
 from sim.exception_groups import leaves
 from sim.local.cluster import attached, started
-from sim.local.folder.layout import RELAY, ClusterError
+from sim.local.folder.layout import RELAY
 from sim.local.network.links import LinksError
 from sim.scenario.scenario import Scenario, ScenarioError
 from sim.scenario.targets import Undrawable

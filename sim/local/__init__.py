@@ -1,8 +1,8 @@
 """Clusters of real processes on this machine: their folder, the relay that forwards their network traffic and can disturb it, and
 the supervisor that starts processes and simulates power cuts.
 
-Programs use `LocalCluster` (`local_cluster.py`); `commands/` puts it on the command line. To see how it works, start with
-`supervisor.py`, then read `relay.py`.
+Programs use `LocalCluster` (`local_cluster.py`); `sim.cli.cluster` puts it on the command line. To see how it works, start with
+`supervisor/supervisor.py`, then read `network/relay.py`.
 """
 
 from typing import TYPE_CHECKING
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from consensus.lazy_exports import export_lazily
 
 if TYPE_CHECKING:
-    from sim.local.folder.folder import ClusterError
+    from node.admin.errors import ClusterError
     from sim.local.local_cluster import LocalCluster, WaitTimeout
     from sim.local.results import ClusterStatus
 

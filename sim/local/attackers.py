@@ -15,14 +15,13 @@ from typing import Final
 import trio
 
 from node import kv
-from node.io.config.config import Member, TlsFiles
+from node.io.config.config import Member
 from node.io.net.frames import FrameStream, connect
-from node.io.security import certificates
 from node.io.security.credentials import Credentials
 from node.ranking import commands, queries
 from sim.faults.effects import AttackEffects
 from sim.installation import module_command
-from sim.local.folder.folder import Cluster, load
+from sim.local.folder.layout import Cluster, load
 from sim.workload.hostile import Attacker
 
 NAME: Final = "mallory"
@@ -40,9 +39,8 @@ class Attackers:
 
     async def attack(self, seed: int) -> None:
         """Start a client that attacks the cluster. It has a TLS certificate of its own. `seed`: for its random choices."""
-        folder = self._cluster.client_folder(NAME)
-        if not folder.exists():
-            certificates.issue_client(self._cluster.folder / "ca", folder, self._cluster.cluster, NAME)
+        if not self._cluster.client_folder(NAME).exists():
+            self._cluster.certify_client(NAME)
         await self._start("attack", str(seed))
 
     async def burn(self, share: float) -> None:
@@ -77,8 +75,7 @@ class Attackers:
 
 
 async def _attack(cluster: Cluster, drill: int, seed: int, counts: dict[str, int]) -> None:
-    folder = cluster.client_folder(NAME)
-    credentials = Credentials(TlsFiles(cluster.folder / "ca" / "ca.pem", folder / "cert.pem", folder / "key.pem"))
+    credentials = Credentials(cluster.client_tls(NAME))
 
     async def dial(member: Member) -> FrameStream:
         place = member.address

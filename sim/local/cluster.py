@@ -11,6 +11,7 @@ from typing import Any, Final
 import trio
 
 from consensus.hashing import SHA256
+from node.admin.errors import NOT_RUNNING, ClusterError
 from node.io.client.client import Client, open_client
 from node.io.client.types import EventHook
 from node.io.config import config
@@ -18,12 +19,12 @@ from sim.faults.byzantine.naming import strategy_name
 from sim.faults.effects import CutEffects, LinkEffects, MemoryUse
 from sim.local.attackers import Attackers
 from sim.local.folder import layout, other_program
-from sim.local.folder.drill_marker import marked, running_drill
+from sim.local.folder.layout import marked, running_drill
 from sim.local.network import namespaces
-from sim.local.network.links import OUTSIDE, Pair, now_us
+from sim.local.network.links import OUTSIDE, Pair
+from sim.local.process import gone, now_us
 from sim.local.supervisor import control
 from sim.local.supervisor.control import Control
-from sim.local.supervisor.process import gone
 from sim.scenario.scenario import Scenario, serving_of
 
 TURN_BYTES: Final = 64 << 20
@@ -57,7 +58,7 @@ class DrillCluster:
         async def watch() -> None:
             await gone(supervisor)
             reason = self.control.end_reason() or "`down` has stopped it"
-            raise layout.ClusterError(f"the cluster is gone: {reason}", layout.NOT_RUNNING)
+            raise ClusterError(f"the cluster is gone: {reason}", NOT_RUNNING)
 
         async def watched() -> None:
             async with trio.open_nursery() as nursery:
@@ -213,18 +214,18 @@ def attached(cluster_folder: Path, folder: Path) -> Iterator[DrillCluster]:
     the cluster is not running, if it began with the state of another cluster, or if some nodes have no power or network."""
     found = layout.load(cluster_folder)
     if found.origin is not None:
-        raise layout.ClusterError(
+        raise ClusterError(
             f"{cluster_folder}: this cluster began with the state of another one, at entry {found.origin.index}; the checks of a "
             "drill need the whole log"
         )
     other = running_drill(cluster_folder)
     if other is not None:
-        raise layout.ClusterError(f"{cluster_folder}: another drill uses this cluster; its folder is {other}")
+        raise ClusterError(f"{cluster_folder}: another drill uses this cluster; its folder is {other}")
     cluster = DrillCluster(found, now_us(), folder, attached=True)
     status = cluster.control.call("status")
     dark = [name for name, domain in status["domains"].items() if domain["power"] == "dark" or domain["silenced"]]
     if dark:
-        raise layout.ClusterError(
+        raise ClusterError(
             f"{cluster_folder}: {', '.join(dark)}: no power or no network; `restore` or `unsilence` them before a drill"
         )
     with marked(cluster_folder, folder):

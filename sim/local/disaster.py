@@ -18,6 +18,8 @@ from typing import Any, Final
 from consensus.hashing import SHA256
 from consensus.quorum import is_quorum
 from consensus.raft.membership import LEARNER, Membership, read_texts
+from node.admin.errors import FAILED, ClusterError
+from node.admin.folder import DEFAULT_CLIENT, all_or_nothing, write_text
 from node.disk import DiskError
 from node.io import documents
 from node.io.config.config import RAFT
@@ -34,8 +36,7 @@ from node.storage.snapshot import SnapshotError
 from sim.check.audit.folders import ReadOnlyDisk
 from sim.local import operate
 from sim.local.folder import layout
-from sim.local.folder.folder import DEFAULT_CLIENT, RELAY, SETTINGS, Cluster, Origin
-from sim.local.folder.layout import FAILED, ClusterError
+from sim.local.folder.layout import RELAY, SETTINGS, Cluster, Origin
 from sim.local.supervisor.control import Control
 
 BACKUP_FILE: Final = "backup.toml"
@@ -84,15 +85,9 @@ def backup(folder: Path, target: Path) -> dict[str, Any]:
         "not_kept": found.not_kept,
         **{name: dict(table) for name, table in found.settings.items()},
     }
-    target.parent.mkdir(parents=True, exist_ok=True)
-    unfinished = Path(tempfile.mkdtemp(prefix=f".{target.name}.", dir=target.parent))
-    try:
+    with all_or_nothing(target) as unfinished:
         _perform(unfinished, None, state, Identity(cluster.cluster, "backup"), [place.id for place in cluster.nodes])
-        layout.write_text(unfinished / BACKUP_FILE, documents.dump(about))
-        unfinished.rename(target)
-    except BaseException:
-        shutil.rmtree(unfinished, ignore_errors=True)
-        raise
+        write_text(unfinished / BACKUP_FILE, documents.dump(about))
     return about
 
 
@@ -205,10 +200,12 @@ def recover(found: Survey, target: Path, nodes: int, domains: int) -> Cluster:
     return layout.load(target)
 
 
-def _perform(folder: Path, platter: Path | None, state: ReplicatedState, identity: Identity, members: list[str]) -> None:
+def _perform(
+    folder: Path, durability_record: Path | None, state: ReplicatedState, identity: Identity, members: list[str]
+) -> None:
     """Write the state as a snapshot into a data folder. Raises ClusterError."""
     try:
-        disk = FileDisk(folder, platter)
+        disk = FileDisk(folder, durability_record)
         try:
             disk.perform(salvage.snapshot_ops(state, identity, members))
         finally:

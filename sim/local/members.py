@@ -16,6 +16,7 @@ import trio
 from consensus.quorum import is_quorum, spare
 from consensus.raft.membership import LEARNER, LEAVING, OLD, VOTER, Member, Membership, read_texts
 from node.admin import deployment, kubernetes, systemd
+from node.admin.errors import FAILED, ClusterError
 from node.io.client import file as client_file
 from node.io.client.client import Client
 from node.io.client.types import ClientError, NodeUnavailable
@@ -24,7 +25,7 @@ from node.io.config.addresses import contact
 from node.io.config.config import RAFT
 from sim.local import blocking, operate
 from sim.local.folder import layout, renewing
-from sim.local.folder.layout import FAILED, RELAY, Cluster, ClusterError
+from sim.local.folder.layout import RELAY, Cluster
 from sim.local.supervisor.control import Control
 
 WAIT_SECONDS: Final = 60.0

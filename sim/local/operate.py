@@ -17,6 +17,8 @@ import trio
 from consensus.quorum import has_majority, is_quorum
 from consensus.raft.membership import read_texts
 from node import ranking
+from node.admin.errors import FAILED, NOT_RUNNING, USAGE, ClusterError
+from node.admin.folder import DEFAULT_CLIENT
 from node.formats import NewerFormat
 from node.io.client.client import Client, open_client
 from node.io.client.file import ClusterAddress
@@ -34,10 +36,10 @@ from node.replica import finality
 from node.replica.finality import Proven
 from node.storage.journal_reader import JournalVersion
 from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
-from sim.local import blocking
+from sim.local import blocking, process
 from sim.local.folder import layout
-from sim.local.folder.layout import FAILED, NOT_RUNNING, USAGE, Cluster, ClusterError
-from sim.local.supervisor import control, process
+from sim.local.folder.layout import Cluster
+from sim.local.supervisor import control
 from sim.local.supervisor.control import Control
 
 if TYPE_CHECKING:
@@ -80,7 +82,7 @@ async def connected_to(where: ClusterAddress) -> AsyncIterator[Client]:
     await host_names.wait_for_any([member.address.host for member in where.members], LOOKUP_SECONDS)
     try:
         async with open_client(
-            where.members, where.tls, cluster=where.cluster, name=layout.DEFAULT_CLIENT, signing=where.signing
+            where.members, where.tls, cluster=where.cluster, name=DEFAULT_CLIENT, signing=where.signing
         ) as client:
             yield client
     except (BadCommand, BadQuery) as error:

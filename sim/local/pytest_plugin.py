@@ -92,8 +92,8 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
 
 def _describe(folder: Path) -> str:
     """Say where a cluster's logs are, and show their last lines."""
+    from node.admin.errors import ClusterError
     from sim.local import operate
-    from sim.local.folder.folder import ClusterError
 
     lines = [f"logs kept in {folder}", "(nodes/*/log.jsonl, events.jsonl, supervisor.log)"]
     with contextlib.suppress(ClusterError, OSError):  # the test may have damaged the folder

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any, Literal, Self
 
 from consensus.raft.membership import read_texts
-from sim.local.supervisor.phases import Phase
-from sim.local.supervisor.process import ended
+from sim.local.process import ended
+from sim.local.supervisor.node_processes import Phase
 from sim.virtual.disk.unsynced_bytes import PowerLoss
 
 Power = Literal["lit", "dark"]
@@ -361,7 +361,7 @@ class ClusterStatus(Result):
     leader: str | None
     """See `LocalCluster.leader`. None if there is none now."""
     links: list[dict[str, str | int]] | None = None
-    """On request: the counts of each link (`sim.local.network.flow.LinkCounts`)."""
+    """On request: the counts of each link (`sim.local.network.relay.LinkCounts`)."""
 
     @classmethod
     def read(cls, values: Mapping[str, Any]) -> Self:

@@ -18,9 +18,9 @@ from PIL import Image
 from real_node import wait_until
 
 from sim.local import LocalCluster
-from sim.local.folder.drill_marker import running_drill
+from sim.local.folder.layout import running_drill
+from sim.local.process import tie_to_this_process
 from sim.local.supervisor.control import Control
-from sim.local.supervisor.process import tie_to_this_process
 
 pytestmark = [pytest.mark.browser, pytest.mark.slow]
 

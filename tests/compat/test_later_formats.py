@@ -31,7 +31,7 @@ from node.storage.journal import Identity
 from sim.bench import results
 from sim.check.audit.folders import ReadOnlyDisk
 from sim.local import disaster
-from sim.local.folder import folder, layout
+from sim.local.folder import layout
 from sim.report import run_folder
 from sim.scenario import scenario
 from sim.virtual import plan
@@ -179,7 +179,7 @@ def test_the_reference_page_has_the_present_versions():
         "journal segment": segment.VERSION, "snapshot file": snapshot.VERSION, "replicated state": state.VERSION,
         "ranking snapshot": ranking_snapshots.FORMAT, "key-value snapshot": kv_snapshots.FORMAT,
         "ranking commands": commands.FORMAT, "wire messages": wire.VERSION, "finality proof": finality.VERSION,
-        "durability marks": durability_marks.VERSION, "applied entries": applied_log.FORMAT, "cluster folder": folder.VERSION,
+        "durability marks": durability_marks.VERSION, "applied entries": applied_log.FORMAT, "cluster folder": layout.VERSION,
         "backup": disaster.VERSION, "node and client configuration": config_file.FORMAT, "scenario": scenario.FORMAT,
         "plan": plan.FORMAT, "run folder": run_folder.FORMAT, "benchmark result": results.FORMAT,
         "exported model, campaign summary": 1,

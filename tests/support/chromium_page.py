@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from sim.local.supervisor.process import tie_to_this_process
+from sim.local.process import tie_to_this_process
 
 FLAGS = (
     "--headless", "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",

@@ -28,7 +28,7 @@ import click
 
 from sim.cli.launch import TOOLS, ridethrough
 from sim.command_line import HELP
-from sim.local.folder.folder import load
+from sim.local.folder.layout import load
 from sim.local.supervisor.control import Control
 
 ROOT: Final = Path(__file__).parents[2]

@@ -21,8 +21,9 @@ from node.io.disk.file_disk import FileDisk
 from node.io.net import frames
 from node.io.security import certificates, keys
 from node.storage.journal import Identity, Journal
-from sim.local.folder.layout import HOST, find_ports
-from sim.local.supervisor.process import die_with
+from sim.local.folder.layout import find_ports
+from sim.local.folder.ports import HOST
+from sim.local.process import die_with
 
 PATIENCE_S = 20.0
 

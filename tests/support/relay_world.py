@@ -8,7 +8,8 @@ from collections.abc import AsyncIterator
 
 import trio
 
-from sim.local.network.relay import OUTSIDE, Link, Relay
+from sim.local.network.links import OUTSIDE
+from sim.local.network.relay import Link, Relay
 
 
 def free_ports(count: int) -> list[int]:

@@ -10,9 +10,10 @@ from pathlib import Path
 import trio
 
 from sim.local.folder import layout
-from sim.local.folder.layout import HOST, Cluster
+from sim.local.folder.layout import Cluster
+from sim.local.folder.ports import HOST
 from sim.local.supervisor import daemon
-from sim.local.supervisor.daemon import PlatterDisks
+from sim.local.supervisor.daemon import RealDisks
 from sim.local.supervisor.supervisor import Supervisor
 
 STANDIN = [sys.executable, str(Path(__file__).parents[1] / "sim" / "local" / "standin.py"), "{config}"]
@@ -25,10 +26,10 @@ def make(folder: Path, nodes: int = 3, domains: int = 2) -> Cluster:
 
 
 @contextlib.asynccontextmanager
-async def running(cluster: Cluster, disks: PlatterDisks | None = None, ready: bool = True) -> AsyncIterator[Supervisor]:
+async def running(cluster: Cluster, disks: RealDisks | None = None, ready: bool = True) -> AsyncIterator[Supervisor]:
     """Run a cluster under a supervisor. `ready`: wait until all nodes serve."""
     command = daemon.node_command(STANDIN, cluster.folder)
-    supervisor = Supervisor(cluster, command, disks or PlatterDisks())
+    supervisor = Supervisor(cluster, command, disks or RealDisks())
     async with trio.open_nursery() as nursery:
         await nursery.start(supervisor.run)
         supervisor.start_all()

@@ -12,6 +12,7 @@ from typing import Final
 import click
 from rich.console import Console
 
+from node.admin.errors import ClusterError
 from node.io.client.types import ClientError
 from node.io.config.config import BFT
 from sim.bench import soak, timeouts
@@ -26,7 +27,6 @@ from sim.cli.bench.output import check_output, console, fail, show_environment, 
 from sim.cli.bench.throughput import protocol_option
 from sim.command_line import Names
 from sim.finite import Finite
-from sim.local.folder.layout import ClusterError
 
 ELECTIONS: Final = (20, 40, 60, 90, 120, 180, 300)
 PEERS = ("etcd",)

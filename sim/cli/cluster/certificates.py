@@ -8,10 +8,10 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
+from node.admin.errors import ClusterError
 from sim.cli.cluster import tables
 from sim.cli.cluster.options import common, say, show
 from sim.local.folder import renewing
-from sim.local.folder.layout import ClusterError
 
 
 @click.group("certificates", invoke_without_command=True)

@@ -8,8 +8,8 @@ from typing import Final
 
 import click
 
+from node.admin.errors import FAILED, ClusterError
 from sim import command_line, invocation
-from sim.local.folder.layout import FAILED, ClusterError
 
 COMMANDS: Final = {
     "sim.cli.cluster.start_stop": "init up down status",

@@ -9,9 +9,10 @@ import click
 
 from node.admin import deployment, kubernetes, systemd
 from node.admin.deployment import README, Platform
+from node.admin.errors import ClusterError
 from node.io.config.config import MACHINES, RAFT
 from sim.cli.cluster.options import common, say, warn
-from sim.local.folder.layout import MAX_NODES, ClusterError
+from sim.scenario.scenario import MAX_NODES
 
 SYSTEMD: Final = "systemd"
 KUBERNETES: Final = "kubernetes"

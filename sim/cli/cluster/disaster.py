@@ -8,11 +8,11 @@ from typing import Any
 
 import click
 
+from node.admin.errors import ClusterError
 from sim.cli.cluster.options import common, say, wants_json, warn
 from sim.local import disaster
-from sim.local.cluster_options import shape_of
 from sim.local.folder import layout
-from sim.local.folder.layout import ClusterError
+from sim.local.local_cluster import shape_of
 from sim.local.supervisor.control import Control
 
 

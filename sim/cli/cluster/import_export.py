@@ -11,6 +11,7 @@ import click
 import trio
 
 from node.admin import progress
+from node.admin.errors import FAILED, ClusterError
 from node.admin.importing import Importer, ImportStopped
 from node.admin.interactions import InteractionFile, Survey
 from node.admin.table_files import CSV, FORMATS, TableError, check_formats
@@ -20,7 +21,7 @@ from sim import command_line
 from sim.cli.cluster.options import common, say
 from sim.finite import Finite
 from sim.local import operate
-from sim.local.folder.layout import FAILED, Cluster, ClusterError
+from sim.local.folder.layout import Cluster
 
 
 @click.command("import")

@@ -11,10 +11,10 @@ import click
 import trio
 
 from consensus.hashing import has_commands
+from node.admin.errors import FAILED
 from node.state.blocks import SIGNED_COMMANDS, decode_block
 from sim.cli.cluster.options import common, say, wants_json
 from sim.local import operate
-from sim.local.folder.layout import FAILED
 from sim.local.local_cluster import LocalCluster
 
 if TYPE_CHECKING:

@@ -9,11 +9,11 @@ from typing import Any
 import click
 
 from consensus.raft.membership import MOST_VOTES
+from node.admin.errors import ClusterError
 from sim.cli.cluster.options import common, say, warn
 from sim.finite import Finite
 from sim.local import members as changes
 from sim.local.folder import layout
-from sim.local.folder.layout import ClusterError
 from sim.local.local_cluster import LocalCluster
 
 _WAIT = click.option(

@@ -7,10 +7,10 @@ from typing import Any, Final
 
 import click
 
+from node.admin.errors import ClusterError
 from node.ranking.ids import EXPECTED, Id, stored
 from sim.cli.cluster.options import common, say
 from sim.local import operate
-from sim.local.folder.layout import ClusterError
 
 
 class IdType(click.ParamType[Id]):

@@ -11,9 +11,9 @@ from typing import Any, Final
 
 import click
 
+from node.admin.errors import ClusterError
 from sim import invocation
 from sim.cli.cluster import tables
-from sim.local.folder.layout import ClusterError
 
 DEFAULT_FOLDER: Final = "clusters/default"
 FOLDER_VARIABLE: Final = "RIDETHROUGH_CLUSTER"

@@ -11,13 +11,13 @@ from typing import Any, Final
 import click
 from click.core import ParameterSource
 
+from node.admin.errors import ClusterError
 from node.io.config import config
 from sim.cli.cluster import tables
 from sim.cli.cluster.options import common, say, show, wants_json, warn
 from sim.finite import Finite
 from sim.local import operate
 from sim.local.folder import layout, renewing
-from sim.local.folder.layout import ClusterError
 from sim.local.local_cluster import LocalCluster
 from sim.local.supervisor import control
 

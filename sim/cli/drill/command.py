@@ -17,6 +17,7 @@ import click
 from rich.console import Console
 from rich.live import Live as RichLive
 
+from node.admin.errors import ClusterError
 from node.admin.table_files import CSV, FORMATS
 from sim import command_line
 from sim.check.history import HistoryError
@@ -29,7 +30,7 @@ from sim.drill.live import Live
 from sim.drill.picture import LANES
 from sim.incidents.incident import load as load_incident
 from sim.incidents.incident import names as incident_names
-from sim.local.folder.layout import NETWORKS, RELAY, ClusterError
+from sim.local.folder.layout import NETWORKS, RELAY
 from sim.local.network import namespaces
 from sim.local.network.links import LinksError
 from sim.report import difference

@@ -15,6 +15,7 @@ import trio
 from rich.console import Console
 from rich.live import Live
 
+from node.admin.errors import NOT_RUNNING, ClusterError
 from sim import command_line
 from sim.cli.cluster.options import common, runnable, say, wants_json
 from sim.dashboard import terminal
@@ -23,9 +24,8 @@ from sim.dashboard.feed import Feed
 from sim.dashboard.live import LiveCluster
 from sim.dashboard.recording import play_back
 from sim.local.folder import layout
-from sim.local.folder.drill_marker import running_drill
-from sim.local.folder.folder import CLUSTER_FILE
-from sim.local.folder.layout import HOST, NOT_RUNNING, ClusterError
+from sim.local.folder.layout import CLUSTER_FILE, running_drill
+from sim.local.folder.ports import HOST
 
 PORT: Final = 7300
 SNAPSHOT_S: Final = 1.5

@@ -1,1 +1,1 @@
-"""The folder of a local cluster: `folder.py` reads it, `layout.py` creates and changes it."""
+"""The folder of a local cluster. Start with `layout.py`."""

@@ -1,4 +1,4 @@
-"""Creates and changes the folder of a local cluster: its files, ports and node configurations.
+"""Reads, creates and changes the folder of a local cluster: its files, ports and node configurations.
 
 - `cluster.toml`: version, cluster id, state machine, nodes with domains and ports, links with ports, settings
 - `ca/`: the certificate authority, and `revoked.txt` if a certificate is revoked
@@ -8,7 +8,7 @@
   snapshots), `platter/` (records which of that data is durable), `log.jsonl` (output of the process)
 - `supervisor.json`: process id and control socket of the supervisor, which runs the nodes; exists while the cluster runs
 - `events.jsonl`: power and process events of all runs
-- `drill.json`: names the drill that uses the cluster; exists while this drill runs (`sim.local.folder.drill_marker`)
+- `drill.json`: names the drill that uses the cluster; exists while this drill runs
 
 The nodes' configurations are derived from cluster.toml. `write_configs` may be called again at any time.
 """
@@ -17,63 +17,292 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import json
 import os
-import secrets
+import re
 import shutil
-import tempfile
-from collections.abc import Iterable, Mapping
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 from consensus.bft.committee import Committee, CommitteeError
+from consensus.hashing import SHA256
 from consensus.quorum import most_witnesses
-from node.disk import DiskError
-from node.io import documents
-from node.io.client.file import CLIENT_FILE
-from node.io.config import config, plugins
-from node.io.config import file as config_file
-from node.io.config.config import BFT, RAFT
-from node.io.disk.file_disk import FileDisk
-from node.io.disk.file_system import data_warnings
-from node.io.security import certificates, keys
-from node.storage.journal import Journal
-from node.storage.segment import Identity
-from sim.faults.byzantine import naming
-from sim.faults.byzantine.naming import LiarsError
-from sim.local.folder import ports
-from sim.local.folder.folder import (
-    CLUSTER_FILE,
+from consensus.raft.membership import MOST_VOTES
+from node.admin.errors import FAILED, ClusterError
+from node.admin.folder import (
+    BATTERY,
+    CONFIG,
     DEFAULT_CLIENT,
-    FAILED,
-    LEAST_PORT,
-    NAMESPACES,
-    NETWORKS,
-    NOT_RUNNING,
-    RELAY,
-    USAGE,
-    VERSION,
-    Cluster,
-    ClusterError,
-    Place,
-    load,
+    LOOPBACK,
+    SIGNING_KEY,
+    ClusterFolder,
+    all_or_nothing,
+    member_tables,
+    require_empty,
     with_hash,
     write_text,
 )
+from node.io import documents
+from node.io.client.file import CLIENT_FILE
+from node.io.client.types import Signing
+from node.io.config import config, plugins
+from node.io.config import file as config_file
+from node.io.config.config import BFT, RAFT, MachineName, ProtocolName
+from node.io.disk.file_system import data_warnings
+from node.io.documents import MissingFile, read_toml
+from node.io.schema import Reader, Whole, Word, must_be, one_of, shown, text_of_form
+from node.io.security import certificates
+from node.io.security.names import Name
+from sim.faults.byzantine import naming
+from sim.faults.byzantine.naming import LiarsError
+from sim.local.folder import ports
 from sim.local.folder.ports import HOST, LAST_PORT, NoPorts
+from sim.local.network import namespaces
+from sim.local.network.links import OUTSIDE
+from sim.local.network.relay import Link
+from sim.local.process import is_alive
 from sim.scenario.scenario import MAX_NODES, committee_counts, deal
 
-__all__ = [
-    "CLUSTER_FILE", "DEFAULT_CLIENT", "FAILED", "HOST", "MAX_NODES", "NAMESPACES", "NETWORKS", "NOT_RUNNING", "RELAY", "USAGE",
-    "Cluster", "ClusterError", "Place", "check_names", "check_ports", "create", "find_ports", "load", "move_ports", "set_liars",
-    "warnings", "write_configs", "write_text",
-]  # fmt: skip
+VERSION: Final = 1
+CLUSTER_FILE: Final = "cluster.toml"
+RELAY, NAMESPACES = "relay", "namespaces"
+NETWORKS: Final = (RELAY, NAMESPACES)
+"""Implementations of the links between nodes: the supervisor forwards bytes (`sim.local.network.relay`), or each node has its own
+network namespace."""
+SETTINGS: Final = ("timing", "limits", "storage", "serving", "log")
+"""Tables of cluster.toml that are copied to every node's config.toml."""
+LEAST_PORT: Final = 1024
+_KEY: Final = re.compile(r"[0-9a-f]{64}")
 
-SIGNING_KEY: Final = "signing.pem"
-BATTERY: Final = "on-battery"
-"""This file exists in a node's folder while the node runs on battery."""
+Port = Annotated[int, Whole(LEAST_PORT, LAST_PORT)]
 
 
-# Creating a cluster
+@dataclass(slots=True, frozen=True)
+class Place:
+    """A node, its power domain and its ports."""
+
+    id: Name
+    domain: Name
+    listen: Port
+    """Port on which the node itself accepts peers and clients. If there is a relay, only the relay connects to it."""
+    http: Port
+    """Port on which the node itself accepts HTTP. If there is a relay, only the relay connects to it."""
+    client_port: Port
+    """The relay's port for clients of this node."""
+    http_port: Port
+    """The relay's port for HTTP requests to this node."""
+    key: str = ""
+    """BFT only: the node's public signing key in hexadecimal."""
+    lies: str = ""
+    """How a Byzantine node misbehaves (a name in `sim.faults.byzantine.strategies`); empty for an honest node."""
+    witness: bool = False
+    """Raft only: whether the node votes and stores the log, but does not apply it."""
+    votes: Annotated[int, Whole(1, MOST_VOTES)] = 1
+
+
+@dataclass(slots=True, frozen=True)
+class Origin:
+    """The state with which a cluster began, if it was created from a backup or from what was left of another cluster. Its log
+    begins after the entry `index`. `chain`: the hash chain value of this entry, in hexadecimal."""
+
+    index: Annotated[int, Whole(0, 1 << 62)]
+    chain: Annotated[str, text_of_form(_KEY.fullmatch, "64 hexadecimal digits")]
+
+
+@dataclass(slots=True, frozen=True)
+class Cluster(ClusterFolder):
+    """The contents of cluster.toml."""
+
+    machine: MachineName
+    """Replicated state machine: `ranking`, `kv`, or a plugin (`node.io.config.plugins`)."""
+    base_port: Port
+    nodes: tuple[Place, ...]
+    links: tuple[tuple[str, str, int], ...]
+    """(from, to, the relay's port) for each ordered pair of nodes."""
+    settings: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    """Tables `timing`, `limits`, `storage`, `serving` and `log` of every node's config.toml. Contain only values that differ
+    from the defaults."""
+    network: Annotated[str, one_of(*NETWORKS)] = RELAY
+    """Implementation of the links: `relay`, or `namespaces`, where nodes connect to each other's addresses directly."""
+    protocol: ProtocolName = RAFT
+    """`raft`, `bft`, or a plugin."""
+    stop: int = 0
+    lie: int = 0
+    """BFT only: the cluster tolerates `stop` faulty nodes in total, of which `lie` may be Byzantine."""
+    origin: Origin | None = None
+    """None if the cluster began with an empty log."""
+    founders: tuple[Word, ...] = ()
+    """The nodes with which the cluster began. Empty: all `nodes`."""
+
+    @property
+    def signing(self) -> Signing | None:
+        """The settings with which a client signs its requests to a BFT cluster. Each access makes a new key. None with other
+        protocols."""
+        hash = self.settings.get("storage", {}).get("hash", SHA256)
+        return Signing(self.lie, hash=hash) if self.protocol == BFT else None
+
+    @property
+    def liars(self) -> dict[str, str]:
+        """Byzantine node -> how it misbehaves."""
+        return {place.id: place.lies for place in self.nodes if place.lies}
+
+    @property
+    def domains(self) -> tuple[str, ...]:
+        """Names of the power domains, in order of their first node."""
+        return tuple(dict.fromkeys(place.domain for place in self.nodes))
+
+    def node(self, name: str) -> Place:
+        """Return a node by name. Raises ClusterError that lists the nodes."""
+        for place in self.nodes:
+            if place.id == name:
+                return place
+        raise ClusterError(f"there is no node {name!r}; there are: {', '.join(p.id for p in self.nodes)}")
+
+    def of_domain(self, domain: str) -> tuple[Place, ...]:
+        """Return the nodes of a power domain. Raises ClusterError that lists the domains."""
+        found = tuple(place for place in self.nodes if place.domain == domain)
+        if not found:
+            raise ClusterError(f"there is no domain {domain!r}; there are: {', '.join(self.domains)}")
+        return found
+
+    def host(self, node: str) -> str:
+        """Return the address on which a node accepts peers and clients."""
+        if self.network == RELAY:
+            return HOST
+        return namespaces.address(self.nodes.index(self.node(node)) + 1)
+
+    def committee(self) -> Committee:
+        """Return the committee of a BFT cluster: its members, and how many of them may fail or be Byzantine. Raises ClusterError
+        for other protocols."""
+        if self.protocol != BFT:
+            raise ClusterError(f"{self.folder}: the protocol of this cluster is {self.protocol}, not {BFT}")
+        names = tuple(sorted(place.id for place in self.nodes))
+        return Committee(self.cluster, config.EPOCH, names, self.stop, self.lie)
+
+    def public_keys(self) -> dict[str, bytes]:
+        """Return the nodes' public signing keys."""
+        return {place.id: bytes.fromhex(place.key) for place in self.nodes}
+
+    def relay_links(self) -> list[Link]:
+        """Return all links for the relay: node to node, clients to node, and HTTP to node."""
+        listen = {place.id: place.listen for place in self.nodes}
+        between = [Link(f"{one}>{other}", one, other, port, listen[other]) for one, other, port in self.links]
+        clients = [Link(f"client>{p.id}", OUTSIDE, p.id, p.client_port, p.listen) for p in self.nodes]
+        http = [Link(f"http>{p.id}", OUTSIDE, p.id, p.http_port, p.http) for p in self.nodes]
+        return between + clients + http
+
+    def members(self) -> tuple[config.Member, ...]:
+        """Return the nodes with the addresses that a client uses. These are ports of the relay, or the nodes' own addresses if
+        each node has a network namespace."""
+        direct = self.network == NAMESPACES
+        return tuple(
+            config.Member(
+                place.id, place.domain, config.Address(self.host(place.id), place.listen if direct else place.client_port)
+            )
+            for place in self.nodes
+        )
+
+    def client_tls(self, name: str = DEFAULT_CLIENT) -> config.TlsFiles:
+        """Return the files of a client's certificate and key."""
+        folder = self.client_folder(name)
+        return config.TlsFiles(self.authority / "ca.pem", folder / "cert.pem", folder / "key.pem")
+
+    def data_folders(self) -> dict[str, Path]:
+        """Return for each node the folder with its journal and snapshots."""
+        return {place.id: self.node_folder(place.id) / "data" for place in self.nodes}
+
+    def http_url(self, name: str) -> str:
+        """Return the base URL for HTTP requests to a node, through the relay."""
+        return f"http://{HOST}:{self.node(name).http_port}"
+
+
+def load(folder: Path) -> Cluster:
+    """Read the folder of a cluster.
+
+    Raises ClusterError if it does not exist, is not a cluster's folder, has another version or is damaged. If it is
+    damaged, the message names every wrong key.
+    """
+    path = folder / CLUSTER_FILE
+    if not folder.is_dir():
+        raise ClusterError(f"{folder}: no such folder; make a cluster with `init`")
+    try:
+        values = read_toml(path)
+    except MissingFile:
+        if (folder / "clients" / DEFAULT_CLIENT / CLIENT_FILE).exists():
+            raise ClusterError(f"{folder}: this cluster runs on other machines, and the command is for local ones") from None
+        raise ClusterError(f"{folder}: not a cluster's folder (it has no {CLUSTER_FILE}); make one with `init`") from None
+    except ValueError as error:
+        raise ClusterError(f"{path}: {error}") from None
+    version = values.get("version")
+    if version != VERSION:
+        raise ClusterError(f"{path}: has version {shown(version)}, this program reads version {VERSION}")
+    reader = Reader()
+    found = _cluster(folder.resolve(), values, reader)
+    if problems := reader.problems or _contradictions(found):
+        raise ClusterError(f"{path}: damaged or edited by hand: {'; '.join(problems)}")
+    return found
+
+
+@dataclass(slots=True, frozen=True)
+class _LinkTable:
+    from_: Word
+    to: Word
+    port: Port
+
+
+def _cluster(folder: Path, values: dict[str, Any], reader: Reader) -> Cluster:
+    """Convert the values of the file. If `reader` finds problems, the result must not be used."""
+    if "links" not in values:
+        reader.problem("links", "is missing")
+    links = reader.value(tuple[_LinkTable, ...], values.get("links", []), "links") or ()
+    given = {
+        "folder": folder,
+        "links": tuple((link.from_, link.to, link.port) for link in links),
+        "settings": {name: reader.value(dict[str, Any], values[name], name) for name in SETTINGS if name in values},
+    }
+    cluster = reader.read(Cluster, values, given=given, apart=("version", "links", *SETTINGS))
+    if cluster.nodes == ():
+        reader.problem("nodes", must_be("one or more tables [[nodes]]", []))
+    elif reader.valid("nodes"):
+        reader.check(Whole(0, len(cluster.nodes)), cluster.stop, "stop")
+        reader.check(Whole(0, len(cluster.nodes)), cluster.lie, "lie")
+    return cluster
+
+
+def _contradictions(cluster: Cluster) -> list[str]:
+    """Describe the contradictions between values that are valid on their own."""
+    names = [place.id for place in cluster.nodes]
+    if duplicates := sorted({name for name in names if names.count(name) > 1}):
+        return [f"nodes: two are called {', '.join(duplicates)}"]
+    port_uses = Counter(port for _, _, port in cluster.links)
+    for place in cluster.nodes:
+        port_uses.update((place.listen, place.http, place.client_port, place.http_port))
+    found = []
+    if conflicts := sorted(port for port, count in port_uses.items() if count > 1):
+        found.append(f"nodes, links: port {', '.join(map(str, conflicts))} is used more than once")
+    pairs = sorted((one, other) for one in names for other in names if one != other)
+    if sorted((one, other) for one, other, _ in cluster.links) != pairs:
+        found.append("links: there must be exactly one from each node to each other node")
+    bft = cluster.protocol == BFT
+    wrong_keys = [place.id for place in cluster.nodes if bool(_KEY.fullmatch(place.key)) != bft]
+    if wrong_keys:
+        needed = "64 hexadecimal digits" if bft else f"none, with the protocol {cluster.protocol}"
+        found.append(f"nodes: the key of {', '.join(wrong_keys)} must be {needed}")
+    try:
+        naming.check(cluster.liars, names, cluster.lie if bft else None)
+        if bft:
+            cluster.committee()
+        elif cluster.stop or cluster.lie:
+            found.append(f"stop, lie: only allowed with the protocol {BFT}")
+    except (naming.LiarsError, CommitteeError) as error:
+        found.append(str(error))
+    return found
+
+
+# Creating and changing a cluster
 
 
 def create(
@@ -92,8 +321,8 @@ def create(
     founders: int = 0,
     witnesses: int = 0,
 ) -> Cluster:
-    """Create a cluster's folder. The nodes n1, n2... are distributed over the power domains A, B... (the nodes of a domain have a
-    common power supply). Of 5 nodes in 3 domains, n1 and n2 are in A, n3 and n4 in B, and n5 in C.
+    """Create a cluster's folder. The nodes n1, n2... are distributed over the power domains A, B....
+    Of 5 nodes in 3 domains, n1 and n2 are in A, n3 and n4 in B, and n5 in C.
 
     `base_port`: first of the consecutive ports to use; None finds free ones. `settings`: tables that are added to every node's
     configuration. `network`: how the nodes are connected, `relay` (through `sim.local.network.relay`) or `namespaces` (network
@@ -110,23 +339,22 @@ def create(
         raise ClusterError(f"unknown network {network!r}; there are: {', '.join(NETWORKS)}")
     require_unused(folder)
     base = _choose_ports(nodes, base_port)
-    folder.parent.mkdir(parents=True, exist_ok=True)
-    unfinished = Path(tempfile.mkdtemp(prefix=f".{folder.name}.", dir=folder.parent))
-    try:
-        id_ = certificates.new_cluster_id()
+    with all_or_nothing(folder) as unfinished:
+        files = ClusterFolder(unfinished, certificates.new_cluster_id())
         places, links = _assign(deal(nodes, domains), base)
         places = _with_liars(places, liars or {}, lie if protocol == BFT else None)
         places = tuple(dataclasses.replace(place, witness=number >= nodes - witnesses) for number, place in enumerate(places))
         if protocol == BFT:
-            places = tuple(_with_signing_key(place, unfinished / "nodes" / place.id) for place in places)
+            places = tuple(dataclasses.replace(place, key=files.create_signing_key(place.id)) for place in places)
         names = tuple(place.id for place in places[:founders])
         tables = with_hash(settings or {})
-        cluster = Cluster(unfinished, id_, machine, base, places, links, tables, network, protocol, stop, lie, founders=names)
-        _fill(cluster)
-        unfinished.rename(folder)
-    except BaseException:
-        shutil.rmtree(unfinished, ignore_errors=True)
-        raise
+        cluster = Cluster(
+            unfinished, files.cluster, machine, base, places, links, tables, network, protocol, stop, lie, founders=names
+        )
+        cluster.create_certificates({place.id: LOOPBACK for place in places}, [DEFAULT_CLIENT])
+        for place in places:
+            _create_journal(cluster, place.id)
+        write_configs(cluster)
     return load(folder)
 
 
@@ -152,35 +380,21 @@ def require_unused(folder: Path) -> None:
             f"{folder}: there already is a cluster; start it with `up`, give it other ports with `init --move`, or give another "
             "folder"
         )
-    if folder.exists() and (not folder.is_dir() or any(folder.iterdir())):
-        raise ClusterError(f"{folder}: not an empty folder; give another one, or empty it first")
+    require_empty(folder)
 
 
-def _fill(cluster: Cluster) -> None:
-    """Write the files of a new cluster: certificates, journals and configurations."""
-    id_, authority, count = cluster.cluster, cluster.folder / "ca", len(cluster.nodes)
-    certificates.create_authority(authority, id_)
-    for number, place in enumerate(cluster.nodes):
-        home = cluster.node_folder(place.id)
-        for sub in ("data", "platter"):
-            (home / sub).mkdir(parents=True)
-        days = certificates.days_of(number, count + 1)
-        certificates.issue_node(authority, home, id_, place.id, days=days)
-        _initialise_data(cluster, place.id)
-    days = certificates.days_of(count, count + 1)
-    certificates.issue_client(authority, cluster.client_folder(), id_, DEFAULT_CLIENT, days=days)
-    write_configs(cluster)
+def _create_journal(cluster: Cluster, node: str) -> None:
+    record = cluster.node_folder(node) / "platter"
+    record.mkdir()
+    cluster.create_journal(node, cluster.settings.get("storage", {}).get("reserve_bytes", config.Storage().reserve_bytes), record)
 
 
 def add_node(cluster: Cluster, domain: str, witness: bool = False, votes: int = 1) -> tuple[Cluster, Place]:
     """Add a node to the folder of a cluster, before it joins the running cluster. Returns the changed cluster and the node.
-    Raises ClusterError. `witness`: the node votes and stores the log, but does not apply it. `votes`: how many votes it has.
-
-    The new node gets a name that no earlier node had: a node without data must not act under a name that has voted before."""
+    Raises ClusterError. `witness`: the node votes and stores the log, but does not apply it. `votes`: how many votes it has."""
     if len(cluster.nodes) >= MAX_NODES:
         raise ClusterError(f"a local cluster has at most {MAX_NODES} nodes; remove one first")
-    known = [path.name for path in (cluster.folder / "nodes").iterdir()] + [place.id for place in cluster.nodes]
-    name = f"n{max(int(one[1:]) for one in known if one[1:].isdigit()) + 1}"
+    name = cluster.unused_name(place.id for place in cluster.nodes)
     count = len(cluster.nodes)
     listen, http, client_port, http_port, *between = range(first := find_ports(4 + 2 * count), first + 4 + 2 * count)
     place = Place(name, domain, listen, http, client_port, http_port, witness=witness, votes=votes)
@@ -188,16 +402,13 @@ def add_node(cluster: Cluster, domain: str, witness: bool = False, votes: int = 
     links += [(other.id, place.id, port) for other, port in zip(cluster.nodes, between[count:], strict=True)]
     founders = cluster.founders or tuple(other.id for other in cluster.nodes)
     changed = dataclasses.replace(cluster, nodes=(*cluster.nodes, place), links=(*cluster.links, *links), founders=founders)
-    home = cluster.node_folder(name)
     try:
-        for sub in ("data", "platter"):
-            (home / sub).mkdir(parents=True)
-        certificates.issue_node(cluster.folder / "ca", home, cluster.cluster, name)
-        _initialise_data(cluster, name)
+        cluster.certify_node(name)
+        _create_journal(cluster, name)
         write_configs(changed)
     except BaseException:
         write_configs(cluster)
-        shutil.rmtree(home, ignore_errors=True)
+        shutil.rmtree(cluster.node_folder(name), ignore_errors=True)
         raise
     return load(cluster.folder), place
 
@@ -266,12 +477,7 @@ def write_configs(cluster: Cluster) -> None:
         "links": [{"from": one, "to": other, "port": port} for one, other, port in cluster.links],
     }
     for place in cluster.nodes:
-        path = cluster.node_folder(place.id) / "config.toml"
-        write_text(path, documents.dump(_node_config(cluster, place)))
-        try:
-            config_file.load(path)
-        except config.ConfigError as error:
-            raise ClusterError("; ".join(error.problems)) from None
+        cluster.write_config(place.id, _node_config(cluster, place))
     write_client_file(cluster)
     write_text(cluster.folder / CLUSTER_FILE, documents.dump(top))
 
@@ -288,7 +494,7 @@ def write_client_file(cluster: Cluster) -> None:
             "certificate": str(tls.certificate.relative_to(cluster.folder)),
             "key": str(tls.key.relative_to(cluster.folder)),
         },
-        "members": [{"id": one.id, "domain": one.domain, "address": str(one.address)} for one in cluster.members()],
+        "members": member_tables(cluster.members()),
     }
     write_text(cluster.folder / CLIENT_FILE, documents.dump(values))
 
@@ -297,7 +503,7 @@ def warnings(cluster: Cluster) -> list[str]:
     """Return the warnings about the nodes' configuration, such as a domain that contains a quorum, an even number of nodes,
     or data that is kept in memory only. Raises ClusterError if the configuration is invalid."""
     try:
-        found = config_file.load(cluster.node_folder(cluster.nodes[0].id) / "config.toml")[1]
+        found = config_file.load(cluster.node_folder(cluster.nodes[0].id) / CONFIG)[1]
     except config.ConfigError as error:
         raise ClusterError(str(error)) from None
     in_memory = [warning for data in cluster.data_folders().values() for warning in data_warnings(data)]
@@ -314,7 +520,7 @@ def edited_keys(cluster: Cluster, place: Place) -> list[str]:
         return {key: value for key, value in values.items() if key not in tables} | nested
 
     try:
-        found = flat(config_file.parse(cluster.node_folder(place.id) / "config.toml"))
+        found = flat(config_file.parse(cluster.node_folder(place.id) / CONFIG))
     except config.ConfigError:
         return []
     written = flat(_node_config(cluster, place))
@@ -374,27 +580,6 @@ def _fault_limits(nodes: int, protocol: str, stop: int | None, lie: int | None) 
     except CommitteeError as error:
         raise ClusterError(str(error)) from None
     return stop, lie
-
-
-def _with_signing_key(place: Place, home: Path) -> Place:
-    key = keys.SigningKey()
-    home.mkdir(parents=True, exist_ok=True)
-    key.save(home / SIGNING_KEY)
-    return dataclasses.replace(place, key=key.public.hex())
-
-
-def _initialise_data(cluster: Cluster, node: str) -> None:
-    """Write the first file of a node's journal. A node without this file does not start: its data may have been wiped."""
-    home = cluster.node_folder(node)
-    disk = FileDisk(home / "data", home / "platter")
-    try:
-        reserve = cluster.settings.get("storage", {}).get("reserve_bytes", config.Storage().reserve_bytes)
-        identity = Identity(cluster.cluster, node)
-        disk.perform(Journal.create_ops(identity, disk.journal_reserve(reserve), secrets.randbits(32)))
-    except DiskError as error:
-        raise ClusterError(f"node {node}: {error}", FAILED) from None
-    finally:
-        disk.close()
 
 
 def _check_shape(nodes: int, domains: int) -> None:
@@ -471,7 +656,27 @@ def check_ports(cluster: Cluster) -> None:
     _require_free(sorted([*own, *(port for _, _, port in cluster.links)]), "`init --move` gives the cluster free ports")
 
 
-def withdraw(path: Path) -> None:
-    """Remove a file but keep its disk space for the next `write_text`."""
-    with contextlib.suppress(FileNotFoundError):
-        os.replace(path, path.with_name(path.name + ".new"))
+# The mark of a drill. Other programs must not disturb a cluster that has it.
+
+
+MARKER: Final = "drill.json"
+
+
+@contextlib.contextmanager
+def marked(cluster: Path, run: Path) -> Iterator[None]:
+    """Mark the cluster in the folder `cluster` as used by this process inside the `with` block. `run`: the folder of the run."""
+    marker = cluster / MARKER
+    marker.write_text(json.dumps({"pid": os.getpid(), "run": str(run.resolve())}) + "\n", encoding="utf-8")
+    try:
+        yield
+    finally:
+        marker.unlink(missing_ok=True)
+
+
+def running_drill(cluster: Path) -> Path | None:
+    """Return the folder of the drill that uses a cluster now, or None if no drill uses it."""
+    try:
+        mark = json.loads((cluster / MARKER).read_text(encoding="utf-8"))
+        return Path(mark["run"]) if is_alive(int(mark["pid"])) else None
+    except (OSError, ValueError, KeyError, TypeError):
+        return None

@@ -7,18 +7,20 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from sim.local.folder.layout import FAILED, Cluster, ClusterError
+from node.admin.errors import FAILED, ClusterError
+from sim.local.folder.layout import Cluster
 
 _CREATE: Final = """
 import sys
 from pathlib import Path
-from node.io.disk.file_disk import FileDisk
-from node.storage.journal import Identity, Journal
+from node.io.disk import FileDisk
+from node.journal import Identity, Journal
 data, platter, cluster, node = sys.argv[1:]
 disk = FileDisk(Path(data), Path(platter))
 disk.perform(Journal.create_ops(Identity(cluster, node), disk.journal_reserve(8 << 20)))
 disk.close()
 """
+"""Runs in the other version, so it uses the import paths that every version knows."""
 
 
 def _python(program: Path) -> list[str]:

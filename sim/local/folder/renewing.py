@@ -16,20 +16,19 @@ from pathlib import Path
 from typing import Any
 
 from node.admin import deployment, kubernetes
+from node.admin.errors import FAILED, ClusterError
+from node.admin.folder import ClusterFolder
 from node.io.security import certificates, renewal
 from node.io.security.certificates import AUTHORITY, BACKDATED, CERTIFICATE, KEY, LONGEST_DAYS, CertificateError
 from node.io.security.expiry import WARN_DAYS
 from node.io.security.revocation import REVOKED, read_revoked, write_revoked
 from sim.local.folder import layout
-from sim.local.folder.layout import FAILED, ClusterError
 
 
 @dataclass(frozen=True, slots=True)
-class _Cluster:
+class _Cluster(ClusterFolder):
     """What this module needs to know about a cluster. `elsewhere`: its nodes run on other machines."""
 
-    folder: Path
-    cluster: str
     nodes: tuple[str, ...]
     elsewhere: bool
 
@@ -62,7 +61,7 @@ def certificates_of(folder: Path) -> list[dict[str, Any]]:
     cluster = _load(folder)
     try:
         revoked = _revoked(cluster)
-        holders = {"authority": cluster.folder / "ca" / AUTHORITY, **_holders(cluster)}
+        holders = {"authority": cluster.authority / AUTHORITY, **_holders(cluster)}
         return [_entry(name, path, revoked) for name, path in holders.items()]
     except CertificateError as error:
         raise ClusterError(str(error), FAILED) from None
@@ -91,7 +90,7 @@ def renew(folder: Path, names: Sequence[str] = (), namespace: str | None = None,
     holders = _holders(cluster)
     wanted = [_find(name, holders) for name in names] or list(holders)
     places = list(holders)
-    authority = cluster.folder / "ca"
+    authority = cluster.authority
     pods = cluster.nodes if (cluster.folder / kubernetes.SECRETS).exists() else ()
     if not pods and (namespace is not None or domain is not None):
         raise ClusterError(f"--namespace and --cluster-domain are for Kubernetes, but {folder} has no {kubernetes.SECRETS}")
@@ -146,12 +145,12 @@ def _revoked(cluster: _Cluster) -> dict[str, int]:
 
 
 def _revocation_list(cluster: _Cluster) -> Path:
-    return cluster.folder / "ca" / REVOKED
+    return cluster.authority / REVOKED
 
 
 def _holders(cluster: _Cluster) -> dict[str, Path]:
     """Return the path of each certificate, by `role/name`."""
-    found = {f"node/{node}": cluster.folder / "nodes" / node / CERTIFICATE for node in cluster.nodes}
+    found = {f"node/{node}": cluster.node_folder(node) / CERTIFICATE for node in cluster.nodes}
     for path in sorted((cluster.folder / "clients").glob(f"*/{CERTIFICATE}")):
         found[f"client/{path.parent.name}"] = path
     return found

@@ -7,7 +7,6 @@ effects are counted by label and direction (`Toll`), so that a report can tell w
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields
 from typing import Any, Final, Protocol
@@ -15,15 +14,10 @@ from typing import Any, Final, Protocol
 import trio
 
 OUTSIDE: Final = "outside"
-"""Endpoint of all clients and browsers. Belongs to no power domain (the nodes with a common power supply)."""
+"""Endpoint of all clients and browsers. Belongs to no power domain."""
 
 Pair = tuple[str, str]
 """A direction: (sender, receiver), each a node or `OUTSIDE`."""
-
-
-def now_us() -> int:
-    """Return the time in microseconds of CLOCK_MONOTONIC, which can be compared between processes of one machine."""
-    return time.monotonic_ns() // 1000
 
 
 @dataclass(slots=True)

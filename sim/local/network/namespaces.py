@@ -27,8 +27,8 @@ from typing import Any, Final
 
 import trio
 
-from sim.local.network.links import OUTSIDE, LinksError, Pair, Toll, now_us, total
-from sim.local.supervisor.process import stat_fields
+from sim.local.network.links import OUTSIDE, LinksError, Pair, Toll, total
+from sim.local.process import now_us, stat_fields
 
 FOLDER: Final = Path("/run/netns")
 HUB: Final = "hub"

@@ -1,5 +1,4 @@
-"""The relay forwards every connection of a local cluster, so that all links of a power domain (the nodes with a common power
-supply) can fall silent at the same moment.
+"""The relay forwards every connection of a local cluster, so that all links of a power domain can fall silent at the same moment.
 
 A machine that loses power sends nothing: no FIN, no RST, no refusal. When only a process is killed, the kernel still sends these.
 So killing processes alone tests a different and easier fault, because the peers notice it within microseconds. The relay forwards
@@ -38,17 +37,416 @@ from __future__ import annotations
 
 import errno
 import socket
+import struct
+from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from random import Random
 from typing import Any, Final
 
 import trio
 
-from sim.local.network.direction import Direction
-from sim.local.network.flow import CHUNK, DARK_WINDOW, DELAY_WINDOW, Flow, LinkCounts, close, dial, prepare
-from sim.local.network.links import OUTSIDE, Ledger, Pair, Toll, now_us
+from sim.local.network.links import OUTSIDE, Ledger, Pair, Toll
+from sim.local.process import now_us
 
-__all__ = ["CHUNK", "DARK_WINDOW", "DELAY_WINDOW", "OUTSIDE", "Direction", "Link", "LinkCounts", "Relay"]
+# The faults of a direction
+
+
+SLICES_PER_S: Final = 50
+"""With a rate limit, data is sent in pieces that take at most 1/50 second each at this rate, so that it flows evenly."""
+SMALLEST_PIECE: Final = 64
+"""Bytes. Data is not divided into smaller pieces, however low the limit is."""
+
+
+@dataclass(slots=True)
+class _Delay:
+    delay_us: int
+    jitter_us: int
+    rng: Random
+
+
+class Direction:
+    """Controls all bytes that `sender` sends to `receiver`, on all connections between them. Each fault has a label, and several
+    faults can affect a direction at the same time. `ledger` counts the effects of each fault."""
+
+    __slots__ = ("_causes", "_delays", "_flows", "_free_at", "_rates", "ledger", "pair", "receiver", "sender")
+
+    def __init__(self, sender: str, receiver: str, ledger: Ledger) -> None:
+        self.sender = sender
+        self.receiver = receiver
+        self.pair: Pair = (sender, receiver)
+        self.ledger = ledger
+        self._causes: dict[str, None] = {}
+        self._delays: dict[str, _Delay] = {}
+        self._rates: dict[str, int] = {}
+        self._free_at = 0
+        """Time (as `now_us`) at which the newest piece may be sent under the rate limit. Later pieces are sent after it."""
+        self._flows: dict[Flow, None] = {}
+
+    # Silence
+
+    @property
+    def silent(self) -> bool:
+        """True while at least one fault silences this direction."""
+        return bool(self._causes)
+
+    @property
+    def cause(self) -> str | None:
+        """Label of the oldest fault that silences this direction, or None. New connections that fail are counted for this
+        fault."""
+        return next(iter(self._causes), None)
+
+    def silence(self, cause: str) -> None:
+        """Silence this direction because of the fault `cause`. Existing connections never transmit in this direction again."""
+        self._causes[cause] = None
+        toll = self.ledger.toll(cause, self.pair)
+        for flow in list(self._flows):
+            toll.connections_killed += flow.die(cause)
+        self._free_at = 0  # all data that was waiting for its turn is lost
+
+    def restore(self, cause: str) -> None:
+        """Remove one cause of silence. New connections work again when no cause is left."""
+        self._causes.pop(cause, None)
+
+    def silenced_by(self, cause: str) -> bool:
+        """Return whether the fault `cause` silences this direction."""
+        return cause in self._causes
+
+    def enter(self, flow: Flow) -> None:
+        """Add a connection that sends in this direction."""
+        self._flows[flow] = None
+
+    def leave(self, flow: Flow) -> None:
+        """Remove a connection that has ended in this direction."""
+        self._flows.pop(flow, None)
+
+    # Delay and rate limit
+
+    @property
+    def shaped(self) -> bool:
+        """True while a delay or a rate limit is active."""
+        return bool(self._delays or self._rates)
+
+    def delay(self, label: str, delay_us: int, jitter_us: int, seed: int) -> None:
+        """Delay every piece by `delay_us` plus a random time up to `jitter_us`."""
+        rng = Random(f"{seed}/{label}/{self.sender}>{self.receiver}")
+        self._delays[label] = _Delay(delay_us, jitter_us, rng)
+
+    def limit(self, label: str, bytes_per_s: int) -> None:
+        """Limit the rate of all connections together."""
+        self._rates[label] = bytes_per_s
+
+    def remove_shaping(self, label: str) -> None:
+        """Remove the delays and rate limits of a label. Data that is already buffered is still sent at its planned time."""
+        self._delays.pop(label, None)
+        self._rates.pop(label, None)
+        if not self._rates:
+            self._free_at = 0
+
+    def piece_size(self) -> int | None:
+        """Return the largest size of a piece in bytes. Without a rate limit, any size is allowed, and the result is None."""
+        if not self._rates:
+            return None
+        return max(SMALLEST_PIECE, min(self._rates.values()) // SLICES_PER_S)
+
+    def due(self, size: int, now: int) -> int:
+        """Return the time at which `size` bytes that arrived now must be sent.
+
+        Also counts the bytes in `ledger` as delayed: for every delay, and for the lowest rate limit if they have to wait for
+        earlier bytes.
+        """
+        at = now
+        if self._rates:
+            slowest = min(self._rates, key=lambda label: self._rates[label])
+            if self._free_at > now:
+                self.ledger.toll(slowest, self.pair).delayed_bytes += size
+            at = self._free_at = max(now, self._free_at) + size * 1_000_000 // self._rates[slowest]
+        for label, delay in self._delays.items():
+            at += delay.delay_us + delay.rng.randint(0, delay.jitter_us)
+            self.ledger.toll(label, self.pair).delayed_bytes += size
+        return at
+
+
+# One direction of one connection
+
+
+CHUNK: Final = 64 * 1024
+"""Maximum number of bytes read from a socket at once."""
+
+DARK_WINDOW: Final = 256 * 1024
+"""Number of bytes that a dead direction reads before it stops reading (rule 5)."""
+
+DELAY_WINDOW: Final = 4 << 20
+"""Number of bytes per connection that a slow direction buffers before it stops reading (rule 7)."""
+
+_LINGER_RESET: Final = struct.pack("ii", 1, 0)
+_TCP_ESTABLISHED: Final = 1
+_CLOSE_POLL_SECONDS: Final = 0.1
+
+
+@dataclass(slots=True)
+class LinkCounts:
+    """Statistics of a link since the relay started, for both directions together."""
+
+    connections: int = 0
+    forwarded: int = 0
+    """Bytes that the relay has sent on."""
+    dropped: int = 0
+    """Bytes that were read but not forwarded."""
+    dials_refused: int = 0
+    """Connections that the relay could not open to the node."""
+    swallowed_ends: int = 0
+    """Ends of connections (FIN or reset) that the relay did not forward."""
+    born_dead: int = 0
+    """Connections opened while the link was silent (rule 4)."""
+
+
+@dataclass(slots=True)
+class _Delayed:
+    """An item that waits in a slow direction: bytes, or the end of the connection."""
+
+    due: int
+    """When to forward it (`now_us`)."""
+    data: bytes
+    end: bool = False
+    reset: bool = False
+
+
+class Flow:
+    """Forwards bytes from `reader` to `writer` while this direction of the connection is alive. Once a fault silences the
+    direction, it is *dead*: it never forwards anything again (rule 3)."""
+
+    __slots__ = (
+        "_delayed", "_delayed_bytes", "_last_due", "_nursery", "_pump_running", "_room", "_scope", "alive", "cause", "counts",
+        "direction", "discarded", "opposite", "reader", "writer",
+    )  # fmt: skip
+
+    def __init__(self, direction: Direction, counts: LinkCounts, cause: str | None) -> None:
+        """`cause`: label of the fault because of which this direction is dead from the start, or None."""
+        self.direction = direction
+        self.counts = counts
+        self.alive = cause is None
+        self.cause = cause
+        self.reader: socket.socket | None = None
+        self.writer: socket.socket | None = None
+        self.opposite: Flow = self
+        """The other direction of the same connection. Set by the relay."""
+        self.discarded = 0
+        """Bytes that were read but not forwarded."""
+        self._scope: trio.CancelScope | None = None
+        self._nursery: trio.Nursery | None = None
+        self._delayed: deque[_Delayed] = deque()
+        self._delayed_bytes = 0
+        self._last_due = 0
+        self._room = trio.Event()
+        self._pump_running = False
+        direction.enter(self)
+
+    def die(self, cause: str) -> bool:
+        """Stop forwarding because of fault `cause`. Returns whether the direction was alive.
+
+        Takes effect before this returns, because `alive` is checked before each send.
+        """
+        if not self.alive:
+            return False
+        self.alive, self.cause = False, cause
+        lost, self._delayed, self._delayed_bytes = self._delayed, deque(), 0
+        for item in lost:
+            if item.end:
+                self._ended(item.reset)
+            else:
+                self._lost(len(item.data))
+        if self._scope is not None:
+            self._scope.cancel()
+        self._room.set()
+        return True
+
+    def _lost(self, size: int) -> None:
+        self.discarded += size
+        self.counts.dropped += size
+        if self.cause is not None and size:
+            self.direction.ledger.toll(self.cause, self.direction.pair).dropped_bytes += size
+
+    async def run(self, buffer: memoryview, nursery: trio.Nursery) -> None:
+        """Forward until the sender closes or the connection is gone. All flows share `buffer`. `nursery` runs the task that
+        forwards delayed data."""
+        self._nursery = nursery
+        reset = False
+        while self.reader is not None:
+            if not self.alive and self.discarded >= DARK_WINDOW:
+                await self._await_close(self.reader)
+                break
+            try:
+                await trio.lowlevel.wait_readable(self.reader)
+                reader: socket.socket | None = self.reader
+                if reader is None:
+                    return  # the opposite flow closed it after this one was woken
+                size = reader.recv_into(buffer)
+            except BlockingIOError:
+                continue
+            except trio.ClosedResourceError:
+                return
+            except OSError:
+                reset, size = True, 0
+            if size == 0:
+                break
+            if self.alive and (self._pump_running or self.direction.shaped):
+                await self._delay(bytes(buffer[:size]))
+            else:
+                await self._forward(buffer[:size])
+        if self.reader is not None:
+            if self.alive and self._pump_running:
+                self._push(_Delayed(self._last_due, b"", True, reset))
+            else:
+                self._ended(reset)
+
+    # Delayed data
+
+    async def _delay(self, data: bytes) -> None:
+        """Add bytes to the delayed data. Waits while there is more of it than `DELAY_WINDOW`."""
+        piece = self.direction.piece_size() or len(data)
+        now = now_us()
+        for start in range(0, len(data), piece):
+            part = data[start : start + piece]
+            if not self.alive:
+                self._lost(len(part))
+                continue
+            # Jitter must not change the order within a connection.
+            self._last_due = max(self._last_due, self.direction.due(len(part), now))
+            self._push(_Delayed(self._last_due, part))
+        while self.alive and self._delayed_bytes > DELAY_WINDOW:
+            self._room = trio.Event()
+            await self._room.wait()
+
+    def _push(self, item: _Delayed) -> None:
+        self._delayed.append(item)
+        self._delayed_bytes += len(item.data)
+        if not self._pump_running:
+            assert self._nursery is not None
+            self._pump_running = True
+            self._nursery.start_soon(self._pump)
+
+    async def _pump(self) -> None:
+        """Forward buffered items at their planned times."""
+        try:
+            while self._delayed:
+                late = self._delayed[0].due - now_us()
+                if late > 0:
+                    with trio.CancelScope() as self._scope:
+                        await trio.sleep(late / 1e6)
+                    self._scope = None
+                    continue  # the connection may have died in the meantime
+                item = self._delayed.popleft()
+                self._delayed_bytes -= len(item.data)
+                if item.end:
+                    self._ended(item.reset)
+                else:
+                    await self._forward(memoryview(item.data))
+                self._room.set()
+        finally:
+            self._pump_running = False
+            self._room.set()
+
+    # Immediate forwarding
+
+    async def _forward(self, data: memoryview) -> None:
+        """Send `data`. Its buffer is shared and may be overwritten as soon as this function waits, so the rest is copied
+        first."""
+        rest: memoryview = data
+        while rest and self.alive and self.writer is not None:
+            try:
+                sent = self.writer.send(rest)
+                self.counts.forwarded += sent
+                rest = rest[sent:]
+            except BlockingIOError:
+                if rest.obj is data.obj:
+                    rest = memoryview(bytes(rest))
+                with trio.CancelScope() as self._scope:
+                    try:
+                        await trio.lowlevel.wait_writable(self.writer)
+                    except trio.ClosedResourceError:
+                        break
+            except OSError:
+                # The receiver is gone. The sender learns this through the opposite direction.
+                self.opposite._ended(reset=True)
+                break
+        self._scope = None
+        self._lost(len(rest))
+
+    def _ended(self, reset: bool) -> None:
+        """Handle the FIN or, with `reset`, the RST of the sender: forward it if this direction is alive (rule 2), else count it
+        as swallowed."""
+        if self.alive and reset:
+            self._close_both(abort=True)
+        elif self.alive and self.writer is not None:
+            try:
+                self.writer.shutdown(socket.SHUT_WR)
+            except OSError:
+                self._close_both(abort=True)
+        elif not self.alive:
+            self.counts.swallowed_ends += 1
+            if self.cause is not None:
+                self.direction.ledger.toll(self.cause, self.direction.pair).ends_swallowed += 1
+            if reset or not self.opposite.alive:
+                # The sender has closed its own side and will never get data again. So it does not notice that the relay closes.
+                self._close_reader()
+
+    def _close_reader(self) -> None:
+        if self.reader is not None:
+            close(self.reader, abort=False)
+        self.reader = self.opposite.writer = None
+
+    def _close_both(self, abort: bool) -> None:
+        for sock in (self.reader, self.writer):
+            if sock is not None:
+                close(sock, abort)
+        self.reader = self.writer = self.opposite.reader = self.opposite.writer = None
+
+    async def _await_close(self, sock: socket.socket) -> None:
+        """Wait until the peer has closed a socket that is no longer read."""
+        while sock.fileno() >= 0 and sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] == _TCP_ESTABLISHED:
+            await trio.sleep(_CLOSE_POLL_SECONDS)
+
+
+def close(sock: socket.socket, abort: bool) -> None:
+    """Close a socket. With `abort`, the peer gets a reset instead of a FIN. Tasks that wait for the socket are woken."""
+    if sock.fileno() < 0:
+        return
+    if abort:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_RESET)
+    trio.lowlevel.notify_closing(sock)
+    sock.close()
+
+
+def prepare(sock: socket.socket) -> None:
+    """Configure a socket for the relay: non-blocking, and without Nagle's algorithm, so that small pieces do not wait."""
+    sock.setblocking(False)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+
+
+async def dial(address: tuple[str, int]) -> socket.socket | None:
+    """Connect to an address. Returns None if that fails, for example because the connection is refused."""
+    try:
+        dialled = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
+    except OSError:
+        return None
+    try:
+        prepare(dialled)
+        code = dialled.connect_ex(address)
+        if code == errno.EINPROGRESS:
+            await trio.lowlevel.wait_writable(dialled)
+            code = dialled.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+    except BaseException:
+        dialled.close()
+        raise
+    if code:
+        dialled.close()
+        return None
+    return dialled
+
+
+# All links
+
 
 BACKLOG: Final = 64
 """Length of the kernel's queue of new connections. A long queue would prolong an overload of the nodes: the relay would

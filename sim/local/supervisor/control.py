@@ -1,5 +1,4 @@
-"""Starts the supervisor of a local cluster and sends requests to it. The supervisor is the process that runs the nodes and cuts
-their power."""
+"""Starts the supervisor of a local cluster and sends requests to it."""
 
 from __future__ import annotations
 
@@ -15,14 +14,22 @@ from typing import Any, Final
 
 import trio
 
+from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.io.config import plugins
 from node.io.schema import shown
 from sim.installation import module_command
-from sim.local.folder.layout import FAILED, NOT_RUNNING, ClusterError
-from sim.local.supervisor import log as supervisor_log
-from sim.local.supervisor.daemon import SOCKET_FILE, STATE_FILE, anchored, is_locked
-from sim.local.supervisor.log import LOG_FILE
-from sim.local.supervisor.process import is_alive, wait_gone
+from sim.local.process import is_alive, wait_gone
+from sim.local.supervisor.daemon import (
+    LOG_FILE,
+    SOCKET_FILE,
+    STATE_FILE,
+    anchored,
+    is_locked,
+    last_run,
+    noted_reason,
+    read_log,
+    sudden_end,
+)
 
 DOWN_SECONDS: Final = 20.0
 """How long the nodes, and then the supervisor, may take to stop."""
@@ -79,7 +86,7 @@ def start(
         state = json.loads(line)
     except ValueError:
         code = _children.pop(child.pid).wait()
-        reason = supervisor_log.sudden_end(supervisor_log.read(folder, log_start), code)
+        reason = sudden_end(read_log(folder, log_start), code)
         raise ClusterError(f"the supervisor ended at its start: {reason} (see {folder / LOG_FILE})", FAILED) from None
     if "error" in state:
         _children.pop(child.pid).wait()
@@ -143,16 +150,16 @@ class Control:
 
     def end_reason(self) -> str:
         """Say why the folder's last supervisor has ended. Empty if there was none, if it still runs, or if `down` ended it."""
-        pid, _ = supervisor_log.last_run(self.folder)
+        pid, _ = last_run(self.folder)
         # A supervisor closes its connections and withdraws its state before it writes its reason.
         if pid is None or not wait_gone(pid, ENDING_SECONDS):
             return ""
-        _, output = supervisor_log.last_run(self.folder)
+        _, output = last_run(self.folder)
         child = _children.get(pid)
         code = None if child is None else child.poll()
-        reason = supervisor_log.noted_reason(output)
+        reason = noted_reason(output)
         if not reason and (self.folder / STATE_FILE).exists():
-            reason = supervisor_log.sudden_end(output, code)
+            reason = sudden_end(output, code)
         return reason and f"its supervisor has ended: {reason}; see {self.folder / LOG_FILE}"
 
     def _no_answer(self, pid: int, error: Exception) -> ClusterError:

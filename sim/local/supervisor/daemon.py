@@ -18,6 +18,7 @@ import inspect
 import json
 import os
 import random
+import re
 import resource
 import shutil
 import signal
@@ -31,21 +32,21 @@ from typing import Any, Final, TextIO
 
 import trio
 
+from node.admin.errors import FAILED, USAGE, ClusterError
+from node.admin.folder import withdraw, write_text
 from node.io.config import plugins
 from node.io.server.tuning import ask_for_short_slices
 from sim.exception_groups import first
 from sim.installation import module_command
 from sim.local import power_loss
 from sim.local.folder import layout
-from sim.local.folder.drill_marker import MARKER
-from sim.local.folder.layout import FAILED, RELAY, USAGE, Cluster, ClusterError, Place
+from sim.local.folder.layout import MARKER, RELAY, Cluster, Place
 from sim.local.network import namespaces
 from sim.local.network.links import Links, LinksError
 from sim.local.network.namespaces import NamespaceLinks
 from sim.local.network.relay import Relay
-from sim.local.supervisor import log
+from sim.local.process import adopt_orphans, gone, is_alive
 from sim.local.supervisor.node_processes import Command
-from sim.local.supervisor.process import adopt_orphans, gone, is_alive
 from sim.local.supervisor.supervisor import Supervisor
 from sim.native import node_program
 
@@ -59,6 +60,64 @@ LONGEST_SOCKET_PATH: Final = 100
 """Bytes. The kernel's own limit is 107."""
 LONGEST_REQUEST: Final = 64 * 1024
 """Bytes. A connection that sends a longer request is closed."""
+LOG_FILE: Final = "supervisor.log"
+_STARTED: Final = re.compile(r"^supervisor (\d{1,9}) has started\n", re.MULTILINE)
+_REASON: Final = "supervisor ends: "
+_TAIL_BYTES: Final = 1 << 18
+
+
+# The log has the supervisor's output. It tells other processes why a supervisor has ended.
+
+
+def note_start() -> None:
+    """Record that this process is the folder's supervisor. Earlier lines are from other ones."""
+    _note(f"supervisor {os.getpid()} has started")
+
+
+def note_end(reason: str) -> None:
+    """Record why this supervisor ends, unless it was asked to by `down`."""
+    _note(_REASON + " ".join(reason.split()))
+
+
+def _note(line: str) -> None:
+    with contextlib.suppress(OSError):  # a cluster also runs on a full disk
+        os.write(sys.stderr.fileno(), f"{line}\n".encode(errors="replace"))
+
+
+def read_log(folder: Path, start: int = 0) -> str:
+    """Return the end of the log, from the byte `start` on at the earliest."""
+    try:
+        with (folder / LOG_FILE).open("rb") as log:
+            log.seek(max(start, log.seek(0, os.SEEK_END) - _TAIL_BYTES))
+            return log.read().decode(errors="replace")
+    except OSError:
+        return ""
+
+
+def last_run(folder: Path) -> tuple[int | None, str]:
+    """Return the process id of the latest supervisor, and its output. (None, "") if the log shows none."""
+    parts = _STARTED.split(read_log(folder))
+    return (int(parts[-2]), parts[-1]) if len(parts) > 1 else (None, "")
+
+
+def noted_reason(output: str) -> str:
+    """Return what a supervisor with this output has given to `note_end`, or an empty text."""
+    return next((line.removeprefix(_REASON) for line in reversed(output.splitlines()) if line.startswith(_REASON)), "")
+
+
+def sudden_end(output: str, code: int | None) -> str:
+    """Describe the end of a supervisor that could not note a reason. `code`: as in `Popen.returncode`; None if unknown."""
+    if code is None:
+        how = "it was killed or crashed, or the machine was restarted"
+    elif code < 0:
+        how = f"it was killed by signal {-code} ({signal.strsignal(-code)})"
+    else:
+        how = f"it exited with code {code}"
+    lines = [line.strip() for line in output.splitlines() if line.strip()]
+    return f"{how}; its last message: {lines[-1]}" if lines else how
+
+
+# The process
 
 
 def plain(value: Any) -> Any:
@@ -72,7 +131,7 @@ def plain(value: Any) -> Any:
     return value if value is None or isinstance(value, bool | int | float | str) else str(value)
 
 
-class PlatterDisks:
+class RealDisks:
     """Implements `sim.local.power_loss.Disks` for real nodes. Their disk layer records in the folder `platter` which data is
     durable."""
 
@@ -169,25 +228,9 @@ class ControlServer:
         self._supervisor = supervisor
         self._finished = finished
         names = (
-            "status",
-            "start",
-            "stop",
-            "upgrade",
-            "kill",
-            "pause",
-            "resume",
-            "hang",
-            "unhang",
-            "damage",
-            "erase",
-            "cut",
-            "restore",
-            "battery",
-            "reload",
-            "silence",
-            "unsilence",
-            "down",
-        )
+            "status", "start", "stop", "upgrade", "kill", "pause", "resume", "hang", "unhang", "damage", "erase", "cut",
+            "restore", "battery", "reload", "silence", "unsilence", "down",
+        )  # fmt: skip
         of_links = ("partition", "delay", "rate", "heal", "faults")
         self._operations: dict[str, Callable[..., Awaitable[dict[str, Any]]]] = {
             **{name: getattr(supervisor, name) for name in names},
@@ -278,7 +321,7 @@ async def run(
         anchor = stack.enter_context(anchored(cluster.folder))
         listener, path = stack.enter_context(control_socket(cluster.folder, anchor))
         links = make_links(cluster)
-        supervisor = Supervisor(cluster, command, PlatterDisks(), events, links, newest)
+        supervisor = Supervisor(cluster, command, RealDisks(), events, links, newest)
         finished = trio.Event()
         server = ControlServer(supervisor, finished, anchor)
         state_path = cluster.folder / STATE_FILE
@@ -293,13 +336,13 @@ async def run(
                 state = {"version": 1, "pid": os.getpid(), "control": str(path), "cluster": cluster.cluster}
                 if isinstance(links, NamespaceLinks):
                     state["namespaces"] = links.run_id
-                layout.write_text(state_path, json.dumps(state) + "\n")
+                write_text(state_path, json.dumps(state) + "\n")
                 supervisor.start_all()
                 ready(state)
                 await finished.wait()
                 nursery.cancel_scope.cancel()
         finally:
-            layout.withdraw(anchor / STATE_FILE)
+            withdraw(anchor / STATE_FILE)
 
 
 def _close(events: TextIO) -> None:
@@ -311,7 +354,7 @@ async def _stop_on_signal(supervisor: Supervisor, finished: trio.Event) -> None:
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as signals:
         async for number in signals:
             if not supervisor.stopping.is_set():
-                log.note_end(f"it received {signal.Signals(number).name}")
+                note_end(f"it received {signal.Signals(number).name}")
                 await supervisor.down()
                 finished.set()
 
@@ -319,7 +362,7 @@ async def _stop_on_signal(supervisor: Supervisor, finished: trio.Event) -> None:
 async def _end_with(parent: int, finished: trio.Event) -> None:
     # Not `process.die_with`: that follows the thread that started this process, which may end long before its program does.
     await gone(parent)
-    log.note_end(_parent_ended(parent))
+    note_end(_parent_ended(parent))
     finished.set()
 
 
@@ -380,7 +423,7 @@ def main() -> None:
         cluster = layout.load(args.folder)
         with folder_lock(cluster.folder):
             locked = True
-            log.note_start()
+            note_start()
             if args.die_with_parent is not None and not is_alive(args.die_with_parent):
                 raise ClusterError(_parent_ended(args.die_with_parent), FAILED)
             (cluster.folder / MARKER).unlink(missing_ok=True)  # left by a drill that was killed
@@ -397,7 +440,7 @@ def main() -> None:
             with contextlib.suppress(OSError):
                 traceback.print_exc()
         if locked or args.ready_fd is None:  # otherwise the log may be that of another supervisor, which goes on
-            log.note_end(reason)
+            note_end(reason)
         report({"error": reason, "code": code})
         sys.exit(code)
 

@@ -8,16 +8,50 @@ from __future__ import annotations
 import math
 import os
 import signal
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import StrEnum
 from typing import Any, Final
 
 import trio
 
-from sim.local.folder.layout import FAILED, Cluster, ClusterError, Place
-from sim.local.network.links import Links, now_us
-from sim.local.supervisor.phases import Phase, follows
-from sim.local.supervisor.process import NodeProcess
+from node.admin.errors import FAILED, ClusterError
+from sim.local.folder.layout import Cluster, Place
+from sim.local.network.links import Links
+from sim.local.process import NodeProcess, now_us
+
+
+class Phase(StrEnum):
+    """State of a node's process, as the supervisor knows it."""
+
+    STOPPED = "stopped"
+    """There is no process: it was stopped on request, or has not been started yet."""
+    STARTING = "starting"
+    SERVING = "serving"
+    PAUSED = "paused"
+    """The process is suspended (SIGSTOP)."""
+    EXITED = "exited"
+    """The process ended, although nobody had asked the supervisor to stop it."""
+    DARK = "dark"
+    """The node's power domain has no power."""
+
+
+_ENDS: Final = frozenset({Phase.STOPPED, Phase.EXITED, Phase.DARK})
+NEXT: Final[Mapping[Phase, frozenset[Phase]]] = {
+    Phase.STOPPED: frozenset({Phase.STARTING, Phase.DARK}),
+    Phase.STARTING: _ENDS | {Phase.SERVING, Phase.PAUSED},
+    Phase.SERVING: _ENDS | {Phase.PAUSED},
+    Phase.PAUSED: _ENDS | {Phase.STARTING, Phase.SERVING},
+    Phase.EXITED: frozenset({Phase.STARTING, Phase.DARK}),
+    Phase.DARK: frozenset({Phase.STOPPED}),
+}
+"""Phase -> the phases that may follow it."""
+
+
+def follows(phase: Phase, now: Phase) -> bool:
+    """Whether a node may change from the phase `now` to `phase`. Staying in the same phase is allowed."""
+    return phase is now or phase in NEXT[now]
+
 
 STOP_SECONDS: Final = 5.0
 """How long a node may take to stop after SIGTERM before it is killed."""
@@ -45,14 +79,14 @@ class Node:
     last_exit: dict[str, Any] | None = None
     """How the last process ended: exit code, time, last lines of its log and so on. None if none has ended yet."""
     expected: bool = False
-    """Whether the supervisor (which runs this code) has ended the process on purpose, or is doing so."""
+    """Whether the supervisor has ended the process on purpose, or is doing so."""
     cuts: int = 0
     """Number of power cuts so far."""
     gone: trio.Event = field(default_factory=trio.Event)
     """Set when the process that was started last has ended."""
 
     def enter(self, phase: Phase) -> None:
-        """Change the phase. The table `sim.local.supervisor.phases.NEXT` contains the allowed changes."""
+        """Change the phase. The table `NEXT` contains the allowed changes."""
         assert follows(phase, self.phase), f"{self.place.id} cannot go from {self.phase} to {phase}"
         self.phase = phase
 
@@ -69,7 +103,7 @@ class NodeProcesses:
     def __init__(
         self, cluster: Cluster, links: Links, command: Command, emit: Callable[..., None], newest: Command | None = None
     ) -> None:
-        """`emit` is called with every event; see `sim.local.supervisor.event_log.EventLog`. `command` returns a node's command
+        """`emit` is called with every event; see `sim.local.supervisor.supervisor.EventLog`. `command` returns a node's command
         line, and `newest` that of an upgraded node (None: the same)."""
         self.nodes = {place.id: Node(place) for place in cluster.nodes}
         self._cluster = cluster
@@ -128,7 +162,7 @@ class NodeProcesses:
         return sum(node.phase is Phase.STARTING for node in self.nodes.values()) - self._waiting
 
     async def _await_turn(self, node: Node, process: NodeProcess) -> None:
-        """Continue a process that `start` has suspended. Waits until a processor core is free, but at most `TURN_SECONDS`.
+        """Continue a process that `start` has suspended. Waits until a CPU core is free, but at most `TURN_SECONDS`.
 
         On separate machines, all nodes would start at the same time. On one machine, a majority is ready earlier if they
         start one after the other.

@@ -9,30 +9,30 @@ Power is cut for a whole domain, that is, for all nodes with a common power supp
 With a trap, the supervisor first waits (at most `TRAP_SECONDS`) until a node of the domain is between a write and its
 fsync, and cuts the power then.
 
-Times are microseconds of CLOCK_MONOTONIC (`sim.local.network.links.now_us`), so they can be compared between processes of one
+Times are microseconds of CLOCK_MONOTONIC (`sim.local.process.now_us`), so they can be compared between processes of one
 machine."""
 
 from __future__ import annotations
 
 import contextlib
+import json
 import random
 import secrets
 import signal
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
 from typing import Any, Final, TextIO
 
 import trio
 
-from sim.local.folder.layout import BATTERY, FAILED, Cluster, ClusterError, load
-from sim.local.network.links import Links, now_us
+from node.admin.errors import FAILED, ClusterError
+from node.admin.folder import BATTERY
+from sim.local.folder.layout import Cluster, load
+from sim.local.network.links import Links, LinksError, Pair, total
 from sim.local.network.relay import Relay
 from sim.local.power_loss import Disks, damage_journal, erase_disk
-from sim.local.supervisor.event_log import EventLog
-from sim.local.supervisor.netfaults import LinkFaults
-from sim.local.supervisor.node_processes import Command, Node, NodeProcesses
-from sim.local.supervisor.phases import Phase
-from sim.local.supervisor.process import ended, is_stopped
+from sim.local.process import ended, is_stopped, now_us
+from sim.local.supervisor.node_processes import Command, Node, NodeProcesses, Phase
 from sim.scenario.scenario import ALL
 
 TRAP_SECONDS: Final = 0.3
@@ -41,6 +41,114 @@ _TRAP_POLL_SECONDS: Final = 0.001
 
 PARTITION: Final = "partition"
 """Cause of silence for a domain that is cut off from the network but still has power."""
+_BACKLOG: Final = 4096
+"""Number of unread events after which a watcher is disconnected."""
+
+
+class EventLog:
+    """Writes each event as a line of JSON."""
+
+    def __init__(self, file: TextIO | None) -> None:
+        """`file`: where to write the events. With None, only watchers get them."""
+        self._file = file
+        self._watchers: dict[trio.MemorySendChannel[dict[str, Any]], None] = {}
+
+    def emit(self, event: str, at: int | None = None, **fields: Any) -> None:
+        """Record an event that happened now, or at the time `at` in microseconds (`now_us`)."""
+        record = {"event": event, "at_us": now_us() if at is None else at, **fields}
+        if self._file is not None:
+            with contextlib.suppress(OSError):  # on a full disk, lose events but keep the cluster running
+                self._file.write(json.dumps(record) + "\n")
+                self._file.flush()
+        for channel in list(self._watchers):
+            try:
+                channel.send_nowait(record)
+            except (trio.WouldBlock, trio.BrokenResourceError):
+                channel.close()
+                del self._watchers[channel]
+
+    def subscribe(self) -> trio.MemoryReceiveChannel[dict[str, Any]]:
+        """Returns a channel of all events from now on. It is closed if the reader is `_BACKLOG` events behind."""
+        send, receive = trio.open_memory_channel[dict[str, Any]](_BACKLOG)
+        self._watchers[send] = None
+        return receive
+
+
+class LinkFaults:
+    """Starts and ends faults on the links of one cluster. The caller gives each fault a label, and ends it with this label.
+    Effects are counted by label. Each operation returns plain data, and raises ClusterError if it fails."""
+
+    def __init__(self, links: Links, emit: Callable[..., None]) -> None:
+        """`emit` is called with every event; see `EventLog`."""
+        self._links = links
+        self._emit = emit
+        self.active: dict[str, dict[str, Any]] = {}
+        """Label -> `kind` and `pairs` of each active fault."""
+
+    async def partition(self, label: str, pairs: Sequence[Sequence[str]]) -> dict[str, Any]:
+        """Block the directions (sender, receiver) until `heal`."""
+        return self._begin("partition", label, pairs, lambda: self._links.block(label, _pairs(pairs)))
+
+    async def delay(
+        self, label: str, pairs: Sequence[Sequence[str]], delay_us: int, jitter_us: int = 0, seed: int = 0
+    ) -> dict[str, Any]:
+        """Delay everything sent in these directions until `heal`."""
+
+        def begin() -> int:
+            return self._links.delay(label, _pairs(pairs), delay_us, jitter_us, seed)
+
+        return self._begin("delay", label, pairs, begin)
+
+    async def rate(self, label: str, pairs: Sequence[Sequence[str]], bytes_per_s: int) -> dict[str, Any]:
+        """Limit the rate of each of these directions until `heal`."""
+        return self._begin("rate", label, pairs, lambda: self._links.limit(label, _pairs(pairs), bytes_per_s))
+
+    async def heal(self, label: str) -> dict[str, Any]:
+        """End a fault and return its effects."""
+        if label not in self.active:
+            raise ClusterError(f"no fault {label!r} is active; active faults: {', '.join(self.active) or 'none'}")
+        kind = self.active.pop(label)["kind"]
+        try:
+            at = self._links.lift(label)
+        except LinksError as error:
+            raise ClusterError(str(error), FAILED) from None
+        result = {"label": label, "kind": kind, "healed_at": at, **self._counts(label)}
+        self._emit("heal", at, **result)
+        return result
+
+    async def faults(self, labels: Sequence[str]) -> dict[str, Any]:
+        """Return the effects of active or ended faults. They can still grow after the end of a fault, because the connections
+        that it broke go on losing bytes."""
+        return {label: self._counts(label) for label in labels}
+
+    def _begin(self, kind: str, label: str, pairs: Sequence[Sequence[str]], begin: Callable[[], int]) -> dict[str, Any]:
+        if label in self.active:
+            raise ClusterError(f"fault {label!r} is already active; `heal` it first")
+        if not pairs:
+            raise ClusterError(f"fault {label!r} names no direction")
+        try:
+            at = begin()
+        except (ValueError, LinksError) as error:
+            raise ClusterError(str(error)) from None
+        self.active[label] = {"kind": kind, "pairs": [list(pair) for pair in pairs]}
+        self._emit(kind, at, label=label, pairs=self.active[label]["pairs"])
+        return {"label": label, "laid_at": at}
+
+    def _counts(self, label: str) -> dict[str, Any]:
+        tolls = self._links.tolls(label)
+        return {
+            "counts": total(tolls).as_json(),
+            "by_direction": [
+                {"sender": a, "receiver": b, **toll.as_json()} for (a, b), toll in sorted(tolls.items()) if toll.as_json()
+            ],
+        }
+
+
+def _pairs(pairs: Sequence[Sequence[str]]) -> list[Pair]:
+    for pair in pairs:
+        if len(pair) != 2 or not all(isinstance(end, str) for end in pair):
+            raise ValueError(f"{pair!r} is not a direction; write [sender, receiver]")
+    return [(pair[0], pair[1]) for pair in pairs]
 
 
 class Supervisor:

@@ -11,11 +11,12 @@ from typing import Final
 import trio
 
 from consensus import wire
+from node.admin.folder import DEFAULT_CLIENT
 from node.io.client.client import open_client
 from node.io.net.frames import FrameStream, HandshakeError
 from node.kv import get, put
 from node.protocol import SPEAKS_FOR, Answer, Goodbye, Ping, Pong, Query
-from sim.local.folder.layout import DEFAULT_CLIENT, HOST
+from sim.local.folder.ports import HOST
 from sim.selfcheck.probes.probe import Probe, Target, until_idle
 
 ENOUGH_S: Final = 2.0

@@ -17,7 +17,7 @@ from node.io.client.client import Client, open_client
 from node.io.client.types import ClientError
 from node.kv import get, put
 from node.protocol import Query
-from sim.local.folder.layout import HOST
+from sim.local.folder.ports import HOST
 from sim.selfcheck.probes.connections import ENOUGH_S, PATIENCE_US, answered
 from sim.selfcheck.probes.probe import Probe, ProbeError, Target
 

@@ -25,9 +25,10 @@ from node.protocol import Hello
 from sim.exception_groups import first
 from sim.installation import ROOT, module_command
 from sim.local.folder import layout
-from sim.local.folder.layout import HOST, Cluster
-from sim.local.supervisor.daemon import DEFAULT_COMMAND, PlatterDisks, node_command
-from sim.local.supervisor.process import stat_fields
+from sim.local.folder.layout import Cluster
+from sim.local.folder.ports import HOST
+from sim.local.process import stat_fields
+from sim.local.supervisor.daemon import DEFAULT_COMMAND, RealDisks, node_command
 from sim.local.supervisor.supervisor import Supervisor
 
 START_S: Final = 30.0
@@ -240,7 +241,7 @@ async def running(probe: Probe, mutants: Sequence[str]) -> AsyncIterator[Target]
                 with (cluster.node_folder(place.id) / "config.toml").open("a", encoding="utf-8") as file:
                     file.write(_HTTPS)
         line = command(mutants, probe.disk_mb)
-        supervisor = Supervisor(cluster, node_command(line, cluster.folder), PlatterDisks())
+        supervisor = Supervisor(cluster, node_command(line, cluster.folder), RealDisks())
         async with trio.open_nursery() as nursery:
             await nursery.start(supervisor.run)
             supervisor.start_all()

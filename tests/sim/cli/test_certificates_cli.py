@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
+from node.admin.errors import ClusterError
 from node.io.security import certificates, renewal
 from node.io.security.revocation import read_revoked
 from sim.cli.cluster.command import main as cluster_command
 from sim.local.folder import layout, renewing
-from sim.local.folder.layout import ClusterError
 
 pytestmark = pytest.mark.process
 

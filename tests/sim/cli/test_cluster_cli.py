@@ -18,14 +18,14 @@ from cluster_cli import ROOT, STANDIN, Cli
 
 from consensus.core import EntryKind, encode_entry
 from consensus.raft import records
+from node.admin.errors import ClusterError
 from node.io.disk.file_disk import FileDisk
 from node.storage.journal import Journal
 from node.storage.segment import Identity
 from sim.cli.cluster.start_stop import EXAMPLE_REQUEST
 from sim.local.folder import layout
-from sim.local.folder.layout import ClusterError
+from sim.local.process import is_alive
 from sim.local.supervisor.control import Control
-from sim.local.supervisor.process import is_alive
 
 pytestmark = pytest.mark.process
 

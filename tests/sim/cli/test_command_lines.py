@@ -14,8 +14,8 @@ from script_inside import run_inside
 
 from sim import command_line, invocation
 from sim.local.folder import layout
+from sim.local.process import is_alive
 from sim.local.supervisor import control
-from sim.local.supervisor.process import is_alive
 
 ROOT = Path(__file__).parents[3]
 STANDIN = [sys.executable, str(ROOT / "tests" / "sim" / "local" / "standin.py"), "{config}"]

@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 from script_inside import run_inside
 
+from node.admin.errors import ClusterError
 from node.io.config import file as config_file
 from node.io.config.config import Member
 from sim.local import LocalCluster, operate
 from sim.local.folder import layout
-from sim.local.folder.layout import ClusterError
 from sim.local.supervisor.control import Control
 
 pytestmark = pytest.mark.process

@@ -8,7 +8,7 @@ import trio
 from node.io.http.routes import ranking
 from node.io.monitoring.metrics import Metrics
 from sim.dashboard.http_latency import PATHS, totals, watch_http
-from sim.local.folder.layout import HOST
+from sim.local.folder.ports import HOST
 
 RANK = "/v2/models/{name}/infer"
 

@@ -9,12 +9,12 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
+from node.admin.errors import ClusterError
 from sim.dashboard import live
 from sim.dashboard.feed import Feed
 from sim.dashboard.live import LiveCluster
 from sim.local.folder import layout
-from sim.local.folder.drill_marker import marked
-from sim.local.folder.layout import ClusterError
+from sim.local.folder.layout import marked
 from sim.local.supervisor.daemon import EVENTS_FILE
 
 

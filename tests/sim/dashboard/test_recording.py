@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from invented_run import InventedRun, invent
 
+from node.admin.errors import ClusterError
 from sim.dashboard import recording
 from sim.dashboard.recording import Follower, play_back
-from sim.local.folder.layout import ClusterError
 
 SECONDS = 24
 

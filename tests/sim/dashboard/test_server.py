@@ -13,10 +13,11 @@ from typing import Any
 import pytest
 import trio
 
+from node.admin.errors import ClusterError
 from sim.dashboard import server
 from sim.dashboard.feed import Feed
 from sim.dashboard.server import Dashboard, listen, serve
-from sim.local.folder.layout import HOST, ClusterError
+from sim.local.folder.ports import HOST
 
 
 class Client:

@@ -14,12 +14,12 @@ import trio.testing
 from virtual_drills import KV
 from virtual_drills import made as scenario
 
+from node.admin.errors import ClusterError
 from sim.drill.faults import Faults, change_members
 from sim.drill.live import Live
 from sim.drill.run_checks import check_reads, faults_without_effect, inactive_byzantine_nodes
 from sim.faults.effects import LinkEffects
 from sim.faults.shapes import Pair
-from sim.local.folder.layout import ClusterError
 from sim.scenario.scenario import FaultPlan, ScenarioError, deal
 from sim.scenario.targets import Undrawable, directions
 from sim.virtual.cluster import Machine

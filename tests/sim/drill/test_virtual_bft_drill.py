@@ -14,12 +14,12 @@ import pytest
 from virtual_drills import explained, run
 
 from consensus.bft import core as cores
+from node.admin.errors import ClusterError
 from sim.check.verdict import FAILED, PASSED, VOID, exit_code, sentence
 from sim.drill import outages
 from sim.drill.picture import LANES
 from sim.faults.byzantine.client_lies import STRATEGIES
 from sim.faults.byzantine.strategy import Strategy
-from sim.local.folder.layout import ClusterError
 from sim.scenario import scenario
 from sim.virtual import cluster
 from sim.virtual.plan import dumps, loads

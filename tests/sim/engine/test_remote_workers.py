@@ -21,7 +21,7 @@ from real_node import wait_until
 
 from sim.engine import WorkerDied, connected
 from sim.local.folder.layout import find_ports
-from sim.local.supervisor.process import tie_to_this_process
+from sim.local.process import tie_to_this_process
 
 distributed = pytest.importorskip("distributed", reason="the optional extra `cluster` is not installed")
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("default")]

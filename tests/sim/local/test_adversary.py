@@ -14,6 +14,7 @@ import trio
 
 from consensus.bft.core import BftCore
 from consensus.bft.messages import Batch, Vote
+from node.admin.errors import ClusterError
 from node.effects import Effects
 from node.io.client.client import Client, open_client
 from node.io.config import file as config_file
@@ -27,7 +28,7 @@ from sim.faults.byzantine.strategy import Own, Send, Strategy
 from sim.local import LocalCluster, adversary, operate
 from sim.local.adversary import LyingNode, make_strategy
 from sim.local.folder import layout
-from sim.local.folder.layout import Cluster, ClusterError
+from sim.local.folder.layout import Cluster
 from sim.local.supervisor import control
 from sim.local.supervisor.control import Control
 

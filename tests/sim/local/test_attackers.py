@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from sim.local.supervisor.process import is_alive, wait_gone
+from sim.local.process import is_alive, wait_gone
 
 pytestmark = pytest.mark.process
 

@@ -12,6 +12,7 @@ from script_inside import run_inside
 from consensus.core import EntryKind, encode_entry
 from consensus.raft import records
 from consensus.raft.membership import read_texts
+from node.admin.errors import ClusterError
 from node.io import documents
 from node.io.config import file as config_file
 from node.io.disk.file_disk import FileDisk
@@ -20,7 +21,7 @@ from node.storage.journal import Journal
 from node.storage.segment import Identity
 from sim.local import disaster
 from sim.local.folder import layout
-from sim.local.folder.layout import Cluster, ClusterError
+from sim.local.folder.layout import Cluster
 
 
 def stopped_cluster(folder: Path, **terms: list[int]) -> Cluster:

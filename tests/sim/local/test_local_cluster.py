@@ -23,8 +23,9 @@ from node import kv
 from sim.local import ClusterError, LocalCluster, WaitTimeout, blocking, operate
 from sim.local.cluster import attached
 from sim.local.folder import layout
+from sim.local.folder.ports import HOST
+from sim.local.process import is_alive, wait_gone
 from sim.local.supervisor.control import Control
-from sim.local.supervisor.process import is_alive, wait_gone
 
 ROOT = Path(__file__).parents[3]
 ENVIRONMENT = {**os.environ, "PYTHONPATH": str(ROOT)}
@@ -198,7 +199,7 @@ def test_a_new_cluster_moves_if_another_program_takes_one_of_its_ports(monkeypat
 
         def create_and_take(*arguments, **options):
             made = create(*arguments, **options)
-            taker.bind((layout.HOST, made.base_port))
+            taker.bind((HOST, made.base_port))
             taker.listen()
             return made
 
@@ -292,7 +293,7 @@ def test_the_reason_of_a_supervisor_that_cannot_start_is_shown(tmp_path, monkeyp
 
 @pytest.mark.process
 def test_the_reason_of_a_supervisor_that_fails_later_is_shown_by_calls_and_at_the_end(tmp_path, monkeypatch):
-    broken = "from sim.local.supervisor.process import NodeProcess\n"
+    broken = "from sim.local.process import NodeProcess\n"
     broken += "async def fail(_): raise LookupError('a bug')\nNodeProcess.kill_group = fail"
     supervisor_with(broken, tmp_path, monkeypatch)
     cluster = standin(tmp_path / "c")

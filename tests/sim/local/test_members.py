@@ -12,10 +12,10 @@ import trio
 import trio.testing
 
 from node.admin import deployment
+from node.admin.errors import ClusterError
 from node.admin.systemd import Systemd
 from sim.local import blocking, members
 from sim.local.folder import layout
-from sim.local.folder.layout import ClusterError
 
 
 class Interrupted:

@@ -13,10 +13,10 @@ import trio
 from standin_cluster import make
 from trio.testing import MockClock
 
+from node.admin.errors import ClusterError
 from node.io.client.types import NodeUnavailable
 from sim.local import operate
 from sim.local.folder import layout
-from sim.local.folder.layout import ClusterError
 from sim.local.supervisor import control
 from sim.local.supervisor.control import Control
 

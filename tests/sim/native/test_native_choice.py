@@ -15,7 +15,7 @@ import pytest
 
 from sim.cli.partition import native_choice
 from sim.installation import ROOT
-from sim.local.supervisor.process import is_alive, wait_gone
+from sim.local.process import is_alive, wait_gone
 from sim.native import build as building
 from sim.native import console
 from sim.native import finder as finders

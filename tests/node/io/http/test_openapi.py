@@ -18,7 +18,7 @@ from node.io.http.api import App
 from node.io.http.openapi import ERRORS
 from node.io.http.parameters import SCHEMAS
 from node.io.server.server import Node
-from sim.local.folder.layout import HOST
+from sim.local.folder.ports import HOST
 
 ROOT = Path(__file__).parents[4]
 TESTED = re.compile(r"(\d+) selected / (\d+) total.*?(\d+) generated, (\d+) passed", re.S)

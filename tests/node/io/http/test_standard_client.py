@@ -23,7 +23,7 @@ from real_node import RealCluster, ask, wait_until
 from tritonclient.utils import InferenceServerException
 
 from node.io.server.server import Node
-from sim.local.folder.layout import HOST
+from sim.local.folder.ports import HOST
 
 Client = triton.InferenceServerClient
 

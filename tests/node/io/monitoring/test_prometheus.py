@@ -17,7 +17,7 @@ from real_node import RealNode, ask, wait_until
 from script_inside import run_inside
 
 from sim.local.folder.layout import find_ports
-from sim.local.supervisor.process import tie_to_this_process
+from sim.local.process import tie_to_this_process
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("prometheus"), reason="needs Debian's package prometheus")]
 

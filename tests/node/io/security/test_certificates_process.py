@@ -22,7 +22,7 @@ from node.io.config.config import TlsFiles
 from node.io.security import certificates, renewal
 from node.io.security.revocation import REVOKED, write_revoked
 from node.kv import put
-from sim.local.folder.layout import HOST
+from sim.local.folder.ports import HOST
 
 pytestmark = pytest.mark.process
 

@@ -28,7 +28,7 @@ from node.io.server.recovery import NodeFailed
 from node.io.server.server import Node
 from node.kv import KvMachine, put
 from node.protocol import OpenSession, Query, StatusRequest, Submit
-from sim.local.folder.layout import HOST
+from sim.local.folder.ports import HOST
 
 pytestmark = pytest.mark.process
 

@@ -22,7 +22,7 @@ from node.io.config.config import Address
 from node.io.security import certificates
 from node.kv import get, put
 from node.protocol import Consistency, Goodbye, Hello, Leader, Ping, Pong, Query, Submit
-from sim.local.folder.layout import HOST
+from sim.local.folder.ports import HOST
 
 pytestmark = pytest.mark.process
 

@@ -12,7 +12,7 @@ import pytest
 from real_node import RealCluster, RealNode
 
 from node.io.security import certificates
-from sim.local.folder.layout import HOST
+from sim.local.folder.ports import HOST
 
 pytestmark = pytest.mark.process
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from sim.local.folder.drill_marker import MARKER, marked, running_drill
+from sim.local.folder.layout import MARKER, marked, running_drill
 
 
 def test_a_cluster_is_marked_while_the_drill_runs_and_even_if_it_fails(tmp_path: Path) -> None:

@@ -11,10 +11,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from node.admin.errors import USAGE, ClusterError
 from node.io.config import file as config_file
 from sim.local.folder import layout, ports
-from sim.local.folder.layout import HOST, ClusterError
-from sim.scenario.scenario import deal
+from sim.local.folder.ports import HOST
+from sim.scenario.scenario import MAX_NODES, deal
 
 SMALL = {"storage": {"reserve_bytes": 0}}
 
@@ -29,7 +30,7 @@ def test_five_nodes_over_three_domains_are_two_two_and_one(made: layout.Cluster)
     assert made.domains == ("A", "B", "C")
 
 
-@given(st.integers(1, layout.MAX_NODES), st.data())
+@given(st.integers(1, MAX_NODES), st.data())
 def test_domains_consist_of_consecutive_nodes_have_nearly_equal_sizes_and_no_port_is_used_twice(
     nodes: int, data: st.DataObject
 ) -> None:
@@ -193,7 +194,7 @@ def test_an_invalid_value_in_cluster_toml_is_reported_with_its_place(
         layout.load(tmp_path)
     assert words in str(caught.value)
     assert str(path) in str(caught.value)
-    assert caught.value.code == layout.USAGE
+    assert caught.value.code == USAGE
 
 
 def test_a_port_that_is_used_twice_is_refused(tmp_path: Path, made: layout.Cluster) -> None:

@@ -209,7 +209,7 @@ async def test_a_cluster_in_namespaces_is_reached_from_outside_cut_partitioned_a
     cluster = layout.create(tmp_path / "c", 2, 2, settings={"storage": {"reserve_bytes": 0}}, network="namespaces")
     links = NamespaceLinks({place.id: place.domain for place in cluster.nodes}, suffix="whole")
     command = daemon.node_command(STANDIN, cluster.folder)
-    supervisor = Supervisor(cluster, command, daemon.PlatterDisks(), None, links)
+    supervisor = Supervisor(cluster, command, daemon.RealDisks(), None, links)
     first = cluster.members()[0].address
     assert first.host == address(1)
 

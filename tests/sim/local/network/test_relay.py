@@ -16,7 +16,8 @@ from relay_world import World, hears_nothing, listening, pair, until
 
 from sim.local.folder.ports import find_row
 from sim.local.network import relay as relay_module
-from sim.local.network.relay import DARK_WINDOW, OUTSIDE
+from sim.local.network.links import OUTSIDE
+from sim.local.network.relay import DARK_WINDOW
 
 LINGER_RESET = struct.pack("ii", 1, 0)
 

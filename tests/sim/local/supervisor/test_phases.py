@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sim.local.folder.layout import Place
-from sim.local.supervisor.node_processes import Node
-from sim.local.supervisor.phases import NEXT, Phase, follows
+from sim.local.supervisor.node_processes import NEXT, Node, Phase, follows
 
 
 def test_every_phase_can_be_reached_and_left() -> None:

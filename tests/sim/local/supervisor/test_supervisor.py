@@ -15,12 +15,13 @@ import trio
 import trio.testing
 from standin_cluster import echoes, make, running, wait_for_phase
 
+from node.admin.errors import ClusterError
 from sim.local.folder import layout
-from sim.local.folder.layout import HOST, Cluster, ClusterError
-from sim.local.network.links import now_us
+from sim.local.folder.layout import Cluster
+from sim.local.folder.ports import HOST
+from sim.local.process import NodeProcess, is_alive, now_us
 from sim.local.supervisor import node_processes
-from sim.local.supervisor.daemon import PlatterDisks
-from sim.local.supervisor.process import NodeProcess, is_alive
+from sim.local.supervisor.daemon import RealDisks
 
 pytestmark = pytest.mark.process
 
@@ -29,7 +30,7 @@ def set_mode(cluster: Cluster, node: str, mode: str) -> None:
     (cluster.node_folder(node) / "mode").write_text(mode)
 
 
-class NotingDisks(PlatterDisks):
+class NotingDisks(RealDisks):
     """Records which processes are alive when power is cut. Also simulates the trap, which holds a node between a write and its
     fsync until it is killed: `holds` is the node that is held."""
 
@@ -216,7 +217,7 @@ async def test_no_disk_is_touched_before_every_process_of_the_domain_is_known_to
         dead.append(process.pid)
         return await real(process, seconds)
 
-    class Disks(PlatterDisks):
+    class Disks(RealDisks):
         def cut_power(self, data: Path, folder: Path, rng: random.Random, sure: bool) -> dict[str, Any]:
             seen.append(len(dead))
             return super().cut_power(data, folder, rng, sure)

@@ -8,10 +8,11 @@ import pytest
 import trio
 from standin_cluster import STANDIN, echoes, make, running
 
-from sim.local.folder.layout import HOST, ClusterError
-from sim.local.network.links import now_us
+from node.admin.errors import ClusterError
+from sim.local.folder.ports import HOST
+from sim.local.process import now_us
 from sim.local.supervisor import daemon
-from sim.local.supervisor.daemon import PlatterDisks
+from sim.local.supervisor.daemon import RealDisks
 from sim.local.supervisor.supervisor import Supervisor
 
 pytestmark = pytest.mark.process
@@ -46,7 +47,7 @@ async def test_a_partition_drops_bytes_in_its_directions_until_it_is_healed_and_
 async def test_a_partition_that_names_no_link_is_refused_and_has_no_effect(
     tmp_path: Path, pairs: list[list[str]], words: str
 ) -> None:
-    supervisor = Supervisor(make(tmp_path / "c"), daemon.node_command(STANDIN, tmp_path), PlatterDisks())
+    supervisor = Supervisor(make(tmp_path / "c"), daemon.node_command(STANDIN, tmp_path), RealDisks())
     with pytest.raises(ClusterError, match=words):
         await supervisor.faults.partition("cut", pairs)
     with pytest.raises(ClusterError, match="no fault"):

@@ -17,12 +17,14 @@ import pytest
 import trio
 from standin_cluster import STANDIN, make
 
+from node.admin.errors import NOT_RUNNING, ClusterError
 from sim.local.folder import layout
-from sim.local.folder.layout import HOST, Cluster, ClusterError
+from sim.local.folder.layout import Cluster
+from sim.local.folder.ports import HOST
+from sim.local.process import is_alive
 from sim.local.supervisor import control
 from sim.local.supervisor.control import Control
 from sim.local.supervisor.daemon import folder_lock
-from sim.local.supervisor.process import is_alive
 
 pytestmark = pytest.mark.process
 
@@ -66,7 +68,7 @@ def test_up_and_down_leave_no_process_no_socket_and_no_port_behind(cluster: Clus
     layout.check_ports(cluster)
     with pytest.raises(ClusterError, match="no cluster is running") as refusal:
         client.call("status")
-    assert refusal.value.code == layout.NOT_RUNNING
+    assert refusal.value.code == NOT_RUNNING
 
 
 def test_nothing_outlives_a_supervisor_that_was_killed_and_the_folder_can_be_used_again(cluster: Cluster) -> None:

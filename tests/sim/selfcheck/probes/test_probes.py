@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from sim.local.supervisor.process import is_alive
+from sim.local.process import is_alive
 from sim.selfcheck.mutants import probe as mutants_probe
 from sim.selfcheck.mutants.catalogue import LOCAL, MutantError, load
 from sim.selfcheck.mutants.run import campaign

@@ -1,4 +1,4 @@
-"""Starts a node's process so that it cannot outlive its supervisor (the process that starts it), and detects its end."""
+"""Processes on this machine: starts them so that they cannot outlive their parent, and detects their end."""
 
 from __future__ import annotations
 
@@ -17,7 +17,6 @@ from typing import Any, Final
 import trio
 
 from sim.json_lines import NewLines
-from sim.local.network.links import now_us
 
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_CHILD_SUBREAPER: Final = 36
@@ -26,6 +25,11 @@ _SYS_PIDFD_OPEN: Final = 434
 _libc: Final = ctypes.CDLL(None, use_errno=True)
 _POLL_SECONDS: Final = 0.01
 TAIL_LINES: Final = 5
+
+
+def now_us() -> int:
+    """Return the time in microseconds of CLOCK_MONOTONIC, which can be compared between processes of one machine."""
+    return time.monotonic_ns() // 1000
 
 
 def die_with(parent: int) -> None:

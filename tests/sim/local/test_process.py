@@ -7,7 +7,7 @@ import subprocess
 import pytest
 import trio
 
-from sim.local.supervisor import process
+from sim.local import process
 
 
 @pytest.fixture(params=["python-lacks-pidfd", "kernel-lacks-pidfd"], autouse=True)

@@ -1,0 +1,160 @@
+"""Writes what the folder of every cluster has, wherever its nodes run (`node.admin.deployment`, `sim.local.folder.layout`).
+
+- `ca/`: the certificate authority
+- `nodes/n1/` and so on: `config.toml`, `cert.pem`, `key.pem`, and `data/` with an empty journal; with BFT also `signing.pem`
+- `clients/default/` and so on: `cert.pem` and `key.pem`
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import secrets
+import shutil
+import tempfile
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from consensus.hashing import BLAKE3, SHA256
+from node.admin.errors import FAILED, ClusterError
+from node.disk import DiskError
+from node.io import documents
+from node.io.config import file as config_file
+from node.io.config.config import ConfigError, Member
+from node.io.disk.durability_marks import overwrite
+from node.io.disk.file_disk import FileDisk
+from node.io.security import certificates, keys
+from node.io.security.certificates import LONGEST_DAYS
+from node.io.security.names import ClusterId
+from node.storage.journal import Journal
+from node.storage.segment import Identity
+
+DEFAULT_CLIENT: Final = "default"
+CONFIG: Final = "config.toml"
+SIGNING_KEY: Final = "signing.pem"
+BATTERY: Final = "on-battery"
+"""This file exists in a node's folder while the node runs on battery."""
+LOOPBACK: Final = ("127.0.0.1", "localhost")
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterFolder:
+    """The files of a cluster."""
+
+    folder: Path
+    cluster: ClusterId
+    """Id of the cluster. All of its certificates contain it."""
+
+    @property
+    def authority(self) -> Path:
+        """The folder of the certificate authority."""
+        return self.folder / "ca"
+
+    def node_folder(self, name: str) -> Path:
+        """Return the folder with the files of a node."""
+        return self.folder / "nodes" / name
+
+    def client_folder(self, name: str = DEFAULT_CLIENT) -> Path:
+        """Return the folder with the files of a client."""
+        return self.folder / "clients" / name
+
+    def unused_name(self, members: Iterable[str] = ()) -> str:
+        """Return a name that no node has had, by the nodes' folders and the present `members`. A node without data must not act
+        under a name that has voted before."""
+        known = [*(path.name for path in (self.folder / "nodes").iterdir()), *members]
+        return f"n{max(int(name[1:]) for name in known if name[1:].isdigit()) + 1}"
+
+    def create_certificates(self, nodes: Mapping[str, Sequence[str]], clients: Sequence[str]) -> None:
+        """Create the authority, and certificates that expire on different days. `nodes`: node -> the names and addresses that
+        HTTP clients use for it. Raises CertificateError."""
+        certificates.create_authority(self.authority, self.cluster)
+        count = len(nodes) + len(clients)
+        for number, (node, hosts) in enumerate(nodes.items()):
+            self.certify_node(node, hosts, certificates.days_of(number, count))
+        for number, client in enumerate(clients, len(nodes)):
+            self.certify_client(client, certificates.days_of(number, count))
+
+    def certify_node(self, name: str, hosts: Sequence[str] = LOOPBACK, days: float = LONGEST_DAYS) -> None:
+        """Write a node's certificate and key. Raises CertificateError."""
+        certificates.issue_node(self.authority, self.node_folder(name), self.cluster, name, hosts, days=days)
+
+    def certify_client(self, name: str, days: float = LONGEST_DAYS) -> None:
+        """Write a client's certificate and key. Raises CertificateError."""
+        certificates.issue_client(self.authority, self.client_folder(name), self.cluster, name, days=days)
+
+    def create_signing_key(self, name: str) -> str:
+        """Write the key with which a BFT node signs. Returns its public key in hexadecimal."""
+        key = keys.SigningKey()
+        self.node_folder(name).mkdir(parents=True, exist_ok=True)
+        key.save(self.node_folder(name) / SIGNING_KEY)
+        return key.public.hex()
+
+    def create_journal(self, name: str, reserve_bytes: int, durability_record: Path | None = None) -> None:
+        """Write the first file of a node's journal. A node without this file does not start: its data may have been wiped.
+        `durability_record`: the folder that records which data is durable, if there is one. Raises ClusterError."""
+        try:
+            with contextlib.closing(FileDisk(self.node_folder(name) / "data", durability_record)) as disk:
+                reserve = disk.journal_reserve(reserve_bytes)
+                disk.perform(Journal.create_ops(Identity(self.cluster, name), reserve, secrets.randbits(32)))
+        except DiskError as error:
+            raise ClusterError(f"node {name}: {error}", FAILED) from None
+
+    def write_config(self, name: str, values: Mapping[str, Any]) -> list[str]:
+        """Write a node's config.toml, and return the warnings about it. Raises ClusterError if the node would reject it."""
+        path = self.node_folder(name) / CONFIG
+        write_text(path, documents.dump(values))
+        try:
+            return config_file.load(path)[1]
+        except ConfigError as error:
+            raise ClusterError("; ".join(error.problems)) from None
+
+
+def require_empty(folder: Path) -> None:
+    """Raises ClusterError if there is a file or a folder with contents."""
+    if folder.exists() and (not folder.is_dir() or any(folder.iterdir())):
+        raise ClusterError(f"{folder}: not an empty folder; give another one, or empty it first")
+
+
+@contextlib.contextmanager
+def all_or_nothing(folder: Path) -> Iterator[Path]:
+    """Provide a new folder to fill. It becomes `folder` at the end of the `with` block, or is removed after an error."""
+    folder.parent.mkdir(parents=True, exist_ok=True)
+    unfinished = Path(tempfile.mkdtemp(prefix=f".{folder.name}.", dir=folder.parent))
+    try:
+        yield unfinished
+        unfinished.rename(folder)
+    except BaseException:
+        shutil.rmtree(unfinished, ignore_errors=True)
+        raise
+
+
+def member_tables(members: Iterable[Member]) -> list[dict[str, str]]:
+    """Return the tables `members` of a config.toml or client.toml."""
+    return [{"id": one.id, "domain": one.domain, "address": str(one.address)} for one in members]
+
+
+def with_hash(settings: Mapping[str, Mapping[str, Any]]) -> dict[str, Mapping[str, Any]]:
+    """Return the settings of a new cluster. It uses BLAKE3, unless `settings` name SHA-256. That is the nodes' default, and is
+    left out, because older versions do not know the key."""
+    storage = {"hash": BLAKE3, **settings.get("storage", {})}
+    if storage["hash"] == SHA256:
+        del storage["hash"]
+    return {**settings, "storage": storage}
+
+
+def write_text(path: Path, text: str) -> None:
+    """Replace a file atomically: a reader sees either the old or the new text.
+
+    Reuses the disk space that `withdraw` has kept, so that it also works on a full disk.
+    """
+    fresh = path.with_name(path.name + ".new")
+    overwrite(fresh, text.encode())
+    os.replace(fresh, path)
+
+
+def withdraw(path: Path) -> None:
+    """Remove a file but keep its disk space for the next `write_text`."""
+    with contextlib.suppress(FileNotFoundError):
+        os.replace(path, path.with_name(path.name + ".new"))
