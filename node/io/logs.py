@@ -76,7 +76,7 @@ class RateLimitedLog:
     """Limits how often the same event is logged. Otherwise anybody who can connect to the node's port could fill its disk with
     log lines. The next line of an event says in the field `held_back` how many were suppressed."""
 
-    MOST: Final = 256
+    MAX_KEYS: Final = 256
     """Maximum number of pairs (event, subject) that are remembered. The subject is whom or what the event is about."""
 
     def __init__(self, clock: Callable[[], float], every_s: float = 10.0) -> None:
@@ -94,7 +94,7 @@ class RateLimitedLog:
         if now < until:
             self._logged[event, subject] = (until, suppressed + 1)
             return
-        if len(self._logged) >= self.MOST:
+        if len(self._logged) >= self.MAX_KEYS:
             del self._logged[next(iter(self._logged))]
         self._logged[event, subject] = (now + self._every, 0)
         if suppressed:

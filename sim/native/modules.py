@@ -31,9 +31,9 @@ _PACKAGES: Final = {
     "node": "disk effects hash_tree limits machine protocol settings shares",
     "node.io.client": "bft_writes commands link raft_writes",
     "node.io.disk": "file_disk",
-    "node.io.net": "client_connection frames intake listen memory mistakes outbox reactor timers",
+    "node.io.net": "client_connection frames intake listen memory outbox reactor",
     "node.io.security": "direct",
-    "node.io.server": "lanes peers server turn_times",
+    "node.io.server": "lanes peers server",
     "node.kv": "machine",
     "node.replica": (
         "answers clients core_driver digest_marks digests installing repair replica snapshot_schedule snapshot_search unapplied"

@@ -17,7 +17,7 @@ from node.io.http.wire import Head
 from node.protocol import Answer, Consistency, QueryRefused
 from node.ranking import queries
 from node.ranking.commands import Status, encode_result
-from node.replica.finality import NoProof
+from node.replica.finality import NoProof, Proof
 
 
 @dataclass
@@ -69,7 +69,7 @@ class FakeNode:
         self.node, self.cluster, self.domain, self.machine = "n1", "c0ffee01", "east", "ranking"
         self.protocol = "raft"
         self.fresh_us = 1_000_000
-        self.proofs: dict[int, dict[str, Any]] = {}
+        self.proofs: dict[int, Proof] = {}
         self.asked: list[tuple[queries.Rank | None, Consistency, int, int]] = []
         """All queries: (query, consistency, maximum age, patience), with times in microseconds."""
         self.submitted: list[tuple[bytes, float]] = []
@@ -141,7 +141,7 @@ class FakeNode:
             await self.hold.wait()
         return dict(self.state)
 
-    async def proof(self, index: int) -> dict[str, Any]:
+    async def proof(self, index: int) -> Proof:
         if index not in self.proofs:
             raise NoProof(f"entry {index} is not committed here yet")
         return self.proofs[index]

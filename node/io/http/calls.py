@@ -20,6 +20,7 @@ from node.io.http.slots import Busy, RequestSlots
 from node.io.http.wire import JSON, RETRY_AFTER, Head, HttpError, Response, unavailable
 from node.io.monitoring.metrics import Metrics
 from node.protocol import Answer, Code, Consistency, QueryRefused
+from node.replica.finality import Proof
 from node.requests.queries import OWN
 
 
@@ -54,8 +55,8 @@ class Backend(Protocol):
         """Returns the replica's status (`Replica.status`) without waiting for other nodes. Its value `stopping` is true while the
         node shuts down."""
 
-    async def proof(self, index: int) -> dict[str, Any]:
-        """Returns the finality proof of log entry `index` (`node.replica.finality.to_json`): signed evidence that the entry is
+    async def proof(self, index: int) -> Proof:
+        """Returns the finality proof of log entry `index`: signed evidence that the entry is
         committed and will never change. Does not wait for other nodes. Raises NoProof if this node cannot make one."""
 
     def render_metrics(self) -> bytes:

@@ -1,6 +1,6 @@
 """Alarms: conditions that an operator should learn of.
 
-Each alarm compares one metric of a node with a bound. Three programs use this list: drills (rehearsals of failures), which report
+Each alarm compares one metric of a node with a bound. Three programs use this list: drills, which report
 how early each alarm was raised; `ridethrough cluster status`; and Prometheus, whose rules are generated from it
 (docs/monitoring/alerts.yml).
 """

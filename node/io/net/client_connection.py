@@ -1,10 +1,13 @@
-"""A node's end of a connection to a client: queues replies, and limits the memory that the client can use.
+"""A node's end of a connection to a client: queues replies, and limits the memory and the time that the client can use.
 
-A client that does not read its replies, or that sends more than the node can queue, is disconnected.
+A client that does not read its replies, or that sends more than the node can queue, is disconnected. Refusing wrong commands
+takes time that the node needs for its other clients. So it stops reading from a client that sends many, for a few seconds at a
+time (`Mistakes`).
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Final
 
 import trio
@@ -12,9 +15,19 @@ import trio
 from consensus import wire
 from node.io.net.intake import WAITING_BYTES
 from node.io.net.memory import Account
-from node.io.net.mistakes import Mistakes, is_mistake
 from node.io.net.outbox import Outbox
-from node.protocol import Answer, Code, Goodbye, Outcome, Ping, QueryRefused
+from node.protocol import Answer, Code, Goodbye, Outcome, Ping, QueryRefused, Refused
+
+TOO_MANY_MISTAKES: Final = 500
+"""The node stops reading from a client that has this many recent mistakes. Honest clients also make mistakes: if a session
+expires, all its requests in flight are refused."""
+FORGIVEN_PER_S: Final = 100
+MAX_MISTAKES: Final = 700
+"""The highest number that is counted. So the node reads again after 3 seconds at the latest, if no more mistakes are counted."""
+INVALID_FRAME_MISTAKES: Final = 50
+"""An invalid frame counts as this many mistakes, because the client then needs a new connection, with a TLS handshake."""
+_WRONG: Final = frozenset({Code.UNKNOWN_SESSION, Code.BAD_COMMAND, Code.FORGOTTEN})
+"""Refusals of commands that are the client's fault. Refused queries do not count: refusing one is as fast as answering it."""
 
 CLIENT_STUCK_S: Final = 10.0
 """A client that reads none of its queued messages for this long is disconnected."""
@@ -34,6 +47,37 @@ PAUSE_PING_S: Final = 0.1
 """While the node does not read from a client, it sends a ping this often. Otherwise the client would take the node for dead."""
 LAST_WORDS_S: Final = 0.5
 """Longest time for sending the queued messages of a connection that is being closed."""
+
+
+def is_mistake(reply: Any) -> bool:
+    """Whether `reply` refuses commands that were wrong."""
+    return type(reply) is Refused and reply.code in _WRONG
+
+
+class Mistakes:
+    """The number of recent mistakes of each certificate (`role/name`). `slowed(certificate)` is called when it reaches
+    `TOO_MANY_MISTAKES`."""
+
+    def __init__(self, slowed: Callable[[str], None] = lambda certificate: None) -> None:
+        self._slowed = slowed
+        self._numbers: dict[str, int] = {}
+
+    def add(self, certificate: str, number: int = 1) -> None:
+        # A node only forwards the requests of others, who are not to blame for each other.
+        if certificate.startswith("node/"):
+            return
+        before = self._numbers.get(certificate, 0)
+        self._numbers[certificate] = min(before + number, MAX_MISTAKES)
+        if before < TOO_MANY_MISTAKES <= before + number:
+            self._slowed(certificate)
+
+    def too_many(self, certificate: str) -> bool:
+        """Whether the node must not read from this client now."""
+        return self._numbers.get(certificate, 0) >= TOO_MANY_MISTAKES
+
+    def forgive(self) -> None:
+        """Forget `FORGIVEN_PER_S` mistakes of every client. Must be called once a second."""
+        self._numbers = {who: number - FORGIVEN_PER_S for who, number in self._numbers.items() if number > FORGIVEN_PER_S}
 
 
 class ClientConnection:
@@ -110,7 +154,7 @@ class ClientConnection:
     @property
     def must_wait(self) -> bool:
         """Whether the node must not read from this connection now: `WAITING_BYTES` or more bytes of its requests wait for the
-        replica, or the client has made too many mistakes (`node.io.net.mistakes`)."""
+        replica, or the client has made too many mistakes (`node.io.net.client_connection`)."""
         return self.waiting >= WAITING_BYTES or self._mistakes.too_many(self.account.owner)
 
     async def room(self) -> None:

@@ -47,9 +47,9 @@ async def listen(
                 continue
         if client is not None and client.must_wait:
             continue
-        with trio.move_on_after(silence_s) as patience:
+        with trio.move_on_after(silence_s) as timeout:
             messages = await frames.receive()
-        if patience.cancelled_caught:
+        if timeout.cancelled_caught:
             return f"silent for {silence_s:g} s"
         if not messages:
             return ""

@@ -21,7 +21,8 @@ from typing import Any, Final
 import trio
 
 from node.io.net.outbox import Outbox
-from node.io.net.timers import Timers
+
+NEVER: Final = float("inf")
 
 IDLE_S: Final = 60.0
 """Longest wait while there is no deadline."""
@@ -29,6 +30,56 @@ EVENTS: Final = 256
 """Maximum number of sockets that are read between two turns. The kernel reports the others first the next time."""
 HOST: Final[trio.lowlevel.RunVar[Any]] = trio.lowlevel.RunVar("host", None)
 """The reactor that runs the current trio loop (`Reactor.host`). None after an ordinary `trio.run`."""
+
+
+class _Timer:
+    """A generator that waits until the time `at`. `error`: what it has raised."""
+
+    def __init__(self, steps: Iterator[float], at: float) -> None:
+        self.steps = steps
+        self.at = at
+        self.ended = trio.Event()
+        self.error: BaseException | None = None
+
+
+class Timers:
+    """Runs generators that yield the times at which they want to continue. All times are in seconds, by trio's clock.
+
+    They are for work that is due many times a second, such as pings. While trio is a guest of the main loop, it waits for its own
+    timers in another thread. Waking a task then takes several times as long as sending a ping."""
+
+    def __init__(self) -> None:
+        self.due = NEVER
+        """When `advance` must be called next."""
+        self._waiting: list[_Timer] = []
+
+    async def run(self, steps: Iterator[float]) -> None:
+        """Wait until the generator has ended, and raise what it raises. After a cancellation, the generator may take one
+        more step, if that is due before trio runs the task."""
+        timer = _Timer(steps, 0.0)
+        self._waiting.append(timer)
+        self.due = 0.0
+        try:
+            await timer.ended.wait()
+        finally:
+            self._waiting.remove(timer)
+        if timer.error is not None:
+            raise timer.error
+
+    def advance(self, now: float) -> None:
+        """Let each generator whose time has come continue until its next `yield`."""
+        due = NEVER
+        for timer in self._waiting:
+            if timer.at <= now:
+                try:
+                    timer.at = next(timer.steps, NEVER)
+                except BaseException as error:  # `run` raises it in its task; other timers continue
+                    timer.at, timer.error = NEVER, error
+                if timer.at == NEVER:
+                    timer.ended.set()
+            if timer.at < due:
+                due = timer.at
+        self.due = due
 
 
 class Reactor:
@@ -191,7 +242,7 @@ class Reactor:
 
 async def run_timer(steps: Iterator[float]) -> None:
     """Run a generator to its end. It yields the times, by trio's clock, at which it wants to continue. If a reactor hosts this
-    trio loop, no task is woken in between (`node.io.net.timers`)."""
+    trio loop, no task is woken in between (`node.io.net.reactor`)."""
     reactor: Reactor | None = HOST.get()
     if reactor is not None:
         await reactor.timers.run(steps)

@@ -29,7 +29,7 @@ from node.io.config.config import ConfigError, NodeConfig
 from node.io.config.file import load
 from node.io.disk.file_system import data_warnings
 from node.io.security.certificates import CertificateError
-from node.io.server.descriptors import client_limits
+from node.io.server.ports import client_limits
 from node.io.server.recovery import NodeFailed
 from node.io.server.server import Node
 from node.io.server.tuning import ask_for_short_slices, keep_free_memory

@@ -23,7 +23,7 @@ from node.io.http.limits import Limits
 from node.io.net.reactor import Reactor
 from node.io.security.credentials import Credentials
 from node.protocol import Answer, Consistency, Query, QueryRefused, Status, StatusRequest
-from node.replica.finality import NoProof, Proof, to_json
+from node.replica.finality import NoProof, Proof
 
 if TYPE_CHECKING:
     from node.io.client.client import Client, Result
@@ -275,12 +275,12 @@ class NodeBackend:
     async def submit(self, command: bytes, deadline_s: float, caller: str) -> Result:
         return await self.writers.submit(command, deadline_s, caller)
 
-    async def proof(self, index: int) -> dict[str, Any]:
+    async def proof(self, index: int) -> Proof:
         pending = _PendingRequest()
 
         def make() -> None:
             try:
-                pending.answer = to_json(self._running_node.prove(index))
+                pending.answer = self._running_node.prove(index)
             except NoProof as error:
                 pending.answer = error
             with contextlib.suppress(trio.RunFinishedError):
@@ -290,7 +290,7 @@ class NodeBackend:
         await pending.event.wait()
         if isinstance(pending.answer, NoProof):
             raise pending.answer
-        answer: dict[str, Any] = pending.answer
+        answer: Proof = pending.answer
         return answer
 
     def render_metrics(self) -> bytes:

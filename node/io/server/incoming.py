@@ -16,12 +16,18 @@ from consensus import wire
 from node.io.config import plugins
 from node.io.config.config import BFT, RAFT, NodeConfig
 from node.io.logs import RateLimitedLog
-from node.io.net.client_connection import CLIENT_FRAME, CLIENT_QUEUE_BYTES, LAST_WORDS_S, ClientConnection
+from node.io.net.client_connection import (
+    CLIENT_FRAME,
+    CLIENT_QUEUE_BYTES,
+    INVALID_FRAME_MISTAKES,
+    LAST_WORDS_S,
+    ClientConnection,
+    Mistakes,
+)
 from node.io.net.frames import FrameError, FrameStream, HandshakeError, NoMemoryLeft, accept
 from node.io.net.intake import Pace
 from node.io.net.listen import listen
 from node.io.net.memory import CONNECTION_BYTES, Memory
-from node.io.net.mistakes import MALFORMED, Mistakes
 from node.io.net.outbox import Outbox
 from node.io.net.reactor import Reactor
 from node.io.security.certificates import Identity
@@ -436,7 +442,7 @@ class IncomingConnections:
             return await listen(frames, self._reactor, handle, CLIENT_SILENCE_S, messages, connection)
         except FrameError as error:
             if not isinstance(error, NoMemoryLeft):
-                self._mistakes.add(connection.account.owner, MALFORMED)
+                self._mistakes.add(connection.account.owner, INVALID_FRAME_MISTAKES)
             return f"bad frame: {error}"
 
 

@@ -35,23 +35,22 @@ from node.io.net.reactor import Reactor
 from node.io.security.certificates import Identity as Owner
 from node.io.security.credentials import Credentials
 from node.io.security.revocation import REVOKED
-from node.io.server.binding import HTTP_BACKLOG, bind
-from node.io.server.descriptors import client_limits
 from node.io.server.http_thread import HttpThread
 from node.io.server.incoming import IncomingConnections
 from node.io.server.lanes import Lane, log_wait
-from node.io.server.members import watch_members
 from node.io.server.peers import PeerLink, Peers
+from node.io.server.ports import HTTP_BACKLOG, bind, client_limits
 from node.io.server.protocols import proof_of
 from node.io.server.recovery import NodeFailed, explain, recover
-from node.io.server.removal import RemovalWatch
-from node.io.server.status_fields import watch_battery, watch_certificates
-from node.io.server.turn_times import TurnTimes
+from node.io.server.watches import RemovalWatch, watch_battery, watch_certificates, watch_members
 from node.machine import ApplyFailed
 from node.protocol import Agreed
 from node.replica.finality import Proof
 from node.replica.replica import Effects
 from node.storage.snapshot import SnapshotError
+
+SLOW_TURN_US: Final = 50_000
+"""Time between two heartbeats. A turn that takes longer delays them, so it is counted and logged."""
 
 if TYPE_CHECKING:
     from node.io.monitoring.metrics import Metrics
@@ -70,8 +69,37 @@ SHORTEST_WAIT_S: Final = 0.0002
 """Shortest wait for a deadline of the replica. It prevents a busy loop if the replica reports a deadline in the past again and
 again."""
 
-log = structlog.get_logger()
 _monotonic_ns: Final = time.monotonic_ns
+
+log = structlog.get_logger()
+
+
+class TurnTimes:
+    """How long each part of the current turn took, in microseconds, and the longest turn so far."""
+
+    def __init__(self) -> None:
+        self.began = 0
+        self.longest = 0
+        self._last = 0
+        """Time when the last part ended."""
+        self._took: dict[str, int] = {}
+
+    def begin(self, now: int) -> None:
+        """Call this when a turn begins."""
+        self.began = self._last = now
+
+    def done(self, part: str, now: int) -> None:
+        """Call this when a part of the turn has ended."""
+        self._took[part] = now - self._last
+        self._last = now
+
+    def slow_part(self) -> str:
+        """Call this at the end of a turn. If the turn took longer than `SLOW_TURN_US`, returns the name of the part that took the
+        most time. Otherwise returns an empty string."""
+        took = self._last - self.began
+        if took > self.longest:
+            self.longest = took
+        return max(self._took, key=self._took.__getitem__) if took > SLOW_TURN_US else ""
 
 
 def now_us() -> int:

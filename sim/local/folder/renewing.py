@@ -20,7 +20,7 @@ from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import ClusterFolder
 from node.io.security import certificates, renewal
 from node.io.security.certificates import AUTHORITY, BACKDATED, CERTIFICATE, KEY, LONGEST_DAYS, CertificateError
-from node.io.security.expiry import WARN_DAYS
+from node.io.security.credentials import WARN_DAYS
 from node.io.security.revocation import REVOKED, read_revoked, write_revoked
 from sim.local.folder import layout
 

@@ -128,8 +128,9 @@ if __name__ == "__main__":
 """Runs the same seeds in a spawned and in a forked worker, and prints their trace hashes."""
 
 IO_TESTS = (
-    "client_bft_writes", "client_connections", "client_leaders", "client_tls", "client_writes", "floods", "frames", "incoming",
-    "incoming_limits", "intake", "lanes", "peers", "reactor",
+    "client/test_bft_writes", "client/test_leaders", "client/test_link", "client/test_raft_writes", "client/test_tls",
+    "net/test_frames", "net/test_intake", "net/test_reactor", "server/test_floods", "server/test_incoming",
+    "server/test_incoming_limits", "server/test_lanes", "server/test_peers",
 )  # fmt: skip
 REPLACING = (
     "a_client_that_does_not_read_is_disconnected_before_it_fills_the_memory or a_long_outcome_is_never_encoded_as_a_whole"
@@ -232,7 +233,7 @@ def test_real_nodes_run_compiled_modules_where_they_have_been_built(built: Path,
 
 def test_a_nodes_compiled_connections_pass_the_tests_of_the_interpreted_ones(tmp_path: Path) -> None:
     (tmp_path / "compiled.py").write_text("from sim.native import use\n\nassert use() == 'native', use()\n", encoding="utf-8")
-    files = [str(ROOT / f"tests/node/io/test_{name}.py") for name in IO_TESTS]
+    files = [str(ROOT / f"tests/node/io/{name}.py") for name in IO_TESTS]
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join([str(ROOT), str(tmp_path)])}
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", "-p", "compiled", "-p", "no:cacheprovider", "-k", f"not ({REPLACING})", *files],

@@ -10,7 +10,7 @@ import trio
 from node.io.http.calls import Call, Route, status_of
 from node.io.http.wire import RETRY_AFTER, HttpError, Response, bad_request, json_response, unavailable
 from node.io.monitoring.metrics import CONTENT_TYPE
-from node.replica.finality import NoProof
+from node.replica.finality import NoProof, to_json
 
 _EXTENSIONS: Final = ["binary_tensor_data", "model_configuration", "parameters", "statistics"]
 
@@ -78,7 +78,7 @@ async def _proof(call: Call) -> Response:
         raise bad_request(f"index={text:.40} is not the index of a log entry; use /v1/proof?index=N with N from 1")
     with trio.move_on_after(call.state.limits.answer_s):
         try:
-            return json_response(await call.backend.proof(int(text)))
+            return json_response(to_json(await call.backend.proof(int(text))))
         except NoProof as error:
             raise HttpError(404, str(error), "no_proof") from None
     raise unavailable("the replica of this node does not answer", "no_answer")

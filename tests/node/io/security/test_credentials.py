@@ -20,7 +20,7 @@ from node.io.net import frames
 from node.io.net.frames import HandshakeError
 from node.io.security import certificates, renewal
 from node.io.security.certificates import Identity, Issued
-from node.io.security.credentials import Credentials, believed_time
+from node.io.security.credentials import Credentials, ExpiryWatch, believed_time
 from node.io.security.revocation import REVOKED, read_revoked, write_revoked
 from node.protocol import Ping
 
@@ -309,3 +309,30 @@ def test_every_line_of_the_list_counts_that_can_be_read(folder: Folder) -> None:
         revoked, problems = read_revoked(path)
         assert revoked == {"client/a": 1803902400}
         assert "revoked.txt, line 1: " in problems[0]
+
+
+# -------------------------------------------------------------------------------------------------------- expiry
+
+
+def test_the_log_has_a_line_every_day_from_thirty_days_before_a_certificate_expires() -> None:
+    now = 0.0
+    watch = ExpiryWatch(lambda: now)
+    lives = {"own": (0.0, 100 * DAY), "authority": (0.0, 1000 * DAY)}
+    with capture_logs() as logs:
+        for hour in range(103 * 24):
+            now = hour * 3600.0
+            left = watch.look(lives)
+    assert left == {"own": -3, "authority": 897}
+    assert [line["days_left"] for line in logs] == [*range(30, -4, -1)]
+    assert {line["certificate"] for line in logs} == {"own"}
+    assert [line["days_left"] for line in logs if line["log_level"] == "error"] == [*range(7, -4, -1)]
+    assert "certificates renew" in logs[0]["advice"]
+    assert "expired, if this machine's clock is right" in logs[-1]["advice"]
+
+
+def test_if_a_certificate_is_not_valid_yet_the_log_advises_to_set_the_clock() -> None:
+    with capture_logs() as logs:
+        left = ExpiryWatch(lambda: 0.0).look({"own": (1000 * DAY, 2000 * DAY)})
+    assert left == {"own": 2000}
+    assert [line["log_level"] for line in logs] == ["error"]
+    assert "set the clock" in logs[0]["advice"]

@@ -195,7 +195,7 @@ def test_log_lines_that_repeat_too_often_are_counted_instead() -> None:
     ]  # fmt: skip
     for step in range(2000):
         quiet(lambda event, **fields: None, "noise", f"other {step}")
-    assert len(quiet._logged) <= quiet.MOST
+    assert len(quiet._logged) <= quiet.MAX_KEYS
 
 
 async def test_a_node_cannot_change_the_members_in_the_operators_name(autojump_clock: MockClock, bench: IncomingBench) -> None:

@@ -23,8 +23,8 @@ from node.io.config.config import Address, Limits
 from node.io.disk import file_system
 from node.io.security.certificates import Identity
 from node.io.server import command
-from node.io.server.descriptors import ClientLimits, client_limits
 from node.io.server.incoming import MAX_CLOSING
+from node.io.server.ports import ClientLimits, client_limits
 from node.io.server.recovery import NodeFailed
 from node.kv import put
 from sim.local.folder import layout

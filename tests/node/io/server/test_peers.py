@@ -20,8 +20,8 @@ from consensus.raft.messages import AppendEntriesReply, PreVote, RequestVoteRepl
 from node.io.config.config import Address, Member, Timing
 from node.io.net.frames import FrameStream, HandshakeError
 from node.io.net.reactor import Reactor
-from node.io.server.members import watch_members
 from node.io.server.peers import LONGEST_BACKOFF_S, QUEUE_BYTES, SILENCE_S, PeerLink, Peers
+from node.io.server.watches import watch_members
 from node.protocol import Chunk, Goodbye, Hello, Ping, Pong
 
 CLUSTER = "3f2a9c01"

@@ -1,14 +1,11 @@
-"""Finds out whether a Raft node is outside its cluster: not a member yet, or removed while it was down or cut off.
-
-A leader sends a removed member its log only for a moment. A node that has missed this would take the silence for an outage, and
-report itself ready for ever. So a node that hears no leader asks the other members. It does not shut down on their word: it only
-reports that it is not ready, until it hears a leader again.
-"""
+"""The background tasks of a node, which watch its certificates, its power supply, the members of its cluster, and whether it
+is one of them."""
 
 from __future__ import annotations
 
 import contextlib
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any, Final
 
 import structlog
@@ -17,16 +14,23 @@ import trio
 from consensus import wire
 from consensus.raft import RaftCore
 from consensus.raft.membership import read_texts
-from node.io.config.config import Member, NodeConfig
+from node.io.config.config import RAFT, Member, NodeConfig
 from node.io.net.frames import FrameError, FrameStream, HandshakeError
-from node.io.security.credentials import revoked_text
+from node.io.security.credentials import POLL_S, Credentials, ExpiryWatch, revoked_text
+from node.io.server.peers import Peers
 from node.protocol import Goodbye, Hello, Status, StatusRequest
+from node.replica.replica import Replica
 
-FIELD: Final = "not_a_member"
+BATTERY_S: Final = 0.1
+"""Interval between checks whether the node runs on battery."""
+
+WATCH_S: Final = 0.5
+"""Interval between checks of the members."""
+
+NOT_A_MEMBER: Final = "not_a_member"
 """The field of the status that says why this node is outside its cluster. None if it is not."""
 FIRST_S: Final = 0.3
 """Time from the start to the first question. Usually, a leader is known by then."""
-WATCH_S: Final = 0.5
 ASK_EVERY_S: Final = 2.0
 """Time between two questions to the same member. Also the time limit of a question."""
 SILENT_US: Final = 1_000_000
@@ -35,8 +39,59 @@ SILENT_US: Final = 1_000_000
 log = structlog.get_logger()
 
 
+async def watch_certificates(status: dict[str, Any], node: Credentials, http: Credentials | None) -> None:
+    """Update the field `certificates` of `status`: certificate -> whole days until it expires. `node`: the credentials for
+    connections to peers and clients. `http`: those of the HTTP server. Runs until cancelled."""
+    watch = ExpiryWatch()
+    while True:
+        lives = dict(node.lives)
+        if http is not None:
+            lives |= {f"http_{name}": life for name, life in http.lives.items()}
+        status["certificates"] = watch.look(lives)
+        await trio.sleep(POLL_S)
+
+
+async def watch_battery(set_battery: Callable[[bool], None], flag: Path) -> None:
+    """Tell the replica regularly whether this node runs on battery power. The program that monitors the power supply creates the
+    file `flag` when battery operation begins, and removes it afterwards. Runs until cancelled."""
+    while True:
+        with contextlib.suppress(OSError):  # if the folder cannot be read, the last value stays
+            set_battery(flag.exists())
+        await trio.sleep(BATTERY_S)
+
+
+async def watch_members(config: NodeConfig, replica: Replica, peers: Peers, tls: Credentials, leave: Callable[[], None]) -> None:
+    """Keep connections to the members that this node's log names. When a change of the members has removed this node, call
+    `leave` and return. Returns at once if the protocol is not Raft."""
+    known: tuple[str, ...] = ()
+    # A new member may ask for votes before this node's log names it. The first answer is lost, because it only opens the
+    # connection. So this must stay open until the member asks again: at most for twice the election timeout. It also stays open
+    # for a removed member, which thus learns of its removal.
+    unused_s = 2 * config.timing.election_ms / 1000 + WATCH_S
+    core: Any = replica.core
+    while config.protocol == RAFT:
+        view = replica.view
+        if view.members != known:
+            known = view.members
+            # A new node's log may still name members that were replaced since. Its configuration names the present ones.
+            tls.set_members({*known, *(member.id for member in config.members)})
+            peers.connect([name for name in known if name != config.node])
+        elif known:
+            # The leader may be a new member, of which this node's log does not know yet.
+            peers.keep({*known, view.leader or ""}, unused_s)
+        if core.is_removed:
+            log.warning("removed", node=config.node, members=list(known), data=str(config.data))
+            leave()
+            return
+        await trio.sleep(WATCH_S)
+
+
 class RemovalWatch:
-    """Keeps `FIELD` of a node's status up to date."""
+    """Finds out whether a Raft node is outside its cluster: not a member yet, or removed while it was down or cut off.
+
+    A leader sends a removed member its log only for a moment. A node that has missed this would take the silence for an outage,
+    and report itself ready for ever. So a node that hears no leader asks the other members. It does not shut down on their word:
+    it only reports that it is not ready, until it hears a leader again."""
 
     def __init__(
         self, config: NodeConfig, core: RaftCore, status: dict[str, Any], find: Callable[[str], Member | None],
@@ -79,7 +134,7 @@ class RemovalWatch:
 
     def _update(self) -> None:
         unnamed = "" if self._is_in_own_log() else "this node is not a member: it has not joined yet, or it was removed"
-        self._status[FIELD] = self._told or unnamed or None
+        self._status[NOT_A_MEMBER] = self._told or unnamed or None
 
     async def _ask(self, member: Member) -> None:
         reason = ""

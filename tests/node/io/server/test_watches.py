@@ -21,7 +21,7 @@ from node.io.config.config import Member
 from node.io.net.frames import FrameStream
 from node.io.security.credentials import revoked_text
 from node.io.security.revocation import REVOKED, write_revoked
-from node.io.server.removal import FIELD, RemovalWatch
+from node.io.server.watches import NOT_A_MEMBER, RemovalWatch
 from node.protocol import Goodbye, Status
 
 WITHOUT = {"members": ["n2", "n3"], "members_settled": True, "commit_index": 9}
@@ -51,16 +51,16 @@ async def test_only_a_committed_removal_or_a_revocation_counts_and_only_until_a_
     core.state.log.membership_index = 5
     nursery.start_soon(RemovalWatch(CONFIG, core, status, lambda _: CONFIG.members[1], dial, lambda: 0).run)
     await trio.sleep(5)
-    assert bool(status[FIELD]) == outside
+    assert bool(status[NOT_A_MEMBER]) == outside
     core.election.leader, core.election.heard_leader_at = "n2", 0
     await trio.sleep(1)
-    assert status[FIELD] is None
+    assert status[NOT_A_MEMBER] is None
 
 
 def test_a_node_whose_own_log_does_not_name_it_is_outside_from_its_start() -> None:
     status: dict[str, Any] = {}
     RemovalWatch(CONFIG, RaftCore("n1", ["n2", "n3"], random.Random(1)), status, None, None, None)
-    assert "not a member" in status[FIELD]
+    assert "not a member" in status[NOT_A_MEMBER]
 
 
 @pytest.mark.process

@@ -1,16 +1,28 @@
-"""Divides the file descriptors of a node's process, so that clients cannot use up those that its disk and its peers need."""
+"""A node's listening ports: opens them, and decides how many connections of clients they allow.
+
+The file descriptors of the process are divided, so that clients cannot use up those that its disk and its peers need."""
 
 from __future__ import annotations
 
 import resource
+import socket
 from dataclasses import dataclass
 from typing import Final
 
-from node.io.config.config import NodeConfig
+import trio
+
+from node.io.config.config import Address, NodeConfig
 from node.io.http.limits import Limits
 from node.io.server.http_thread import MAX_CALLERS
 from node.io.server.incoming import MAX_CLOSING, MAX_GREETING, NODE_CONNECTIONS
 from node.io.server.recovery import NodeFailed
+
+BACKLOG: Final = 64
+"""Maximum number of new connections of peers and clients that wait in the kernel to be accepted. In a longer queue, most would
+give up before they are accepted."""
+HTTP_BACKLOG: Final = 512
+"""The same limit for the HTTP port. A client that finds this queue full retries only after a second. So there must be room for
+all clients that connect while the HTTP thread waits for the CPU."""
 
 FILES: Final = 64
 """For journal, snapshots, log, certificates, listening sockets and the loops of the threads."""
@@ -20,6 +32,24 @@ LATER_MEMBERS: Final = 2
 """Descriptors are set aside for this many members that the configuration does not name yet."""
 LEAST_FOR_CLIENTS: Final = 64
 """A node does not start if fewer descriptors are left for clients."""
+
+
+async def bind(address: Address, key: str, backlog: int = BACKLOG) -> list[trio.SocketListener]:
+    """Listen on an address. `key`: the name of the setting that contains it, for the error message. Raises NodeFailed."""
+    try:
+        return await trio.open_tcp_listeners(address.port, host=address.host, backlog=backlog)
+    except socket.gaierror as error:
+        raise NodeFailed(
+            f"cannot listen on {address} ({key}): the name cannot be looked up ({error.strerror}). "
+            "Use an IP address, so that the node also starts while the name servers are down",
+            code=2,
+        ) from None
+    except OSError as error:
+        raise NodeFailed(
+            f"cannot listen on {address} ({key}): {(error.strerror or str(error)).lower()}. "
+            "Is another node running with this configuration? Choose another port if not",
+            code=2,
+        ) from None
 
 
 @dataclass(frozen=True, slots=True)
