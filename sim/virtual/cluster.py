@@ -38,16 +38,16 @@ from sim.faults.shapes import Pair
 from sim.scenario.scenario import ALL, OUTSIDE, Scenario, ScenarioError, deal
 from sim.scenario.targets import Undrawable
 from sim.virtual.clients.dialling import Dialler
+from sim.virtual.clients.trio_clock import WorldClock
 from sim.virtual.disk.faults import overwrite
 from sim.virtual.disk.unsynced_bytes import FATES, LOST
 from sim.virtual.environment import Running
 from sim.virtual.host import Host
 from sim.virtual.network import Condition, Link
-from sim.virtual.oracles.leader_stability import LeaderStability
+from sim.virtual.oracles.raft_features import LeaderStability
 from sim.virtual.scenario_plan import plan_of, seconds_of
 from sim.virtual.subjects import SubjectError
 from sim.virtual.trace import Trace
-from sim.virtual.trio_clock import WorldClock
 from sim.virtual.world import World, oracles_of
 from sim.workload.hostile import Attacker
 

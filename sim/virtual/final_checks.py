@@ -36,7 +36,7 @@ OVERDUE: Final = 4
 def check_run(world: BaseWorld) -> None:
     """Check the whole run. Every acknowledged write must be in the committed log where its reply said, and every answer must
     follow from that log. The order of the operations must agree with real time, and all nodes must have the state that results
-    from the log. Checks nothing if no oracle (a check that watched the run) has recorded the log. Raises Violation."""
+    from the log. Checks nothing if no oracle has recorded the log. Raises Violation."""
     log = committed(world)
     if log is None:
         return

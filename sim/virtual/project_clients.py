@@ -1,7 +1,7 @@
 """Simulated runs with the project's own client (`node.io.client`) instead of the simulated one (`sim.virtual.clients.client`).
 
 They find bugs in the project's client: in its sessions, retries and hedged requests (repeated at another node if the first one is
-slow). Campaigns (runs of many seeds) normally use the simulated client. Runs with the project's client take several times as
+slow). Campaigns normally use the simulated client. Runs with the project's client take several times as
 long, and contain no invalid requests.
 """
 
@@ -16,12 +16,12 @@ from node.io.client.client import Client
 from node.protocol import Consistency
 from sim.virtual.clients.client import Client as SimulatedClient
 from sim.virtual.clients.dialling import Dialler
+from sim.virtual.clients.trio_clock import WorldClock
 from sim.virtual.healing import Healing, Stuck
 from sim.virtual.plan import Plan
 from sim.virtual.result import Result
 from sim.virtual.streams import between
 from sim.virtual.subjects import Workload
-from sim.virtual.trio_clock import WorldClock
 from sim.virtual.world import World
 from sim.workload import client_operations
 
@@ -35,7 +35,7 @@ MAX_AGE_MS: Final = 200
 
 
 def suited(plan: Plan) -> Plan:
-    """Returns a copy of the plan (the faults and settings of a run) with links that behave like TCP connections: ordered and
+    """Returns a copy of the plan with links that behave like TCP connections: ordered and
     without loss."""
     return replace(plan, weather=replace(plan.weather, ordered=True, loss=0.0))
 

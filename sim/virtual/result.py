@@ -30,7 +30,7 @@ class Result:
     outcome: str
     """`ok`, `violation`, `liveness` or `crash`."""
     oracle: str = ""
-    """What reported the failure: the name of an oracle (a check that watched the run) or of a final check, `liveness`, `crash`,
+    """What reported the failure: the name of an oracle or of a final check, `liveness`, `crash`,
     or `harness` for an error of the simulator itself. Empty if the run passed."""
     text: str = ""
     """Description of the failure."""

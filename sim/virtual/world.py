@@ -25,9 +25,8 @@ from sim.virtual.host import Host
 from sim.virtual.lasting_rounds import LastingRounds
 from sim.virtual.network import Network
 from sim.virtual.observers import Observer, Observers
-from sim.virtual.oracles.committed import CommittedLog
 from sim.virtual.oracles.oracle import Violation
-from sim.virtual.oracles.standard import STANDARD
+from sim.virtual.oracles.standard import STANDARD, CommittedLog
 from sim.virtual.plan import Plan
 from sim.virtual.result import CRASH, LIVENESS, OK, VIOLATION, Result, trace_hash
 from sim.virtual.timeline import Clock, Timeline

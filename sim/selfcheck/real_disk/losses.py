@@ -15,8 +15,7 @@ from typing import Final
 
 from node.disk import Append, Create, Op, Remove, Rename, Reserve, Sync, SyncDirectory
 from sim.selfcheck.real_disk.observed_disk import Step
-from sim.virtual.disk.file import File
-from sim.virtual.disk.memory_disk import MemoryDisk
+from sim.virtual.disk.memory_disk import File, MemoryDisk
 from sim.virtual.disk.unsynced_bytes import PAGE, SECTOR
 
 Files = Mapping[str, bytes]

@@ -43,7 +43,7 @@ _HOPS: Final = 5
 _KEPT_REQUESTS: Final = 64
 """How many of its own signed requests a client keeps, to send an old one again."""
 ROOMY: Final = 1_000
-"""If the nodes allow at least this many sessions (numbered series of a client's commands), one client cannot use up all of them
+"""If the nodes allow at least this many sessions, one client cannot use up all of them
 within a run. If they allow fewer, `open_idle` does nothing, because the other clients might then make no progress."""
 
 
@@ -86,37 +86,32 @@ class BftClient(Client):
 
     # ------------------------------------------------------------------------------------------ sending requests
 
-    def _send_key(self) -> None:
-        """Send this client's public key to every node. Restarted nodes have forgotten it, and earlier messages may be lost."""
-        for name in self.world.names:
+    def _send_signed(self, message: SignedOpen | SignedSubmit, again: bool) -> None:
+        """Send a request to one node at first, and to as many as `enough` says if it is sent `again`."""
+        names = self.world.names
+        # Every node gets the public key first. Restarted nodes have forgotten it, and earlier messages may be lost.
+        for name in names:
             self._connection(name).to_node(Introduce(self.signer.public))
-
-    def _nodes_to_ask(self, again: bool) -> list[str]:
-        """Returns the nodes to which a request is sent: one at first, and as many as `enough` says if it is sent `again`."""
         first = self._node_to_ask()
-        if not again:
-            return [first]
         # At least one of `enough` nodes is honest.
-        return self.rng.sample(self.world.names, min(self.enough, len(self.world.names)))
-
-    def _send_open(self, nonce: int, again: bool) -> None:
-        signature = self.signer.sign(open_statement(CLUSTER, self.signer.public, nonce))
-        message = SignedOpen(self.signer.public, nonce, signature)
-        self.world.signed[signature] = (self.signer.public, nonce)
-        self._send_key()
-        for name in self._nodes_to_ask(again):
+        for name in self.rng.sample(names, min(self.enough, len(names))) if again else [first]:
             self._connection(name).to_node(message)
+
+    def _signed_open(self, signer: Signer, nonce: int) -> SignedOpen:
+        signature = signer.sign(open_statement(CLUSTER, signer.public, nonce))
+        self.world.signed[signature] = (signer.public, nonce)
+        return SignedOpen(signer.public, nonce, signature)
 
     def _try_open(self, request: int, again: bool = False) -> None:
         if request == self.opening_request and self.opening is not None:
             self._opened_reports.clear()
-            self._send_open(request, False)
+            self._send_signed(self._signed_open(self.signer, request), False)
             self.world.timeline.after(self.rng.randint(*self.load.patience), self._open_again, request)
 
     def _open_again(self, request: int) -> None:
         if request == self.opening_request and self.opening is not None:
             self.leader = self.rng.choice(self.world.names)
-            self._send_open(request, True)
+            self._send_signed(self._signed_open(self.signer, request), True)
             wait = self.rng.randint(*self.load.patience) + self.load.patience_most // 2
             self.world.timeline.after(wait, self._open_again, request)
 
@@ -129,22 +124,9 @@ class BftClient(Client):
         del self._old_requests[:-_KEPT_REQUESTS]
         return made
 
-    def _send_writes(self, seqs: list[int], again: bool) -> None:
-        commands = [self.open[seq].command or b"" for seq in seqs]
-        message = self._signed_submit(self.session or 0, self.low, seqs, commands)
-        self._send_key()
-        for name in self._nodes_to_ask(again):
-            self._connection(name).to_node(message)
-
-    def _submit(self, sent: tuple[int, list[int], int]) -> None:
-        session, seqs, patience = sent
-        seqs = [seq for seq in seqs if seq in self.open]
-        if session != self.session or not seqs:
-            return
+    def _send_writes(self, session: int, seqs: list[int]) -> None:
         again = any(self.open[seq].attempts > 1 for seq in seqs)
-        self._send_writes(seqs, again)
-        longer = min(2 * patience, self.load.patience_most)
-        self.world.timeline.after(patience, self._submit_again, (session, seqs, longer))
+        self._send_signed(self._signed_submit(session, self.low, seqs, self._commands(seqs)), again)
 
     def _query(self) -> None:
         rng = self.rng
@@ -157,11 +139,8 @@ class BftClient(Client):
         return self._ask(int(consistency), 0, patience)
 
     def _ask(self, consistency: int, age: int, patience: int) -> Operation:
-        self.request += 1
         query = self.workload.query()
-        operation = self._record(
-            "query", consistency=CONSISTENCIES[consistency], max_age_us=age if consistency == 1 else None, query=query
-        )
+        operation = self._record_query(consistency, age, query, None)
         message = Query(self.request, consistency, age, patience, query)
         self._send_query(self.request, Asked(operation, message, TargetEntry(self.enough, self._leads[consistency])))
         return operation
@@ -243,10 +222,7 @@ class BftClient(Client):
 
     def _open_for(self, stranger: Signer, rng: Random) -> SignedOpen:
         """Returns a signed request for a session that is never used. Its nonce is higher than those of normal requests."""
-        nonce = rng.randrange(1 << 40, 1 << 41)
-        signature = stranger.sign(open_statement(CLUSTER, stranger.public, nonce))
-        self.world.signed[signature] = (stranger.public, nonce)
-        return SignedOpen(stranger.public, nonce, signature)
+        return self._signed_open(stranger, rng.randrange(1 << 40, 1 << 41))
 
     def flood(self, rng: Random, count: int) -> None:
         """Send one node `count` requests with invalid signatures."""
@@ -351,12 +327,8 @@ class BftClient(Client):
         del self._queries[message.request]
         # At least one of these nodes is honest, so the answer is at most as old as the highest reported age.
         oldest = max(same, key=lambda other: (other.age is None, other.age or 0))
-        operation = asked.operation
-        operation.source = "model"
-        operation.index, operation.chain, operation.result = message.index, message.chain, message.result
-        operation.age_us, operation.tier = oldest.age, oldest.tier
-        operation.node = name
-        self._return(operation, "ok")
+        asked.operation.node = name
+        self._accept(asked.operation, oldest)
 
     def _plausible(self, asked: Asked, message: Answer) -> bool:
         """Whether the age of an answer agrees with its tier (`fresh` or `stale`) and with what the query allows."""

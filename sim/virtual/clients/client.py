@@ -142,12 +142,32 @@ class Client:
     def ask(self, name: str, consistency: Consistency = Consistency.ANY, patience: int = 0) -> Operation:
         """Send a query to node `name`, which must answer or refuse it within `patience` microseconds. Returns the operation. Its
         outcome becomes `ok` when the answer arrives."""
-        self.request += 1
+        return self._ask_node(name, int(consistency), None, patience, self.workload.query())
+
+    def _query(self) -> None:
+        rng, world = self.rng, self.world
+        if self.opening is not None and not self.asks_without_session:
+            return
+        consistency = below(rng, 3)
+        age = pick(rng, (10_000, 100_000, 400_000))
         query = self.workload.query()
-        operation = self._record("query", consistency=CONSISTENCIES[consistency], query=query, node=name)
+        name = pick(rng, world.names)
+        patience = pick(rng, (50_000, 500_000))
+        least = self.written if (self.request + 1) % 4 == 0 else 0  # the answer must include this client's last write
+        self._ask_node(name, consistency, age, patience, query, least)
+
+    def _ask_node(self, name: str, consistency: int, age: int | None, patience: int, query: bytes, least: int = 0) -> Operation:
+        """Send a query to one node. `least`: the log entry that the answer must include."""
+        operation = self._record_query(consistency, age, query, name)
         self.asked[self.request] = operation
-        self._connection(name).to_node(Query(self.request, int(consistency), 0, patience, query))
+        self._connection(name).to_node(Query(self.request, consistency, age or 0, patience, query, 0, least))
         return operation
+
+    def _record_query(self, consistency: int, age: int | None, query: bytes, node: str | None) -> Operation:
+        """Take the next request number, and add a query to the history. `age` only counts for a bounded query."""
+        self.request += 1
+        limit = age if consistency == 1 else None
+        return self._record("query", consistency=CONSISTENCIES[consistency], max_age_us=limit, query=query, node=node)
 
     def _connection(self, name: str) -> Connection:
         host = self.world.hosts[name]
@@ -211,10 +231,15 @@ class Client:
         seqs = [seq for seq in seqs if seq in self.open]
         if session != self.session or not seqs:
             return
-        commands = [self.open[seq].command or b"" for seq in seqs]
-        self._connection(self._node_to_ask()).to_node(Submit(session, self.low, seqs, commands))
+        self._send_writes(session, seqs)
         longer = min(2 * patience, self.load.patience_most)
         self.world.timeline.after(patience, self._submit_again, (session, seqs, longer))
+
+    def _send_writes(self, session: int, seqs: list[int]) -> None:
+        self._connection(self._node_to_ask()).to_node(Submit(session, self.low, seqs, self._commands(seqs)))
+
+    def _commands(self, seqs: list[int]) -> list[bytes]:
+        return [self.open[seq].command or b"" for seq in seqs]
 
     def _submit_again(self, sent: tuple[int, list[int], int]) -> None:
         session, seqs, _ = sent
@@ -249,20 +274,9 @@ class Client:
 
     def ask_many(self, rng: Random, count: int) -> None:
         """Send `count` queries to one node at once."""
-        connection = self._connection(pick(rng, self.world.names))
+        name = pick(rng, self.world.names)
         for _ in range(count):
-            self.request += 1
-            consistency = below(rng, 3)
-            age = pick(rng, (1_000, 30_000))
-            operation = self._record(
-                "query",
-                consistency=CONSISTENCIES[consistency],
-                max_age_us=age if consistency == 1 else None,
-                query=self.workload.query(),
-                node=connection.host.name,
-            )
-            self.asked[self.request] = operation
-            connection.to_node(Query(self.request, consistency, age, 200_000, operation.query or b""))
+            self._ask_node(name, below(rng, 3), pick(rng, (1_000, 30_000)), 200_000, self.workload.query())
 
     # -------------------------------------------------------------------------------------- attacks of hostile clients
 
@@ -315,22 +329,6 @@ class Client:
             self._hang_up(name)
         self.session, self.opening = None, None
         self.open = {}
-
-    def _query(self) -> None:
-        rng, world = self.rng, self.world
-        if self.opening is not None and not self.asks_without_session:
-            return
-        self.request += 1
-        consistency = below(rng, 3)
-        age = pick(rng, (10_000, 100_000, 400_000))
-        query = self.workload.query()
-        name = pick(rng, world.names)
-        self.asked[self.request] = self._record(
-            "query", consistency=CONSISTENCIES[consistency], max_age_us=age if consistency == 1 else None, query=query, node=name
-        )
-        patience = pick(rng, (50_000, 500_000))
-        min_index = self.written if self.request % 4 == 0 else 0  # the answer must include this client's last write
-        self._connection(name).to_node(Query(self.request, consistency, age, patience, query, 0, min_index))
 
     # ------------------------------------------------------------------------------------------- receiving replies
 
@@ -413,16 +411,17 @@ class Client:
             return
         seqs = [seq for seq in seqs if seq in self.open]
         if seqs and session == self.session:
-            commands = [self.open[seq].command or b"" for seq in seqs]
-            self._connection(self.leader).to_node(Submit(session, self.low, seqs, commands))
+            self._connection(self.leader).to_node(Submit(session, self.low, seqs, self._commands(seqs)))
 
     def _answered(self, message: Answer) -> None:
         operation = self.asked.pop(message.request, None)
-        if operation is None:
-            return
+        if operation is not None:
+            self._accept(operation, message)
+
+    def _accept(self, operation: Operation, answer: Answer) -> None:
         operation.source = "model"
-        operation.index, operation.chain, operation.result = message.index, message.chain, message.result
-        operation.age_us, operation.tier = message.age, message.tier
+        operation.index, operation.chain, operation.result = answer.index, answer.chain, answer.result
+        operation.age_us, operation.tier = answer.age, answer.tier
         self._return(operation, "ok")
 
     def explain(self) -> str:

@@ -18,8 +18,8 @@ from node.protocol import Ping, Pong, SignedOpen, SignedSubmit
 from sim.faults.byzantine.committee import notary
 from sim.virtual.clients.client import ClientWorld
 from sim.virtual.clients.connection import HANG_UP, Connection
+from sim.virtual.clients.trio_clock import WorldClock
 from sim.virtual.host import CLUSTER
-from sim.virtual.trio_clock import WorldClock
 
 
 class Frames:

@@ -13,8 +13,7 @@ from random import Random
 from typing import Any, Final
 
 from node.disk import Append, Create, NoSpace, Op, Reload, Remove, Rename, Reserve, Sync, SyncDirectory, Truncate
-from sim.virtual.disk.file import File, Hole
-from sim.virtual.disk.memory_disk import Handler, MemoryDisk
+from sim.virtual.disk.memory_disk import File, Handler, Hole, MemoryDisk
 from sim.virtual.disk.unsynced_bytes import PAGE, SECTOR
 
 FOREVER: Final = 1 << 61

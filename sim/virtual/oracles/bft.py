@@ -1,4 +1,4 @@
-"""Oracles (checks that watch a simulated run) for the BFT log. They read the messages of all members, and the journal records of
+"""Oracles for the BFT log. They read the messages of all members, and the journal records of
 honest ones.
 
 The log is a chain of blocks. In each round, one member leads and proposes a block, and all members vote. The signed votes of a
@@ -10,6 +10,7 @@ members may build on them.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Sequence
 from hashlib import sha256
 from typing import Any, ClassVar, Final
@@ -18,47 +19,36 @@ import msgpack
 
 from consensus.bft.messages import Blocks, Certificates, CheckpointVote, Proposal, ReadReply, Timeout, Vote
 from consensus.core import EntryKind, Record, entry_payload, entry_position
-from node.protocol import DigestReport
+from node.protocol import Answer, DigestReport
+from sim.check.history import Operation
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.host import Host
-from sim.virtual.oracles.bft_promises import DurableMessages, OneMessagePerRound
 from sim.virtual.oracles.bft_reader import BLOCK_RECORD, CHECKPOINT, SAFETY_RECORD, Bad, Reader, SeenBlock
-from sim.virtual.oracles.bft_reads import TrueAges
-from sim.virtual.oracles.bft_rules import VoteRules
+from sim.virtual.oracles.bft_rules import DurableMessages, OneMessagePerRound, VoteRules
 from sim.virtual.oracles.oracle import Oracle, Violation
+from sim.virtual.oracles.standard import CommittedLog, is_strong
+from sim.virtual.timeline import MILLION
 
 _COMMANDS: Final = 3
 _OPENING: Final = 4
-"""The kinds of signed client requests in a block: commands of a session (a client's registration), and the opening of a
+"""The kinds of signed client requests in a block: commands of a session, and the opening of a
 session."""
 
 
-class BftLog(Oracle):
+class BftLog(CommittedLog):
     """Agreement: honest members have the same entry at an index. Validity: every command and every opened session in the log
     carries a client's signature for exactly this content and this cluster."""
 
     name = "bft log"
 
-    def __init__(self, world: BaseWorld) -> None:
-        super().__init__(world)
-        self._entries: list[bytes] = []
-        self._first: list[str] = []
-        """For each entry, the first node that applied it."""
-
     def entered(self, host: Host, entry: bytes) -> None:
         if host.lied:
             return
-        index, _, kind = entry_position(entry)
         known = len(self._entries)
+        super().entered(host, entry)
+        index, _, kind = entry_position(entry)
         if index <= known:
-            if self._entries[index - 1] != entry:
-                other = self._first[index - 1]
-                self.violated(f"{host.name} applies another entry at index {index} than {other} did", host.name, other)
             return
-        if index > known + 1:
-            self.violated(f"{host.name} applies entry {index}, but no node has applied entry {known + 1}", host.name)
-        self._entries.append(entry)
-        self._first.append(host.name)
         if kind in (EntryKind.BLOCK, EntryKind.BLAKE3_BLOCK):
             self._check_signatures(host, index, entry_payload(entry))
         elif kind not in (EntryKind.DIGEST, EntryKind.CHECKPOINT) or entry_payload(entry):
@@ -81,10 +71,6 @@ class BftLog(Oracle):
                 fits = False
             if not fits:
                 self.violated(f"no client has signed this request in entry {index}: {group!r:.200}", host.name)
-
-    def log(self) -> list[bytes]:
-        """Returns the committed entries, from index 1 on."""
-        return list(self._entries)
 
 
 class Chain(Oracle):
@@ -257,7 +243,7 @@ class Chain(Oracle):
             self._round_at.setdefault(index, round)
 
     def applied(self, host: Host, index: int, chain: bytes) -> None:
-        # Check when the node has finished its current turn (the handling of all messages that had arrived). The vote that
+        # Check when the node has finished its current turn. The vote that
         # completes the certificate may be its own, sent later in this turn.
         self.world.timeline.after(0, self._check_committed, (host, host.life, index))
 
@@ -352,6 +338,44 @@ class Blame(Oracle):
                 )  # fmt: skip
         if not self.world.liars and facts.get("rejected"):
             self.violated(f"{host.name} rejects messages of honest members: {facts['rejected']}", host.name)
+
+
+class TrueAges(Oracle):
+    """An answer may name its age: the time since the node began its last successful read barrier. If the node is honest, the
+    answer includes every write that any client had learned of before the barrier began. Clients learn of writes from
+    acknowledgements and linearizable reads.
+
+    A client only accepts an answer that several nodes agree on. So the clients' history would rarely show that the read barriers
+    of one node are broken."""
+
+    name = "true ages"
+
+    def __init__(self, world: BaseWorld) -> None:
+        super().__init__(world)
+        self._times: list[int] = []
+        """Times (virtual microseconds) at which a client learned of a higher index than all clients before."""
+        self._highest: list[int] = []
+        """For each of these times, the index that the client learned of."""
+
+    def returned(self, operation: Operation) -> None:
+        index = operation.index
+        if operation.outcome == "ok" and is_strong(operation) and index and index > (self._highest or [0])[-1]:
+            self._times.append(self.world.timeline.now)
+            self._highest.append(index)
+
+    def replied(self, host: Host, message: Any) -> None:
+        if type(message) is not Answer or message.age is None or host.lied or host.name in self.world.diverged:
+            return
+        # The node measures the age with its own clock, which may run slowly.
+        age = message.age * MILLION // (MILLION + host.clock.slowest) + 2
+        before = bisect_left(self._times, self.world.timeline.now - age)
+        floor = self._highest[before - 1] if before else 0
+        if message.index < floor:
+            self.violated(
+                f"{host.name} answers from index {message.index} and claims an age of {message.age} us, but a client had learned "
+                f"of index {floor} before that time",
+                host.name,
+            )
 
 
 BFT_ORACLES: Final[tuple[type[Oracle], ...]] = (

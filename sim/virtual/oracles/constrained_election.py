@@ -1,4 +1,4 @@
-"""Oracle (a check that watches a simulated run) for constrained elections: only one node, the *hub*, reaches a majority, and it
+"""Oracle for constrained elections: only one node, the *hub*, reaches a majority, and it
 lacks the latest entries. `consensus.raft.lending` lets it win. Random faults rarely cause such an election."""
 
 from __future__ import annotations

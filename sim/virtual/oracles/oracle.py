@@ -61,7 +61,7 @@ class Oracle(Observer):
         """A node refuses to start."""
 
     def recorded(self, host: Host, records: Sequence[Record]) -> None:
-        """A node's core (the protocol state machine) wants to store records. They are not on disk yet."""
+        """A node's core wants to store records. They are not on disk yet."""
 
     def written(self, host: Host, job: int) -> None:
         """Everything recorded since the last call is being written to the node's journal on disk. `job`: the number of this

@@ -1,6 +1,6 @@
-"""Oracle (a check that watches a simulated run) for Raft's safety properties, based on the nodes' journals.
+"""Oracle for Raft's safety properties, based on the nodes' journals.
 
-It keeps two copies of every node's log: one with all records that the core (the protocol state machine) wanted to store, and one
+It keeps two copies of every node's log: one with all records that the core wanted to store, and one
 with those that the disk has synced. It decodes the records itself. It compares these logs with what the node tells other nodes,
 what it applies as committed, who becomes leader, and what a node reads back after a crash. The prefix of a log up to an index is
 represented by a hash, so two prefixes are compared in one step.

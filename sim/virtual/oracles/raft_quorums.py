@@ -1,4 +1,4 @@
-"""Which nodes form a quorum of a Raft cluster, for the oracles (checks that watch a simulated run). This does not use the
+"""Which nodes form a quorum of a Raft cluster, for the oracles. This does not use the
 protocol's own code, which may be wrong."""
 
 from __future__ import annotations

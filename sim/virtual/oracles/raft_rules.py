@@ -1,4 +1,4 @@
-"""Oracles (checks that watch a simulated run) for single rules of Raft. They read journals and messages.
+"""Oracles for single rules of Raft. They read journals and messages.
 
 `sim.virtual.oracles.raft` checks what the rules achieve: no committed entry is lost. A broken rule causes such a loss only under
 rare conditions, but these oracles detect the broken rule immediately.
@@ -188,7 +188,7 @@ class CandidatesPersist(Oracle):
                 self.violated(f"{host.name} gives up as a candidate of term {view.term}, though nobody has won it", host.name)
 
 
-MOST_REPEATS: Final = 40
+MAX_REPEATS: Final = 40
 """How often a leader may send the same entries to a peer within `REPEATS_WITHIN`. A correct leader seldom needs more than three
 times. If a link loses nearly all messages, the leader may send them at every heartbeat, that is, 20 times."""
 REPEATS_WITHIN: Final = 1_000_000
@@ -217,7 +217,7 @@ class RepeatedEntries(Oracle):
             self._since = now
         what = (host.name, dest, message.prev_index)
         count = self._sent[what] = self._sent.get(what, 0) + 1
-        if count > MOST_REPEATS:
+        if count > MAX_REPEATS:
             start = message.prev_index
             self.violated(
                 f"{host.name} has sent the entries after index {start} to {dest} {count} times in less than a second", host.name

@@ -1,4 +1,8 @@
-"""Oracles (checks that watch a simulated run) for every replicated log, whatever its protocol."""
+"""Oracles for every replicated log, whatever its protocol. Every run has those in `STANDARD`.
+
+`BusyLoop` and `ClosedConnections` find work that a correct node does not do. No client gets a wrong result because of it, but a
+real node wastes its CPU time, memory or network.
+"""
 
 from __future__ import annotations
 
@@ -7,14 +11,13 @@ from typing import Any, ClassVar, Final
 
 import msgpack
 
-from consensus.core import NEVER, CoreView, Record
+from consensus.core import NEVER, CoreView, Record, entry_position
 from node.protocol import Answer, Code, Consistency, DigestReport, Outcome, Query
 from node.replica.repair import FILE
 from node.requests.queries import LONGEST_PATIENCE
 from sim.check.history import Operation
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.host import Host
-from sim.virtual.oracles.needless_work import BusyLoop, ClosedConnections
 from sim.virtual.oracles.oracle import Oracle
 
 MANY_RESULTS: Final = 1 << 20
@@ -152,6 +155,11 @@ class Replies(Oracle):
                 )
 
 
+def is_strong(operation: Operation) -> bool:
+    """Whether an operation has a place in the linear order: all do, except queries that accept an old state."""
+    return operation.op != "query" or operation.consistency == "linearizable"
+
+
 class FreshReads(Oracle):
     """A linearizable read sees every write that was acknowledged before it was invoked, and every write that an earlier
     linearizable read has seen. A new write comes after all of these in the log. A bounded read, which may return an old state, is
@@ -167,7 +175,7 @@ class FreshReads(Oracle):
         """`id` of an operation -> the value of `_highest` when it was invoked."""
 
     def invoked(self, operation: Operation) -> None:
-        if self._highest and (operation.op != "query" or operation.consistency == "linearizable"):
+        if self._highest and is_strong(operation):
             self._floors[id(operation)] = self._highest
 
     def returned(self, operation: Operation) -> None:
@@ -175,7 +183,7 @@ class FreshReads(Oracle):
         index = operation.index
         if operation.outcome != "ok" or index is None:
             return
-        strong = operation.op != "query" or operation.consistency == "linearizable"
+        strong = is_strong(operation)
         if strong and index < floor:
             what = "read" if operation.op == "query" else operation.op
             self.violated(
@@ -437,6 +445,119 @@ class FatalEntry(Oracle):
         victims[host.name] = why
         if len(victims) > self.world.budget:
             self.violated(f"entry {index} has stopped {', '.join(victims)}: {why}", *victims)
+
+
+MAX_OVERDUE_TURNS: Final = 10
+"""Maximum number of turns in a row that each end with the next timer already due. In a correct node a single turn sometimes ends
+like this, for example when two timers are due in the same microsecond."""
+
+
+class BusyLoop(Oracle):
+    """A node takes another turn at once if it has more to do. Otherwise, it waits for a message or for its next timer. If it did
+    not wait, or if the next timer were always due already, a real node would repeat its main loop without pause."""
+
+    name = "busy loop"
+
+    def overdue(self, host: Host, turns: int) -> None:
+        if turns > MAX_OVERDUE_TURNS:
+            self.violated(f"{host.name} makes one turn after the other, because its next timer is always due already", host.name)
+
+    def turned(self, host: Host, local: int, again: bool) -> None:
+        replica = host.replica
+        if replica is None or bool(replica.idle_until(local)) is not again:
+            return
+        if again:
+            self.violated(f"{host.name} asks for another turn at once, but has nothing to do in it", host.name)
+        # The node has more to do, but does not ask for another turn. This is correct in two cases. If a timer is due already, the
+        # next turn follows at once (`overdue` counts these). And after a successful read barrier, the node may have to wait until
+        # it can apply more entries; `idle_until` counts this as work.
+        if replica.deadline > local and not replica.desk.returned:
+            self.violated(f"{host.name} has more to do, but waits for a message or a timer before it goes on", host.name)
+
+
+class ClosedConnections(Oracle):
+    """A node forgets a client's connection when the client closes it. Otherwise the requests of clients that have left would use
+    memory and CPU time."""
+
+    name = "closed connections"
+
+    def sent_in_vain(self, host: Host, message: Any) -> None:
+        self.violated(f"{host.name} sends a {type(message).__name__} to a client that has disconnected", host.name)
+
+
+class CommittedLog(Oracle):
+    """At each index, all nodes apply the same entry. No node applies an entry before some node has applied the previous one. A
+    lost entry is only detected when a node applies another one at the same index. After the run, the final checks compare the log
+    with the replies that clients have received. This oracle reads no journals, so it also works for protocols whose journals have
+    a format of their own."""
+
+    name = "committed log"
+
+    def __init__(self, world: BaseWorld) -> None:
+        super().__init__(world)
+        self._entries: list[bytes] = []
+        self._first: list[str] = []
+
+    def entered(self, host: Host, entry: bytes) -> None:
+        index = entry_position(entry)[0]
+        known = len(self._entries)
+        if index == known + 1:
+            self._entries.append(entry)
+            self._first.append(host.name)
+        elif index > known:
+            self.violated(f"{host.name} applies entry {index}, but no node has applied entry {known + 1}", host.name)
+        elif self._entries[index - 1] != entry:
+            other = self._first[index - 1]
+            self.violated(f"{host.name} applies another entry at index {index} than {other} did", host.name, other)
+
+    def log(self) -> list[bytes]:
+        """Returns the committed entries, from index 1 on."""
+        return list(self._entries)
+
+
+class DivergenceIsFound(Oracle):
+    """A replica stops serving when it knows that its state digest differs from the one that a majority has at the same log index.
+    Only the newest digests are checked."""
+
+    name = "divergence is found"
+    listens: ClassVar[tuple[type, ...]] = (DigestReport,)
+    hears: ClassVar[tuple[type, ...]] = (DigestReport,)
+
+    def __init__(self, world: BaseWorld) -> None:
+        super().__init__(world)
+        self._majority = len(world.names) // 2 + 1
+        self._known: dict[str, tuple[int, int, dict[str, bytes]]] = {}
+        """The newest digests that a node knows: node -> (`Host.life`, their log index, member -> its digest)."""
+        self._replaced: dict[str, int] = {}
+        """Node -> log index up to which its digests do not count, because its state has been replaced since."""
+
+    def said(self, host: Host, dest: str, message: Any) -> None:
+        self._add(host, host.name, message)
+
+    def heard(self, host: Host, sender: str, message: Any) -> None:
+        self._add(host, sender, message)
+
+    def event(self, host: Host, name: str, fields: dict[str, Any]) -> None:
+        if name in ("installed", "repaired") or (name == "diverged" and fields["node"] == host.name):
+            known = self._known.get(host.name)
+            self._replaced[host.name] = max(host.applied, known[1] if known else 0)
+
+    def _add(self, host: Host, member: str, message: Any) -> None:
+        life, newest, digests = self._known.get(host.name, (0, 0, {}))
+        if life != host.life or message.index > newest:
+            newest, digests = message.index, {}
+            self._known[host.name] = (host.life, newest, digests)
+        if message.index < newest:
+            return
+        own, replica = digests.get(host.name), host.replica
+        if replica is None or member in replica.digests.members:
+            digests[member] = message.digest
+            own = digests.get(host.name)
+        if own is None or replica is None or replica.quarantined or newest <= self._replaced.get(host.name, 0):
+            return
+        others = list(digests.values())
+        if any(digest != own and others.count(digest) >= self._majority for digest in others):
+            self.violated(f"{host.name} still serves, though a majority has another state at index {newest}", host.name)
 
 
 STANDARD: Final[tuple[type[Oracle], ...]] = (

@@ -9,13 +9,10 @@ from typing import Final
 from consensus.core import Core, NodeId
 from consensus.raft import RaftCore, Timing
 from consensus.raft.records import ENTRY
-from sim.virtual.oracles.divergence import DivergenceIsFound
-from sim.virtual.oracles.leader_stability import LeaderStability
 from sim.virtual.oracles.raft import RaftLog
-from sim.virtual.oracles.raft_members import LatestMembers, RemovedServers
-from sim.virtual.oracles.raft_reads import PromptReads
-from sim.virtual.oracles.raft_rollback import RollbackAlarms
+from sim.virtual.oracles.raft_features import LatestMembers, LeaderStability, PromptReads, RemovedServers, RollbackAlarms
 from sim.virtual.oracles.raft_rules import RULES
+from sim.virtual.oracles.standard import DivergenceIsFound
 from sim.virtual.plan import Plan
 from sim.virtual.subjects import ProtocolSubject, timing_of
 

@@ -25,8 +25,7 @@ from sim.native.modules import MODULES, WATCHED, home, key, source
 from sim.selfcheck.mutants.import_hook import Finder
 from sim.virtual import subjects
 from sim.virtual.clients.client import Client
-from sim.virtual.oracles.committed import CommittedLog
-from sim.virtual.oracles.standard import STANDARD
+from sim.virtual.oracles.standard import STANDARD, CommittedLog
 
 
 @pytest.fixture

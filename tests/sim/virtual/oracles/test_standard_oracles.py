@@ -1,5 +1,4 @@
-"""Tests of the oracles (checkers of simulated runs) for all protocols and for Raft's rules. Each must report a violation, and
-accept correct behaviour that looks similar."""
+"""Tests of the oracles for all protocols. Each must report a violation, and accept correct behaviour that looks similar."""
 
 from __future__ import annotations
 
@@ -10,10 +9,16 @@ from typing import Any
 
 import pytest
 
-from consensus.raft.messages import AppendEntriesReply, PreVoteReply
+from node.protocol import DigestReport
 from sim.virtual.oracles.oracle import Violation
-from sim.virtual.oracles.raft_rules import LaterTerms
-from sim.virtual.oracles.standard import FatalEntry, IdleSessions
+from sim.virtual.oracles.standard import (
+    MAX_OVERDUE_TURNS,
+    BusyLoop,
+    ClosedConnections,
+    DivergenceIsFound,
+    FatalEntry,
+    IdleSessions,
+)
 from sim.virtual.timeline import Timeline
 
 TTL = 1_000_000
@@ -25,27 +30,9 @@ def world() -> Any:
     made = SimpleNamespace(timeline=Timeline(), diverged={}, budget=2, settings=SimpleNamespace(session_ttl=TTL), hosts={})
     for name in ("n1", "n2", "n3", "n4", "n5"):
         state = SimpleNamespace(applied_index=0, sessions=SimpleNamespace(last_used=dict))
-        replica = SimpleNamespace(state=state, view=SimpleNamespace(term=4))
-        made.hosts[name] = SimpleNamespace(name=name, view=None, applied=0, replica=replica)
+        replica = SimpleNamespace(state=state)
+        made.hosts[name] = SimpleNamespace(name=name, applied=0, replica=replica)
     return made
-
-
-# ------------------------------------------------------------------------------------------------- later terms
-
-
-@pytest.mark.parametrize(
-    "message", [AppendEntriesReply(5, False, 0, 0, 0, 0), PreVoteReply(5, False)], ids=["append", "pre-vote"]
-)
-def test_a_node_that_stays_in_its_term_when_told_of_a_later_one_is_a_violation(message: Any) -> None:
-    here = world()
-    with pytest.raises(Violation, match="n1 stays in term 4, though n2 has told it of term 5"):
-        LaterTerms(here).heard(here.hosts["n1"], "n2", message)
-
-
-@pytest.mark.parametrize("message", [AppendEntriesReply(4, True, 9, 0, 0, 0), PreVoteReply(5, True)])
-def test_a_node_need_not_change_its_term_for_its_own_term_or_for_a_granted_pre_vote(message: Any) -> None:
-    here = world()
-    LaterTerms(here).heard(here.hosts["n1"], "n2", message)
 
 
 # ------------------------------------------------------------------------------------------------- idle sessions
@@ -106,3 +93,82 @@ def test_nodes_that_crash_at_different_entries_or_by_a_safety_check_are_no_viola
     for host in here.hosts.values():
         host.applied = host.replica.state.applied_index = 9
         oracle.crashed(host, "SafetyViolation")
+
+
+NOW = 500
+
+
+def host(idle_until: int = 0, deadline: int = NOW + 1, returned: bool = False) -> Any:
+    """Returns a node. `idle_until`: 0 if it has work to do. `returned`: whether a read barrier waits for entries."""
+    desk = SimpleNamespace(returned=[1] if returned else [])
+    return SimpleNamespace(name="n1", replica=SimpleNamespace(idle_until=lambda _now: idle_until, deadline=deadline, desk=desk))
+
+
+def oracle(kind: Any) -> Any:
+    return kind(SimpleNamespace(timeline=SimpleNamespace(now=0)))
+
+
+# ------------------------------------------------------------------------------------------------- busy loop
+
+
+def test_a_node_whose_timer_is_always_due_is_a_violation() -> None:
+    checks = oracle(BusyLoop)
+    for turns in range(1, MAX_OVERDUE_TURNS + 1):
+        checks.overdue(host(), turns)
+    with pytest.raises(Violation, match="n1 makes one turn after the other"):
+        checks.overdue(host(), MAX_OVERDUE_TURNS + 1)
+
+
+def test_a_node_must_take_another_turn_at_once_if_and_only_if_it_has_more_to_do() -> None:
+    checks = oracle(BusyLoop)
+    checks.turned(host(), NOW, again=True)
+    checks.turned(host(idle_until=NOW + 1), NOW, again=False)
+    with pytest.raises(Violation, match="n1 asks for another turn at once, but has nothing to do in it"):
+        checks.turned(host(idle_until=NOW + 1), NOW, again=True)
+    with pytest.raises(Violation, match="n1 has more to do, but waits"):
+        checks.turned(host(), NOW, again=False)
+
+
+def test_a_node_need_not_ask_for_another_turn_if_its_timer_is_due_or_only_a_read_barrier_waits() -> None:
+    checks = oracle(BusyLoop)
+    checks.turned(host(deadline=NOW), NOW, again=False)
+    checks.turned(host(returned=True), NOW, again=False)
+
+
+# ------------------------------------------------------------------------------------------------- messages
+
+
+def test_a_message_to_a_client_that_has_disconnected_is_a_violation() -> None:
+    with pytest.raises(Violation, match="n1 sends a str to a client that has disconnected"):
+        oracle(ClosedConnections).sent_in_vain(host(), "an answer")
+
+
+RIGHT, WRONG = DigestReport(7, b"right", b""), DigestReport(7, b"wrong", b"")
+
+
+def compare(own: DigestReport, others: list[DigestReport], quarantined: str = "", event: str = "") -> None:
+    """Let a replica of five report its digest, and then hear those of others."""
+    members = ["n1", "n2", "n3", "n4", "n5"]
+    replica = SimpleNamespace(quarantined=quarantined, digests=SimpleNamespace(members=members))
+    host: Any = SimpleNamespace(name="n1", life=1, applied=7, replica=replica)
+    oracle = DivergenceIsFound(SimpleNamespace(names=members))  # type: ignore[arg-type]
+    oracle.said(host, "n2", own)
+    if event:
+        oracle.event(host, event, {})
+    for number, report in enumerate(others, 2):
+        oracle.heard(host, f"n{number}", report)
+
+
+def test_a_replica_that_serves_although_a_majority_has_another_state_is_a_violation() -> None:
+    with pytest.raises(Violation, match="n1 still serves, though a majority has another state at index 7"):
+        compare(WRONG, [RIGHT, RIGHT, RIGHT])
+
+
+def test_a_replica_may_serve_while_no_majority_contradicts_it() -> None:
+    compare(WRONG, [RIGHT, RIGHT])
+    compare(RIGHT, [WRONG, WRONG, RIGHT, RIGHT])
+
+
+def test_a_replica_may_be_wrong_if_it_does_not_serve_or_has_replaced_its_state() -> None:
+    compare(WRONG, [RIGHT, RIGHT, RIGHT], quarantined="its state is wrong")
+    compare(WRONG, [RIGHT, RIGHT, RIGHT], event="installed")

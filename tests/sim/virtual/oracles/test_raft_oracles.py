@@ -1,0 +1,160 @@
+"""Tests of the oracles for Raft. Each must report a violation, and accept correct behaviour that looks similar."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from consensus.core import EntryKind, Record, encode_entry
+from consensus.raft import records as raft
+from consensus.raft.messages import AppendEntries, AppendEntriesReply, PreVoteReply
+from sim.check.history import Operation
+from sim.virtual.oracles.oracle import Violation
+from sim.virtual.oracles.raft import RaftLog
+from sim.virtual.oracles.raft_features import LONGEST_READ, READS_SETTLED, PromptReads
+from sim.virtual.oracles.raft_rules import MAX_REPEATS, REPEATS_WITHIN, CandidatesPersist, LaterTerms, RepeatedEntries
+from sim.virtual.timeline import Timeline
+
+
+def log(*terms: int, first: int = 1) -> list[Record]:
+    """Returns entries of these terms, from index `first` on."""
+    return [(raft.ENTRY, encode_entry(index, term, EntryKind.NOOP, b"")) for index, term in enumerate(terms, first)]
+
+
+def restart(durable: list[Record], unsynced: list[Record], found: list[Record]) -> None:
+    """Let a node lose its power after it has synced some records and only written others, and come back with the log `found`."""
+    host: Any = SimpleNamespace(name="n1", healing=False)
+    oracle = RaftLog(SimpleNamespace(names=["n1"], first_members=["n1"]))  # type: ignore[arg-type]
+    oracle.formatted(host)
+    for job, records in enumerate((durable, unsynced)):
+        oracle.recorded(host, records)
+        oracle.written(host, job)
+    oracle.synced(host, 0)
+    oracle.went_down(host)
+    oracle.recovered(host, found)
+
+
+def test_a_log_may_have_become_shorter_by_an_unsynced_entry_of_an_earlier_term() -> None:
+    """The paper's figure 8: the leader of term 4 replaces entries of term 3 by one of term 2. The disk has no space for more."""
+    replacement = log(2, first=2)
+    restart(log(1, 3, 3), replacement, [*log(1), *replacement])
+    restart(log(1, 3, 3), replacement, log(1, 3, 3))
+    restart(log(1, 2, 2), [*log(3, first=2), *log(2, first=2)], log(1, 2))
+
+
+@pytest.mark.parametrize("unsynced", [[], log(2, first=2), log(3, first=2)], ids=["nothing", "replacement", "repetition"])
+def test_a_log_that_lacks_durable_entries_without_a_replacement_is_a_violation(unsynced: list[Record]) -> None:
+    with pytest.raises(Violation, match="n1 had entries up to 3 on its disk and comes back with 2"):
+        restart(log(1, 3, 3), unsynced, log(1, 3))
+
+
+def test_an_entry_that_was_replaced_durably_must_not_come_back() -> None:
+    with pytest.raises(Violation, match="n1 comes back with another log up to 3 than it had"):
+        restart([*log(1, 2, 2), *log(3, 3, first=2)], [], log(1, 2, 2))
+
+
+def host(life: int = 1, quarantined: str = "") -> Any:
+    replica = SimpleNamespace(quarantined=quarantined, stopping=False, view=SimpleNamespace(term=4))
+    return SimpleNamespace(name="n1", life=life, view=None, replica=replica)
+
+
+# ------------------------------------------------------------------------------------------------- candidates
+
+
+def view(role: str, term: int, leader: str | None = None) -> Any:
+    return SimpleNamespace(role=role, term=term, leader=leader)
+
+
+def test_a_candidate_that_gives_up_without_a_winner_is_a_violation() -> None:
+    oracle = CandidatesPersist(SimpleNamespace())  # type: ignore[arg-type]
+    oracle.changed(host(), view("candidate", 4))
+    with pytest.raises(Violation, match="n1 gives up as a candidate of term 4, though nobody has won it"):
+        oracle.changed(host(), view("follower", 4))
+
+
+@pytest.mark.parametrize(
+    ("where", "after"),
+    [
+        (host(), view("follower", 4, "n2")),
+        (host(), view("follower", 5)),
+        (host(), view("precandidate", 4)),
+        (host(life=2), view("follower", 4)),
+        (host(quarantined="its state is wrong"), view("follower", 4)),
+    ],
+    ids=["another has won", "a later term", "a time-out", "a restart", "a quarantine"],
+)
+def test_a_candidate_may_give_up_for_a_good_reason(where: Any, after: Any) -> None:
+    oracle = CandidatesPersist(SimpleNamespace())  # type: ignore[arg-type]
+    oracle.changed(host(), view("candidate", 4))
+    oracle.changed(where, after)
+
+
+# ------------------------------------------------------------------------------------------------- reads
+
+
+def read(took: int, began: int = READS_SETTLED, spread: int = 100, active: bool = False) -> None:
+    """Let a linearizable read take `took` microseconds. It begins `began` microseconds after everything was repaired."""
+    weather = SimpleNamespace(low=60, spread=spread, loss=0.0)
+    here: Any = SimpleNamespace(plan=SimpleNamespace(weather=weather), phase="healed", phase_began=1_000_000)
+    here.clients = [SimpleNamespace(active=active)]
+    oracle = PromptReads(here)
+    operation = Operation("query", "c1", 1_000_000 + began, None, "unknown", consistency="linearizable", node="n2")
+    oracle.invoked(operation)
+    operation.returned = operation.invoke + took
+    oracle.returned(operation)
+
+
+def test_a_read_that_waits_for_a_heartbeat_is_a_violation() -> None:
+    with pytest.raises(Violation, match="a read took 30001 us, although the cluster is healthy and idle"):
+        read(LONGEST_READ + 1)
+
+
+def test_a_read_may_take_long_in_a_cluster_that_is_busy_slow_or_just_repaired() -> None:
+    read(LONGEST_READ)
+    read(LONGEST_READ + 1, began=READS_SETTLED - 1)
+    read(LONGEST_READ + 1, spread=4_000)
+    read(LONGEST_READ + 1, active=True)
+
+
+# ------------------------------------------------------------------------------------------------- later terms
+
+
+@pytest.mark.parametrize(
+    "message", [AppendEntriesReply(5, False, 0, 0, 0, 0), PreVoteReply(5, False)], ids=["append", "pre-vote"]
+)
+def test_a_node_that_stays_in_its_term_when_told_of_a_later_one_is_a_violation(message: Any) -> None:
+    n1 = host()
+    with pytest.raises(Violation, match="n1 stays in term 4, though n2 has told it of term 5"):
+        LaterTerms(None).heard(n1, "n2", message)
+
+
+@pytest.mark.parametrize("message", [AppendEntriesReply(4, True, 9, 0, 0, 0), PreVoteReply(5, True)])
+def test_a_node_need_not_change_its_term_for_its_own_term_or_for_a_granted_pre_vote(message: Any) -> None:
+    n1 = host()
+    LaterTerms(None).heard(n1, "n2", message)
+
+
+# ------------------------------------------------------------------------------------------------- repeated entries
+
+
+def send(checks: RepeatedEntries, times: int, peer: str = "n2", entries: tuple[bytes, ...] = (b"entry",)) -> None:
+    for _ in range(times):
+        checks.said(host(), peer, AppendEntries(1, 7, 1, 0, 0, list(entries)))
+
+
+def test_a_leader_that_sends_the_same_entries_again_and_again_is_a_violation() -> None:
+    checks = RepeatedEntries(SimpleNamespace(timeline=Timeline()))
+    send(checks, MAX_REPEATS)
+    with pytest.raises(Violation, match=f"n1 has sent the entries after index 7 to n2 {MAX_REPEATS + 1} times"):
+        send(checks, 1)
+
+
+def test_a_leader_may_repeat_heartbeats_and_send_the_same_entries_to_all_peers_and_again_later() -> None:
+    checks = RepeatedEntries(SimpleNamespace(timeline=Timeline()))
+    send(checks, 2 * MAX_REPEATS, entries=())
+    for peer in ("n2", "n3"):
+        send(checks, MAX_REPEATS, peer)
+    checks.world.timeline.now += REPEATS_WITHIN
+    send(checks, MAX_REPEATS)
