@@ -284,7 +284,12 @@ class Reader:
     def _list(self, hint: Any, value: Any, key: str) -> tuple[Any, ...] | None:
         tables = dataclasses.is_dataclass(hint)
         if isinstance(value, list) and (not tables or all(isinstance(item, dict) for item in value)):
-            return tuple(self.value(hint, item, f"{key}[{place}]") for place, item in enumerate(value, 0 if self._json else 1))
+            items = {f"{key}[{place}]": item for place, item in enumerate(value, 0 if self._json else 1)}
+            found = tuple(self.value(hint, item, name) for name, item in items.items())
+            if self.valid(*items):
+                return found
+            self._invalid.add(key)  # so that no caller gets a list with None in it
+            return None
         allowed = "a list" if not tables else "a list of objects" if self._json else f"tables written as [[{key}]]"
         self.problem(key, must_be(allowed, value))
         return None

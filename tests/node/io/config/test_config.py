@@ -131,6 +131,7 @@ def test_all_problems_are_listed_at_once_each_with_its_path(tmp_path: Path) -> N
         ({"tls": "ca.pem"}, "tls: is 'ca.pem'; it must be a table [tls]"),
         ({"tls": {"ca": "a", "certificate": "b"}}, "tls.key: is missing"),
         ({"members": []}, "members: is []; it must be one or more tables [[members]]"),
+        ({"founders": ["n1", 2]}, "founders[2]: is 2; it must be a non-empty string"),
         ({"members": None}, "members: is missing"),
         ({"htpt": "127.0.0.1:1"}, "htpt: is not a known key; did you mean 'http'?"),
         ({"zzz": "red"}, "zzz: is not a known key; known here: cluster, node"),
