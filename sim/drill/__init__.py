@@ -1,8 +1,7 @@
 """Drills: a program that cuts power and network links while a cluster is under load, and then checks the run.
 
 The same program runs with real processes and in a simulation (on virtual time). Start with `run.py` (from a scenario to the
-results of all checks), then read `program.py` (the run itself). `world.py` defines the interface that `sim.local.cluster` and
-`sim.virtual.cluster` implement.
+verdict), then read `program.py` (the run itself). `world.py` says what a drill may ask of the world in which it runs.
 """
 
 from typing import TYPE_CHECKING
@@ -10,7 +9,7 @@ from typing import TYPE_CHECKING
 from consensus.lazy_exports import export_lazily
 
 if TYPE_CHECKING:
-    from sim.drill.launch import DrillResult, run_drill
+    from sim.drill.run import DrillResult, run_drill
     from sim.scenario.scenario import ScenarioError
 
 __all__ = ["DrillResult", "ScenarioError", "run_drill"]

@@ -1,39 +1,95 @@
-"""Checks a finished run and writes its verdict: the result of every check. Needs no running node, only files, so it can be
-repeated later."""
+"""Checks a finished run and writes its verdict. Needs no running node, only files, so it can be repeated later."""
 
 from __future__ import annotations
 
 import json
+import math
 import os
 import platform
 import sys
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from importlib import metadata
 from pathlib import Path
 from typing import Any, Final
 
 from node.io.config.config import EPOCH
+from node.io.config.plugins import ProtocolDescription
 from node.io.security import keys
 from node.io.server.recovery import make_machine
+from node.ranking import RankingMachine, RankingSettings, commands
+from node.state.state import ReplicatedState
+from sim.check.audit.audit import ArchivedLog
 from sim.check.audit.bft_promises import check_evidence, check_signed_messages
 from sim.check.audit.signatures import Signatures
 from sim.check.audit.sources import source_of
+from sim.check.formats import convert
+from sim.check.general import Outcome, check_history, describe
+from sim.check.history import Operation, read_history
 from sim.check.run import alarms
 from sim.check.run.all_checks import Checked, check_everything
 from sim.check.run.availability import rank_availability, write_outages, write_service
 from sim.check.run.goodput import Goodput, as_json, check_goodput, goodput
-from sim.check.run.healing import acknowledgements, longest_gap
+from sim.check.run.healing import Window, acknowledgements, check_progress_after, check_progress_during, longest_gap
 from sim.check.run.replicated import NodeState
-from sim.check.verdict import Check, Quality, RunFacts, assemble, write_verdict
-from sim.drill.ranking_quality import measure_quality
-from sim.drill.recorded_run import RecordedRun, read_run
-from sim.drill.run_checks import check_reads, check_record, check_without_log, reasons_for_void, stopping_cuts
+from sim.check.run.under_attack import check_under_attack
+from sim.check.verdict import Check, Cut, Quality, Requirements, RunFacts, assemble, write_verdict
+from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
 from sim.local.folder.layout import load as load_cluster
-from sim.scenario.scenario import MEMBERS, ON_DISKS, Scenario, plugin_of
-from sim.workload.stream import Stream
+from sim.report.run_folder import read_facts
+from sim.scenario.scenario import MEMBERS, ON_DISKS, ON_NODES, Scenario, Served, plugin_of
+from sim.workload.quality import Questions, evaluate, prequential
+from sim.workload.stream import Pair, Stream
 
 ROUNDING_S: Final = 0.01
 """A cut that is planned to last until the end may end this much earlier, because planned times are rounded."""
+GENERAL_S: Final = 20.0
+"""Time limit in seconds for the general linearizability checker, which searches for a valid order of the operations. A few
+thousand operations on a few keys take far less."""
+REFERENCE: Final = {"hr_at_10": 0.6675, "ndcg_at_10": 0.4076}
+"""Published results of this model on MovieLens ml-latest-small, with floating point and an update after every interaction."""
+
+
+@dataclass(slots=True, frozen=True)
+class RecordedRun:
+    """The record of a finished run."""
+
+    facts: dict[str, Any]
+    """The contents of run.json. docs/reference/run-folder.md describes them."""
+    operations: list[Operation]
+    """All requests of the clients, with their outcomes."""
+    data_folders: dict[str, Path]
+    """Node -> its data folder. Leaves out Byzantine nodes, and nodes whose disk the run has damaged. Their data is not
+    checked."""
+    byzantine: dict[str, str]
+    """Byzantine node -> how it was to misbehave (a strategy of `sim.faults.byzantine`)."""
+    lies: dict[str, dict[str, int]]
+    """Byzantine node -> kind of message -> how many it sent that an honest node would not have sent."""
+
+    @property
+    def cuts(self) -> list[Cut]:
+        """The power cuts that happened."""
+        return [Cut(**cut) for cut in self.facts["cuts"]]
+
+    @property
+    def final_digests(self) -> dict[str, tuple[int, bytes]]:
+        """Honest node -> the index of the last log entry at which it computed a digest (a hash of its state), and that digest."""
+        digests = self.facts["digests"]
+        return {node: (int(digests[node][0]), bytes.fromhex(digests[node][1])) for node in digests if node not in self.byzantine}
+
+
+def read_run(folder: Path) -> RecordedRun:
+    """Read the folder of a finished run. Raises RunFolderError, OSError, or HistoryError if the history is invalid."""
+    facts = read_facts(folder)
+    data = {node: folder / place["data"] for node, place in facts["nodes"].items()}
+    byzantine = {node: str(place["lies"]) for node, place in facts["nodes"].items() if place.get("lies")}
+    return RecordedRun(
+        facts,
+        read_history(folder / "history.jsonl"),
+        {node: path for node, path in data.items() if node not in byzantine and not facts["nodes"][node].get("disk")},
+        byzantine,
+        {node: read_lies(data[node].parent / LIES_FILE) for node in byzantine},
+    )
 
 
 def judge(
@@ -175,7 +231,7 @@ def _description(run: RecordedRun, scenario: Scenario, served: Goodput) -> dict[
 
 def _goodput(run: RecordedRun, scenario: Scenario) -> Goodput:
     begin_us, load_end_us = run.facts["load_begin_us"], run.facts["load_end_us"]
-    # The time to recover counts from the moment when the last power domain (nodes with a common power supply) was restored.
+    # The time to recover counts from the moment when the last power domain was restored.
     # Ignore domains that were to be dark until the end of the load: the load then ends too soon to show a recovery. They are
     # the last ones restored. The time alone does not identify them: on real nodes, other cuts may also end later than planned.
     end_us = begin_us + int(scenario.seconds * 1e6) if scenario.seconds else load_end_us
@@ -220,3 +276,225 @@ def _versions() -> dict[str, str]:
 def _machine() -> dict[str, Any]:
     """Describes the machine that runs this check. Usually the run took place on it, too."""
     return {"system": platform.platform(), "processor": platform.processor() or platform.machine(), "cores": os.cpu_count()}
+
+
+# Checks of what the drill recorded itself: run.json and the history. They do not read the nodes' logs.
+
+
+def check_record(run: RecordedRun, scenario: Scenario) -> list[Check]:
+    """Check that the run went as planned: it ended with every node serving, and writes continued during and after faults."""
+    facts, required = run.facts, scenario.require
+    unsettled, caught_up, surprises = facts["writes_unsettled"], facts["caught_up"], facts["surprises"]
+    checks = [
+        Check(
+            "writes_settled",
+            unsettled == 0,
+            f"{unsettled} updates are still waiting for their outcome"
+            if unsettled
+            else "no update is still waiting for its outcome",
+            facts["writes_begun"],
+        ),
+        Check(
+            "all_recovered",
+            caught_up,
+            "every node serves and has caught up" if caught_up else f"not caught up: {facts['behind']}",
+            len(facts["digests"]),
+        ),
+        Check(
+            "no_surprise",
+            not surprises,
+            "; ".join(surprises) or "no node process ended unexpectedly, and no node was quarantined",
+            len(facts["cuts"]) + len(facts["faults"]) + 1,
+        ),
+    ]
+    if "oracles" in facts:  # real clusters have none
+        checks.append(_check_oracles(**facts["oracles"]))
+    if scenario.stop.in_time:
+        checks.append(_check_not_stopped(facts["stopped"], scenario.stop))
+    if scenario.faults:
+        checks += _check_progress(run, required)
+        checks += check_under_attack(run.operations, facts["faults"], required.max_times_slower)
+    return checks
+
+
+def _check_oracles(names: Sequence[str], violation: str) -> Check:
+    silent = f"{len(names)} oracles checked every step of every node and found no violation: {', '.join(names)}"
+    return Check("oracles_silent", not violation, violation or silent, len(names))
+
+
+def _check_not_stopped(stopped: str, wanted: Served) -> Check:
+    detail = (
+        f"stopped early, and all power restored: {stopped}"
+        if stopped
+        else f"in every {wanted.seconds:g} s, at least {wanted.in_time:.1%} of requests were answered in time"
+    )
+    return Check("went_to_its_end", not stopped, detail, 1)
+
+
+def _check_progress(run: RecordedRun, required: Requirements) -> list[Check]:
+    end_us = run.facts["load_end_us"]
+    windows = [Window(_described(fault), fault["at_us"], fault["until_us"], fault["progress"]) for fault in run.facts["faults"]]
+    dark = [(cut.at_us, cut.restored_at_us or end_us) for cut in run.cuts]
+    bound = int(required.max_progress_ms * 1000)
+    during = check_progress_during(run.operations, windows, bound, dark)
+    for fault in run.facts["faults"]:
+        if fault.get("stops"):
+            during.detail += f"; {_described(fault)} may stop writes, because {fault['stops']}"
+    return [during, check_progress_after(run.operations, windows, bound, end_us, dark)]
+
+
+def stopping_cuts(run: RecordedRun, protocol: ProtocolDescription) -> dict[int, str]:
+    """Returns the power cuts after which a plugin protocol could not make progress for a while: number of the cut, from 1 on ->
+    why. The reason may also be a fault that was active between this cut and the next one."""
+    nodes = list(run.facts["nodes"])
+    spans = [(cut.at_us, cut.restored_at_us or math.inf, cut.nodes) for cut in run.cuts]
+    faults = [fault for fault in run.facts["faults"] if fault.get("stops")]
+    found = {}
+    for number, (cut_us, restored_us, _) in enumerate(spans, 1):
+        next_us = spans[number][0] if number < len(spans) else math.inf
+        # Nodes may also lack power because of other cuts. Their number can grow only when a cut begins.
+        moments = [begin for begin, _, _ in spans if cut_us <= begin < restored_us]
+        dark = [{node for begin, end, names in spans if begin <= at < end for node in names} for at in moments]
+        reasons = [protocol.stopped_without(nodes, names) for names in dark]
+        reasons += [fault["stops"] for fault in faults if fault["at_us"] < next_us and cut_us < fault["until_us"]]
+        if any(reasons):
+            found[number] = next(filter(None, reasons))
+    return found
+
+
+def _described(fault: Mapping[str, Any]) -> str:
+    return f"{fault['label']} ({fault['kind']} {fault['what']})"
+
+
+def check_reads(operations: Sequence[Operation], scenario: Scenario) -> Check:
+    """Check that reads with consistency `any`, which any node may answer alone, are answered. Other reads may have to wait for
+    the end of a fault. The run is void without such reads, unless the scenario has none."""
+    reads = [o for o in operations if o.op == "query"]
+    weak_reads = [o for o in reads if o.consistency == "any"]
+    unanswered = [o for o in weak_reads if o.outcome != "ok"]
+    answered = sum(o.outcome == "ok" for o in reads)
+    detail = (
+        f"{len(weak_reads) - len(unanswered):,} of {len(weak_reads):,} reads with consistency `any` were answered; of all reads, "
+        f"{answered:,} of {len(reads):,}"
+    )
+    passed = len(unanswered) <= scenario.require.rank_requests_may_fail
+    planned = scenario.workload.read * scenario.workload.any > 0
+    return Check("reads_answered", passed, detail if passed else f"{detail}; {unanswered[0].error}", len(weak_reads), planned)
+
+
+def check_without_log(operations: Sequence[Operation]) -> Check:
+    """Check a key-value history with the general checker, which ignores the log positions in the replies. Raises ValueError if
+    the operations are not those of the key-value store."""
+    ops = convert(operations)
+    verdict = check_history(ops, GENERAL_S)
+    decided = [cell for cell in verdict.cells if cell.outcome is not Outcome.UNDECIDED]
+    counted = sum(cell.operations for cell in decided)
+    detail = f"{counted:,} operations on {len(decided)} keys are linearizable, checked without the log"
+    for cell in verdict.cells:
+        if cell.outcome is Outcome.UNDECIDED:
+            detail += f"; undecided on key {_key(cell.key)} ({cell.operations:,} operations): {cell.reason}"
+    failed = verdict.failure
+    if failed is not None and failed.failed is not None:
+        operation = ops[failed.failed]
+        detail = f"key {_key(failed.key)} is not linearizable: no order explains {describe(operation)} of {operation.process}"
+    return Check("general_linearizable", failed is None, detail, counted)
+
+
+def _key(key: object) -> str:
+    return key.decode("utf-8", "replace") if isinstance(key, bytes) else str(key)
+
+
+def reasons_for_void(run: RecordedRun, scenario: Scenario) -> list[str]:
+    """Returns why the run proves nothing; an empty list if it proves something."""
+    unsteady = run.facts["unsteady"]
+    return [
+        *([f"the load was not served well enough before the first fault: {unsteady}"] if unsteady else []),
+        *faults_without_effect(run.facts["faults"], len(scenario.faults)),
+        *inactive_byzantine_nodes(run.byzantine, run.lies),
+    ]
+
+
+def faults_without_effect(faults: Sequence[Mapping[str, Any]], planned: int) -> list[str]:
+    """Returns a text for each fault that had no effect, and one if fewer faults happened than were planned."""
+    effects = {"partition": "no byte or packet was dropped", MEMBERS: "the change was not finished in time"}
+    effects |= dict.fromkeys(ON_NODES, "its node had no power")
+    found = [
+        f"{_described(fault)} had no effect: {effects.get(fault['kind'], 'no byte or packet was delayed')}"
+        for fault in faults
+        if not fault["bit"]
+    ]
+    if len(faults) < planned:
+        found.append(f"{len(faults)} faults happened, the scenario has {planned}")
+    return found
+
+
+def inactive_byzantine_nodes(byzantine: Mapping[str, str], lies: Mapping[str, Mapping[str, int]]) -> list[str]:
+    """Returns a text for each Byzantine node that never acted dishonestly. `byzantine`: node -> how it was to misbehave. `lies`:
+    node -> kind of message -> how many it sent that an honest node would not have sent."""
+    return [
+        f"the Byzantine node {node} ({strategy}) never sent a message that an honest node would not have sent"
+        for node, strategy in byzantine.items()
+        if not sum(lies[node].values())
+    ]
+
+
+# Did power cuts make the model rank worse? One model is trained in the order of the cluster's log, another one in the original
+# order of the training data.
+
+
+class _CommandLog:
+    """A state machine that only records the commands that take effect, in order."""
+
+    def __init__(self) -> None:
+        self.commands: list[bytes] = []
+
+    def check(self, command: bytes) -> str | None:
+        return None
+
+    def apply(self, batch: Sequence[bytes]) -> list[bytes]:
+        self.commands += batch
+        return [b""] * len(batch)
+
+    def query(self, query: bytes) -> bytes:
+        return b""
+
+    def digest(self) -> bytes:
+        return b""
+
+    def snapshot(self) -> list[bytes]:
+        return []
+
+    def restore(self, chunks: Sequence[bytes]) -> None:
+        self.commands = []
+
+
+def _observed_batches(log: ArchivedLog) -> list[list[Pair]]:
+    """Returns the interactions (user, item) of each OBSERVE command (which trains the model) that took effect, in log order. If a
+    client sent a command twice, `ReplicatedState` applies it only once."""
+    applied = _CommandLog()
+    state = ReplicatedState(applied)
+    for entry in log:
+        state.apply(entry)
+    settings = RankingSettings()
+    decoded = (commands.decode(command, settings) for command in applied.commands)
+    return [list(zip(fields[1], fields[2], strict=True)) for fields in decoded if fields[0] == commands.Kind.OBSERVE]
+
+
+def measure_quality(log: ArchivedLog, stream: Stream, scenario: Scenario, sent: int) -> tuple[Quality, Quality]:
+    """Returns the quality of the model's rankings as two measures. HR@10 is how often the right item is among the first ten.
+    NDCG@10 also counts how high it stands there.
+
+    `log`: the agreed log of the cluster. `stream`: the training data. `sent`: how many of its interactions were sent. For
+    comparison, they are also learned in their original order, always `scenario.writes.batch` at a time.
+    """
+    head = stream.head(sent)
+    questions = Questions(head, last=scenario.evaluate_last)
+    machine = RankingMachine()
+    machine.apply(head.catalogue_commands())
+    with_cuts = prequential(machine, _observed_batches(log), questions)
+    without = evaluate(RankingMachine(), head, questions, batch=scenario.writes.batch)
+    compare = scenario.compare_with_reference
+    return (
+        Quality(with_cuts.hr_at_10, without.hr_at_10, REFERENCE["hr_at_10"] if compare else None),
+        Quality(with_cuts.ndcg_at_10, without.ndcg_at_10, REFERENCE["ndcg_at_10"] if compare else None),
+    )

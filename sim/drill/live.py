@@ -1,4 +1,4 @@
-"""The current state of a drill (a run with planned power cuts and faults), for progress displays."""
+"""The current state of a drill, for progress displays."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Live:
     leader: str | None = None
     """Name of the leader; None if no leader is known."""
     dark: dict[str, str] = field(default_factory=dict)
-    """Each power domain (nodes with a common power supply) that has no power now, or whose network has no power -> its nodes."""
+    """Each power domain that has no power now, or whose network has no power -> its nodes."""
     faults: dict[str, str] = field(default_factory=dict)
     """Label of each active fault -> its description."""
     damaged: dict[str, str] = field(default_factory=dict)

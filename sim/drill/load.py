@@ -1,7 +1,8 @@
-"""Load on the replicated ranking model: an open loop of updates and one of rank requests. Records every operation in the history.
+"""The clients of a drill. They record every operation in the history.
 
-An open loop sends each request at its planned time, whether or not earlier ones have been answered. A closed loop waits for an
-answer before it sends the next request. It would send nothing during an outage, and so hardly measure it.
+The ranking model gets an open loop of updates and one of rank requests. An open loop sends each request at its planned time,
+whether or not earlier ones have been answered. A closed loop waits for an answer before it sends the next request. It would send
+nothing during an outage, and so hardly measure it. Other state machines get several clients, each with one operation at a time.
 """
 
 from __future__ import annotations
@@ -17,28 +18,54 @@ import trio
 
 from node.io.client.client import Client
 from node.io.client.commands import Pending
-from node.io.client.types import NotDone
+from node.io.client.types import EventHook, NotDone
 from node.protocol import Consistency
 from node.ranking import commands, queries
-from sim.check.history import Operation
-from sim.drill.recorder import Recorder
-from sim.scenario.scenario import Ranking, Scenario, Writing
+from sim.check.history import HistoryWriter, Operation
+from sim.drill.world import Cluster, Oracles, World
+from sim.scenario.scenario import Ranking, Scenario, Workload, Writing
+from sim.virtual import subjects
 from sim.workload import client_operations
+from sim.workload.kv import Ask, KvMix, draw_consistency
 from sim.workload.patience import RETRY_RATIO, UNLIMITED, Budget
 from sim.workload.record import ranking_answered, write_settled
-from sim.workload.stream import Stream
+from sim.workload.stream import Pair, Stream
 
-Pair = tuple[int, int]
-"""An interaction: (user, item)."""
 KNOWN_S: Final = 1.0
 APPLIED_S: Final = 0.5
 """Times that `_EarlyUsers` explains, in seconds."""
 AT_ONCE: Final = 64
 """While the model is trained before the run, `Writer.learn` waits when more commands than this have no outcome yet."""
+CONNECT_S: Final = 20.0
+"""Longest time for a client to connect and find a leader."""
+
+
+class OperationRecorder:
+    """Writes each operation to the history when it has its outcome. Also reports its start and end to the world's oracles."""
+
+    def __init__(self, world: World, history: HistoryWriter) -> None:
+        self._oracles = world if isinstance(world, Oracles) else None
+        self._history = history
+        self.now = world.now
+        self.on_outcome: Callable[[Operation], None] = lambda operation: None
+        """Called with every operation that has its outcome."""
+
+    def asked(self, operation: Operation) -> Operation:
+        """Report the start of an operation. Returns the operation."""
+        if self._oracles is not None:
+            self._oracles.asked(operation)
+        return operation
+
+    def answered(self, operation: Operation) -> None:
+        """Record an operation that has its outcome. It must not be changed afterwards."""
+        if self._oracles is not None:
+            self._oracles.answered(operation)
+        self._history.add(operation)
+        self.on_outcome(operation)
 
 
 class Load(Protocol):
-    """The interface that a drill (a run with planned power cuts and faults) needs from the load on its cluster."""
+    """The interface that a drill needs from the load on its cluster."""
 
     def opened(self) -> AbstractAsyncContextManager[None]:
         """Prepare the load. Call `run` and `settle` inside the `async with` block."""
@@ -56,11 +83,14 @@ class Load(Protocol):
         """Return `writes_begun`, `writes_unsettled` and `interactions_sent` for run.json."""
 
 
+# The ranking model
+
+
 class Writer:
     """Sends the training data at a constant rate. Each OBSERVE command contains a batch of interactions, from which the model
     learns."""
 
-    def __init__(self, client: Client, recorder: Recorder, plan: Writing) -> None:
+    def __init__(self, client: Client, recorder: OperationRecorder, plan: Writing) -> None:
         self._client = client
         self._recorder = recorder
         self._plan = plan
@@ -146,7 +176,7 @@ class Ranker:
     """Sends rank requests at a constant rate, with the scenario's mix of consistency levels."""
 
     _client: Client
-    _recorder: Recorder
+    _recorder: OperationRecorder
     _plan: Ranking
     _rng: random.Random
     _users: Callable[[], list[int]]
@@ -234,7 +264,7 @@ class _EarlyUsers:
 class RankingLoad:
     """Trains the model from a stream of interactions and requests rankings at the same time. Implements `Load`."""
 
-    def __init__(self, scenario: Scenario, stream: Stream, client: Client, recorder: Recorder, seed: int) -> None:
+    def __init__(self, scenario: Scenario, stream: Stream, client: Client, recorder: OperationRecorder, seed: int) -> None:
         self._stream = stream
         self._deadline_s = scenario.writes.deadline_s
         before = scenario.writes.before
@@ -286,3 +316,119 @@ class RankingLoad:
             "writes_unsettled": self.writer.open,
             "interactions_sent": self.writer.interactions,
         }
+
+
+# The key-value store, or a plugin's state machine
+
+
+class PluginMix:
+    """Chooses the operations of one client of a plugin's state machine. The plugin defines them (`subjects.Workload`). Has the
+    interface of `KvMix`."""
+
+    def __init__(self, plan: Workload, client: str, seed: int) -> None:
+        self._plan = plan
+        self._rng = random.Random(f"{seed}/plugin/{client}")
+        self._workload = subjects.machine(plan.machine).workload(client, random.Random(f"{seed}/workload/{client}"))
+        self._count = 0
+
+    def next(self) -> Ask:
+        """Return the next operation."""
+        if self._rng.random() < self._plan.read:
+            return Ask(b"", query=self._workload.query(), consistency=draw_consistency(self._rng, self._plan))
+        self._count += 1
+        return Ask(b"", self._workload.command(1, self._count))
+
+    def told(self, ask: Ask, result: bytes) -> None:
+        """Ignore the result of an operation: later operations do not depend on it."""
+
+
+class KvLoad:
+    """Sends reads and writes from several clients. Implements `Load`."""
+
+    def __init__(self, scenario: Scenario, cluster: Cluster, recorder: OperationRecorder, seed: int, events: EventHook) -> None:
+        self._plan: Workload = scenario.workload
+        self._cluster = cluster
+        self._recorder = recorder
+        self._seed = seed
+        self._events = events
+        self._clients: list[Client] = []
+        self.writes = 0
+        self.acked = 0
+        self.unknown = 0
+        self.refused = 0
+        self.reads = 0
+        self.answered = 0
+
+    @contextlib.asynccontextmanager
+    async def opened(self) -> AsyncIterator[None]:
+        """Connect the clients. Raises NodeUnavailable if one finds no leader within `CONNECT_S`."""
+        async with contextlib.AsyncExitStack() as stack:
+            for number in range(1, self._plan.clients + 1):
+                client = await stack.enter_async_context(self._cluster.open_client(f"c{number}", self._seed, self._events))
+                self._clients.append(client)
+            for client in self._clients:
+                await client.wait_connected(leader=True, timeout_s=CONNECT_S)
+            yield
+
+    async def run(self, enough: Callable[[float], bool]) -> None:
+        """Send operations until `enough(seconds so far)` returns true. Then wait until every operation has its outcome."""
+        async with trio.open_nursery() as nursery:
+            for number, client in enumerate(self._clients):
+                nursery.start_soon(self._ask, number, client, enough)
+
+    async def settle(self) -> None:
+        """Do nothing: no operation is open when `run` returns."""
+
+    def words(self) -> str:
+        """Return the numbers of operations so far, in one line."""
+        return (
+            f"writes {self.acked:,} acknowledged, {self.unknown} unknown, {self.refused} refused   "
+            f"reads {self.answered:,} answered of {self.reads:,}"
+        )
+
+    def facts(self) -> dict[str, Any]:
+        """Return the numbers of writes for run.json."""
+        return {
+            "writes_begun": self.writes,
+            "writes_unsettled": self.writes - self.acked - self.unknown - self.refused,
+            "interactions_sent": 0,
+        }
+
+    async def _ask(self, number: int, client: Client, enough: Callable[[float], bool]) -> None:
+        """Send the operations of one client, one after the other."""
+        mix = (KvMix if self._plan.machine == "kv" else PluginMix)(self._plan, client.name, self._seed)
+        began = trio.current_time()
+        pause = self._plan.clients / self._plan.per_s
+        due = began + pause * number / self._plan.clients
+        while True:
+            # Do not catch up on operations delayed by an outage. A burst of delayed requests would be another load than the
+            # planned one.
+            due = max(due + pause, trio.current_time())
+            await trio.sleep_until(due)
+            if enough(trio.current_time() - began):
+                return
+            ask = mix.next()
+            if ask.command is None:
+                operation = await self._read(client, ask)
+            else:
+                operation = await self._write(client, ask.command)
+            if operation.outcome == "ok":
+                mix.told(ask, operation.result or b"")
+
+    async def _write(self, client: Client, command: bytes) -> Operation:
+        self.writes += 1
+        operation = await client_operations.write(client, self._recorder, command, self._plan.deadline_s)
+        self.acked += operation.outcome == "ok"
+        self.unknown += operation.outcome == "unknown"
+        self.refused += operation.outcome == "refused"
+        return operation
+
+    async def _read(self, client: Client, ask: Ask) -> Operation:
+        plan = self._plan
+        self.reads += 1
+        operation = await client_operations.query(
+            client, self._recorder, ask.query, ask.consistency,
+            max_age_ms=plan.max_age_ms, patience_ms=plan.patience_ms,
+        )  # fmt: skip
+        self.answered += operation.outcome == "ok"
+        return operation

@@ -7,7 +7,9 @@ import dataclasses
 import json
 import random
 import time
+from collections import deque
 from collections.abc import AsyncIterable, Callable, Sequence
+from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final, TextIO
 
@@ -18,18 +20,15 @@ from node.io.client.client import Client
 from node.io.client.types import Event, NodeUnavailable
 from node.io.config import plugins
 from node.io.monitoring.alarms import Watch
-from sim.check.history import HistoryWriter
+from sim.check.history import HistoryWriter, Operation
 from sim.check.run.samples import sample
 from sim.drill.faults import Faults
-from sim.drill.guard import Guard
-from sim.drill.kv_load import KvLoad
 from sim.drill.live import Live, Watcher
-from sim.drill.load import Load, RankingLoad
+from sim.drill.load import KvLoad, Load, OperationRecorder, RankingLoad
 from sim.drill.outages import Outages
-from sim.drill.recorder import Recorder
 from sim.drill.world import Cluster, Member
 from sim.report import run_folder
-from sim.scenario.scenario import MEMBERS, Scenario, plugin_of
+from sim.scenario.scenario import MEMBERS, Scenario, Served, plugin_of
 from sim.workload.stream import Stream
 
 SAMPLE_S: Final = 0.25
@@ -48,6 +47,72 @@ LOAD_AFTER_FAULT_MS: Final = 500
 """How long the load continues after the last fault ended, in addition to the time allowed for writes to resume."""
 NO_LOAD: Final = {"writes_begun": 0, "writes_unsettled": 0, "interactions_sent": 0}
 """`Load.facts` of a run that ended before its load began."""
+CHECK_S: Final = 0.1
+"""Interval of the checks."""
+MIN_ANSWERS: Final = 5
+"""If fewer requests than this ended within a time window, the threshold counts as missed."""
+
+
+class Guard:
+    """Ends a drill if too few requests are answered in time. [steady] is checked once, just before the first cut or fault. [stop]
+    is checked all the time after that, or from the start if there is no [steady]."""
+
+    def __init__(self, scenario: Scenario, now: Callable[[], int], end: Callable[[], None]) -> None:
+        """`now` returns the time in microseconds. `end` is called when the drill must end."""
+        self.unsteady = ""
+        """Why the drill ended before its first fault; empty if it did not."""
+        self.stopped = ""
+        """Why [stop] ended the drill; empty if it did not."""
+        self._steady, self._stop = scenario.steady, scenario.stop
+        self._patience_us = scenario.patience_us
+        begins = [cut.at_s - cut.battery_s for cut in scenario.cuts] + [fault.at_s for fault in scenario.faults]
+        self._first_s = min(begins, default=0.0)
+        self._longest_us = int(max(self._steady.seconds, self._stop.seconds) * 1e6)
+        self._now = now
+        self._end = end
+        self._seen: deque[tuple[int, bool]] = deque()
+        """(time, whether it was answered in time) of the latest queries."""
+        self._first_us: int | None = None
+        """When the first query ended."""
+
+    def add(self, operation: Operation) -> None:
+        """Take a finished operation into account. Only queries count."""
+        if operation.op != "query" or operation.returned is None:
+            return
+        if self._first_us is None:
+            self._first_us = operation.returned
+        took = operation.returned - operation.invoke
+        self._seen.append((operation.returned, operation.outcome == "ok" and took <= self._patience_us))
+        while self._seen[0][0] < operation.returned - self._longest_us:
+            self._seen.popleft()
+
+    async def run(self) -> None:
+        """Watch from the start of the load. Returns when the drill must end, or when there is nothing more to check."""
+        if self._steady.in_time and self._first_s:
+            await trio.sleep(max(0.0, self._first_s - CHECK_S))
+            self.unsteady = self._shortfall(self._steady)
+            if self.unsteady:
+                self._end()
+                return
+        while self._stop.in_time:
+            await trio.sleep(CHECK_S)
+            # Wait for one full time window. Otherwise the first few answers would decide. A load may begin with writes only.
+            if self._first_us is not None and self._now() - self._first_us > self._stop.seconds * 1e6:
+                self.stopped = self._shortfall(self._stop)
+                if self.stopped:
+                    self._end()
+                    return
+
+    def _shortfall(self, wanted: Served) -> str:
+        """Return why the last `wanted.seconds` do not meet the threshold, or an empty string."""
+        since = self._now() - wanted.seconds * 1e6
+        answers = [in_time for at, in_time in self._seen if at >= since]
+        if len(answers) < MIN_ANSWERS:
+            return f"only {len(answers)} requests ended within {wanted.seconds:g} s"
+        share = sum(answers) / len(answers)
+        if share >= wanted.in_time:
+            return ""
+        return f"{share:.1%} of requests were answered in time in {wanted.seconds:g} s, {wanted.in_time:.1%} are required"
 
 
 class Drill:
@@ -87,7 +152,7 @@ class Drill:
         keep it in memory only, so a power cut deletes it."""
 
     def run(self) -> None:
-        """Execute the scenario (the description of the run). Raises ClientError, ClusterError or LinksError, and Undrawable if
+        """Execute the scenario. Raises ClientError, ClusterError or LinksError, and Undrawable if
         there is no target for a cut or fault. They may be in an exception group."""
         self.cluster.run(self._main)
         self._write_facts()
@@ -121,7 +186,7 @@ class Drill:
                 nursery.start_soon(self._sample_nodes, client, write_row, (metrics, history))
                 self._show_progress("waiting for a leader")
                 await client.wait_connected(leader=True, timeout_s=START_S)
-                recorder = Recorder(cluster, history)
+                recorder = OperationRecorder(cluster, history)
                 load: Load
                 if self._stream is None:
                     load = KvLoad(self.scenario, cluster, recorder, self.seed, record_client_event)
@@ -139,7 +204,7 @@ class Drill:
                     await self._faults.collect()
                 nursery.cancel_scope.cancel()
 
-    async def _run_load(self, client: Client, load: Load, recorder: Recorder) -> None:
+    async def _run_load(self, client: Client, load: Load, recorder: OperationRecorder) -> None:
         """Run the load, the cuts and the faults."""
         scenario, cluster = self.scenario, self.cluster
         self._load_us = [cluster.now(), cluster.now()]
@@ -179,7 +244,7 @@ class Drill:
         """Return whether the load may end after this many seconds.
 
         The planned time must be over, every cut and fault must have ended, and the load must have continued for a while
-        after the last one. Without a planned time, the load on a ranking model ends with the stream. If `sim.drill.guard` has
+        after the last one. Without a planned time, the load on a ranking model ends with the stream. If the `Guard` has
         ended the drill because too few requests were answered, the load may end immediately.
         """
         scenario, guard = self.scenario, self._guard
@@ -315,8 +380,8 @@ class Drill:
             "load_end_us": self._load_us[1],
             "duration_s": round((cluster.now() - cluster.begin_us) / 1e6, 1),
             "started_at": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
-            "cuts": sorted(self._outages.records if self._outages else (), key=_cut_time),
-            "faults": sorted(faults, key=lambda one: int(one["number"])),
+            "cuts": sorted(self._outages.records if self._outages else (), key=itemgetter("at_us")),
+            "faults": sorted(faults, key=itemgetter("number")),
             "nodes": {
                 member.id: {
                     "domain": member.domain,
@@ -347,7 +412,3 @@ class Drill:
             **more,
         }
         (self.folder / "run.json").write_text(json.dumps(facts, indent=2) + "\n", encoding="utf-8")
-
-
-def _cut_time(cut: dict[str, Any]) -> int:
-    return int(cut["at_us"])

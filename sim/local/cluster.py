@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import subprocess
+import sys
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
@@ -11,15 +13,15 @@ from typing import Any, Final
 import trio
 
 from consensus.hashing import SHA256
-from node.admin.errors import NOT_RUNNING, ClusterError
+from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.io.client.client import Client, open_client
 from node.io.client.types import EventHook
 from node.io.config import config
 from sim.faults.byzantine.naming import strategy_name
 from sim.faults.effects import CutEffects, LinkEffects, MemoryUse
 from sim.local.attackers import Attackers
-from sim.local.folder import layout, other_program
-from sim.local.folder.layout import marked, running_drill
+from sim.local.folder import layout
+from sim.local.folder.layout import Cluster, marked, running_drill
 from sim.local.network import namespaces
 from sim.local.network.links import OUTSIDE, Pair
 from sim.local.process import gone, now_us
@@ -189,9 +191,9 @@ def started(scenario: Scenario, folder: Path, links: str, before: Path | None = 
         witnesses=shape.witnesses, liars={liar.node: strategy_name(liar.strategy) for liar in scenario.liars},
     )  # fmt: skip
     if before is not None:
-        other_program.create_journals(before, made)
+        create_journals(before, made)
     begin_us = now_us()
-    command = None if before is None else other_program.node_command(before)
+    command = None if before is None else node_command(before)
     control.start(made.folder, die_with_parent=True, node_command=command)
     cluster = DrillCluster(made, begin_us, folder)
     run_id = cluster.control.namespaces
@@ -233,3 +235,45 @@ def attached(cluster_folder: Path, folder: Path) -> Iterator[DrillCluster]:
             yield cluster
         finally:
             cluster.attackers.close()
+
+
+# Nodes that run another version of this program, to test upgrades
+
+
+_CREATE: Final = """
+import sys
+from pathlib import Path
+from node.io.disk import FileDisk
+from node.journal import Identity, Journal
+data, platter, cluster, node = sys.argv[1:]
+disk = FileDisk(Path(data), Path(platter))
+disk.perform(Journal.create_ops(Identity(cluster, node), disk.journal_reserve(8 << 20)))
+disk.close()
+"""
+"""Runs in the other version, so it uses the import paths that every version knows."""
+
+
+def _python(program: Path) -> list[str]:
+    """Return the beginning of a command that runs Python code with the modules of the other version. `program`: the folder with
+    its sources."""
+    return ["env", f"PYTHONPATH={program}", sys.executable, "-P"]
+
+
+def node_command(program: Path) -> list[str]:
+    """Return the command line that runs a node with the other version, for `sim.local.supervisor.control.start`."""
+    return [*_python(program), "-m", "node.io", "--config", "{config}"]
+
+
+def create_journals(program: Path, cluster: Cluster) -> None:
+    """Let the other version create the empty journals of a new cluster again, because it may not be able to read ours. Raises
+    ClusterError."""
+    if not (program / "node" / "io").is_dir():
+        raise ClusterError(f"{program}: not a checkout of this project; the folder must contain node/ and consensus/")
+    for place in cluster.nodes:
+        folders = [cluster.node_folder(place.id) / name for name in ("data", "platter")]
+        for path in [path for folder in folders for path in folder.iterdir()]:
+            path.unlink()
+        words = [*_python(program), "-c", _CREATE, *map(str, folders), cluster.cluster, place.id]
+        done = subprocess.run(words, capture_output=True, text=True, check=False)
+        if done.returncode:
+            raise ClusterError(f"{program}: cannot create a journal: {done.stderr.strip()[-300:]}", FAILED)

@@ -19,7 +19,7 @@ from sim.virtual.disk.unsynced_bytes import PowerLoss
 Power = Literal["lit", "dark"]
 
 
-class Result:
+class JsonResult:
     """Base of all results."""
 
     def as_json(self) -> dict[str, Any]:
@@ -28,7 +28,7 @@ class Result:
 
 
 def _plain(value: object) -> object:
-    if isinstance(value, Result):
+    if isinstance(value, JsonResult):
         return value.as_json()
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return dataclasses.asdict(value)
@@ -43,7 +43,7 @@ def _plain(value: object) -> object:
 
 
 @dataclass(frozen=True)
-class NodeAddress(Result):
+class NodeAddress(JsonResult):
     """A node, its power domain, and the base URL of its HTTP interface."""
 
     node: str
@@ -54,7 +54,7 @@ class NodeAddress(Result):
 
 
 @dataclass(frozen=True)
-class ClusterStarted(Result):
+class ClusterStarted(JsonResult):
     """The result of `up`."""
 
     folder: Path
@@ -73,7 +73,7 @@ class ClusterStarted(Result):
 
 
 @dataclass(frozen=True)
-class ClusterStopped(Result):
+class ClusterStopped(JsonResult):
     """The result of `down`."""
 
     pids: list[int]
@@ -87,7 +87,7 @@ class ClusterStopped(Result):
 
 
 @dataclass(frozen=True)
-class PowerCut(Result):
+class PowerCut(JsonResult):
     """The result of `cut`."""
 
     domain: str
@@ -105,7 +105,7 @@ class PowerCut(Result):
 
 
 @dataclass(frozen=True)
-class PowerRestored(Result):
+class PowerRestored(JsonResult):
     """The result of `restore`."""
 
     domain: str
@@ -120,14 +120,14 @@ class PowerRestored(Result):
 
 
 @dataclass(frozen=True)
-class BatterySwitched(Result):
+class BatterySwitched(JsonResult):
     """The result of `battery`."""
 
     at: int
 
 
 @dataclass(frozen=True)
-class Silenced(Result):
+class Silenced(JsonResult):
     """The result of `silence`."""
 
     domain: str
@@ -135,7 +135,7 @@ class Silenced(Result):
 
 
 @dataclass(frozen=True)
-class Unsilenced(Result):
+class Unsilenced(JsonResult):
     """The result of `unsilence`."""
 
     domain: str
@@ -143,7 +143,7 @@ class Unsilenced(Result):
 
 
 @dataclass(frozen=True)
-class Partition(Result):
+class Partition(JsonResult):
     """The result of `partition`."""
 
     label: str
@@ -153,7 +153,7 @@ class Partition(Result):
 
 
 @dataclass(frozen=True)
-class Healed(Result):
+class Healed(JsonResult):
     """A partition that `heal` has ended."""
 
     label: str
@@ -162,7 +162,7 @@ class Healed(Result):
 
 
 @dataclass(frozen=True)
-class ProcessExit(Result):
+class ProcessExit(JsonResult):
     """How a node's process has ended."""
 
     code: int
@@ -182,7 +182,7 @@ class ProcessExit(Result):
 
 
 @dataclass(frozen=True)
-class NodeKilled(Result):
+class NodeKilled(JsonResult):
     """The result of `kill`."""
 
     node: str
@@ -191,7 +191,7 @@ class NodeKilled(Result):
 
 
 @dataclass(frozen=True)
-class NodeStopped(Result):
+class NodeStopped(JsonResult):
     """The result of `stop`."""
 
     node: str
@@ -201,7 +201,7 @@ class NodeStopped(Result):
 
 
 @dataclass(frozen=True)
-class NodeStarted(Result):
+class NodeStarted(JsonResult):
     """The result of `start`."""
 
     node: str
@@ -215,7 +215,7 @@ class NodeStarted(Result):
 
 
 @dataclass(frozen=True)
-class Members(Result):
+class Members(JsonResult):
     """The members of a Raft cluster."""
 
     leader: str | None
@@ -255,7 +255,7 @@ class MemberReplaced(MemberAdded):
 
 
 @dataclass(frozen=True)
-class ReplicaStatus(Result):
+class ReplicaStatus(JsonResult):
     """What a node says about itself. `node.replica.status` explains the fields."""
 
     role: str
@@ -284,7 +284,7 @@ class ReplicaStatus(Result):
 
 
 @dataclass(frozen=True)
-class NodeStatus(Result):
+class NodeStatus(JsonResult):
     """A node's power, process and progress."""
 
     domain: str
@@ -327,7 +327,7 @@ class NodeStatus(Result):
 
 
 @dataclass(frozen=True)
-class DomainStatus(Result):
+class DomainStatus(JsonResult):
     """A power domain."""
 
     power: Power
@@ -338,7 +338,7 @@ class DomainStatus(Result):
 
 
 @dataclass(frozen=True)
-class LinkFault(Result):
+class LinkFault(JsonResult):
     """An active fault of network links."""
 
     kind: str
@@ -347,7 +347,7 @@ class LinkFault(Result):
 
 
 @dataclass(frozen=True)
-class ClusterStatus(Result):
+class ClusterStatus(JsonResult):
     """The result of `status`. Its text has a line for each node."""
 
     cluster: str

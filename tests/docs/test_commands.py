@@ -27,7 +27,7 @@ COMMANDS: Final = {page: [command for step in STEPS[page] for command in step.co
 
 NOT_RUN: Final = {
     r"^scp |/opt/ridethrough|/etc/systemd|--cacert ca\.pem|--folder clusters/production|^cd clusters/production": (
-        "needs other machines; tests/sim/cli/test_several_hosts.py has network namespaces in their place"
+        "needs other machines; tests/sim/cli/cluster/test_several_hosts.py has network namespaces in their place"
     ),
     r"--engine tcp://": "needs a Dask scheduler on another machine; test_engines.py and test_bench_engine.py start their own",
     r"^(kubectl|docker) |^cd clusters/pods": "needs a container registry and Kubernetes",

@@ -12,7 +12,7 @@ from typing import Any, Final, NoReturn
 import click
 from rich.console import Console
 
-from sim.cli.cluster import tables
+from sim.cli import tables
 
 console: Final = Console()
 WIDE: Final = 200

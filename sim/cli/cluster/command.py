@@ -12,16 +12,15 @@ from node.admin.errors import FAILED, ClusterError
 from sim import command_line, invocation
 
 COMMANDS: Final = {
-    "sim.cli.cluster.start_stop": "init up down status",
-    "sim.cli.drill.dashboard": "dashboard top",
+    "sim.cli.cluster.start_stop": "init up down",
+    "sim.cli.cluster.status": "status",
+    "sim.cli.cluster.dashboard": "dashboard top",
     "sim.cli.cluster.faults": "cut restore battery silence unsilence kill stop start",
     "sim.cli.cluster.model": "rank observe",
     "sim.cli.cluster.members": "members add remove replace promote",
     "sim.cli.cluster.import_export": "import export",
-    "sim.cli.cluster.certificates": "certificates",
     "sim.cli.cluster.logs": "logs verify",
-    "sim.cli.cluster.disaster": "backup recover",
-    "sim.cli.cluster.deploy": "deploy",
+    "sim.cli.cluster.admin": "certificates backup recover deploy",
 }
 """Module -> its commands. A module is imported when one of its commands is used, because all together take a second."""
 

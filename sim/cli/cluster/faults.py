@@ -1,15 +1,14 @@
-"""Commands that cause and end faults: power cuts, network outages, and crashes of single nodes. The nodes of a domain have a
-common power supply."""
+"""Commands that cause and end faults: power cuts, network outages, and crashes of single nodes."""
 
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 import click
 
 from sim.cli.cluster.options import common, say
 from sim.finite import Finite
+from sim.local import results
 from sim.local.local_cluster import START_SECONDS, LocalCluster
 from sim.scenario.scenario import ALL
 
@@ -23,17 +22,18 @@ def _named(domain: str) -> str:
 @click.option("--trap", is_flag=True, help="Cut when a node is between a write and its fsync; wait up to 300 ms for that.")
 @click.option("--seed", type=int, help="Seed that decides which unsynced bytes are lost  [default: random]")
 @common
-def cut(domain: str, trap: bool, seed: int | None, folder: Path) -> dict[str, Any]:
+def cut(domain: str, trap: bool, seed: int | None, folder: Path) -> results.PowerCut:
     """Cut the power of a domain, or of `all` at once. Its links go silent, its processes are killed, and unsynced bytes can be
     lost."""
-    result = LocalCluster(folder).cut(domain, trap=trap, seed=seed).as_json()
-    losses = result["losses"].values()
-    dead = (result["dead_at"] - result["cut_at"]) / 1000
-    say(f"{_named(domain)} has no power: {', '.join(result['losses'])} (killed within {dead:.1f} ms, seed {result['seed']})")
-    found, dropped, torn = (sum(loss[key] for loss in losses) for key in ("unsynced_bytes", "dropped_bytes", "torn_bytes"))
+    result = LocalCluster(folder).cut(domain, trap=trap, seed=seed)
+    losses = result.losses.values()
+    dead = (result.dead_at - result.cut_at) / 1000
+    say(f"{_named(domain)} has no power: {', '.join(result.losses)} (killed within {dead:.1f} ms, seed {result.seed})")
+    found, dropped = sum(loss.unsynced_bytes for loss in losses), sum(loss.dropped_bytes for loss in losses)
+    torn = sum(loss.torn_bytes for loss in losses)
     say(f"unsynced bytes: {found} at the cut, {dropped} lost, {torn} corrupted")
     if trap:
-        say(f"between a write and its fsync: {', '.join(result['held']) or 'no node'}")
+        say(f"between a write and its fsync: {', '.join(result.held) or 'no node'}")
     return result
 
 
@@ -41,17 +41,17 @@ def cut(domain: str, trap: bool, seed: int | None, folder: Path) -> dict[str, An
 @click.argument("domain")
 @click.option("--wait", type=Finite(0), default=START_SECONDS, show_default=True, help="Seconds to wait until its nodes serve.")
 @common
-def restore(domain: str, wait: float, folder: Path) -> dict[str, Any]:
+def restore(domain: str, wait: float, folder: Path) -> results.PowerRestored:
     """Restore the power of a domain, or with `all` of every domain without power, and start its nodes."""
-    result = LocalCluster(folder).restore(domain, wait=wait).as_json()
-    say(f"{_named(domain)} has power again, after {result['dark_us'] / 1e6:.3f} s without")
-    for node, ready_at in result["ready_at"].items():
-        if node in result["ended"]:
-            say(f"{node} {result['ended'][node]}")
+    result = LocalCluster(folder).restore(domain, wait=wait)
+    say(f"{_named(domain)} has power again, after {result.dark_us / 1e6:.3f} s without")
+    for node, ready_at in result.ready_at.items():
+        if node in result.ended:
+            say(f"{node} {result.ended[node]}")
         elif ready_at is None:
             say(f"{node} does not serve yet; `status` and `logs {node}` show more")
         else:
-            say(f"{node} serves after {(ready_at - result['restored_at']) / 1000:.0f} ms")
+            say(f"{node} serves after {(ready_at - result.restored_at) / 1000:.0f} ms")
     return result
 
 
@@ -59,11 +59,11 @@ def restore(domain: str, wait: float, folder: Path) -> dict[str, Any]:
 @click.argument("domain")
 @click.option("--off", is_flag=True, help="the normal power is back")
 @common
-def battery(domain: str, off: bool, folder: Path) -> dict[str, Any]:
+def battery(domain: str, off: bool, folder: Path) -> results.BatterySwitched:
     """Tell a domain, or `all`, that it runs on battery power.
 
     A Raft leader there hands over leadership, so that a power cut does not interrupt writes."""
-    result = LocalCluster(folder).battery(domain, not off).as_json()
+    result = LocalCluster(folder).battery(domain, not off)
     if off:
         say(f"{_named(domain)} has normal power again")
     else:
@@ -74,9 +74,9 @@ def battery(domain: str, off: bool, folder: Path) -> dict[str, Any]:
 @click.command()
 @click.argument("domain")
 @common
-def silence(domain: str, folder: Path) -> dict[str, Any]:
+def silence(domain: str, folder: Path) -> results.Silenced:
     """Cut a domain off from the network. Its power stays on."""
-    result = LocalCluster(folder).silence(domain).as_json()
+    result = LocalCluster(folder).silence(domain)
     say(f"domain {domain} is cut off from the network; `unsilence {domain}` reconnects it")
     return result
 
@@ -84,9 +84,9 @@ def silence(domain: str, folder: Path) -> dict[str, Any]:
 @click.command()
 @click.argument("domain")
 @common
-def unsilence(domain: str, folder: Path) -> dict[str, Any]:
+def unsilence(domain: str, folder: Path) -> results.Unsilenced:
     """Reconnect a domain that `silence` has cut off."""
-    result = LocalCluster(folder).unsilence(domain).as_json()
+    result = LocalCluster(folder).unsilence(domain)
     say(f"domain {domain} is connected again")
     return result
 
@@ -94,20 +94,20 @@ def unsilence(domain: str, folder: Path) -> dict[str, Any]:
 @click.command()
 @click.argument("node")
 @common
-def kill(node: str, folder: Path) -> dict[str, Any]:
+def kill(node: str, folder: Path) -> results.NodeKilled:
     """Kill a node's process with SIGKILL: a crash, not a power cut."""
-    result = LocalCluster(folder).kill(node).as_json()
-    say(f"{node} (pid {result['pid']}) is killed; `start {node}` starts it again")
+    result = LocalCluster(folder).kill(node)
+    say(f"{node} (pid {result.pid}) is killed; `start {node}` starts it again")
     return result
 
 
 @click.command()
 @click.argument("node")
 @common
-def stop(node: str, folder: Path) -> dict[str, Any]:
+def stop(node: str, folder: Path) -> results.NodeStopped:
     """Stop a node with SIGTERM."""
-    result = LocalCluster(folder).stop(node).as_json()
-    say(f"{node} {'was killed, because it did not stop in time' if result['killed'] else 'has stopped'}")
+    result = LocalCluster(folder).stop(node)
+    say(f"{node} {'was killed, because it did not stop in time' if result.killed else 'has stopped'}")
     return result
 
 
@@ -115,12 +115,12 @@ def stop(node: str, folder: Path) -> dict[str, Any]:
 @click.argument("node")
 @click.option("--wait", type=Finite(0), default=START_SECONDS, show_default=True, help="Seconds to wait until it serves.")
 @common
-def start(node: str, wait: float, folder: Path) -> dict[str, Any]:
+def start(node: str, wait: float, folder: Path) -> results.NodeStarted:
     """Start a node that was stopped or killed, or ended by itself. Exit code 1 if it ends again."""
-    result = LocalCluster(folder).start(node, wait=wait).as_json()
-    if result["ready_at"] is None:
-        say(f"{node} is started (pid {result['pid']}), but does not serve yet; `logs {node}` shows more")
+    result = LocalCluster(folder).start(node, wait=wait)
+    if result.ready_at is None:
+        say(f"{node} is started (pid {result.pid}), but does not serve yet; `logs {node}` shows more")
     else:
-        took = (result["ready_at"] - result["started_at"]) / 1000
-        say(f"{node} serves after {took:.0f} ms (pid {result['pid']})")
+        took = (result.ready_at - result.started_at) / 1000
+        say(f"{node} serves after {took:.0f} ms (pid {result.pid})")
     return result

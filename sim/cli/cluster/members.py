@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +12,7 @@ from node.admin.errors import ClusterError
 from sim.cli.cluster.options import common, say, warn
 from sim.finite import Finite
 from sim.local import members as changes
+from sim.local import results
 from sim.local.folder import layout
 from sim.local.local_cluster import LocalCluster
 
@@ -24,20 +24,18 @@ _HOST = click.option(
     "--host", metavar="ADDRESS=DOMAIN", help="The new node's host and power domain, for a cluster that `deploy` has made."
 )
 
-Command = Callable[..., Any]
-
 
 @click.command()
 @common
-def members(folder: Path) -> dict[str, Any]:
+def members(folder: Path) -> results.Members:
     """Show the members of the cluster, and how many of them may fail."""
-    result = LocalCluster(folder).members().as_json()
-    for text in result["members"]:
-        say(f"{text}{'  leads' if text.partition(' ')[0] == result['leader'] else ''}")
-    if result["spare"] is None or result["spare"] < 0:
+    result = LocalCluster(folder).members()
+    for text in result.members:
+        say(f"{text}{'  leads' if text.partition(' ')[0] == result.leader else ''}")
+    if result.spare is None or result.spare < 0:
         say("Nothing can be written: too few of the members that vote are up. `status` shows which are down.")
     else:
-        say(f"{result['spare']} more may fail before writes stop.")
+        say(f"{result.spare} more may fail before writes stop.")
     return result
 
 
@@ -51,14 +49,14 @@ def members(folder: Path) -> dict[str, Any]:
 @common
 def add(
     folder: Path, domain: str | None, learner: bool, witness: bool, votes: int, host: str | None, wait: float
-) -> dict[str, Any]:
+) -> results.MemberAdded | dict[str, Any]:
     """Add a new node to the running cluster. It votes once it has caught up."""
     if host is not None:
         if witness:
             raise ClusterError("--witness does not work with --host; write `witness = true` in the node's config.toml instead")
         return _invite(folder, host, None, learner, votes)
-    result = LocalCluster(folder).add(domain, learner=learner, witness=witness, votes=votes, wait=wait, progress=say).as_json()
-    say(f"{result['node']} is a member.")
+    result = LocalCluster(folder).add(domain, learner=learner, witness=witness, votes=votes, wait=wait, progress=say)
+    say(f"{result.node} is a member.")
     _warn(folder)
     return result
 
@@ -67,9 +65,9 @@ def add(
 @click.argument("node")
 @_WAIT
 @common
-def remove(folder: Path, node: str, wait: float) -> dict[str, Any]:
+def remove(folder: Path, node: str, wait: float) -> results.MemberRemoved:
     """Remove NODE from the running cluster. The node may have failed already. Its folder stays."""
-    result = LocalCluster(folder).remove(node, wait=wait, progress=say).as_json()
+    result = LocalCluster(folder).remove(node, wait=wait, progress=say)
     _warn(folder)
     return result
 
@@ -80,12 +78,14 @@ def remove(folder: Path, node: str, wait: float) -> dict[str, Any]:
 @_HOST
 @_WAIT
 @common
-def replace(folder: Path, node: str, domain: str | None, host: str | None, wait: float) -> dict[str, Any]:
+def replace(
+    folder: Path, node: str, domain: str | None, host: str | None, wait: float
+) -> results.MemberReplaced | dict[str, Any]:
     """Replace NODE, whose disk or machine is lost, by a new node with another name."""
     if host is not None:
         return _invite(folder, host, node)
-    result = LocalCluster(folder).replace(node, domain, wait=wait, progress=say).as_json()
-    say(f"{result['node']} has taken the place of {node}.")
+    result = LocalCluster(folder).replace(node, domain, wait=wait, progress=say)
+    say(f"{result.node} has taken the place of {node}.")
     _warn(folder)
     return result
 
@@ -94,9 +94,9 @@ def replace(folder: Path, node: str, domain: str | None, host: str | None, wait:
 @click.argument("node")
 @_WAIT
 @common
-def promote(folder: Path, node: str, wait: float) -> dict[str, Any]:
+def promote(folder: Path, node: str, wait: float) -> results.Members:
     """Let the learner NODE vote."""
-    result = LocalCluster(folder).promote(node, wait=wait, progress=say).as_json()
+    result = LocalCluster(folder).promote(node, wait=wait, progress=say)
     say(f"{node} votes.")
     return result
 

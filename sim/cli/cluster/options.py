@@ -13,7 +13,8 @@ import click
 
 from node.admin.errors import ClusterError
 from sim import invocation
-from sim.cli.cluster import tables
+from sim.cli import tables
+from sim.local.results import JsonResult
 
 DEFAULT_FOLDER: Final = "clusters/default"
 FOLDER_VARIABLE: Final = "RIDETHROUGH_CLUSTER"
@@ -40,7 +41,7 @@ def common(command: Callable[..., Any]) -> Callable[..., Any]:
         except ClusterError as error:
             raise ClusterError(runnable(str(error)), error.code) from None
         if as_json and result is not None:
-            click.echo(json.dumps(result))
+            click.echo(json.dumps(result.as_json() if isinstance(result, JsonResult) else result))
 
     return run
 

@@ -1,4 +1,4 @@
-"""Commands that create, start and stop a cluster, and show its status: `init`, `up`, `down`, `status`."""
+"""Commands that create, start and stop a cluster: `init`, `up`, `down`."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from click.core import ParameterSource
 
 from node.admin.errors import ClusterError
 from node.io.config import config
-from sim.cli.cluster import tables
-from sim.cli.cluster.options import common, say, show, wants_json, warn
+from sim.cli.cluster.options import common, say, show, warn
+from sim.cli.tables import Grid
 from sim.finite import Finite
-from sim.local import operate
-from sim.local.folder import layout, renewing
+from sim.local import operate, results
+from sim.local.folder import layout
 from sim.local.local_cluster import LocalCluster
 from sim.local.supervisor import control
 
@@ -142,7 +142,7 @@ def up(
     wait: float,
     die_with_parent: bool,
     node_command: str | None,
-) -> dict[str, Any]:
+) -> results.ClusterStarted:
     """Start a cluster and wait until a leader serves. Creates the cluster if the folder has none."""
     parent = _caller() if die_with_parent else None
     command = control.parse_command(node_command) if node_command is not None else None
@@ -156,44 +156,29 @@ def up(
             target, nodes=nodes, domains=domains, machine=machine, protocol=protocol, stop=stop, lie=lie, byzantine=byzantine,
             base_port=base_port,
         )  # fmt: skip
-    result = cluster.up(wait=wait, detach=parent is None, parent=parent, node_command=command).as_json()
-    found = {"nodes": len(result["nodes"]), "domains": len({node["domain"] for node in result["nodes"]})}
+    result = cluster.up(wait=wait, detach=parent is None, parent=parent, node_command=command)
+    found = {"nodes": len(result.nodes), "domains": len({node.domain for node in result.nodes})}
     for name, wanted in (("nodes", nodes), ("domains", domains)):
         if wanted not in (None, found[name]):
-            result["warnings"].append(f"--{name} is only for a new cluster; this one has {found[name]} {name}")
-    warn(result["warnings"])
-    show(tables.up_table(result))
-    liars = ", ".join(f"{node['node']} ({node['lies']})" for node in result["nodes"] if node["lies"])
+            result.warnings.append(f"--{name} is only for a new cluster; this one has {found[name]} {name}")
+    warn(result.warnings)
+    rows = [(node.node, node.domain, "not running" if node.node in result.ended else node.http) for node in result.nodes]
+    show(Grid(f"cluster {result.cluster} is up", ("node", "domain", "http"), rows))
+    liars = ", ".join(f"{node.node} ({node.lies})" for node in result.nodes if node.lies)
     if liars:
         say(f"Byzantine nodes: {liars}.")
-    if result["machine"] == "ranking":
-        url = next(node["http"] for node in result["nodes"] if node["node"] not in result["ended"])
+    if result.machine == "ranking":
+        url = next(node.http for node in result.nodes if node.node not in result.ended)
         say(f"Try:\n  curl -s {url}/v2/models/feed/infer -d '{json.dumps(EXAMPLE_REQUEST)}'")
-    say(f"Supervisor: pid {result['supervisor']}. Stop everything with `down`.")
+    say(f"Supervisor: pid {result.supervisor}. Stop everything with `down`.")
     return result
 
 
 @click.command()
 @common
-def down(folder: Path) -> dict[str, Any]:
+def down(folder: Path) -> results.ClusterStopped:
     """Stop all nodes and the supervisor, the process that runs them, and check that no process is left."""
-    result = LocalCluster(folder).down().as_json()
-    killed = f"; killed, because they did not stop in time: {', '.join(result['killed'])}" if result["killed"] else ""
-    say(f"down: {len(result['pids'])} nodes stopped{killed}; no process is left")
-    return result
-
-
-@click.command()
-@click.option("--links", is_flag=True, help="Also show the traffic and the losses of each link.")
-@common
-def status(links: bool, folder: Path) -> dict[str, Any]:
-    """Show power, role and progress of each node, and whether the states agree."""
-    result = LocalCluster(folder).status(links=links).as_json()
-    if not wants_json():
-        show(tables.status_table(result))
-        notes = (*tables.unanswered(result), *tables.evidence(result), *tables.alarms(result))
-        for words in (*notes, renewing.first_end(folder)):
-            say(words)
-        if links:
-            show(tables.link_table(result["links"]))
+    result = LocalCluster(folder).down()
+    killed = f"; killed, because they did not stop in time: {', '.join(result.killed)}" if result.killed else ""
+    say(f"down: {len(result.pids)} nodes stopped{killed}; no process is left")
     return result

@@ -22,12 +22,11 @@ from node.admin.table_files import CSV, FORMATS
 from sim import command_line
 from sim.check.history import HistoryError
 from sim.check.verdict import exit_code
-from sim.cli.cluster.tables import WIDTH
 from sim.cli.drill.progress import comparison, figures_table, panel, verdict_table
+from sim.cli.tables import WIDTH
 from sim.drill import run as drills
-from sim.drill.launch import MAX_SEED, DrillOptions, DrillResult, PreparedDrill, event_lines, make_folder, prepare
 from sim.drill.live import Live
-from sim.drill.picture import LANES
+from sim.drill.run import LANES, MAX_SEED, DrillOptions, DrillResult, PreparedDrill, event_lines, make_folder, prepare
 from sim.incidents.incident import load as load_incident
 from sim.incidents.incident import names as incident_names
 from sim.local.folder.layout import NETWORKS, RELAY

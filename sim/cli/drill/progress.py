@@ -1,4 +1,4 @@
-"""Terminal output of a drill (a run with planned power cuts and faults): its progress, its verdict (the results of all checks),
+"""Terminal output of a drill: its progress, its verdict (the results of all checks),
 and how runs differ."""
 
 from __future__ import annotations

@@ -16,8 +16,8 @@ from virtual_drills import made as scenario
 
 from node.admin.errors import ClusterError
 from sim.drill.faults import Faults, change_members
+from sim.drill.judge import check_reads, faults_without_effect, inactive_byzantine_nodes
 from sim.drill.live import Live
-from sim.drill.run_checks import check_reads, faults_without_effect, inactive_byzantine_nodes
 from sim.faults.effects import LinkEffects
 from sim.faults.shapes import Pair
 from sim.scenario.scenario import FaultPlan, ScenarioError, deal

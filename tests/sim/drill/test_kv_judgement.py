@@ -6,7 +6,7 @@ import msgpack
 
 from node.kv import cas, get, put
 from sim.check.history import Operation
-from sim.drill.run_checks import check_without_log
+from sim.drill.judge import check_without_log
 
 
 def write(seq: int, invoke: int, returned: int | None, command: bytes, result: list[object]) -> Operation:

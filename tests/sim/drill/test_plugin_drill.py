@@ -13,8 +13,7 @@ from consensus.core import Out
 from docs.examples.fixed_leader import FixedLeader
 from node.io.config.plugins import ProtocolDescription
 from sim.check.verdict import PASSED, Cut, exit_code
-from sim.drill.recorded_run import RecordedRun
-from sim.drill.run_checks import stopping_cuts
+from sim.drill.judge import RecordedRun, stopping_cuts
 from sim.scenario.scenario import ScenarioError, with_machine
 from sim.scenario.targets import stopped_by_partition
 

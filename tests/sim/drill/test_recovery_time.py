@@ -9,8 +9,7 @@ import pytest
 from virtual_drills import made
 
 from sim.check.history import Operation
-from sim.drill.judge import _goodput
-from sim.drill.recorded_run import RecordedRun
+from sim.drill.judge import RecordedRun, _goodput
 
 S = 1_000_000
 PLAN = """

@@ -17,7 +17,7 @@ from consensus.bft import core as cores
 from node.admin.errors import ClusterError
 from sim.check.verdict import FAILED, PASSED, VOID, exit_code, sentence
 from sim.drill import outages
-from sim.drill.picture import LANES
+from sim.drill.run import LANES
 from sim.faults.byzantine.client_lies import STRATEGIES
 from sim.faults.byzantine.strategy import Strategy
 from sim.scenario import scenario

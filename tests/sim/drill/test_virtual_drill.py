@@ -14,7 +14,7 @@ from virtual_drills import KV, explained, failed, made, run
 
 from consensus import quorum
 from sim.check.verdict import FAILED, PASSED, VOID, exit_code, sentence
-from sim.drill.picture import LANES
+from sim.drill.run import LANES
 from sim.report.html import render
 from sim.scenario import scenario
 from sim.scenario.scenario import ScenarioError

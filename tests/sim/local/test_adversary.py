@@ -22,7 +22,7 @@ from node.io.server.recovery import NodeFailed
 from node.io.server.server import Node
 from node.kv import get, put
 from node.protocol import Consistency
-from sim.cli.cluster import tables
+from sim.cli.cluster.status import evidence
 from sim.faults.byzantine.lie_counts import LIES_FILE, Lies, read_lies
 from sim.faults.byzantine.strategy import Own, Send, Strategy
 from sim.local import LocalCluster, adversary, operate
@@ -81,7 +81,7 @@ def test_the_others_record_evidence_against_a_node_that_equivocates_and_continue
         shown = operate.status(cluster.folder)
         assert shown["nodes"]["n2"]["lies"] == "equivocate"
         assert shown["nodes"]["n1"]["lies"] is None
-        assert any("evidence against n2" in words for words in tables.evidence(shown))
+        assert any("evidence against n2" in words for words in evidence(shown))
         with pytest.raises(ClusterError, match="`down` first"):
             LocalCluster(cluster.folder, byzantine="none").up()
     counts = read_lies(cluster.node_folder("n2") / LIES_FILE)

@@ -10,7 +10,7 @@ import pytest
 
 from node.kv import get, put
 from node.protocol import Consistency
-from sim.cli.cluster import tables
+from sim.cli.cluster.status import alarms
 from sim.local import LocalCluster
 
 pytestmark = pytest.mark.slow
@@ -38,7 +38,7 @@ def wait_for_alarm(cluster: LocalCluster, alarm: str, node: str) -> str:
     """Returns the line that `cluster status` prints for it."""
 
     def lines(status) -> list[str]:
-        return [line for line in tables.alarms(status.as_json()) if line.startswith(f"alarm {alarm} ({node})")]
+        return [line for line in alarms(status.as_json()) if line.startswith(f"alarm {alarm} ({node})")]
 
     return lines(cluster.wait_for(lines, what=alarm))[0]
 

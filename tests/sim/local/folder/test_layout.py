@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import json
 import shutil
 import socket
 import tomllib
@@ -14,6 +16,7 @@ from hypothesis import strategies as st
 from node.admin.errors import USAGE, ClusterError
 from node.io.config import file as config_file
 from sim.local.folder import layout, ports
+from sim.local.folder.layout import MARKER, marked, running_drill
 from sim.local.folder.ports import HOST
 from sim.scenario.scenario import MAX_NODES, deal
 
@@ -283,3 +286,17 @@ def test_a_committee_that_is_too_small_to_be_safe_is_refused(tmp_path: Path) -> 
         layout.create(tmp_path / "c", 4, 4, "kv", lie=1)
     with pytest.raises(ClusterError, match="the protocol of this cluster is raft"):
         layout.create(tmp_path / "raft", 1, 1, "kv", settings=SMALL).committee()
+
+
+def test_a_cluster_is_marked_while_the_drill_runs_and_even_if_it_fails(tmp_path: Path) -> None:
+    assert running_drill(tmp_path) is None
+    with contextlib.suppress(KeyboardInterrupt), marked(tmp_path, tmp_path / "run"):
+        assert running_drill(tmp_path) == tmp_path / "run"
+        raise KeyboardInterrupt
+    assert running_drill(tmp_path) is None
+
+
+@pytest.mark.parametrize("text", ["", "[]", '{"run": "x"}', json.dumps({"run": "x", "pid": 1 << 30})])
+def test_the_marker_of_a_killed_drill_and_an_invalid_one_are_ignored(tmp_path: Path, text: str) -> None:
+    (tmp_path / MARKER).write_text(text)
+    assert running_drill(tmp_path) is None

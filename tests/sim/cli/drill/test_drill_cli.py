@@ -19,7 +19,7 @@ from sim.drill import run as drills
 
 pytestmark = pytest.mark.process
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[4]
 
 SMALL = """
 title = "one cut, three nodes"

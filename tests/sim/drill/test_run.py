@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from sim.drill import ScenarioError, run_drill
-from sim.drill.launch import DrillOptions, prepare
+from sim.drill.run import DrillOptions, prepare
 from sim.workload import movielens
 
 CUT = """

@@ -1,18 +1,19 @@
-"""Tests of when [stop] ends a drill because too few requests are answered in time."""
+"""Tests when the guard ends a drill, and which ends of node processes a drill reports as surprises."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import trio.testing
-from virtual_drills import made
+from virtual_drills import KV, made
 
 from sim.check.history import Operation
-from sim.drill.guard import Guard
-from sim.drill.program import Drill
+from sim.drill.faults import Faults
+from sim.drill.program import Drill, Guard
+from sim.virtual.cluster import VirtualCluster
 
 STOP = "seconds = 60\n\n[stop]\nin_time = 0.5\nseconds = 0.5\n"
 
@@ -58,3 +59,23 @@ async def test_a_drill_whose_load_is_over_is_not_stopped_while_a_fault_goes_on(
         drill.live.faults.clear()
     assert drill._guard is not None
     assert drill._guard.stopped == ""
+
+
+async def test_only_erased_and_removed_nodes_may_end_by_themselves(tmp_path: Path) -> None:
+    plan = made(tmp_path, "seconds = 1\n" + KV.format(nodes=5))
+    cluster = VirtualCluster(plan, 1, tmp_path, trace_messages=False)
+    drill = Drill(cluster, plan, None, tmp_path, 1, "", lambda live: None)
+    drill.live.damaged |= {"n1": "erase", "n2": "damage"}
+    drill._faults = Faults(cluster, None, drill.live, 1)  # type: ignore[arg-type]
+    drill._faults.removed |= {"n3", "n4"}
+
+    async def events() -> AsyncIterator[dict[str, Any]]:
+        for node, code in (("n1", 2), ("n2", 2), ("n3", 0), ("n4", 1), ("n5", 0)):
+            yield {"event": "exit", "node": node, "code": code, "expected": False}
+
+    await drill._record_events(events(), lambda row: None)
+    assert [surprise.split(":")[0] for surprise in drill.surprises] == [
+        "n2 ended unexpectedly (code 2)",
+        "n4 ended unexpectedly (code 1)",
+        "n5 ended unexpectedly (code 0)",
+    ]

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from sim.cli.cluster import tables
+from sim.cli import tables
+from sim.cli.cluster.status import status_table
 
 
 def status(nodes: int = 5, **said: Any) -> dict[str, Any]:
@@ -32,7 +33,7 @@ def shown(grid: tables.Grid, width: int, terminal: bool = True) -> list[str]:
 
 @pytest.mark.parametrize("width", [60, 80, 100, 130])
 def test_a_row_is_one_line_in_any_terminal_and_omitted_columns_are_named(width: int) -> None:
-    lines = shown(tables.status_table(status()), width)
+    lines = shown(status_table(status()), width)
     assert max(map(len, lines)) <= width
     rows = [line for line in lines if "precandidate" in line]
     assert len(rows) == 5
@@ -43,11 +44,11 @@ def test_a_row_is_one_line_in_any_terminal_and_omitted_columns_are_named(width: 
 
 
 def test_output_to_a_file_has_every_column() -> None:
-    lines = shown(tables.status_table(status()), 80, terminal=False)
+    lines = shown(status_table(status()), 80, terminal=False)
     assert sum("1234567 │ precandidate" in line and "7920907d@1234567" in line for line in lines) == 5
 
 
 def test_a_node_without_a_digest_shows_none() -> None:
-    lines = shown(tables.status_table(status(1, digest=None, digest_index=None)), 130)
+    lines = shown(status_table(status(1, digest=None, digest_index=None)), 130)
     assert "None" not in "".join(lines)
     assert " -  " in next(line for line in lines if "precandidate" in line)

@@ -36,7 +36,7 @@ from sim.workload import movielens
 
 pytestmark = pytest.mark.process
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[4]
 CLIENT_PAGE = ROOT / "docs/how-to/use-the-client.md"
 HTTP_PAGE = ROOT / "docs/how-to/use-http.md"
 

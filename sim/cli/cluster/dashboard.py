@@ -1,4 +1,4 @@
-"""The commands `dashboard` and `top` of `ridethrough cluster`."""
+"""The commands `dashboard` and `top`."""
 
 from __future__ import annotations
 
@@ -12,26 +12,35 @@ from typing import Any, Final
 
 import click
 import trio
-from rich.console import Console
+from rich.console import Console, Group
 from rich.live import Live
+from rich.text import Text
 
 from node.admin.errors import NOT_RUNNING, ClusterError
 from sim import command_line
+from sim.cli import tables
 from sim.cli.cluster.options import common, runnable, say, wants_json
-from sim.dashboard import terminal
-from sim.dashboard.board import STEP_US
+from sim.cli.tables import Grid
+from sim.dashboard.board import KINDS, STEP_US, rates
 from sim.dashboard.feed import Feed
 from sim.dashboard.live import LiveCluster
 from sim.dashboard.recording import play_back
 from sim.local.folder import layout
 from sim.local.folder.layout import CLUSTER_FILE, running_drill
 from sim.local.folder.ports import HOST
+from sim.local.process import now_us
 
 PORT: Final = 7300
 SNAPSHOT_S: Final = 1.5
 """How long `top` watches the cluster before it prints a single snapshot. Rates need some time."""
 ANSWERS_S: Final = 4.0
 """How long `top` waits at most until every node has answered."""
+AVERAGED: Final = 12
+"""Rates and latencies are means over this many frames, that is, over three seconds. Some latencies are known only every two
+seconds."""
+EVENTS_SHOWN: Final = 10
+_STYLES: Final = {"bad": "bold red", "good": "green", "leader": "bold"}
+"""Kind of an event -> style of its line."""
 
 
 @click.command()
@@ -97,8 +106,8 @@ def top(folder: Path) -> dict[str, Any] | None:
     if feed.info["problem"] or not feed.latest(1):
         raise ClusterError(feed.info["problem"] or f"{folder}: the drill has not begun yet", NOT_RUNNING)
     if not wants_json():
-        terminal.print_snapshot(feed, console)
-    return terminal.snapshot(feed)
+        print_snapshot(feed, console)
+    return snapshot(feed)
 
 
 async def _watch(folder: Path, feed: Feed) -> None:
@@ -121,7 +130,7 @@ async def _redraw(folder: Path, feed: Feed, console: Console) -> None:
         nursery.start_soon(LiveCluster(folder, feed, runnable).run)
         with Live(console=console, screen=True, auto_refresh=False) as display:
             while True:
-                display.update(terminal.screen(feed, console), refresh=True)
+                display.update(screen(feed, console), refresh=True)
                 await trio.sleep(STEP_US / 1e6)
 
 
@@ -134,3 +143,70 @@ def _until_interrupted(program: Callable[..., Any], *arguments: Any) -> None:
             raise
         with contextlib.suppress(ValueError):
             click.echo()
+
+
+# The display of `top`
+
+
+def snapshot(feed: Feed) -> dict[str, Any]:
+    """Return the current state for `--json`: the latest frame with mean rates, and the latest events."""
+    frames = feed.latest(AVERAGED)
+    facts: dict[str, Any] = {key: feed.info[key] for key in ("title", "cluster", "machine", "read_only") if key in feed.info}
+    return {**facts, **frames[-1], **rates(frames), "events": list(feed.events())}
+
+
+def print_snapshot(feed: Feed, console: Console) -> None:
+    """Print the current state once."""
+    tables.show(node_table(feed), console)
+    console.print(_request_line(feed))
+
+
+def screen(feed: Feed, console: Console) -> Group:
+    """Return everything that `top` shows in a terminal."""
+    parts: list[Any] = []
+    if feed.latest(1):
+        parts += [tables.fitted(node_table(feed), console), _request_line(feed), Text()]
+    for notice in (feed.info["problem"], feed.info["read_only"]):
+        if notice:
+            parts.append(Text(notice, style="bold yellow"))
+    now = now_us()
+    for event in feed.events()[-EVENTS_SHOWN:]:
+        parts.append(Text(f"{(now - event['t']) / 1e6:7.0f} s ago  {event['text']}", style=_STYLES.get(event["kind"], "")))
+    return Group(*parts)
+
+
+def node_table(feed: Feed) -> Grid:
+    """Return a table of the nodes' latest states."""
+    frame = feed.latest(1)[0]
+    rows: list[list[str]] = []
+    dim: set[int] = set()
+    for place in feed.info["nodes"]:
+        node, domain = frame["nodes"][place["id"]], place["domain"]
+        power = "off" if domain in frame["dark"] else "on, no network" if domain in frame["silenced"] else "on"
+        cells = [place["id"], domain, power, node["state"]]
+        if "term" in node:
+            age = "-" if node["age_ms"] is None else f"{node['age_ms']:.0f} ms"
+            cells += [str(node["term"]), f"{node['lag']:,}", node["tier"], age, _gigabytes(node["disk_free"])]
+        else:
+            dim.add(len(rows))
+            cells += ["-"] * 5
+        rows.append(cells)
+    return Grid(
+        f"cluster {feed.info['title']}", ("node", "domain", "power", "role", "term", "lag", "tier", "age", "disk free"), rows,
+        right=frozenset(("term", "lag", "age", "disk free")), spare=("disk free", "term", "tier", "power"), dim=frozenset(dim),
+    )  # fmt: skip
+
+
+def _gigabytes(count: int | None) -> str:
+    return "-" if count is None else f"{count / 1e9:,.1f} GB"
+
+
+def _request_line(feed: Feed) -> Text:
+    """Return the rates and latencies of the last three seconds."""
+    names = ("writes", "rank requests" if feed.info.get("machine") != "kv" else "reads")
+    found = rates(feed.latest(AVERAGED))
+    parts = []
+    for kind, name in zip(KINDS, names, strict=True):
+        latency = found[kind]["ms"]
+        parts.append(f"{found[kind]['per_s']:,.0f} {name}/s" + ("" if latency is None else f" ({latency:.1f} ms)"))
+    return Text("   ".join(parts))

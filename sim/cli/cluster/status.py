@@ -1,90 +1,33 @@
-"""Tables and messages that the commands of `ridethrough cluster` print."""
+"""The command `status`, with its tables and notes."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import Any, Final
+from pathlib import Path
+from typing import Any
 
-from rich import box
-from rich.console import Console, Group
-from rich.table import Table
-from rich.text import Text
+import click
 
 from node.io.monitoring.alarms import Watch
-
-WIDTH: Final = 130
-"""Minimum width of tables in characters if the output is not a terminal."""
-
-
-@dataclass(slots=True)
-class Grid:
-    """The contents of a table, before its layout is fitted to the terminal."""
-
-    title: str
-    columns: Sequence[str]
-    rows: Sequence[Sequence[str]]
-    right: frozenset[str] = frozenset()
-    """Columns with numbers, aligned to the right."""
-    spare: Sequence[str] = ()
-    """Columns that may be left out in a narrow terminal, in this order."""
-    dim: frozenset[int] = frozenset()
-    """Indexes of less important rows."""
-    framed: bool = True
+from sim.cli.cluster.options import common, say, show, wants_json
+from sim.cli.tables import Grid
+from sim.local.folder import renewing
+from sim.local.local_cluster import LocalCluster
 
 
-def show(grid: Grid, console: Console | None = None) -> None:
-    """Print a table, fitted to the terminal. Output that is not a terminal always gets the full table."""
-    console = console or Console()
-    if console.is_terminal:
-        console.print(fitted(grid, console))
-    else:
-        Console(file=console.file, width=max(console.width, WIDTH)).print(_table(grid, grid.framed))
-
-
-def fitted(grid: Grid, console: Console) -> Group:
-    """Return a table that fits into the width of a terminal.
-
-    If the terminal is too narrow, first the frame is removed, then one `spare` column after the other. A last line names the
-    missing columns. Cells never wrap, because that is hard to read.
-    """
-    # First try without the frame. Then leave out one more column in each round.
-    left_out = 0
-    table = framed = _table(grid, grid.framed)
-    while _width(console, table) > console.width and (table is framed or left_out < len(grid.spare)):
-        left_out += table is not framed
-        table = _table(grid, framed=False, without=grid.spare[:left_out])
-    if not left_out:
-        return Group(table)
-    names = ", ".join(grid.spare[:left_out])
-    return Group(table, Text(f"(columns left out: {names}; a wider window or --json shows them)", style="dim"))
-
-
-def _width(console: Console, table: Table) -> int:
-    return console.measure(table, options=console.options.update(width=10_000)).maximum
-
-
-def _table(grid: Grid, framed: bool, without: Sequence[str] = ()) -> Table:
-    table = Table(
-        title=grid.title or None, title_justify="left", box=box.HEAVY_HEAD if framed else None,
-        padding=(0, 1) if framed else (0, 1, 0, 0), pad_edge=framed,
-    )  # fmt: skip
-    shown = [place for place, name in enumerate(grid.columns) if name not in without]
-    for place in shown:
-        name = grid.columns[place]
-        table.add_column(name, justify="right" if name in grid.right else "left", no_wrap=True)
-    for number, row in enumerate(grid.rows):
-        table.add_row(*(Text(row[place]) for place in shown), style="dim" if number in grid.dim else None)
-    return table
-
-
-def up_table(result: dict[str, Any]) -> Grid:
-    """Return a table of the addresses of a cluster's nodes."""
-    rows = [
-        (node["node"], node["domain"], "not running" if node["node"] in result["ended"] else node["http"])
-        for node in result["nodes"]
-    ]
-    return Grid(f"cluster {result['cluster']} is up", ("node", "domain", "http"), rows)
+@click.command()
+@click.option("--links", is_flag=True, help="Also show the traffic and the losses of each link.")
+@common
+def status(links: bool, folder: Path) -> dict[str, Any]:
+    """Show power, role and progress of each node, and whether the states agree."""
+    result = LocalCluster(folder).status(links=links).as_json()
+    if not wants_json():
+        show(status_table(result))
+        notes = (*unanswered(result), *evidence(result), *alarms(result))
+        for words in (*notes, renewing.first_end(folder)):
+            say(words)
+        if links:
+            show(link_table(result["links"]))
+    return result
 
 
 def link_table(links: list[dict[str, Any]]) -> Grid:
@@ -154,20 +97,6 @@ def unanswered(result: dict[str, Any]) -> list[str]:
         if node["error"]:
             found.setdefault(node["error"].removeprefix(f"{name} "), []).append(name)
     return [f"{', '.join(names)}: {reason}" for reason, names in found.items()]
-
-
-def certificate_table(found: list[dict[str, Any]]) -> Grid:
-    """Return a table of the certificates and when they expire."""
-    rows = [
-        (
-            entry["name"],
-            str(entry["days_left"]),
-            entry["not_after"][:10],
-            "revoked" if entry["revoked"] else "expired" if entry["days_left"] < 0 else "",
-        )
-        for entry in found
-    ]
-    return Grid("certificates", ("name", "days left", "ends", ""), rows, right=frozenset({"days left"}))
 
 
 def _digest(status: dict[str, Any]) -> str:

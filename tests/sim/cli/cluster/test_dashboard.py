@@ -6,7 +6,7 @@ import io
 
 from rich.console import Console
 
-from sim.dashboard import terminal
+from sim.cli.cluster import dashboard
 from sim.dashboard.feed import Feed
 
 LEADER = {"state": "leader", "term": 3, "applied": 9, "lag": 1200, "tier": "fresh", "age_ms": 41.0, "disk_free": 59_900_000_000}
@@ -36,7 +36,7 @@ def output(target: Console) -> str:
 def test_the_screen_shows_nodes_rates_notices_and_events() -> None:
     feed, target = feed_of("A drill uses this cluster."), console(120)
     feed.add({"t": 0}, [{"t": 0, "kind": "bad", "text": "domain B lost its power"}])
-    target.print(terminal.screen(feed, target))
+    target.print(dashboard.screen(feed, target))
     text = output(target)
     assert "│ n1   │ A      │ on    │ leader   │    3 │ 1,200 │ fresh │ 41 ms │   59.9 GB │" in text
     assert "│ n2   │ B      │ off   │ no power │" in text
@@ -47,11 +47,11 @@ def test_the_screen_shows_nodes_rates_notices_and_events() -> None:
 
 def test_a_narrow_terminal_leaves_out_columns_and_says_so() -> None:
     target = console(40)
-    target.print(terminal.screen(feed_of(), target))
+    target.print(dashboard.screen(feed_of(), target))
     assert "columns left out: disk free" in output(target)
     assert max(map(len, output(target).splitlines())) <= 40
 
 
 def test_the_output_for_programs_has_mean_rates() -> None:
-    shown = terminal.snapshot(feed_of())
+    shown = dashboard.snapshot(feed_of())
     assert (shown["title"], shown["dark"], shown["writes"]) == ("mine", ["B"], {"per_s": 75.0, "ms": 3.0})

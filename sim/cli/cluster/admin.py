@@ -1,0 +1,216 @@
+"""Commands that work on the files of a cluster, and need no running node: `deploy`, `certificates`, `backup`, `recover`."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+from typing import Any, Final
+
+import click
+from click.core import ParameterSource
+
+from node.admin import deployment, kubernetes, systemd
+from node.admin.deployment import README, Platform
+from node.admin.errors import ClusterError
+from node.io.config.config import MACHINES, RAFT
+from sim.cli.cluster.options import common, say, show, wants_json, warn
+from sim.cli.tables import Grid
+from sim.local import disaster
+from sim.local.folder import layout, renewing
+from sim.local.local_cluster import shape_of
+from sim.local.supervisor.control import Control
+from sim.scenario.scenario import MAX_NODES
+
+SYSTEMD: Final = "systemd"
+KUBERNETES: Final = "kubernetes"
+NODES: Final = 3
+
+
+@click.command()
+@click.argument("target", type=click.Path(path_type=Path), metavar="NEW_FOLDER")
+@click.option("--to", "platform", type=click.Choice((SYSTEMD, KUBERNETES)), required=True, help="What runs the nodes.")
+@click.option(
+    "--host",
+    "hosts",
+    multiple=True,
+    metavar="ADDRESS=DOMAIN",
+    help="systemd: a host, and its power domain (hosts that lose power together). Once for each host.",
+)
+@click.option("--nodes", type=click.IntRange(1, MAX_NODES), help=f"kubernetes: number of nodes  [default: {NODES}]")
+@click.option("--image", help="kubernetes: name of the container image, which you build from the folder `image`.")
+@click.option("--namespace", help=f"kubernetes: the pods' namespace, for certificates  [default: {kubernetes.NAMESPACE}]")
+@click.option("--cluster-domain", help=f"kubernetes: its DNS domain, for certificates  [default: {kubernetes.CLUSTER_DOMAIN}]")
+@click.option("--machine", type=click.Choice(MACHINES), default=MACHINES[0], show_default=True, help="State machine.")
+@click.option("--port", type=click.IntRange(1, 65535), default=7101, show_default=True, help="Port for nodes and clients.")
+@click.option("--http-port", type=click.IntRange(1, 65535), default=8101, show_default=True, help="Port for HTTP.")
+@click.option("--protocol", default=RAFT, hidden=True)
+@common
+def deploy(
+    target: Path, platform: str, hosts: tuple[str, ...], nodes: int | None, image: str | None, machine: str, port: int,
+    http_port: int, protocol: str, folder: Path, namespace: str | None, cluster_domain: str | None,
+) -> dict[str, Any]:  # fmt: skip
+    """Create the files of a new cluster on several machines: for each node a folder to copy to its host, or manifests for
+    Kubernetes. Raft only.
+
+    README.txt in the new folder has the next steps."""
+    if protocol != RAFT:
+        raise ClusterError(f"`deploy` is for Raft only; for {protocol}, write each node's config.toml yourself")
+    runs: Platform
+    if platform == SYSTEMD:
+        if nodes is not None or image is not None:
+            raise ClusterError("--nodes and --image are for `--to kubernetes`; with systemd, give a --host for each node")
+        if namespace is not None or cluster_domain is not None:
+            raise ClusterError("--namespace and --cluster-domain are for `--to kubernetes`")
+        if not hosts:
+            raise ClusterError("give a --host for each node, such as --host 10.0.0.1=A --host 10.0.0.2=B --host 10.0.0.3=C")
+        runs, members = systemd.Systemd(), deployment.read_hosts(hosts, port)
+    else:
+        if hosts:
+            raise ClusterError("--host is for `--to systemd`; Kubernetes chooses the hosts, so give --nodes")
+        if not image:
+            raise ClusterError("give the name of the container image, such as --image registry.example.org/ridethrough:1")
+        runs, members = kubernetes.Kubernetes(image, namespace, cluster_domain), kubernetes.members(nodes or NODES, port)
+    made, warnings = deployment.create(target, members, runs, machine=machine, http_port=http_port)
+    say(f"{target}: cluster {made.cluster} with {len(members)} node{'s' * (len(members) > 1)}")
+    for member in members if platform == SYSTEMD else ():
+        say(f"  {made.node_folder(member.id)} is for the host {member.address.host} in domain {member.domain}")
+    say(f"Next steps: {target / README}")
+    warn(warnings)
+    return {
+        "folder": str(target),
+        "cluster": made.cluster,
+        "nodes": {member.id: {"domain": member.domain, "address": str(member.address)} for member in members},
+        "warnings": warnings,
+    }
+
+
+# Certificates
+
+
+@click.group("certificates", invoke_without_command=True)
+@common
+def certificates(folder: Path) -> dict[str, Any] | None:
+    """List the cluster's certificates and the days until they expire; renew or revoke them.
+
+    Works with the cluster up or down, and after certificates have expired. Running nodes adopt changes within
+    seconds."""
+    context = click.get_current_context()
+    if context.invoked_subcommand is not None:
+        if ParameterSource.COMMANDLINE in map(context.get_parameter_source, ("folder", "as_json")):
+            raise ClusterError(f"write --folder and --json after `certificates {context.invoked_subcommand}`")
+        return None
+    found = renewing.certificates_of(folder)
+    show(_certificate_table(found))
+    return {"certificates": found}
+
+
+@certificates.command()
+@click.argument("names", nargs=-1, metavar="[NODE|CLIENT]...")
+@click.option("--namespace", help="Kubernetes: add the names that the pods have in this namespace.")
+@click.option("--cluster-domain", help="Kubernetes: add the names that the pods have in this DNS domain.")
+@common
+def renew(names: tuple[str, ...], namespace: str | None, cluster_domain: str | None, folder: Path) -> dict[str, Any]:
+    """Renew certificates, by default all. Names and keys stay, so the sessions of clients continue; a revoked node or client gets
+    a new key.
+
+    The certificate of the cluster's authority is also renewed, with the same key, if it would expire before the others."""
+    result = renewing.renew(folder, names, namespace, cluster_domain)
+    show(_certificate_table(result["renewed"]))
+    if result["authority"]:
+        say("The authority's certificate was renewed too. If other machines use this cluster, copy ca.pem to them.")
+    _remind(result)
+    return result
+
+
+@certificates.command()
+@click.argument("name", metavar="NODE|CLIENT")
+@common
+def revoke(name: str, folder: Path) -> dict[str, Any]:
+    """Revoke all certificates of a node or client, and close its connections."""
+    result = renewing.revoke(folder, name)
+    say(f"{result['name']} is revoked; `certificates renew {result['name']}` gives it a new key and certificate")
+    _remind(result)
+    return result
+
+
+def _certificate_table(found: list[dict[str, Any]]) -> Grid:
+    """Return a table of the certificates and when they expire."""
+    rows = [
+        (
+            entry["name"],
+            str(entry["days_left"]),
+            entry["not_after"][:10],
+            "revoked" if entry["revoked"] else "expired" if entry["days_left"] < 0 else "",
+        )
+        for entry in found
+    ]
+    return Grid("certificates", ("name", "days left", "ends", ""), rows, right=frozenset({"days left"}))
+
+
+def _remind(result: dict[str, Any]) -> None:
+    if result["elsewhere"]:
+        say("The nodes of this cluster run on other machines. Copy the changed files to them, as README.txt in the folder says.")
+
+
+# Backups, and a cluster that has lost nodes for good
+
+
+@click.command()
+@click.argument("target", type=click.Path(path_type=Path), metavar="NEW_FOLDER")
+@common
+def backup(target: Path, folder: Path) -> dict[str, Any]:
+    """Write the cluster's state to a new folder. The cluster may be running.
+
+    `recover` makes a new cluster from it. Raft only."""
+    about = disaster.backup(folder, target)
+    command = f"`recover {shlex.quote(str(target))} NEW_FOLDER`"
+    say(f"{target}: the state after log entry {about['index']}; make a cluster of it with {command}")
+    return about
+
+
+@click.command()
+@click.argument("source", type=click.Path(path_type=Path))
+@click.argument("place", type=click.Path(path_type=Path), metavar="NEW_FOLDER")
+@click.option("--nodes", type=int, help="Number of nodes of the new cluster  [default: 5]")
+@click.option("--domains", type=int, help="Number of its power domains  [default: 3]")
+@click.option("--unsafe", is_flag=True, help="Go on although acknowledged writes may be lost.")
+@click.option("--yes", is_flag=True, help="Do not ask for consent.")
+@common
+def recover(
+    source: Path, place: Path, nodes: int | None, domains: int | None, unsafe: bool, yes: bool, folder: Path
+) -> dict[str, Any]:
+    """Create a new cluster with the state of SOURCE: a backup, or the folder of a stopped cluster.
+
+    If less than a majority of the disks can still be read, some acknowledged writes may be lost. The command then lists what is
+    left, and needs --unsafe and your consent. SOURCE is not changed.
+
+    The new cluster has the settings of the old one. Warnings name what it cannot keep."""
+    if Control(source).running:
+        down = f"`down --folder {shlex.quote(str(source))}`"
+        raise ClusterError(f"{source}: the cluster is running; stop it with {down}, or the new one would lack its next writes")
+    found = disaster.survey(source)
+    for node, index in found.found.items():
+        say(f"{node}: readable, up to log entry {index}")
+    for node, reason in found.lost.items():
+        say(f"{node}: LOST: {reason}")
+    entry = found.state.applied_index
+    if not found.complete:
+        disks = len(found.lost) + len(found.found)
+        words = (
+            f"{len(found.lost)} of {disks} disks are lost, a majority of the voters. The newest log that is left is that of "
+            f"{found.source}, up to entry {entry}. All writes after it are lost, even if they were acknowledged"
+        )
+        if not unsafe:
+            raise ClusterError(f"{words}. Try to repair a disk first; to go on with what is left, add --unsafe")
+        say(f"{words}.")
+        if not yes and (wants_json() or not click.confirm("Create a new cluster from what is left?")):
+            raise ClusterError("nothing was changed, because you did not consent; to consent in advance, add --unsafe --yes")
+    count, places = shape_of(nodes, domains, "raft")
+    made = disaster.recover(found, place, count, places)
+    _, not_kept = disaster.settings_for(found, places)
+    warn([*(f"not kept: {text}" for text in not_kept), *layout.warnings(made)])
+    say(f"{place}: a new cluster with the state after entry {entry}, from {found.source}. Start it with `up`")
+    return {
+        "folder": str(made.folder), "cluster": made.cluster, "index": entry, "from": found.source, "complete": found.complete,
+        "readable": found.found, "lost": found.lost, "not_kept": not_kept,
+    }  # fmt: skip
