@@ -8,7 +8,7 @@ import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from sim import invocation
 from sim.check.history import encode_operation
@@ -17,12 +17,15 @@ from sim.explore.request import Request, options_of_mutants
 from sim.explore.worker import run_plan
 from sim.report import lanes, perfetto, terminal
 from sim.report.facts import RunFacts, Violation
-from sim.selfcheck.mutants.catalogue import SEEDS_FOLDER
 from sim.virtual import plan as plans
 from sim.virtual.plan import Plan
 from sim.virtual.result import OK, Result
 from sim.virtual.trace import Trace
 from sim.virtual.world import World
+
+SEEDS_FOLDER: Final = "partition-seeds-"
+"""Prefix of the temporary folder in which `ridethrough partition replay N --mutant NAME` stores the plan of seed N, as
+`seed-N.json`."""
 
 
 @dataclass(slots=True)

@@ -13,7 +13,7 @@ from sim.bench.results import Run
 from sim.bench.wan.results import WanRun
 from sim.explore.seed_table import SeedRow
 from sim.report.run_tables import TABLES
-from sim.selfcheck.mutants.table import MutantRow
+from sim.selfcheck.mutants.findings import MutantRow
 
 PAGE = (Path(__file__).parents[2] / "docs/reference/tables.md").read_text(encoding="utf-8")
 SECTIONS = dict(re.findall(r"^## (.*?)\n(.*?)(?=^## |\Z)", PAGE, re.M | re.S))

@@ -29,7 +29,7 @@ from sim.cli.partition.disk import disk
 from sim.cli.partition.exhaust import exhaust
 from sim.cli.partition.listing import TOPICS
 from sim.cli.partition.lockstep import byzzfuzz, twins
-from sim.cli.partition.mutants import mutants
+from sim.cli.partition.mutants import add_mutant_option, exit_as_mutant, mutants
 from sim.cli.partition.output import fail, say
 from sim.cli.partition.single_run import replay_, shrink
 from sim.cli.partition.sweep import sweep
@@ -45,8 +45,6 @@ from sim.explore.seed_table import seed_table
 from sim.explore.summary import EXIT_BAD_INPUT, EXIT_CLOSED, EXIT_INTERRUPTED, Summary
 from sim.faults.fault import FaultError, ScheduleError
 from sim.finite import Finite
-from sim.selfcheck.mutants.catalogue import MutantError
-from sim.selfcheck.mutants.script import add_mutant_option, run_script
 from sim.virtual import plan as plans
 from sim.virtual.plan import Plan
 from sim.virtual.subjects import SubjectError
@@ -177,10 +175,7 @@ def explore(
     if as_mutants:
         if engine:
             fail("--engine cannot be used with --mutant, because its workers run the unchanged code", as_json)
-        try:
-            sys.exit(run_script(as_mutants, sys.argv))
-        except MutantError as error:
-            fail(str(error), as_json)
+        exit_as_mutant(as_mutants, as_json)
     request = shared.request(**asked)
     if seeds is None:
         seeds = campaigns.FOR_EVER if minutes else 100

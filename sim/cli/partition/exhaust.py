@@ -14,14 +14,13 @@ from typing import Final
 import click
 
 from node.io.config.plugins import PluginError, load
+from sim.cli.partition.mutants import exit_as_mutant
 from sim.cli.partition.output import fail, say
 from sim.engine import cores, processes, why_died
 from sim.explore.exhaust.scopes import SCOPES, Scope
 from sim.explore.exhaust.search import Found, ScopeError, Search
 from sim.explore.summary import EXIT_BAD_INPUT, EXIT_CRASH, EXIT_OK, EXIT_VIOLATION
 from sim.finite import Finite
-from sim.selfcheck.mutants.catalogue import MutantError
-from sim.selfcheck.mutants.script import run_script
 
 EVERY_S: Final = 10.0
 """Seconds between two lines of progress."""
@@ -44,10 +43,7 @@ def exhaust(
     A scope is a prepared cluster with limits on what may happen. Exit codes: 0 every search is complete and found nothing, 1 a
     property does not hold, 2 bad input, 4 a search was not completed in time, 5 a process that searched has died."""
     if mutants:
-        try:
-            sys.exit(run_script(mutants, sys.argv))
-        except MutantError as error:
-            fail(str(error), as_json)
+        exit_as_mutant(mutants, as_json)
     if listed:
         click.echo(json.dumps({scope.name: scope.text for scope in SCOPES.values()}) if as_json else "\n".join(_list()))
         return

@@ -1,10 +1,12 @@
-"""The command `ridethrough partition mutants`, and the option `--mutant` for commands that run one seed. A mutant is a copy of
-the source with one safeguard removed (`sim.selfcheck.mutants.catalogue`)."""
+"""The command `ridethrough partition mutants`, and the option `--mutant` of other commands."""
 
 from __future__ import annotations
 
 import functools
 import json
+import os
+import signal
+import subprocess
 import sys
 import tempfile
 import time
@@ -21,28 +23,17 @@ from sim.cli.partition import options as shared
 from sim.cli.partition.output import fail
 from sim.command_line import Names
 from sim.engine import cores
+from sim.explore.replay import SEEDS_FOLDER
 from sim.finite import Finite
-from sim.selfcheck.mutants import comparison, lockstep, random_changes
-from sim.selfcheck.mutants import table as tables
-from sim.selfcheck.mutants.catalogue import (
-    EXPLORE,
-    LOCAL,
-    SEEDS_FOLDER,
-    TABLES,
-    MutantError,
-    focus_of,
-    instrument_of,
-    load,
-    pick,
-    show,
-)
+from sim.installation import module_command
+from sim.selfcheck.mutants import comparison, findings, random_changes
+from sim.selfcheck.mutants.catalogue import EXPLORE, LOCAL, TABLES, MutantError, focus_of, instrument_of, load, pick, show
 from sim.selfcheck.mutants.findings import Control, Finding, Terms
 from sim.selfcheck.mutants.import_hook import without_mutants
 from sim.selfcheck.mutants.random_changes import Draw
-from sim.selfcheck.mutants.run import campaign
-from sim.selfcheck.mutants.script import run_script
-from sim.selfcheck.mutants.seeds import SCOPE_S
-from sim.selfcheck.mutants.worker import plan_of
+from sim.selfcheck.mutants.runner import SCOPE_S, campaign
+from sim.selfcheck.mutants.worker import lockstep_words, plan_of
+from sim.virtual import plan as plans
 
 USUAL: Final = Terms()
 NOT_WITH_RANDOM: Final = (
@@ -169,15 +160,15 @@ def mutants(
         table = campaign(names, protocol, terms, count, _progress)
         if out is not None:
             for kind in formats:
-                write_table(tables.MutantRow, tables.rows(table), out / f"mutants.{kind}")
+                write_table(findings.MutantRow, findings.rows(table), out / f"mutants.{kind}")
     except (MutantError, TableError) as error:
         fail(str(error), as_json)
     except BrokenPipeError:
         raise
     except OSError as error:
         fail(f"--out {out}: {error}", as_json)
-    lines = tables.markdown(table) if markdown else tables.text(table)
-    click.echo(json.dumps(tables.as_json(table)) if as_json else "\n".join(lines))
+    lines = findings.markdown(table) if markdown else findings.text(table)
+    click.echo(json.dumps(findings.as_json(table)) if as_json else "\n".join(lines))
     sys.exit(EXIT_OK if table.green else EXIT_UNCAUGHT)
 
 
@@ -229,7 +220,50 @@ def _run_random(draw: Draw, jobs: int | None, as_json: bool) -> NoReturn:
 
 
 def _progress(what: Finding | Control) -> None:
-    click.echo(tables.line(what), err=True)
+    click.echo(findings.line(what), err=True)
+
+
+# ---------------------------------------------------------------------------------------------------------- the option --mutant
+
+
+def run_script(names: Sequence[str], argv: Sequence[str]) -> int:
+    """Run a command line of `partition` (as in `sys.argv`) with these mutants and without its `--mutant` options, in a new
+    process: a mutant must be applied before the code that it changes is imported. Returns the exit code. Raises MutantError for
+    an unknown mutant."""
+    chosen = pick(names)
+    script = [os.path.abspath(argv[0]), *([] if Path(argv[0]).name == invocation.SCRIPTS["partition"] else ["partition"])]
+    words = [",".join(mutant.name for mutant in chosen), *script, *without_mutants(argv[1:])]
+    # Ctrl-C reaches both processes. The new one handles it; this one only waits.
+    before = signal.signal(signal.SIGINT, lambda *_: None)
+    try:
+        code = subprocess.run([*module_command("sim.selfcheck.mutants.import_hook"), *words], check=False).returncode
+    finally:
+        signal.signal(signal.SIGINT, before)
+    click.echo(f"this was a mutant, without this safeguard: {'; '.join(mutant.removes for mutant in chosen)}", err=True)
+    return code
+
+
+def exit_as_mutant(names: Sequence[str], as_json: bool) -> NoReturn:
+    """Run this process's command line with these mutants (`run_script`), and exit with its code."""
+    try:
+        sys.exit(run_script(names, sys.argv))
+    except MutantError as error:
+        fail(str(error), as_json)
+
+
+def add_mutant_option(command: click.Command) -> None:
+    """Add the option `--mutant` to a command such as `twins`, which has no plans."""
+    run = command.callback
+    assert run is not None
+
+    def run_as_mutant(as_mutants: tuple[str, ...], **asked: Any) -> Any:
+        if as_mutants:
+            exit_as_mutant(as_mutants, bool(asked.get("as_json")))
+        return run(**asked)
+
+    text = "test the code without one safeguard; may be repeated"
+    command.params.append(click.Option(["--mutant", "as_mutants"], multiple=True, metavar="NAME", help=text))
+    command.callback = run_as_mutant
 
 
 def with_mutant_option(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -252,9 +286,9 @@ def with_mutant_option(command: Callable[..., Any]) -> Callable[..., Any]:
             return command(*arguments, what=what, **asked)
         context = click.get_current_context()
         given = {name for name in asked if context.get_parameter_source(name) is ParameterSource.COMMANDLINE}
+        if given & shared.PLAN_VALUES or not what.isdecimal():
+            exit_as_mutant(as_mutants, bool(asked.get("as_json")))
         try:
-            if given & shared.PLAN_VALUES or not what.isdecimal():
-                sys.exit(run_script(as_mutants, sys.argv))
             sys.exit(rerun(as_mutants, what, sys.argv, context.command))
         except MutantError as error:
             fail(str(error), bool(asked.get("as_json")))
@@ -289,7 +323,7 @@ def rerun(names: Sequence[str], what: str, argv: Sequence[str], command: click.C
         if instrument_of(focus) != EXPLORE:
             if rest[:1] != ["replay"]:
                 raise MutantError(f"{known.name} is tested by {instrument_of(focus)}, which has no plans; use `replay SEED`")
-            rest = lockstep.words(focus, int(what)) + ["--json"] * ("--json" in rest)
+            rest = lockstep_words(focus, int(what)) + ["--json"] * ("--json" in rest)
         else:
             path = Path(folder) / f"seed-{what}.json"
             path.write_text(plan_text(known.protocol, focus, int(what)), encoding="utf-8")
@@ -301,6 +335,4 @@ def rerun(names: Sequence[str], what: str, argv: Sequence[str], command: click.C
 
 def plan_text(protocol: str, focus: dict[str, Any], seed: int) -> str:
     """Returns the plan that the command `mutants` runs for a seed, as JSON text."""
-    from sim.virtual import plan as plans
-
     return plans.dumps(plan_of(focus, seed, protocol)) + "\n"

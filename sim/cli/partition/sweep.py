@@ -6,13 +6,10 @@ Twenty random mutants are a sample. A sweep shows whether any other sample could
 
 from __future__ import annotations
 
-import contextlib
 import json
-import os
 import sys
-import tempfile
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -26,10 +23,10 @@ from sim.installation import ROOT
 from sim.selfcheck.mutants import conditions, equivalent
 from sim.selfcheck.mutants.catalogue import MutantError
 from sim.selfcheck.mutants.conditions import Change
-from sim.selfcheck.mutants.tests import tests_of
+from sim.selfcheck.mutants.runner import tests_of
 
 if TYPE_CHECKING:
-    from sim.selfcheck.mutants.sweep_runner import Verdict
+    from sim.selfcheck.mutants.unit_tests import Verdict
 
 NOTICED, EQUIVALENT, SURVIVED, REFUTED = RESULTS = ("noticed", "equivalent", "survived", "wrongly called equivalent")
 LEFT_OUT: Final = (
@@ -49,31 +46,6 @@ def result_of(verdict: Verdict) -> str:
     if equivalent.reason(verdict.change):
         return REFUTED if verdict.test else EQUIVALENT
     return NOTICED if verdict.test else SURVIVED
-
-
-def run(changes: Sequence[Change], tests: Sequence[str], budget: float, jobs: int, found: Callable[[Verdict], None]) -> None:
-    """Run `tests` (arguments of pytest) with each change, and call `found` with each result. Must be called at most once in a
-    process, and before it imports compiled modules. Raises MutantError."""
-    import hypothesis
-    import pytest
-
-    from sim.selfcheck.mutants.sweep_runner import Runner
-
-    # The same examples each time, and no time for shrinking: it only matters whether a test fails.
-    phases = [hypothesis.Phase.explicit, hypothesis.Phase.generate]
-    hypothesis.settings.register_profile("sweep", derandomize=True, database=None, deadline=None, phases=phases)
-    hypothesis.settings.load_profile("sweep")
-    runner = Runner(changes, budget, jobs, found)
-    quiet = ["-s", "-p", "no:cacheprovider", "-W", "ignore::pytest.PytestAssertRewriteWarning"]
-    with contextlib.chdir(ROOT), tempfile.TemporaryDirectory() as folder, open(os.devnull, "w", encoding="utf-8") as nowhere:
-        os.environ["PYTEST_DEBUG_TEMPROOT"] = folder  # the forked processes do not clean up
-        with contextlib.redirect_stdout(nowhere):
-            # The changes need the code as Python compiles it. pytest rewrites the asserts of a project that brings a plugin.
-            code = pytest.main(["--assert=plain", *quiet, *tests], plugins=[runner])
-    if code == pytest.ExitCode.INTERRUPTED:
-        raise KeyboardInterrupt
-    if runner.error or code != pytest.ExitCode.OK:
-        raise MutantError(runner.error or f"pytest {' '.join(tests)} does not run")
 
 
 def _chosen(protocol: str, files: Sequence[str], again: Path | None) -> list[Change]:
@@ -130,6 +102,8 @@ def sweep(
     Exit codes: 0 every change was noticed or is no bug, 1 otherwise, 2 bad input."""
     if not installation.IS_CHECKOUT:
         fail(installation.needs_checkout("sweep"), as_json)
+    from sim.selfcheck.mutants import unit_tests  # needs pytest, which only a checkout has
+
     verdicts: list[Verdict] = []
 
     def found(verdict: Verdict) -> None:
@@ -141,7 +115,7 @@ def sweep(
     try:
         changes = _chosen(protocol, files, again)
         click.echo(f"{len(changes):,} changes; first all tests run once, to find out which conditions they reach", err=True)
-        run(changes, tests or (*tests_of(protocol), *LEFT_OUT), budget, jobs or cores(), found)
+        unit_tests.sweep(changes, tests or (*tests_of(protocol), *LEFT_OUT), budget, jobs or cores(), found)
     except MutantError as error:
         fail(str(error), as_json)
     verdicts.sort(key=lambda verdict: (verdict.change.file, verdict.change.span, verdict.change.after))

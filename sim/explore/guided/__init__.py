@@ -2,6 +2,5 @@
 code.
 
 `search.py` chooses the next plan, `starters.py` has the first ones, `busy.py` makes short plans with many faults, `changes.py`
-changes a plan a little, `corpus.py` stores plans in a folder, `searches.py` measures how long a search takes to find a planted
-bug.
+changes a plan a little, `corpus.py` stores plans in a folder.
 """

@@ -37,9 +37,6 @@ from sim.installation import ROOT
 from sim.selfcheck.mutants import conditions
 
 CATALOGUE: Final = Path(__file__).parent / "tables"
-SEEDS_FOLDER: Final = "partition-seeds-"
-"""Prefix of the temporary folder in which `ridethrough partition replay N --mutant NAME` stores the plan (the description of the
-run) of seed N, as `seed-N.json`."""
 PROTOCOLS: Final = ("raft", "bft")
 LOCAL: Final = "local"
 """Used instead of a protocol's name, and as `Mutant.family`, for mutants that run as real processes, not in the simulator."""

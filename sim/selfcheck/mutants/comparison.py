@@ -1,11 +1,9 @@
-"""Compares random with guided exploration, which makes new runs from earlier ones. How much processor time does each need to
-catch a mutant (a copy of the source with one safeguard removed)?"""
+"""Compares random with guided exploration: how much CPU time does each need to catch a mutant?"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from statistics import median
@@ -18,13 +16,13 @@ from sim.explore.swarm import Options, usual_nodes
 from sim.faults.fault import ScheduleError
 from sim.selfcheck.mutants.catalogue import CORE, LOCAL, Mutant, MutantError, load, pick
 from sim.selfcheck.mutants.findings import Terms
-from sim.selfcheck.mutants.seeds import seeds
-from sim.selfcheck.mutants.worker import GUIDED, RANDOM
+from sim.selfcheck.mutants.runner import in_parallel
+from sim.selfcheck.mutants.worker import GUIDED, RANDOM, Order, run_order
 
 
 @dataclass(slots=True)
 class Effort:
-    """What one kind of exploration needed. `cpu_s`: seconds of processor time of all searches together. `runs`: simulated runs.
+    """What one kind of exploration needed. `cpu_s`: seconds of CPU time of all searches together. `runs`: simulated runs.
     `catches`: searches that caught the mutant. `plan`: the plan of the first run that caught it, as JSON text."""
 
     cpu_s: float = 0.0
@@ -34,7 +32,7 @@ class Effort:
 
     @property
     def each_s(self) -> float:
-        """Seconds of processor time for each catch. Without any catch, the time spent, which is then a lower bound."""
+        """Seconds of CPU time for each catch. Without any catch, the time spent, which is then a lower bound."""
         return self.cpu_s / max(self.catches, 1)
 
     def __str__(self) -> str:
@@ -49,6 +47,9 @@ class Comparison:
     random: Effort = field(default_factory=Effort)
     guided: Effort = field(default_factory=Effort)
 
+    def __str__(self) -> str:
+        return f"{self.mutant.name:38} random {self.random!s:26} guided {self.guided}"
+
     def as_json(self) -> dict[str, Any]:
         found: dict[str, Any] = {"name": self.mutant.name}
         for name, effort in ((RANDOM, self.random), (GUIDED, self.guided)):
@@ -60,7 +61,7 @@ def compare(
     names: Sequence[str], protocol: str, terms: Terms, jobs: int, corpus: Path | None, on_result: Callable[[str], None]
 ) -> list[Comparison]:
     """Search for each mutant with both kinds of exploration. Each kind starts one search after another, until it has caught the
-    mutant `terms.stop` times or has used `terms.budget` seconds of processor time. `names`: if empty, all mutants of the protocol
+    mutant `terms.stop` times or has used `terms.budget` seconds of CPU time. `names`: if empty, all mutants of the protocol
     except those of the test harness. `corpus`: a folder of plans with which guided searches begin. `on_result` is called with a
     line for each mutant. Raises MutantError if a mutant or the corpus cannot be used."""
     if protocol == LOCAL:
@@ -71,19 +72,15 @@ def compare(
         except ScheduleError as error:
             raise MutantError(str(error)) from None
     chosen = pick(names, protocol) if names else [mutant for mutant in load(protocol).values() if mutant.family == CORE]
-    found = []
-    with ThreadPoolExecutor(max(1, jobs)) as pool:
-        for comparison in pool.map(partial(_compare, terms=terms, corpus=corpus), chosen):
-            found.append(comparison)
-            on_result(f"{comparison.mutant.name:38} random {comparison.random!s:26} guided {comparison.guided}")
-    return found
+    return in_parallel(partial(_compare, terms=terms, corpus=corpus), chosen, jobs, lambda found: on_result(str(found)))
 
 
 def _compare(mutant: Mutant, terms: Terms, corpus: Path | None) -> Comparison:
     found = Comparison(mutant)
     for search, effort in ((RANDOM, found.random), (GUIDED, found.guided)):
-        more = {"search": search, "corpus": str(corpus.resolve()) if corpus is not None and search == GUIDED else ""}
-        for row in seeds(mutant.protocol, [mutant.name], "", terms.first, 0, terms.stop, mutant.purpose, terms.budget, **more):
+        folder = str(corpus.resolve()) if corpus is not None and search == GUIDED else ""
+        order = Order(mutant.protocol, [mutant.name], stop=terms.stop, purpose=mutant.purpose, budget=terms.budget)
+        for row in run_order(replace(order, search=search, first=terms.first, corpus=folder)):
             effort.cpu_s += row["cpu_s"]
             effort.runs += row["runs"]
             effort.catches += bool(row["oracle"])

@@ -1,23 +1,19 @@
-"""Tests random mutants: copies of the source in which one condition, drawn at random, is changed
-(`sim.selfcheck.mutants.conditions`).
+"""Tests random mutants, in which one condition is changed (`sim.selfcheck.mutants.conditions`).
 
 The control comes first: the unchanged source runs a series of seeds (the *general campaign*), and then some seeds with each
-*focus*. A focus is a table that restricts what is drawn from a seed, so that a rare situation becomes frequent. The control also
-reports which values each drawn condition had in each run. So a mutant repeats only the runs in which its change can have an
-effect. All others would be the same as the control's.
+focus. It also reports which values each drawn condition had in each run. So a mutant repeats only the runs in which its change
+can have an effect. All others would be the same as the control's.
 
-Unlike the mutants of the catalogue, a random mutant counts as caught by every kind of failed run, also by a crash. If no seed
-catches a mutant of the protocol itself, it also runs in the *scopes* of `ridethrough partition exhaust`: small clusters whose
-reachable states are all visited. If nothing has caught a mutant, and its change is not known to be harmless, the unit tests run
-with it (`sim.selfcheck.mutants.tests`).
+Unlike the mutants of the catalogue, a random mutant counts as caught by every kind of failed run, also by a crash. `run_mutant`
+lists the other ways to catch it.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import chain
 from typing import Any, Final
 
@@ -25,10 +21,9 @@ from sim import invocation
 from sim.selfcheck.mutants import equivalent
 from sim.selfcheck.mutants.catalogue import ANY, EXPLORE, RANDOM, Mutant, focuses, instrument_of, pick, random_change, show
 from sim.selfcheck.mutants.conditions import Change, Span
-from sim.selfcheck.mutants.findings import CAUGHT, TESTED, Row
-from sim.selfcheck.mutants.seeds import SCOPE_S, run_order
-from sim.selfcheck.mutants.tests import failing_test, tests_of
-from sim.selfcheck.mutants.worker import HANGS
+from sim.selfcheck.mutants.findings import CAUGHT, TESTED
+from sim.selfcheck.mutants.runner import SCOPE_S, failing_test, in_parallel, pursue, tests_of
+from sim.selfcheck.mutants.worker import HANGS, Order, Row, run_order
 
 Run = tuple[str, int]
 """(focus, seed). An empty focus stands for the general campaign."""
@@ -40,12 +35,12 @@ control's, but no check failed. `equivalent`: no run failed, and it is known why
 (`sim.selfcheck.mutants.equivalent`). `same behaviour`: on all seeds, every message and answer was the same as in the control.
 `never evaluated`: no seed evaluated the condition."""
 LONGEST_S: Final = 6.0
-"""Limit on the processor time of each run of the control, in seconds. Slower runs are left out. After `MOST_HANGS` slower runs
+"""Limit on the CPU time of each run of the control, in seconds. Slower runs are left out. After `MAX_HANGS` slower runs
 (`sim.selfcheck.mutants.worker`), a worker process also leaves out the rest of its runs."""
-MOST_MISSING: Final = 0.5
+MAX_MISSING: Final = 0.5
 """A campaign fails if more runs of the control took too long than this share of those that ended."""
 SLOWER: Final = 4
-"""Limit on the processor time of each run of a mutant, as a multiple of that of the control's slowest run. If that run took less
+"""Limit on the CPU time of each run of a mutant, as a multiple of that of the control's slowest run. If that run took less
 than a second, it counts as a second."""
 
 
@@ -68,11 +63,21 @@ class Fate:
     different: int = 0
     """How many of these runs differed from the control's."""
     cpu_s: float = 0.0
-    """Processor time of the mutant's runs, in seconds."""
+    """CPU time of the mutant's runs, in seconds."""
     truncated: bool = False
     """Whether the time ran out before all runs were repeated, or before the unit tests ended."""
 
-    def as_json(self) -> Row:
+    @property
+    def found(self) -> bool:
+        """Whether the result is final."""
+        return self.result in (CAUGHT, TESTED, EQUIVALENT)
+
+    def catch(self, row: Row, replay: str) -> None:
+        """Note the run or search that has caught the mutant."""
+        self.result, self.by, self.text = CAUGHT, row["oracle"] or row["outcome"], row["text"]
+        self.replay, self.truncated = replay, False
+
+    def as_json(self) -> dict[str, Any]:
         names = ("result", "by", "text", "replay", "evaluated", "runs", "different", "truncated")
         row = {name: getattr(self, name) for name in names}
         return {"name": self.mutant.name, **row, "cpu_s": round(self.cpu_s, 1), "change": show(self.mutant)}
@@ -144,66 +149,69 @@ class Draw:
         return found
 
 
-def run_control(draw: Draw, pool: ThreadPoolExecutor, jobs: int) -> Control:
+def run_control(draw: Draw, jobs: int) -> Control:
     """Run the unchanged source. Returns the results, with the values of the drawn conditions."""
-    control = Control()
 
     def run(part: int) -> list[Row]:
-        runs = [(focus, seeds[part::jobs]) for focus, seeds in draw.runs.items()]
-        return list(run_order(draw.protocol, runs, 1e9, watched=draw.names, patience=LONGEST_S))
+        runs = {focus: seeds[part::jobs] for focus, seeds in draw.runs.items()}
+        return list(run_order(Order(draw.protocol, runs=runs, timeout_s=LONGEST_S, watched=draw.names)))
 
-    for rows in pool.map(run, range(jobs)):
-        for row in rows:
-            control.take(row)
+    control = Control()
+    for row in chain.from_iterable(in_parallel(run, range(jobs), jobs)):
+        control.take(row)
     return control
 
 
 def run_mutant(mutant: Mutant, draw: Draw, control: Control) -> Fate:
-    """Repeat runs of the control with a mutant until one catches it or the time is up. If the change is in the protocol
-    itself, also search the scopes of `ridethrough partition exhaust`. If nothing catches the mutant, run the unit tests, unless
-    the change is known to be no bug."""
-    change = random_change(mutant.name)
-    relevant, evaluated = control.relevant(change)
-    fate = Fate(mutant, SAME if evaluated else NOT_RUN, evaluated=evaluated)
-    searched = mutant.files[0].startswith("consensus/")
-    order: Mapping[str, Any] = {"mutants": [mutant.name], "stop": 1, "purpose": ANY}
-    patience = SLOWER * max(1.0, control.slowest_s)
-    runs = run_order(draw.protocol, relevant.items(), draw.budget, patience=patience, **order) if relevant else ()
-    # Each scope has its own time limit, so the seeds' limit does not apply.
-    searches = run_order(draw.protocol, (), 1e9, scopes=draw.scope_s, **order) if searched and draw.scope_s else ()
-    for row in chain(runs, searches):
-        # The control does not search the scopes of `ridethrough partition exhaust`, so it has no hash for them.
-        known = control.hashes.get((row["focus"], row["seed"]))
+    """Try every way to catch a random mutant, the cheapest first."""
+    return pursue(Fate(mutant), (partial(_by_seeds, control), _by_scopes, _as_equivalent, _by_unit_tests), draw)
+
+
+def _by_seeds(control: Control, fate: Fate, draw: Draw) -> None:
+    """Repeat runs of the control until one catches the mutant or the time is up."""
+    name = fate.mutant.name
+    relevant, fate.evaluated = control.relevant(random_change(name))
+    fate.result = SAME if fate.evaluated else NOT_RUN
+    timeout_s = SLOWER * max(1.0, control.slowest_s)
+    for row in run_order(Order(draw.protocol, [name], relevant, 1, ANY, draw.budget, timeout_s)) if relevant else ():
         fate.cpu_s += row["cpu_s"]
-        fate.runs += known is not None
-        if known is None and row["outcome"] != "violation":
-            continue  # the mutant may prevent the election that the scope begins with, which need not be a bug
+        fate.runs += 1
+        focus = f":{row['focus']}" if row["focus"] else ""
+        replay = f"{invocation.command('partition')} replay {row['seed']} --mutant {name}{focus}"
         if row["outcome"] != "ok":
-            fate.result, fate.by, fate.text = CAUGHT, row["oracle"] or row["outcome"], row["text"]
-            fate.replay = _replay(mutant, row, searched=known is None)
-            return fate
-        if known is not None and row["trace_hash"] != known:
+            fate.catch(row, replay)
+            return
+        if row["trace_hash"] != control.hashes[row["focus"], row["seed"]]:
             fate.result = SURVIVED
             fate.different += 1
-            fate.replay = fate.replay or _replay(mutant, row)
+            fate.replay = fate.replay or replay
     fate.truncated = fate.runs < sum(map(len, relevant.values()))
-    argument = equivalent.reason(change)
-    if argument:
+
+
+def _by_scopes(fate: Fate, draw: Draw) -> None:
+    """Search the scopes of `ridethrough partition exhaust`, if the change is in the protocol itself. Each scope has its own time
+    limit, so that of the seeds does not apply."""
+    name = fate.mutant.name
+    if not (draw.scope_s and fate.mutant.files[0].startswith("consensus/")):
+        return
+    for row in run_order(Order(draw.protocol, [name], scope_s=draw.scope_s)):
+        fate.cpu_s += row["cpu_s"]
+        # Other failures do not count: the mutant may prevent the election that the scope begins with, which need not be a bug.
+        if row["outcome"] == "violation":
+            fate.catch(row, f"{invocation.command('partition')} exhaust {row['seed']} --mutant {name}")
+            return
+
+
+def _as_equivalent(fate: Fate, draw: Draw) -> None:
+    if argument := equivalent.reason(random_change(fate.mutant.name)):
         fate.result, fate.text = EQUIVALENT, argument
-        return fate
-    test = failing_test(mutant.name, 3 * draw.budget, tests_of(draw.protocol))
+
+
+def _by_unit_tests(fate: Fate, draw: Draw) -> None:
+    test = failing_test(fate.mutant.name, 3 * draw.budget, tests_of(draw.protocol))
     if test:
         fate.result, fate.by = TESTED, test
     fate.truncated = fate.truncated or test is None
-    return fate
-
-
-def _replay(mutant: Mutant, row: Row, searched: bool = False) -> str:
-    """Returns the command that repeats a run of a mutant, or the search of a scope."""
-    if searched:
-        return f"{invocation.command('partition')} exhaust {row['seed']} --mutant {mutant.name}"
-    focus = f":{row['focus']}" if row["focus"] else ""
-    return f"{invocation.command('partition')} replay {row['seed']} --mutant {mutant.name}{focus}"
 
 
 @dataclass(slots=True)
@@ -222,7 +230,7 @@ class Results:
     @property
     def green(self) -> bool:
         """Whether enough runs of the control ended and all of these passed, and no mutant has the result `survived`."""
-        enough = self.missing <= MOST_MISSING * len(self.control.hashes)
+        enough = self.missing <= MAX_MISSING * len(self.control.hashes)
         return enough and not self.control.red and all(fate.result != SURVIVED for fate in self.fates)
 
     @property
@@ -255,15 +263,11 @@ def campaign(draw: Draw, jobs: int, on_result: Callable[[str], None]) -> Results
     """Run the control and all mutants of a draw. `on_result` is called with a line of text for each result. Raises
     MutantError."""
     mutants = pick(draw.names, draw.protocol)
-    with ThreadPoolExecutor(jobs) as pool:
-        began = time.monotonic()
-        results = Results(draw, run_control(draw, pool, jobs))
-        red = results.control.red
-        on_result(f"control: {len(results.control.hashes)} runs in {time.monotonic() - began:.0f} s, {len(red) or 'none'} red")
-        for fate in pool.map(lambda mutant: run_mutant(mutant, draw, results.control), mutants):
-            results.fates.append(fate)
-            on_result(line(fate))
-    return results
+    began = time.monotonic()
+    control = run_control(draw, jobs)
+    on_result(f"control: {len(control.hashes)} runs in {time.monotonic() - began:.0f} s, {len(control.red) or 'none'} red")
+    fates = in_parallel(partial(run_mutant, draw=draw, control=control), mutants, jobs, lambda fate: on_result(line(fate)))
+    return Results(draw, control, fates)
 
 
 def line(fate: Fate) -> str:

@@ -1,77 +1,225 @@
-"""The worker process that tests a mutant, a copy of the source with one safeguard removed (`sim.selfcheck.mutants.catalogue`).
-Each seed determines one test run. A seed *catches* the mutant if its run shows that the safeguard is missing (`is_caught`).
+"""The process in which a mutant runs. `run_order` starts it with an `Order`, and yields its results.
 
-The worker reads one order as JSON from standard input. It applies the mutants before it imports anything that they may change.
-Then it prints one line of JSON for each seed. The order has these keys:
+The worker applies the mutants before it imports anything that they may change. That is why the simulator and the other tools are
+imported only inside of functions here. It runs its seeds one after the other, so the results do not depend on how many workers
+run in parallel.
 
-- `protocol`; `mutants`: the names of the mutants to apply. An empty list stands for the unchanged source.
-- `watched`: names of random mutants (each changes one randomly chosen condition). They are not applied; the output says which
-  values these conditions had.
-- `runs`: a list of `[name, focus, seeds]`, where `focus` is a table that restricts what is drawn from the seeds (see `plan_of`).
-- `stop`: end after this many seeds that caught the mutant (0: never). `purpose`: see `is_caught`.
-- `patience`: limit on the processor time of each seed, in seconds. After `MOST_HANGS` seeds that reach it, no more are run.
-- `scopes`: if no seed caught the mutant, search each scope of `sim.explore.exhaust` (a small cluster whose reachable states are
-  all visited) for this many seconds (0: do not search).
-- `search`: usually empty. `random` or `guided` measures how long this kind of exploration needs to catch the mutant. The output
-  then consists of the rows of `sim.selfcheck.mutants.searches`, which also describes `first`, `budget` and `corpus`.
-
-A line of the output has these keys:
-
-- `focus`: the name of the focus. `seed`: the seed, or the name of the scope that was searched. `outcome`: `ok`, `violation`,
-  `liveness` (no progress), `crash`, `hangs`, or `error` (the test harness failed).
-- `oracle`: the check that failed. `text`: the error. `crash`: the exception in a node, if there was one.
-- `details`: counters of the run. `trace_hash`: hash of all messages and answers. `cpu_s`: processor time in seconds.
-- `values`: `[file, span, value]` for each value of a watched condition.
-
-If a mutant cannot be applied, the only output is `{error}`.
+It reads the order as JSON from standard input, and prints one `Row` of JSON for each seed. If a mutant cannot be applied, the
+only output is `{error}`.
 """
 
 from __future__ import annotations
 
+import dataclasses
 import json
+import queue
 import resource
+import subprocess
 import sys
+import tempfile
+import threading
 import time
-from collections.abc import Callable, Iterator
-from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import asdict, dataclass, field
+from functools import lru_cache, partial
+from pathlib import Path
+from typing import IO, TYPE_CHECKING, Any, Final
 from zlib import crc32
 
 from sim.explore.time_limit import Hung, limited
-from sim.selfcheck.mutants.catalogue import ANY, EXPLORE, LIVENESS, MutantError, instrument_of
+from sim.installation import ROOT
+from sim.selfcheck.mutants.catalogue import ANY, EXPLORE, LIVENESS, SAFETY, TWINS, MutantError, focus_of, instrument_of
 from sim.selfcheck.mutants.conditions import noted
 from sim.selfcheck.mutants.import_hook import activate, watch
 
-RANDOM: Final = "random"
-GUIDED: Final = "guided"
-"""The two kinds of exploration that `search` can name."""
-
 if TYPE_CHECKING:
+    from sim.explore.lockstep.campaign import FuzzTask, Player, Task, TwinsTask
     from sim.faults.fault import Fault
     from sim.virtual.plan import Plan
     from sim.virtual.world import World
 
+RANDOM: Final = "random"
+GUIDED: Final = "guided"
+"""The two kinds of exploration that `Order.search` can name."""
 HANGS: Final = "hangs"
 """The outcome of a seed that did not end in time."""
 ERROR: Final = "error"
 """The outcome of a seed that the test harness could not finish."""
-MOST_HANGS: Final = 2
+MAX_HANGS: Final = 2
 """After this many seeds that hang, a mutant is not run any further: it would take minutes and show nothing new."""
 MEMORY: Final = 4 << 30
 """Limit on the memory of a worker process, in bytes. A mutant may allocate without end."""
+TIMEOUT_S: Final = 20.0
+"""The usual limit on the CPU time of one seed. Most take less than a second."""
+NO_LIMIT: Final = 1e9
+"""As a number of seconds."""
+_ORDER: Final = 0
+"""The seed that shuffles the scenarios of Twins. It is also the default of `ridethrough partition twins`."""
+
+Row = dict[str, Any]
+"""The result of a seed, or of the search of a scope:
+
+- `focus`: the name of the focus. `seed`: the seed, or the name of the scope. `outcome`: `ok`, `violation`, `liveness` (no
+  progress), `crash`, `hangs`, or `error` (the test harness failed).
+- `oracle`: the check that failed. `text`: the error. `crash`: the exception in a node, if there was one.
+- `details`: counters of the run. `trace_hash`: hash of all messages and answers. `cpu_s`: CPU time in seconds.
+- `values`: `[file, span, value]` for each value of a watched condition.
+
+With `Order.search`, the rows are those of `_explorations`."""
+
+
+@dataclass(slots=True, frozen=True)
+class Order:
+    """What a worker is to do."""
+
+    protocol: str
+    mutants: Sequence[str] = ()
+    """Names of the mutants to apply together. Without any, the unchanged source runs."""
+    runs: Mapping[str, Sequence[int]] = field(default_factory=dict)
+    """Name of a focus -> the seeds to run with it. An empty name restricts nothing."""
+    stop: int = 0
+    """End after this many seeds that caught the mutant (0: never)."""
+    purpose: str = SAFETY
+    """See `is_caught`."""
+    budget: float = NO_LIMIT
+    """End after this many seconds; with `search`, of CPU time."""
+    timeout_s: float = TIMEOUT_S
+    """Limit on the CPU time of one seed."""
+    watched: Sequence[str] = ()
+    """Names of random mutants. They are not applied; the rows say which values their conditions had."""
+    scope_s: float = 0.0
+    """If no seed caught the mutant, search each scope of `sim.explore.exhaust` for this many seconds (0: do not search)."""
+    search: str = ""
+    """`random` or `guided`: instead of all that, measure how long this kind of exploration needs to catch the mutant."""
+    first: int = 0
+    """With `search`: the number of the first run."""
+    corpus: str = ""
+    """With `search`: a folder of plans that guided searches run first; may be empty."""
+
+
+def is_caught(row: Row, purpose: str) -> bool:
+    """Whether a seed caught the mutant. `row`: the result of the seed. `purpose`: the purpose of the removed safeguard, `safety`,
+    `liveness` or `any`.
+
+    The mutant is caught if a check reported a violation. For a safeguard of liveness, a run without progress also counts, unless
+    a node raised an exception. An exception alone does not count. For a random mutant (`any`), every run that did not pass
+    counts, because `ridethrough partition explore` would report it.
+    """
+    if purpose == ANY:
+        return bool(row["outcome"] != "ok")
+    return row["outcome"] == "violation" or (row["outcome"] == "liveness" and purpose == LIVENESS and not row["crash"])
+
+
+def run_order(order: Order) -> Iterator[Row]:
+    """Carry out an order in a new process, and yield its results. Raises MutantError if a mutant cannot be applied or the process
+    fails."""
+    command = [sys.executable, "-m", "sim.selfcheck.mutants.worker"]
+    errors = tempfile.TemporaryFile("w+")  # noqa: SIM115 (a pipe that nobody reads could fill up and block the worker)
+    worker = subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, text=True)
+    assert worker.stdin is not None
+    assert worker.stdout is not None
+    lines: queue.SimpleQueue[str] = queue.SimpleQueue()
+    reader = threading.Thread(target=_read_lines, args=(worker.stdout, lines), daemon=True)
+    until = time.monotonic() + (NO_LIMIT if order.search else order.budget)
+    try:
+        worker.stdin.write(json.dumps(asdict(order), default=list) + "\n")
+        worker.stdin.close()
+        reader.start()
+        while True:
+            try:
+                line = lines.get(timeout=max(0.01, until - time.monotonic()))
+            except queue.Empty:
+                return
+            if not line:
+                break
+            row = json.loads(line)
+            if "error" in row:
+                raise MutantError(row["error"])
+            yield row
+            if time.monotonic() > until:
+                return
+        if worker.wait() != 0:
+            errors.seek(0)
+            raise MutantError(f"{', '.join(order.mutants) or 'the control'}: the worker failed:\n{errors.read()[-2000:]}")
+    finally:
+        worker.kill()
+        worker.wait()
+        if reader.ident is not None:
+            reader.join()
+        worker.stdout.close()
+        errors.close()
+
+
+def _read_lines(stream: IO[str], lines: queue.SimpleQueue[str]) -> None:
+    for line in stream:
+        lines.put(line)
+    lines.put("")
+
+
+# ---------------------------------------------------------------------------------------------------------------- in the worker
+
+
+def main() -> None:
+    resource.setrlimit(resource.RLIMIT_AS, (MEMORY, MEMORY))
+    try:
+        for row in _carry_out(Order(**json.loads(sys.stdin.readline()))):
+            print(json.dumps(row), flush=True)
+    except MutantError as error:
+        print(json.dumps({"error": str(error)}), flush=True)
+
+
+def _carry_out(order: Order) -> Iterator[Row]:
+    """Yields a row for each seed, then for each scope. Raises MutantError if a mutant cannot be applied."""
+    activate(*order.mutants)
+    if order.search:
+        yield from _explorations(order)
+        return
+    watch(*order.watched)
+    caught = hung = 0
+    for name, seeds in order.runs.items():
+        focus = focus_of(order.protocol, name)
+        run = partial(_simulate, order.protocol) if instrument_of(focus) == EXPLORE else run_lockstep
+        for seed in seeds:
+            row = _timed(seed, order.timeout_s, partial(run, focus, seed))
+            yield {"focus": name, **row}
+            caught += is_caught(row, order.purpose)
+            hung += row["outcome"] == HANGS
+            if hung >= MAX_HANGS or (order.stop and caught >= order.stop):
+                return
+    if order.scope_s and not caught:
+        for name in _scopes(order.protocol):
+            yield {"focus": "", **_timed(name, 2 * order.scope_s, partial(_search, name, order.scope_s))}
+
+
+def _row(outcome: str, oracle: str, text: str, crash: str = "") -> Row:
+    return {"outcome": outcome, "oracle": oracle, "text": text[:400], "crash": crash, "details": {}, "trace_hash": ""}
+
+
+def _timed(seed: int | str, timeout_s: float, run: Callable[[], Row]) -> Row:
+    began = time.process_time()
+    try:
+        with limited(timeout_s):
+            row = run()
+    except Hung as limit:
+        row = _row(HANGS, "", f"more than {limit}")
+    except Exception as error:
+        # The test harness itself failed. This counts as caught only for a random mutant (`is_caught`).
+        row = _row(ERROR, type(error).__name__, str(error))
+    return {"seed": seed, **row, "values": list(noted()), "cpu_s": round(time.process_time() - began, 3)}
+
+
+# --------------------------------------------------------------------------------------------------------------- simulated runs
 
 
 def plan_of(focus: dict[str, Any], seed: int, protocol: str = "raft") -> Plan:
-    """Returns the plan for a seed: the description of one simulated run. `focus`: a table of `focus.toml` that restricts the
-    plan; an empty one restricts nothing. Raises FaultError.
+    """Returns the plan for a seed. `focus`: a table of `focus.toml` that restricts the plan; an empty one restricts nothing.
+    Raises FaultError.
 
     The keys `kinds`, `without`, `nodes` and `members` of a focus have the same meaning as in `sim.explore.swarm.Options`. The
     tables `plan`, `settings`, `timing`, `weather` and `load` override fields of the plan. `faults` replaces the schedule by
     faults that happen again and again. Each entry has a `kind`, the approximate time from one beginning to the next (`every`),
     the approximate duration (`lasts`), both in microseconds, and `params`. If a parameter is a list, one of its values is drawn.
     """
-    import dataclasses
-
     from sim.explore.swarm import MIXED_SHARE, Options, draw
 
     options = Options(
@@ -123,43 +271,7 @@ def _tuples(values: dict[str, Any]) -> dict[str, Any]:
     return {key: tuple(value) if isinstance(value, list) else value for key, value in values.items()}
 
 
-def is_caught(row: dict[str, Any], purpose: str) -> bool:
-    """Whether a seed caught the mutant. `row`: the result of the seed. `purpose`: the purpose of the removed safeguard, `safety`,
-    `liveness` or `any`.
-
-    The mutant is caught if a check reported a violation. For a safeguard of liveness, a run without progress also counts, unless
-    a node raised an exception. An exception alone does not count. For a random mutant (`any`), every run that did not pass
-    counts, because `ridethrough partition explore` would report it.
-    """
-    if purpose == ANY:
-        return bool(row["outcome"] != "ok")
-    return row["outcome"] == "violation" or (row["outcome"] == "liveness" and purpose == LIVENESS and not row["crash"])
-
-
-def _row(outcome: str, oracle: str, text: str, crash: str = "") -> dict[str, Any]:
-    return {"outcome": outcome, "oracle": oracle, "text": text[:400], "crash": crash, "details": {}, "trace_hash": ""}
-
-
-def run_seed(protocol: str, focus: dict[str, Any], seed: int, patience: float) -> dict[str, Any]:
-    """Run one seed, for at most `patience` seconds of processor time. Returns a row of the output."""
-    simulated = instrument_of(focus) == EXPLORE
-    return _timed(seed, patience, lambda: _run_simulation(protocol, focus, seed) if simulated else _run_lockstep(focus, seed))
-
-
-def _timed(seed: int | str, patience: float, run: Callable[[], dict[str, Any]]) -> dict[str, Any]:
-    began = time.process_time()
-    try:
-        with limited(patience):
-            row = run()
-    except Hung as limit:
-        row = _row(HANGS, "", f"more than {limit}")
-    except Exception as error:
-        # The test harness itself failed. This counts as caught only for a random mutant (`is_caught`).
-        row = _row(ERROR, type(error).__name__, str(error))
-    return {"seed": seed, **row, "values": list(noted()), "cpu_s": round(time.process_time() - began, 3)}
-
-
-def _run_simulation(protocol: str, focus: dict[str, Any], seed: int) -> dict[str, Any]:
+def _simulate(protocol: str, focus: dict[str, Any], seed: int) -> Row:
     from sim.virtual.world import observed
 
     world = observed(plan_of(focus, seed, protocol), on_crash="go_on")
@@ -193,16 +305,64 @@ def _hash_messages(world: World) -> list[int]:
     return total
 
 
-def _run_lockstep(focus: dict[str, Any], seed: int) -> dict[str, Any]:
-    from sim.selfcheck.mutants import lockstep
+# ----------------------------------------------------------------------------------------------------------- Twins and ByzzFuzz
 
-    outcome, oracle, text, details = lockstep.play(focus, seed)
-    row = _row(outcome, oracle, text, text if outcome == "crash" else "")
-    row["details"] = details
+
+def _task(focus: dict[str, Any]) -> TwinsTask | FuzzTask:
+    """The table `shape` of the focus has the fields of its tool's class `Shape`. For Twins, a seed is a position in the shuffled
+    list of scenarios, so no scenario repeats. For ByzzFuzz, it is the tool's own seed."""
+    from sim.explore.lockstep import byzzfuzz, twins
+    from sim.explore.lockstep.campaign import FuzzTask, TwinsTask
+
+    shape = focus.get("shape", {})
+    try:
+        if instrument_of(focus) == TWINS:
+            return TwinsTask(twins.Shape(**shape), _ORDER)
+        return FuzzTask(byzzfuzz.Shape(**shape))
+    except TypeError as error:
+        raise MutantError(f"shape of {instrument_of(focus)}: {error}") from None
+
+
+@lru_cache(maxsize=1)
+def _player(task: Task) -> Player:
+    return task.player()
+
+
+def run_lockstep(focus: dict[str, Any], seed: int) -> Row:
+    """Run a seed of a focus whose `instrument` is `twins` or `byzzfuzz`."""
+    from sim.explore.lockstep.lockstep import CRASH, TERMINATION
+
+    task = _task(focus)
+    played = _player(task).play(task.number(seed))
+    outcome = {"": "ok", CRASH: "crash", TERMINATION: "liveness"}.get(played.oracle, "violation")
+    row = _row(outcome, played.oracle, played.text, played.text if outcome == "crash" else "")
+    row["details"] = {
+        "lies: somebody lied": int(played.lied),
+        "links: cut": played.counts.cut,
+        "run: committed before the links were healed": played.counts.early,
+        "run: pieces of evidence": played.evidence,
+    }
     return row
 
 
-def _search(name: str, seconds: float) -> dict[str, Any]:
+def lockstep_words(focus: dict[str, Any], seed: int) -> list[str]:
+    """Returns the arguments for `ridethrough partition` that replay a seed with full output."""
+    task = _task(focus)
+    shape = asdict(task.shape)
+    command = [instrument_of(focus)]
+    for name in ("nodes", "rounds", "twins", "stop", "lie", "sides", "scope"):
+        if name in shape:
+            command += [f"--{name}", str(shape[name])]
+    if not shape.get("deaf", True):
+        command.append("--plain")
+    option = "--scenario" if instrument_of(focus) == TWINS else "--seed"
+    return [*command, option, str(task.number(seed))]
+
+
+# --------------------------------------------------------------------------------------------------------------------- searches
+
+
+def _search(name: str, seconds: float) -> Row:
     """Search a scope of `sim.explore.exhaust` for at most this time."""
     from sim.explore.exhaust.scopes import SCOPES
     from sim.explore.exhaust.search import Search
@@ -219,40 +379,51 @@ def _scopes(protocol: str) -> list[str]:
     return [name for name, scope in SCOPES.items() if scope.protocol.name == protocol]
 
 
-def run(order: dict[str, Any]) -> Iterator[dict[str, Any]]:
-    """Run an order in this process. Yields a row for each seed, then for each scope. Raises MutantError if a mutant cannot be
-    applied."""
-    activate(*order["mutants"])
-    if order["search"]:
-        from sim.selfcheck.mutants.searches import searches
+def _explorations(order: Order) -> Iterator[Row]:
+    """Run one exploration after another; each ends when it catches the mutant. The last one ends with `order.stop` or
+    `order.budget`. Each uses new run numbers, and nothing that earlier ones learned. Like a campaign, each guided one begins with
+    the same plans (`sim.explore.guided.starters`). A run that reaches `order.timeout_s` ends all of them, without a row.
 
-        guided = order["search"] == GUIDED
-        limits = order["first"], order["stop"], order["budget"], order["patience"], order["corpus"]
-        yield from searches(order["protocol"], partial(is_caught, purpose=order["purpose"]), guided, *limits)
-        return
-    watch(*order["watched"])
-    caught = hung = 0
-    for name, focus, seed in ((name, focus, seed) for name, focus, numbers in order["runs"] for seed in numbers):
-        row = run_seed(order["protocol"], focus, seed, order["patience"])
-        yield {"focus": name, **row}
-        caught += is_caught(row, order["purpose"])
-        hung += row["outcome"] == HANGS
-        if hung >= MOST_HANGS or (order["stop"] and caught >= order["stop"]):
+    Yields a row for each: `cpu_s`, its CPU time in seconds; `runs`, the number of its runs; `oracle`, the check that caught the
+    mutant, empty if the time was up before; `plan`, the plan of that run as JSON text."""
+    from sim.explore.guided import starters
+    from sim.explore.guided.corpus import load
+    from sim.explore.guided.search import Guide
+    from sim.explore.request import Request
+    from sim.explore.swarm import Options, usual_nodes
+    from sim.virtual import plan as plans
+    from sim.virtual.world import observed
+
+    guided = order.search == GUIDED
+    request = Request(Options(order.protocol, nodes=usual_nodes(order.protocol)), on_crash="go_on")
+    known = load(Path(order.corpus), request) if order.corpus else []
+    number, caught = order.first, 0
+    began = time.process_time()
+    while True:
+        start, begun = number, time.process_time()
+        guide = Guide(request, start, known, starters=starters.load(request) if guided else ())
+        while True:
+            plan = guide.plans(range(number, number + 1))[0] if guided else request.plan(number)
+            number += 1
+            world = observed(plan, on_crash=request.on_crash)
+            try:
+                with limited(order.timeout_s):
+                    result = world.run()
+            except Hung:
+                return  # the run cannot be continued, and neither can a search that depends on its result
+            now = time.process_time()
+            row = {"cpu_s": now - begun, "runs": number - start, "oracle": "", "plan": ""}
+            if is_caught({"outcome": result.outcome, "crash": world.core_error}, order.purpose):
+                yield {**row, "oracle": result.oracle, "plan": plans.dumps(plan)}
+                caught += 1
+                break
+            if now - began >= order.budget:
+                yield row
+                return
+            if guided:
+                guide.add(result)
+        if now - began >= order.budget or caught == order.stop:
             return
-    seconds = order["scopes"]
-    if seconds and not caught:
-        for name in _scopes(order["protocol"]):
-            yield {"focus": "", **_timed(name, 2 * seconds, partial(_search, name, seconds))}
-
-
-def main() -> None:
-    """Read an order from standard input and run it."""
-    resource.setrlimit(resource.RLIMIT_AS, (MEMORY, MEMORY))
-    try:
-        for row in run(json.loads(sys.stdin.readline())):
-            print(json.dumps(row), flush=True)
-    except MutantError as error:
-        print(json.dumps({"error": str(error)}), flush=True)
 
 
 if __name__ == "__main__":

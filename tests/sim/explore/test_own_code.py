@@ -15,11 +15,10 @@ from click.testing import CliRunner
 from sim.cli.partition.command import main
 from sim.explore.own_folder import read_folder
 from sim.installation import ROOT
-from sim.selfcheck.mutants import seeds
+from sim.selfcheck.mutants import runner
 from sim.selfcheck.mutants.catalogue import Mutant, MutantError, pick
-from sim.selfcheck.mutants.findings import CRASHES, Table, Terms
-from sim.selfcheck.mutants.seeds import run_mutant
-from sim.selfcheck.mutants.table import rows, summary
+from sim.selfcheck.mutants.findings import CRASHES, Table, Terms, rows, summary
+from sim.selfcheck.mutants.runner import run_mutant
 from sim.selfcheck.mutants.worker import HANGS
 from sim.virtual.faults import catalogue
 
@@ -116,7 +115,7 @@ def test_a_crash_is_a_finding_although_no_check_has_failed(tmp_path: Path) -> No
 
 
 def test_a_mutant_that_hangs_is_stopped_after_few_seeds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(seeds, "PATIENCE", 0.5)
+    monkeypatch.setattr(runner, "TIMEOUT_S", 0.5)
     finding = run_mutant(own_mutant(tmp_path, "next(number for number in iter(int, 1) if number)"), Terms(seeds=100))
     assert (finding.verdict, finding.hangs, finding.seeds) == (HANGS, 2, 2)
     assert not finding.truncated

@@ -13,7 +13,6 @@ from click.testing import CliRunner
 
 from sim.explore.coverage_marks import places
 from sim.explore.statistics import until_first, wilson
-from sim.selfcheck.mutants import lockstep
 from sim.selfcheck.mutants.catalogue import (
     CATALOGUE,
     CORE,
@@ -32,7 +31,7 @@ from sim.selfcheck.mutants.catalogue import (
 )
 from sim.selfcheck.mutants.catalogue import TABLES as ALL_TABLES
 from sim.selfcheck.mutants.import_hook import Finder, activate
-from sim.selfcheck.mutants.worker import is_caught, plan_of
+from sim.selfcheck.mutants.worker import is_caught, lockstep_words, plan_of, run_lockstep
 
 TABLES = {protocol: load(protocol) for protocol in ALL_TABLES}
 MUTANTS = {name: mutant for table in TABLES.values() for name, mutant in table.items()}
@@ -114,18 +113,19 @@ def test_a_seed_of_twins_or_byzzfuzz_gives_the_same_run_with_their_own_commands(
     from sim.cli.partition.lockstep import byzzfuzz, twins
 
     focus = focuses("bft")[name]
-    command, *words = lockstep.words(focus, 3)
+    command, *words = lockstep_words(focus, 3)
     run = {"twins": twins, "byzzfuzz": byzzfuzz}[command]
     played = json.loads(CliRunner().invoke(run, [*words, "--json"]).stdout)
-    outcome, oracle, _, details = lockstep.play(focus, 3)
-    assert (outcome, oracle) == ("ok", "")
+    row = run_lockstep(focus, 3)
+    details = row["details"]
+    assert (row["outcome"], row["oracle"]) == ("ok", "")
     assert played["exit_code"] == 0
     assert (played["cut"], played["early"]) == (details["links: cut"], details["run: committed before the links were healed"])
 
 
 def test_a_shape_that_an_instrument_does_not_know_is_refused() -> None:
     with pytest.raises(MutantError, match=r"shape of twins: .*'noddes'"):
-        lockstep.play({"instrument": "twins", "shape": {"noddes": 4}}, 0)
+        run_lockstep({"instrument": "twins", "shape": {"noddes": 4}}, 0)
 
 
 def test_an_unknown_instrument_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -19,8 +19,8 @@ from sim.selfcheck.mutants import conditions, equivalent, random_changes
 from sim.selfcheck.mutants.catalogue import ANY, PROTOCOLS, MutantError, mutate, pick, random_change, show
 from sim.selfcheck.mutants.conditions import Change, in_source
 from sim.selfcheck.mutants.random_changes import Control, Draw, Fate, Results
-from sim.selfcheck.mutants.seeds import run_order
-from sim.selfcheck.mutants.tests import failing_test
+from sim.selfcheck.mutants.runner import failing_test
+from sim.selfcheck.mutants.worker import Order, run_order
 
 pytestmark = pytest.mark.process
 
@@ -123,7 +123,7 @@ def test_the_name_of_a_random_mutant_must_be_complete() -> None:
 
 def test_a_watched_condition_reports_its_values_and_the_run_stays_the_same() -> None:
     names = [f"random:raft:0:{number}" for number in range(1, 21)]
-    plain, watched = (list(run_order("raft", [("", [1])], 60, watched=what)) for what in ([], names))
+    plain, watched = (list(run_order(Order("raft", runs={"": [1]}, budget=60, watched=what))) for what in ([], names))
     assert watched[0]["trace_hash"] == plain[0]["trace_hash"] != ""
     assert plain[0]["values"] == []
     changed = {(change.file, change.span) for change in map(random_change, names)}
@@ -138,7 +138,7 @@ def test_a_harmful_change_is_caught_and_the_result_says_how() -> None:
     name = named("Election._has_quorum", enough, f"not ({enough})")
     (mutant,) = pick([name])
     control = Control()
-    for row in run_order("raft", [("", range(4))], 60, watched=[name]):
+    for row in run_order(Order("raft", runs={"": range(4)}, budget=60, watched=[name])):
         control.take(row)
     fate = random_changes.run_mutant(mutant, Draw("raft", 0, 1, seeds=4, scope_s=0), control)
     assert (fate.result, fate.by) == ("caught", "votes on disk")
@@ -148,7 +148,7 @@ def test_a_harmful_change_is_caught_and_the_result_says_how() -> None:
 
 def test_a_mutant_that_hangs_ends_after_its_processor_time() -> None:
     name = named("written_bytes", "end > 0 and data.endswith(zeros, 0, end)", "True")
-    (row,) = run_order("raft", [("", range(9))], 60, mutants=[name], stop=1, purpose=ANY, patience=2)
+    (row,) = run_order(Order("raft", [name], {"": range(9)}, stop=1, purpose=ANY, budget=60, timeout_s=2))
     assert (row["outcome"], row["text"]) == ("hangs", "more than 2.0 s of processor time")
     assert row["cpu_s"] < 4
 
@@ -188,8 +188,8 @@ def test_a_mutant_runs_only_the_seeds_in_which_its_change_can_have_an_effect() -
 def test_survivors_are_told_apart(
     monkeypatch: pytest.MonkeyPatch, values: list[bool], outcome: str, trace: str, test: str | None, result: str
 ) -> None:
-    def run(_protocol: str, runs: Any, _budget: float, **_order: Any) -> Iterator[dict[str, Any]]:
-        for seed in dict(runs)[""]:
+    def run(order: Order) -> Iterator[dict[str, Any]]:
+        for seed in order.runs[""]:
             yield {"focus": "", "seed": seed, "outcome": outcome, "oracle": "", "text": "", "trace_hash": trace, "cpu_s": 0.1}
 
     monkeypatch.setattr(random_changes, "run_order", run)
@@ -214,11 +214,11 @@ def test_a_campaign_whose_control_took_too_long_is_not_green() -> None:
 
 
 def test_every_scope_is_searched_even_if_the_seeds_have_used_up_their_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    def run(_protocol: str, runs: Any, budget: float, **order: Any) -> Iterator[dict[str, Any]]:
+    def run(order: Order) -> Iterator[dict[str, Any]]:
         """Each row takes a second."""
-        found = [(seed, "ok") for _, seeds in runs for seed in seeds]
-        found += [("elections", "ok"), ("figure-8", "violation")] if order.get("scopes") else []
-        for seed, outcome in found[: int(budget)]:
+        found: list[tuple[int | str, str]] = [(seed, "ok") for seeds in order.runs.values() for seed in seeds]
+        found += [("elections", "ok"), ("figure-8", "violation")] if order.scope_s else []
+        for seed, outcome in found[: int(order.budget)]:
             row = {"focus": "", "seed": seed, "outcome": outcome, "oracle": "", "text": ""}
             yield {**row, "trace_hash": f"hash {seed}", "cpu_s": 1.0}
 

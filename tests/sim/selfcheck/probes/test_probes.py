@@ -10,10 +10,9 @@ import pytest
 import trio
 
 from sim.local.process import is_alive
-from sim.selfcheck.mutants import probe as mutants_probe
 from sim.selfcheck.mutants.catalogue import LOCAL, MutantError, load
-from sim.selfcheck.mutants.run import campaign
-from sim.selfcheck.mutants.table import as_json, markdown, text
+from sim.selfcheck.mutants.findings import as_json, markdown, text
+from sim.selfcheck.mutants.runner import attack, campaign
 from sim.selfcheck.probes.catalogue import PROBES, find
 from sim.selfcheck.probes.probe import Probe, ProbeError, Target, carry_out
 
@@ -31,7 +30,7 @@ def test_an_unknown_probe_is_refused_with_the_nearest_name() -> None:
     with pytest.raises(ProbeError, match="did you mean 'silent_strangers'"):
         find("silent_stranger")
     with pytest.raises(MutantError, match="the control: no probe 'xyz'; known: "):
-        mutants_probe.attack("xyz", [])
+        attack("xyz", [])
 
 
 @pytest.mark.process

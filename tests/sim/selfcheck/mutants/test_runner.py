@@ -19,21 +19,23 @@ from click.testing import CliRunner
 from sim.cli.partition.mutants import mutants, plan_text, rerun
 from sim.cli.partition.single_run import replay_, shrink
 from sim.explore import replay
+from sim.explore.replay import SEEDS_FOLDER
 from sim.explore.request import Request
 from sim.installation import ROOT
-from sim.selfcheck.mutants import check
-from sim.selfcheck.mutants import run as mutants_run
-from sim.selfcheck.mutants.catalogue import SEEDS_FOLDER, Mutant, MutantError, load, pick
-from sim.selfcheck.mutants.check import run_harness_mutant
-from sim.selfcheck.mutants.findings import Finding, Terms
-from sim.selfcheck.mutants.seeds import run_control, run_mutant, seeds
-from sim.selfcheck.mutants.table import line, markdown
-from sim.selfcheck.mutants.worker import plan_of
+from sim.selfcheck.mutants import runner as mutants_runner
+from sim.selfcheck.mutants.catalogue import Mutant, MutantError, load, pick
+from sim.selfcheck.mutants.findings import Finding, Terms, line, markdown
+from sim.selfcheck.mutants.runner import by_lost_ability, pursue, run_control, run_mutant, seeds
+from sim.selfcheck.mutants.worker import Order, plan_of, run_order
 from sim.virtual import plan as plans
 
 pytestmark = pytest.mark.process
 
 MUTANTS = load()
+
+
+def run_harness_mutant(mutant: Mutant, terms: Terms) -> Finding:
+    return pursue(Finding(mutant), [by_lost_ability], terms)
 
 
 @pytest.mark.parametrize(
@@ -102,7 +104,7 @@ def test_a_harness_mutant_without_effect_is_not_called_caught(monkeypatch: pytes
     def sound(_protocol: str, names: list[str], *rest: object, **named: object) -> object:
         return seeds("raft", [name for name in names if not name.startswith("blind")], "", 0, 4)
 
-    monkeypatch.setattr("sim.selfcheck.mutants.check.seeds", sound)
+    monkeypatch.setattr("sim.selfcheck.mutants.runner.seeds", sound)
     finding = run_harness_mutant(MUTANTS["blind-to-speech-before-disk"], Terms(seeds=4))
     assert not finding.caught
     assert finding.words.endswith("with the mutant on 4")
@@ -111,10 +113,10 @@ def test_a_harness_mutant_without_effect_is_not_called_caught(monkeypatch: pytes
 def test_a_mutant_without_effect_is_not_called_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     """Run the control instead of the mutant. No check fails, and the result must say so."""
 
-    def control(_protocol: object, *rest: object, **named: object) -> object:
-        return seeds("raft", [], "", 0, 2)
+    def control(_order: Order) -> object:
+        return run_order(Order("raft", runs={"": range(2)}))
 
-    monkeypatch.setattr("sim.selfcheck.mutants.seeds.seeds", control)
+    monkeypatch.setattr("sim.selfcheck.mutants.runner.run_order", control)
     finding = run_mutant(MUTANTS["votes-twice"], Terms(seeds=2))
     assert not finding.caught
     assert finding.seeds == 2
@@ -131,19 +133,18 @@ def test_after_an_interruption_no_other_mutant_begins(monkeypatch: pytest.Monkey
             ending.set()
             super().shutdown()
 
-    def run(mutant: Mutant, _terms: Terms) -> Finding:
-        begun.append(mutant.name)
+    def run(finding: Finding, _terms: Terms) -> None:
+        begun.append(finding.mutant.name)
         ending.wait()
-        return Finding(mutant)
 
     def interrupted(_work: object) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(mutants_run, "ThreadPoolExecutor", Pool)
-    monkeypatch.setattr(mutants_run, "_run_core_mutant", run)
-    monkeypatch.setattr(mutants_run, "as_completed", interrupted)
+    monkeypatch.setattr("sim.engine.pool.ThreadPoolExecutor", Pool)
+    monkeypatch.setitem(mutants_runner.WAYS, "core", (run,))
+    monkeypatch.setattr(mutants_runner, "as_completed", interrupted)
     with pytest.raises(KeyboardInterrupt):
-        mutants_run.campaign(["votes-twice", "votes-for-any-log", "late-vote-counted"], "raft", Terms(), jobs=1)
+        mutants_runner.campaign(["votes-twice", "votes-for-any-log", "late-vote-counted"], "raft", Terms(), jobs=1)
     assert len(begun) <= 1
 
 
@@ -309,7 +310,7 @@ def test_a_mutant_that_only_breaks_the_harness_is_not_caught(monkeypatch: pytest
             intact = {"seed": seed, "outcome": "ok", "oracle": "", "details": {"partition: dropped": 1}}
             yield {**intact, "outcome": outcome, "details": {}} if names else intact
 
-    monkeypatch.setattr(check, "seeds", run)
+    monkeypatch.setattr(mutants_runner, "seeds", run)
     finding = run_harness_mutant(load("raft")["partitions-drop-nothing"], Terms(seeds=12))
     assert (finding.caught, finding.found) == (caught, caught)
     assert (f"(not counted: 10 {outcome})" in line(finding)) is not caught

@@ -1,12 +1,17 @@
-"""A plugin of pytest that runs unit tests with thousands of changed conditions, one after the other (`sim.cli.partition.sweep`).
+"""Runs pytest with mutants. Only an installation with the tools for tests can import this module.
 
-A new process for each change would spend most of its time on imports. So the tests are collected once, and each change runs in a
-forked process, in which the code of the changed function is replaced. Only what runs after that is changed: values and closures
-that were made while the modules were imported stay as they are.
+`python -m sim.selfcheck.mutants.unit_tests NAME [ARGUMENTS...]` runs pytest with these arguments and the mutant NAME. An empty
+NAME stands for the unchanged source.
+
+`sweep` tries thousands of changed conditions, one after the other. A new process for each would spend most of its time on
+imports. So the tests are collected once, and each change runs in a forked process, in which the code of the changed function is
+replaced. Only what runs after that is changed: values and closures that were made while the modules were imported stay as they
+are.
 """
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import os
 import pickle
@@ -29,11 +34,12 @@ from sim.installation import ROOT
 from sim.selfcheck.mutants import conditions
 from sim.selfcheck.mutants.catalogue import MutantError
 from sim.selfcheck.mutants.conditions import Change, Span
+from sim.selfcheck.mutants.import_hook import activate
 from sim.selfcheck.mutants.worker import MEMORY
 
-PATIENCE_S: Final = 1.0
+TIMEOUT_S: Final = 1.0
 SLOWER: Final = 4
-"""A test hangs if it takes `PATIENCE_S` of processor time, and also `SLOWER` times as long as with the unchanged source."""
+"""A test hangs if it takes `TIMEOUT_S` of CPU time, and also `SLOWER` times as long as with the unchanged source."""
 LONGEST_S: Final = 300
 """A test also hangs if it takes this long by the clock. It may be waiting, without using the processor."""
 OVERHEAD_S: Final = 0.001
@@ -56,9 +62,31 @@ class Verdict:
     tried: int
 
 
+def sweep(changes: Sequence[Change], tests: Sequence[str], budget: float, jobs: int, found: Callable[[Verdict], None]) -> None:
+    """Run `tests` (arguments of pytest) with each change, and call `found` with each result. Must be called at most once in a
+    process, and before it imports compiled modules. Raises MutantError."""
+    import hypothesis
+
+    # The same examples each time, and no time for shrinking: it only matters whether a test fails.
+    phases = [hypothesis.Phase.explicit, hypothesis.Phase.generate]
+    hypothesis.settings.register_profile("sweep", derandomize=True, database=None, deadline=None, phases=phases)
+    hypothesis.settings.load_profile("sweep")
+    runner = Runner(changes, budget, jobs, found)
+    quiet = ["-s", "-p", "no:cacheprovider", "-W", "ignore::pytest.PytestAssertRewriteWarning"]
+    with contextlib.chdir(ROOT), tempfile.TemporaryDirectory() as folder, open(os.devnull, "w", encoding="utf-8") as nowhere:
+        os.environ["PYTEST_DEBUG_TEMPROOT"] = folder  # the forked processes do not clean up
+        with contextlib.redirect_stdout(nowhere):
+            # The changes need the code as Python compiles it. pytest rewrites the asserts of a project that brings a plugin.
+            code = pytest.main(["--assert=plain", *quiet, *tests], plugins=[runner])
+    if code == pytest.ExitCode.INTERRUPTED:
+        raise KeyboardInterrupt
+    if runner.error or code != pytest.ExitCode.OK:
+        raise MutantError(runner.error or f"pytest {' '.join(tests)} does not run")
+
+
 class Runner:
-    """Replaces pytest's loop over the tests. First all tests run unchanged, to find out which of them reach which condition. Then
-    each of `changes` runs with these tests, the most promising first, for up to `budget` seconds."""
+    """A plugin that replaces pytest's loop over the tests. First all tests run unchanged, to find out which of them reach which
+    condition. Then each of `changes` runs with these tests, the most promising first, for up to `budget` seconds."""
 
     def __init__(self, changes: Sequence[Change], budget: float, jobs: int, found: Callable[[Verdict], None]) -> None:
         self.error = ""
@@ -183,7 +211,7 @@ class Runner:
 
     def _run_in_time(self, number: int, tell: Tell) -> None:
         tell(number)
-        signal.setitimer(signal.ITIMER_PROF, PATIENCE_S + SLOWER * self._seconds[number])  # its signal ends the process
+        signal.setitimer(signal.ITIMER_PROF, TIMEOUT_S + SLOWER * self._seconds[number])  # its signal ends the process
         self._run(number)
 
     def _run(self, number: int) -> None:
@@ -253,3 +281,14 @@ def _fork(work: Callable[[], None]) -> int:
         code = 0
     finally:
         os._exit(code)
+
+
+def main() -> None:
+    resource.setrlimit(resource.RLIMIT_AS, (MEMORY, MEMORY))
+    activate(*filter(None, sys.argv[1:2]))
+    # This project brings a plugin, so pytest would load its modules by itself to rewrite their asserts, without the mutant.
+    sys.exit(pytest.main(["--assert=plain", *sys.argv[2:]]))
+
+
+if __name__ == "__main__":
+    main()

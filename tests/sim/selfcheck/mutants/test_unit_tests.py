@@ -14,7 +14,7 @@ from click.testing import CliRunner
 from sim.cli.partition.sweep import EQUIVALENT, NOTICED, REFUTED, SURVIVED, result_of, sweep
 from sim.selfcheck.mutants import conditions, equivalent
 from sim.selfcheck.mutants.catalogue import ROOT
-from sim.selfcheck.mutants.sweep_runner import Verdict
+from sim.selfcheck.mutants.unit_tests import Verdict
 
 pytestmark = pytest.mark.process
 

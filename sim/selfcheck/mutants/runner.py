@@ -1,0 +1,311 @@
+"""Runs mutants. A *way* tries to catch a mutant, and notes what it finds; `WAYS` lists them for each family of mutants. `pursue`
+tries one way after another, and `in_parallel` does so for many mutants. Every way starts a new process for the mutant.
+
+Then the control runs: the unchanged source repeats every run of any mutant, and must pass all of them.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import as_completed
+from typing import Any, Final, Protocol, TypeVar
+
+from sim import installation
+from sim.engine import threads
+from sim.installation import ROOT
+from sim.selfcheck.mutants.catalogue import CORE, HARNESS, LIVENESS, LOCAL, Mutant, MutantError, focus_of, load, mutate, pick
+from sim.selfcheck.mutants.findings import Control, Finding, Table, Terms, seed_factor
+from sim.selfcheck.mutants.worker import ERROR, HANGS, MAX_HANGS, NO_LIMIT, TIMEOUT_S, Order, Row, is_caught, run_order
+
+SCOPE_S: Final = 10.0
+"""Maximum number of seconds for the search of one scope of `ridethrough partition exhaust`."""
+ENOUGH: Final = 3
+"""With fewer relevant seeds, a mutant of the harness does not count as caught."""
+MAX_SEEDS: Final = 60
+"""The largest number of seeds that the intact harness runs to find relevant ones. A focus may multiply it (`times`)."""
+GRACE_S: Final = 15
+"""Additional seconds for a probe to clean up after its own time limit."""
+TESTS: Final = (
+    "tests/node", "--ignore=tests/node/io", "--ignore=tests/node/ranking", "--ignore=tests/node/admin", "tests/consensus",
+    "tests/sim/virtual/test_cost_of_an_update.py",
+)  # fmt: skip
+"""The tests of protocols and nodes that need no sockets, threads and real disks."""
+
+
+class Pursued(Protocol):
+    """What is known about a mutant so far."""
+
+    @property
+    def found(self) -> bool:
+        """Whether no other way need be tried."""
+
+
+Known = TypeVar("Known", bound=Pursued)
+Limits = TypeVar("Limits")
+Item = TypeVar("Item")
+Outcome = TypeVar("Outcome")
+Way = Callable[[Finding, Terms], None]
+
+
+def pursue(known: Known, ways: Iterable[Callable[[Known, Limits], None]], limits: Limits) -> Known:
+    """Try these ways in their order, until one has found the mutant. Raises MutantError."""
+    for way in ways:
+        if not known.found:
+            way(known, limits)
+    return known
+
+
+def in_parallel(
+    work: Callable[[Item], Outcome], items: Iterable[Item], jobs: int, on_result: Callable[[Outcome], None] = lambda _: None
+) -> list[Outcome]:
+    """Call `work` with each item, `jobs` at a time, and `on_result` with each result as soon as it is known. Returns the results
+    in the order of the items."""
+    with threads(jobs) as pool:
+        tasks = [pool.submit(work, item) for item in items]
+        for done in as_completed(tasks):
+            on_result(done.result())
+    return [task.result() for task in tasks]
+
+
+def campaign(
+    names: Sequence[str], protocol: str, terms: Terms, jobs: int, on_result: Callable[[Finding | Control], None] = lambda _: None
+) -> Table:
+    """Run mutants and the control on the same seeds, and return the results. Raises MutantError for an unknown or invalid mutant.
+
+    `names`: the mutants to run, or empty for all of the protocol. `jobs`, `on_result`: see `in_parallel`."""
+    chosen = pick(names, protocol) if names else list(load(protocol).values())
+    began = time.monotonic()
+    findings = in_parallel(lambda mutant: pursue(Finding(mutant), WAYS[mutant.family], terms), chosen, jobs, on_result)
+    if protocol == LOCAL:
+        controls = in_parallel(_probe_control, dict.fromkeys(mutant.probe for mutant in chosen), jobs, on_result)
+    else:
+        counts = _seeds_by_focus(findings)
+        controls = in_parallel(lambda focus: run_control(focus, terms.first, counts[focus], protocol), counts, jobs, on_result)
+    return Table(terms, findings, controls, time.monotonic() - began, protocol)
+
+
+# ------------------------------------------------------------------------------------------------------------- seeds and scopes
+
+
+def seeds(protocol: str, names: Sequence[str], focus: str, first: int, count: int, budget: float = NO_LIMIT) -> Iterator[Row]:
+    """Run `count` seeds from `first` on with the mutants `names`. See `Order` and `run_order`."""
+    return run_order(Order(protocol, names, {focus: range(first, first + count)}, budget=budget))
+
+
+def by_seeds(finding: Finding, terms: Terms) -> None:
+    """Run a mutant until it has been caught `terms.stop` times or its seeds or time run out."""
+    mutant, most = finding.mutant, terms.most(finding.mutant)
+    runs = {mutant.focus: range(terms.first, terms.first + most)}
+    for row in run_order(Order(mutant.protocol, [mutant.name], runs, terms.stop, mutant.purpose, terms.budget, TIMEOUT_S)):
+        finding.take(row)
+    enough = finding.seeds >= most or finding.hangs >= MAX_HANGS or (terms.stop and finding.detections >= terms.stop)
+    finding.truncated = not enough
+
+
+def run_mutant(mutant: Mutant, terms: Terms) -> Finding:
+    """Try to catch a mutant with seeds alone."""
+    return pursue(Finding(mutant), [by_seeds], terms)
+
+
+def by_scopes(finding: Finding, terms: Terms) -> None:
+    """Search the scopes of `ridethrough partition exhaust`, if the safeguard is for safety and in the protocol itself."""
+    mutant = finding.mutant
+    if mutant.purpose == LIVENESS or not mutant.files[0].startswith(f"consensus/{mutant.protocol}/"):
+        return
+    for row in run_order(Order(mutant.protocol, [mutant.name], scope_s=SCOPE_S)):
+        if row["outcome"] == "violation":
+            finding.caught, finding.scope, finding.example = True, row["seed"], row["text"]
+            finding.by[row["oracle"]] += 1
+            return
+
+
+def run_control(focus: str, first: int, count: int, protocol: str = "raft") -> Control:
+    """Run the unchanged source on the seeds that mutants have run with this focus, and return the results."""
+    control = Control(focus)
+    for row in seeds(protocol, [], focus, first, count):
+        control.seeds += 1
+        control.details.update(row["details"])
+        if row["outcome"] != "ok":
+            control.red.append(f"seed {row['seed']}: {row['outcome']} {row['oracle']}: {row['text'][:200]}")
+    return control
+
+
+def _seeds_by_focus(findings: Sequence[Finding]) -> dict[str, int]:
+    """Returns focus -> how many seeds the control must repeat. The focus with most seeds takes longest, and comes first."""
+    most: dict[str, int] = {}
+    for finding in findings:
+        mutant = finding.mutant
+        focus = pick([mutant.witness])[0].focus if mutant.witness else mutant.focus
+        most[focus] = max(most.get(focus, 0), finding.seeds)
+    return {focus: count for focus, count in sorted(most.items(), key=lambda item: -item[1]) if count}
+
+
+# ------------------------------------------------------------------------------------------------------------------- unit tests
+
+
+def by_unit_tests(finding: Finding, terms: Terms) -> None:
+    """Run the unit tests. They set up rare cases, and check some rules that no simulated run checks, such as how many messages an
+    update may cost."""
+    finding.test = failing_test(finding.mutant.name, terms.budget) or ""
+
+
+def tests_of(protocol: str) -> tuple[str, ...]:
+    """Returns the arguments of pytest for the tests that may notice a change of a protocol or of a node."""
+    return (*TESTS, f"--ignore=tests/consensus/{'bft' if protocol == 'raft' else 'raft'}")
+
+
+def failing_test(mutant: str, seconds: float, tests: Sequence[str] = TESTS) -> str | None:
+    """Returns the first test that fails because of a mutant, or an empty string if all pass. Returns None if the tests did not
+    end in time. Raises MutantError if the test fails with the unchanged source, too."""
+    if not installation.IS_CHECKOUT:
+        raise MutantError(f"{mutant}: no run has caught it, and {installation.needs_checkout('going on')}")
+    try:
+        failed = _run_tests(mutant, tests, seconds)
+    except subprocess.TimeoutExpired:
+        return None
+    if failed and _run_tests("", [failed], None):
+        raise MutantError(f"{failed} fails although nothing is changed")
+    return failed
+
+
+def _run_tests(mutant: str, tests: Sequence[str], seconds: float | None) -> str:
+    """Run tests until one fails, and return its name. Returns an empty string if all pass."""
+    command = [sys.executable, "-m", "sim.selfcheck.mutants.unit_tests", mutant, "-x", "-q", "-p", "no:cacheprovider", *tests]
+    with tempfile.TemporaryDirectory() as folder:  # otherwise Hypothesis would replay a mutant's failures in later test runs
+        settings = {**os.environ, "HYPOTHESIS_STORAGE_DIRECTORY": folder}
+        done = subprocess.run(command, cwd=ROOT, env=settings, capture_output=True, text=True, timeout=seconds, check=False)
+    if done.returncode == 0:
+        return ""
+    for line in done.stdout.splitlines():
+        word, _, rest = line.partition(" ")
+        if word in ("FAILED", "ERROR") and rest:
+            return rest.split(" - ")[0]
+    raise MutantError(f"{mutant or 'the control'}: the tests did not run:\n{(done.stdout + done.stderr)[-2000:]}")
+
+
+# ------------------------------------------------------------------------------------------------------- mutants of the harness
+
+
+def by_lost_ability(finding: Finding, terms: Terms) -> None:
+    """Test the harness itself: does it notice if one of its own abilities is removed? The key `check` of the mutant says how:
+
+    - `bite`: without the mutant, the fault named by `label` has an effect in some seeds. With the mutant, it has none in any
+      seed. A campaign then proves nothing, although its runs pass. Without a label, any fault counts. A label `run: ...` names a
+      counter of the run instead.
+    - `caught`: the *witness* is a mutant of the protocol or the node that the intact harness catches. With this mutant of the
+      harness, the witness is no longer caught, and the mutation table shows that.
+    - `by`: like `caught`, but for the oracle `label` alone. Without the mutant, this oracle is the first to detect the witness;
+      with the mutant, it never is. Other oracles may still catch the witness; the table shows which oracle detected nothing.
+
+    The intact harness and the mutant run the same seeds, with the focus of the witness. A seed is relevant if the intact harness
+    shows the effect there, and the run with the mutant ends with a verdict. The mutant is caught if there are at least `ENOUGH`
+    relevant seeds and it shows the effect in no seed."""
+    mutant = finding.mutant
+    witness = pick([mutant.witness])[0] if mutant.witness else None
+    names = [witness.name] if witness else []
+    focus = witness.focus if witness else mutant.focus
+    most = min(MAX_SEEDS, terms.seeds) * seed_factor(focus_of(mutant.protocol, focus))
+    intact: list[bool] = []
+    for row in seeds(mutant.protocol, names, focus, terms.first, most, budget=terms.budget / 2):
+        intact.append(_shows(mutant, witness, row))
+        if sum(intact) >= ENOUGH and len(intact) >= 10:
+            break
+    mutated: list[bool] = []
+    for place, row in enumerate(seeds(mutant.protocol, [mutant.name, *names], focus, terms.first, len(intact))):
+        mutated.append(_shows(mutant, witness, row))
+        if row["outcome"] in (ERROR, HANGS):
+            intact[place] = False  # a run without a verdict does not show that the harness has lost an ability
+            finding.odd[row["oracle"] or row["outcome"]] += 1
+    del intact[len(mutated) :]  # the mutant's process may have ended early
+    finding.seeds = len(mutated)
+    lost = [place for place, seen in enumerate(intact) if seen and not mutated[place]]
+    finding.detections = len(lost)
+    if lost:
+        finding.first, finding.first_after = terms.first + lost[0], lost[0] + 1
+    finding.caught = sum(intact) >= ENOUGH and not any(mutated)
+    what = {
+        "bite": f"{mutant.label or 'some fault'} has an effect",
+        "caught": f"{mutant.witness} is caught",
+        "by": f"{mutant.label} detects {mutant.witness}",
+    }[mutant.check]
+    finding.words = f"{what}: on {sum(intact)} of {len(intact)} seeds, with the mutant on {sum(mutated)}"
+    if finding.caught:
+        failed = {"bite": "void: no fault had an effect", "caught": "mutation table", "by": "mutation table: oracle"}
+        finding.by[failed[mutant.check]] += len(lost)
+
+
+def _shows(mutant: Mutant, witness: Mutant | None, row: Row) -> bool:
+    """Whether the expected effect shows in a seed: a fault's effect, a caught witness, or a violation reported by the oracle."""
+    if mutant.check == "bite":
+        return any(
+            count and mutant.label in name and name.startswith("run: ") == mutant.label.startswith("run: ")
+            for name, count in row["details"].items()
+        )
+    assert witness is not None
+    if not is_caught(row, witness.purpose):
+        return False
+    return mutant.check == "caught" or bool(row["oracle"].startswith(mutant.label))
+
+
+# --------------------------------------------------------------------------------------------------------------- real processes
+
+
+def by_probe(finding: Finding, terms: Terms) -> None:
+    """Let the mutant's probe (`sim.selfcheck.probes`) attack real nodes. Each probe has its own time limit. If it cannot be run,
+    the mutant does not count as caught."""
+    mutant, finding.seeds = finding.mutant, 1
+    mutate([mutant])  # a mutant that no longer fits the source would look like a node that does not start
+    said = attack(mutant.probe, [mutant.name])
+    finding.words = said["objection"] or said["error"]
+    if said["objection"]:
+        finding.caught, finding.detections = True, 1
+        finding.by[mutant.probe] += 1
+    elif said["error"]:
+        finding.odd["could not be attacked"] += 1
+
+
+def _probe_control(probe: str) -> Control:
+    said = attack(probe, [])
+    words = said["objection"] or said["error"]
+    return Control(probe, 1, "attack", [words] if words else [])
+
+
+def attack(probe: str, mutants: Sequence[str]) -> dict[str, Any]:
+    """Run a probe against these mutants, or against intact nodes if `mutants` is empty. Returns `{objection, error}`: what the
+    probe found wrong with the nodes, and why the probe could not be run. Both are empty if all is well. Raises MutantError for an
+    unknown probe.
+
+    The attack runs in a process of its own. When that ends, even by a crash, its nodes are stopped, too."""
+    # Imported here because it is slow, and other commands do not need it.
+    from sim.selfcheck.probes.catalogue import find
+    from sim.selfcheck.probes.probe import ProbeError
+
+    try:
+        seconds = find(probe).seconds + GRACE_S
+    except ProbeError as error:
+        raise MutantError(f"{', '.join(mutants) or 'the control'}: {error}") from None
+    names = [word for name in mutants for word in ("--mutant", name)]
+    command = [sys.executable, "-m", "sim.selfcheck.probes", probe, "--json", *names]
+    try:
+        done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=seconds, check=False)
+    except subprocess.TimeoutExpired:
+        return {"objection": "", "error": f"killed after {seconds:g} s"}
+    try:
+        said: dict[str, Any] = json.loads(done.stdout)
+    except ValueError:
+        return {"objection": "", "error": f"the probe failed: {done.stderr[-500:]}"}
+    return said
+
+
+WAYS: Final[dict[str, tuple[Way, ...]]] = {
+    CORE: (by_seeds, by_scopes, by_unit_tests),
+    HARNESS: (by_lost_ability,),
+    LOCAL: (by_probe,),
+}
+"""`Mutant.family` -> the ways in which its mutants may be caught, in the order in which they are tried."""
