@@ -1,6 +1,6 @@
 """Checks of a finished run. They use the clients' history (all operations with their outcomes) and the nodes' data folders.
 
-Start with `all_checks.py`, which runs all of them. `verdict.py` combines their results.
+Start with `run/all_checks.py`, which runs all of them and combines their results. `verdict.py` defines that result.
 """
 
 from typing import TYPE_CHECKING

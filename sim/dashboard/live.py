@@ -6,31 +6,33 @@ run with planned power cuts and faults) uses the cluster, its recording is read 
 
 from __future__ import annotations
 
+import contextlib
+import random
+import re
 import shlex
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import trio
 
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.io.client.client import Client
-from node.io.client.types import NodeUnavailable
-from sim.check.run.samples import sample
+from node.io.client.types import ClientError, NodeUnavailable
+from node.protocol import Consistency
+from node.ranking import commands, queries
 from sim.dashboard.board import KINDS, STEP_US, Board
 from sim.dashboard.feed import Feed
-from sim.dashboard.http_latency import watch_http
-from sim.dashboard.load import SECONDS as LOAD_S
-from sim.dashboard.load import send_load
 from sim.dashboard.recording import Follower, nodes_of
-from sim.dashboard.request_counts import RequestCounts
 from sim.json_lines import NewLines
 from sim.local.folder import layout
 from sim.local.folder.layout import RELAY, Cluster, Place, running_drill
+from sim.local.folder.ports import HOST
 from sim.local.operate import connected
 from sim.local.process import now_us
 from sim.local.supervisor.control import Control
 from sim.local.supervisor.daemon import EVENTS_FILE
+from sim.report.run_folder import sample
 
 STEP_S: Final = STEP_US / 1e6
 POLL_S: Final = 0.5
@@ -230,3 +232,112 @@ def _title(folder: Path) -> str:
     folder, so its title is the name of the run's folder."""
     home = folder.resolve()
     return home.parent.name if home.name == "cluster" else home.name
+
+
+LOAD_S: Final = 60
+LOAD_PER_S: Final = 50
+"""Observations a second, and also rank requests a second."""
+LOAD_USERS, LOAD_ITEMS = 200, 500
+"""The users and items in the requests have the ids 0, 1, ... below these numbers."""
+LOAD_DEADLINE_S: Final = 10.0
+
+
+async def send_load(client: Client, board: Board) -> None:
+    """A modest load for a cluster that has none, so that there is something to see: observations and rank requests for `LOAD_S`,
+    each at its planned time, whether or not earlier ones were answered. Reports their latencies to the board."""
+    rng = random.Random()
+
+    async def observe() -> None:
+        began = trio.current_time()
+        try:
+            await client.submit(
+                commands.observe([(rng.randrange(LOAD_USERS), rng.randrange(LOAD_ITEMS))]), deadline_s=LOAD_DEADLINE_S
+            )
+        except ClientError:
+            return
+        board.add_latency("writes", 1, round(1e6 * (trio.current_time() - began)))
+
+    async def rank() -> None:
+        began = trio.current_time()
+        try:
+            await client.query(queries.rank(rng.randrange(LOAD_USERS)), Consistency.ANY)
+        except ClientError:
+            return
+        board.add_latency("reads", 1, round(1e6 * (trio.current_time() - began)))
+
+    began = trio.current_time()
+    async with trio.open_nursery() as nursery:
+        for number in range(LOAD_S * LOAD_PER_S):
+            await trio.sleep_until(began + number / LOAD_PER_S)
+            nursery.start_soon(observe)
+            nursery.start_soon(rank)
+
+
+class RequestCounts:
+    """What the nodes of a cluster have answered since this object was made.
+
+    Every node counts from its own start. So after a restart, its counts are lower than before and than those of other nodes."""
+
+    def __init__(self) -> None:
+        self._index = 0
+        """Highest log index that any node has applied."""
+        self._last: dict[str, tuple[int, int, int]] = {}
+        """Node -> (log index, number of applied commands, uptime) that it reported last."""
+        self._reads: dict[str, int] = {}
+        """Node -> number of answered queries that it reported last."""
+
+    def new(self, node: str, status: Mapping[str, Any]) -> tuple[int, int]:
+        """Return the number of writes and of reads that were not known before this status of a node."""
+        applied, answered, index = status["commands_applied"], status["queries_answered"], status["applied_index"]
+        uptime = status["uptime_us"]
+        last_index, last_applied, last_uptime = self._last.get(node, (index, applied, 0))
+        if uptime <= last_uptime:  # it was restarted, and its counts began again
+            last_index, last_applied = index, applied
+        self._last[node] = index, applied, uptime
+        writes = 0
+        if index > self._index:
+            # Every node applies every write. Only the entries after `_index` are new, so take their share of this node's writes.
+            if index > last_index:
+                writes = max(0, round((applied - last_applied) * min(1.0, (index - self._index) / (index - last_index))))
+            self._index = index
+        before = self._reads.get(node, answered)
+        self._reads[node] = answered
+        return writes, answered - before if answered >= before else answered
+
+
+INTERVAL_S: Final = 2.0
+"""Time between two requests for the metrics. A node needs about 3 ms to render them, so they are not requested more often."""
+FIRST_INTERVAL_S: Final = 0.7
+"""Time between the first two requests, so that there is a result soon."""
+PATHS: Final = {"/v2/models/{name}/observe": "writes", "/v2/models/{name}/infer": "reads"}
+"""Path of a request, as in the metrics -> its kind."""
+_SUM: Final = re.compile(r'^ridethrough_http_request_seconds_(sum|count)\{path="([^"]+)"\} (\S+)$', re.MULTILINE)
+_REQUEST: Final = b"GET /metrics HTTP/1.1\r\nhost: dashboard\r\nconnection: close\r\n\r\n"
+
+
+def totals(metrics: str) -> dict[str, tuple[int, float]]:
+    """Return for each kind of request how many were answered over HTTP since the node started, and how many seconds they took
+    together. `metrics`: the text of a node's `/metrics`."""
+    values = {(name, path): float(value) for name, path, value in _SUM.findall(metrics)}
+    return {kind: (int(values.get(("count", path), 0)), values.get(("sum", path), 0.0)) for path, kind in PATHS.items()}
+
+
+async def watch_http(port: int, add_latency: Callable[[str, int, int], None]) -> None:
+    """Poll the metrics of one node until cancelled. `port`: the node's HTTP port on this machine. Calls `add_latency(kind, count,
+    total_us)` for the requests since the last poll: their kind, their number, and how long they took together. Only nodes know
+    the latency of requests that other programs send."""
+    last: Mapping[str, tuple[int, float]] = {}
+    while True:
+        text, pause = "", INTERVAL_S
+        with trio.move_on_after(INTERVAL_S / 2), contextlib.suppress(OSError, trio.BrokenResourceError):
+            async with await trio.open_tcp_stream(HOST, port) as stream:
+                await stream.send_all(_REQUEST)
+                text = b"".join([part async for part in stream]).decode("utf-8", "replace")
+        if text:
+            now = totals(text)
+            for kind, (count, seconds) in now.items():
+                before, seconds_before = last.get(kind, (count, seconds))
+                if count > before and seconds >= seconds_before:  # otherwise: no new requests, or a restart
+                    add_latency(kind, count - before, round(1e6 * (seconds - seconds_before)))
+            pause, last = INTERVAL_S if last else FIRST_INTERVAL_S, now
+        await trio.sleep(pause)

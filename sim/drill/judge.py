@@ -20,20 +20,27 @@ from node.io.server.recovery import make_machine
 from node.ranking import RankingMachine, RankingSettings, commands
 from node.state.state import ReplicatedState
 from sim.check.audit.audit import ArchivedLog
-from sim.check.audit.bft_promises import check_evidence, check_signed_messages
-from sim.check.audit.signatures import Signatures
+from sim.check.audit.bft_promises import Signatures, check_evidence, check_signed_messages
 from sim.check.audit.sources import source_of
 from sim.check.formats import convert
 from sim.check.general import Outcome, check_history, describe
 from sim.check.history import Operation, read_history
 from sim.check.run import alarms
-from sim.check.run.all_checks import Checked, check_everything
-from sim.check.run.availability import rank_availability, write_outages, write_service
+from sim.check.run.all_checks import Checked, assemble, check_everything
+from sim.check.run.availability import (
+    Window,
+    acknowledgements,
+    check_progress_after,
+    check_progress_during,
+    longest_gap,
+    rank_availability,
+    write_outages,
+    write_service,
+)
 from sim.check.run.goodput import Goodput, as_json, check_goodput, goodput
-from sim.check.run.healing import Window, acknowledgements, check_progress_after, check_progress_during, longest_gap
 from sim.check.run.replicated import NodeState
 from sim.check.run.under_attack import check_under_attack
-from sim.check.verdict import Check, Cut, Quality, Requirements, RunFacts, assemble, write_verdict
+from sim.check.verdict import Check, Cut, Quality, Requirements, RunFacts, RunVerdict, write_verdict
 from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
 from sim.local.folder.layout import load as load_cluster
 from sim.report.run_folder import read_facts
@@ -98,7 +105,7 @@ def judge(
     stream: Stream | None,
     say: Callable[[str], None] = lambda words: None,
     signatures: Signatures | None = None,
-) -> dict[str, Any]:
+) -> RunVerdict:
     """Check a finished run. Writes the verdict to `folder`, the folder of the run, and returns it.
 
     `stream`: the data that the ranking model was trained with; None if the nodes ran another state machine. `say` is called
@@ -147,7 +154,7 @@ def judge(
         more.append(check_without_log(operations))
     verdict = _verdict(run, scenario, checked, more, qualities)
     verdict["alarms"] = alarms.as_json(_alarms(folder, scenario, run))
-    verdict |= _description(run, scenario, served)
+    _describe(verdict, run, scenario, served)
     write_verdict(verdict, folder)
     return verdict
 
@@ -163,7 +170,7 @@ def _verdict(
     checked: Checked,
     more: Sequence[Check],
     qualities: tuple[Quality | None, Quality | None],
-) -> dict[str, Any]:
+) -> RunVerdict:
     facts, operations, cuts = run.facts, run.operations, run.cuts
     # Leave out what was written before the load began: the catalogue of items, and the first part of the training data.
     writes = [o for o in operations if o.op == "write" and o.invoke >= facts["load_begin_us"]]
@@ -202,10 +209,10 @@ def _verdict(
     )
 
 
-def _description(run: RecordedRun, scenario: Scenario, served: Goodput) -> dict[str, Any]:
-    """Returns the parts of the verdict that only describe the run."""
+def _describe(verdict: RunVerdict, run: RecordedRun, scenario: Scenario, served: Goodput) -> None:
+    """Add the parts of the verdict that only describe the run."""
     facts = run.facts
-    return {
+    verdict |= {
         "hypothesis": scenario.hypothesis,
         "quality_command": facts["command"],
         "workload": facts["machine"],

@@ -26,9 +26,9 @@ from sim.drill.world import Cluster, Oracles, World
 from sim.scenario.scenario import Ranking, Scenario, Workload, Writing
 from sim.virtual import subjects
 from sim.workload import client_operations
+from sim.workload.client_operations import ranking_answered, write_settled
 from sim.workload.kv import Ask, KvMix, draw_consistency
-from sim.workload.patience import RETRY_RATIO, UNLIMITED, Budget
-from sim.workload.record import ranking_answered, write_settled
+from sim.workload.retries import RETRY_RATIO, UNLIMITED, Budget
 from sim.workload.stream import Pair, Stream
 
 KNOWN_S: Final = 1.0

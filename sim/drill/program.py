@@ -21,13 +21,13 @@ from node.io.client.types import Event, NodeUnavailable
 from node.io.config import plugins
 from node.io.monitoring.alarms import Watch
 from sim.check.history import HistoryWriter, Operation
-from sim.check.run.samples import sample
 from sim.drill.faults import Faults
 from sim.drill.live import Live, Watcher
 from sim.drill.load import KvLoad, Load, OperationRecorder, RankingLoad
 from sim.drill.outages import Outages
 from sim.drill.world import Cluster, Member
 from sim.report import run_folder
+from sim.report.run_folder import sample
 from sim.scenario.scenario import MEMBERS, Scenario, Served, plugin_of
 from sim.workload.stream import Stream
 

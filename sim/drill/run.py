@@ -9,13 +9,13 @@ from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import asdict, dataclass, field, fields, replace
 from pathlib import Path
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
 from consensus import marks
 from node.admin.errors import ClusterError
 from node.io.client.types import ClientError
 from sim import invocation
-from sim.check.verdict import PASSED, Check, exit_code, sentence
+from sim.check.verdict import PASSED, Check, RunVerdict, exit_code, sentence
 from sim.drill.judge import judge
 from sim.drill.live import Live, Watcher
 from sim.drill.program import Drill
@@ -60,7 +60,7 @@ def run(
     command: str = "",
     watcher: Watcher = lambda live: None,
     say: Callable[[str], None] = lambda words: None,
-) -> dict[str, Any]:
+) -> RunVerdict:
     """Run a scenario, check the run and return the verdict. `folder` must exist; all files are written there.
 
     `against`: folder of a local cluster that is already running, or None to start a new one. `before`: a checkout of another
@@ -160,7 +160,7 @@ class DrillResult:
     """The HTML page."""
     command: str
     """The shell command that repeats the run."""
-    verdict: Mapping[str, Any] = field(repr=False)
+    verdict: RunVerdict = field(repr=False)
     """All figures, as in `verdict.json` (docs/reference/run-folder.md)."""
 
     @property

@@ -1,4 +1,4 @@
-"""Runs one incident (a model of an outage) in four configurations under the same load: one power feed or separate feeds, with or
+"""Runs one incident in four configurations under the same load: one power feed or separate feeds, with or
 without protections against overload. Measures what users got in each. `compare` runs all four, `run_one` only one."""
 
 from __future__ import annotations
@@ -7,21 +7,24 @@ import dataclasses
 import json
 import math
 import shlex
+from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from itertools import pairwise
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
+from node.ranking import queries
 from sim import invocation
-from sim.check.history import read_history
-from sim.check.verdict import exit_code
+from sim.check.history import Operation, read_history
+from sim.check.verdict import AlarmsJson, GoodputJson, exit_code
 from sim.drill import run as drills
 from sim.drill.live import Live, Watcher
 from sim.engine import processes
 from sim.incidents.incident import AFTER_S, CONFIGURATIONS, SEPARATE, Configuration, Incident, longest_scenario, scenario_of
-from sim.incidents.served import served_ndcg
+from sim.scenario.scenario import Scenario
+from sim.workload.quality import DEPTH
 from sim.workload.stream import Stream
 from sim.workload.synthetic import synthetic
 
@@ -58,10 +61,8 @@ class Outcome:
     """For how many seconds all nodes were without power at the same time."""
     dark: tuple[tuple[str, float, float], ...]
     """(node, from, until) of each power cut, in seconds after the load began."""
-    goodput: dict[str, Any]
-    """Share of requests answered in time, per second and in total, as returned by `sim.check.run.goodput.as_json`."""
-    alarms: dict[str, Any]
-    """Which alarms were raised and when, as returned by `sim.check.run.alarms.as_json`."""
+    goodput: GoodputJson
+    alarms: AlarmsJson
     begin_us: int
     """When the load began, on the same clock as the times in `alarms`."""
     folder: str
@@ -74,7 +75,7 @@ class Outcome:
     @property
     def share(self) -> float:
         """The share of all requests that were answered in time."""
-        return float(self.goodput["share"])
+        return self.goodput["share"]
 
 
 @lru_cache(maxsize=2)
@@ -232,3 +233,39 @@ def compare_all(
 def protected(outcomes: Sequence[Outcome]) -> Outcome:
     """Returns the outcome of the configuration that must pass: separate feeds, with protections."""
     return next(one for one in outcomes if one.protected and one.layout == SEPARATE)
+
+
+def served_ndcg(operations: Sequence[Operation], stream: Stream, scenario: Scenario, begin_us: int) -> float:
+    """Returns the mean NDCG@10 over the rank requests of users who took another item later, from 0 to 1. It is high if the items
+    that the user took later stand at the top of the ranking. A request that was not answered in time counts 0.
+
+    `stream`: all interactions (user, item), in the order in which the model learns them. `begin_us`: when the load began. By
+    then, the model had learned the first `scenario.writes.before` interactions."""
+    places: dict[int, list[int]] = {}
+    for place, user in enumerate(stream.users):
+        places.setdefault(user, []).append(place)
+    written = sorted(o.invoke for o in operations if o.op == "write" and o.invoke >= begin_us)
+    patience_us = scenario.patience_us
+    asked, gain = 0, 0.0
+    for operation in operations:
+        if operation.op != "query" or operation.query is None or operation.invoke < begin_us:
+            continue
+        wanted = queries.decode_query(operation.query)
+        if not isinstance(wanted, queries.Rank) or type(wanted.user) is not int:
+            continue
+        learned = scenario.writes.before + scenario.writes.batch * bisect_left(written, operation.invoke)
+        own = places.get(wanted.user, [])
+        following = bisect_left(own, learned)
+        if following == len(own):
+            continue  # this user took no item later, so there is nothing to compare with
+        asked += 1
+        in_time = operation.outcome == "ok" and (operation.returned or 0) - operation.invoke <= patience_us
+        if in_time and operation.result is not None:
+            liked = {stream.items[place] for place in own[following:]}
+            found = [item in liked for item in queries.decode_ranking(operation.result).items[:DEPTH]]
+            gain += _discounted(found) / _discounted([True] * min(DEPTH, len(liked)))
+    return gain / asked if asked else 0.0
+
+
+def _discounted(found: Sequence[bool]) -> float:
+    return sum(1 / math.log2(place + 2) for place, hit in enumerate(found) if hit)

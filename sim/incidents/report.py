@@ -66,7 +66,7 @@ def _warned(outcome: Outcome) -> str:
     alarms = outcome.alarms
     if not alarms["users_affected"]:
         return "-"
-    if alarms["first"] is None:
+    if alarms["lead_ms"] is None:
         return "never"
     return f"{alarms['lead_ms'] / 1000:.2f} s"
 

@@ -1,19 +1,17 @@
-"""Reads the folder of a drill (a run with planned power cuts and faults) for its report. docs/reference/run-folder.md documents
-the file formats."""
+"""Reads the folder of a drill for its report. docs/reference/run-folder.md documents the file formats."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
 from sim.check.history import Operation, read_history
+from sim.check.verdict import RunVerdict
 from sim.report.run_folder import iterate_metrics, read_verdict
 
 EVERY: Final = "all"
-"""The `domain` of a power cut that hit all power domains at once. A power domain is a group of nodes with a common power
-supply."""
+"""The `domain` of a power cut that hit all power domains at once."""
 
 
 @dataclass(slots=True)
@@ -43,7 +41,7 @@ class Run:
     """The data of a run that the report uses. Times are microseconds, on the clock of the client history."""
 
     folder: Path
-    verdict: dict[str, Any]
+    verdict: RunVerdict
     operations: list[Operation]
     nodes: list[Samples]
     """Sorted by domain, then by name."""
@@ -100,7 +98,7 @@ def _nodes(rows: list[dict[str, Any]]) -> tuple[list[Samples], list[str]]:
     return nodes, list(dict.fromkeys(samples.domain for samples in nodes))
 
 
-def _dark(cuts: list[Mapping[str, Any]], domains: list[str], end: int) -> dict[str, list[tuple[int, int]]]:
+def _dark(cuts: list[dict[str, Any]], domains: list[str], end: int) -> dict[str, list[tuple[int, int]]]:
     dark: dict[str, list[tuple[int, int]]] = {domain: [] for domain in domains}
     for cut in cuts:
         restored = cut.get("restored_at_us")

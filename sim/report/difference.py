@@ -9,11 +9,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from sim.check.verdict import sentence
+from sim.check.verdict import RunVerdict, sentence
 from sim.report.figures import RunFigures, figures_of
 from sim.report.run_folder import VERDICT, RunFolderError, read_facts, read_verdict
 
-Verdict = Mapping[str, Any]
 """The content of a run's `verdict.json`."""
 NOISE: Final = 0.05
 """If a figure changes by a smaller share than this, the change means nothing: two runs of the same scenario (the description of
@@ -97,7 +96,7 @@ _DESCRIPTIONS: Final = ("name", "title", "hypothesis")
 """Keys of a scenario that have no effect on a run."""
 
 
-def compare_figures(verdicts: Sequence[Verdict]) -> list[Row]:
+def compare_figures(verdicts: Sequence[RunVerdict]) -> list[Row]:
     """Returns a row for each figure that at least one of the runs has."""
     runs = [figures_of(verdict) for verdict in verdicts]
     rows = [Row(name, tuple(_value(run, field, factor) for run in runs), better) for field, name, factor, better in _FIGURES]
@@ -163,7 +162,7 @@ def _text(value: Any) -> str:
 
 
 def _obstacles(
-    names: Sequence[str], verdicts: Sequence[Verdict], facts: Sequence[Mapping[str, Any]], settings: Sequence[Difference]
+    names: Sequence[str], verdicts: Sequence[RunVerdict], facts: Sequence[Mapping[str, Any]], settings: Sequence[Difference]
 ) -> list[str]:
     """Returns the reasons why the figures of these runs cannot be compared."""
     found = []
@@ -188,7 +187,7 @@ def _obstacles(
     return found
 
 
-def earlier_run(folder: Path, verdict: Verdict) -> Path | None:
+def earlier_run(folder: Path, verdict: RunVerdict) -> Path | None:
     """Find a run to compare with: the latest one beside `folder` that had the same scenario and the same kind of network links as
     `verdict`. Return its folder, or None if there is none."""
     found = []

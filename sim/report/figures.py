@@ -1,11 +1,12 @@
-"""The figures that sum up a drill (a run with planned power cuts and faults). The exported table `run` has them as its columns,
-and comparisons of runs show them."""
+"""The figures that sum up a drill. The exported table `run` has them as its columns, and comparisons of runs show them."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
+
+from sim.check.verdict import RunVerdict
 
 MODEL_TIERS: Final = ("fresh", "stale")
 """The tiers of answers that the model has given. Any other tier is the name of a fallback, such as `popularity`, or `none` for a
@@ -57,12 +58,12 @@ class RunFigures:
     alarms_false: int | None
 
 
-def figures_of(verdict: Mapping[str, Any], facts: Mapping[str, Any] | None = None) -> RunFigures:
+def figures_of(verdict: RunVerdict, facts: Mapping[str, Any] | None = None) -> RunFigures:
     """Returns the figures of a run. `verdict`, `facts`: the contents of its verdict.json and run.json; without `facts`, the times
     of the load are missing."""
     facts = facts or {}
     writes, availability = verdict.get("writes") or {}, verdict.get("availability") or {}
-    goodput, alarms = verdict.get("goodput") or {}, verdict.get("alarms") or {}
+    goodput, alarms = verdict.get("goodput"), verdict.get("alarms")
     requests, tiers = verdict.get("rank_requests", 0), dict(verdict.get("rank_requests_by_tier") or {})
     unanswered = tiers.pop("none", 0)
     fallbacks = requests - unanswered - sum(tiers.get(tier, 0) for tier in MODEL_TIERS)
@@ -90,7 +91,7 @@ def figures_of(verdict: Mapping[str, Any], facts: Mapping[str, Any] | None = Non
         longest_write_outage_ms=max((outage["gap_us"] / 1000 for outage in verdict["write_outages"]), default=None),
         requests=requests,
         requests_failed_share=_share(verdict.get("rank_requests_failed", 0), requests),
-        in_time_share=goodput.get("share") if goodput.get("asked") else None,
+        in_time_share=goodput.get("share") if goodput and goodput.get("asked") else None,
         fresh_share=_share(tiers.get("fresh", 0), requests),
         stale_share=_share(tiers.get("stale", 0), requests),
         fallback_share=_share(fallbacks, requests),
@@ -100,11 +101,11 @@ def figures_of(verdict: Mapping[str, Any], facts: Mapping[str, Any] | None = Non
         age_p50_ms=_ms(age, "p50"),
         age_p99_ms=_ms(age, "p99"),
         age_max_ms=_ms(age, "max"),
-        fresh_again_s=goodput.get("fresh_again_s"),
+        fresh_again_s=goodput.get("fresh_again_s") if goodput else None,
         hr_at_10=(verdict.get("hr_at_10") or {}).get("with_cuts"),
         ndcg_at_10=(verdict.get("ndcg_at_10") or {}).get("with_cuts"),
-        alarms_missed=len(alarms["missed"]) if "missed" in alarms else None,
-        alarms_false=len(alarms["false"]) if "false" in alarms else None,
+        alarms_missed=len(alarms["missed"]) if alarms and "missed" in alarms else None,
+        alarms_false=len(alarms["false"]) if alarms and "false" in alarms else None,
     )
 
 

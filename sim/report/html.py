@@ -1,4 +1,4 @@
-"""Creates the report of a drill (a run with planned power cuts and faults), `report.html`.
+"""Creates the report of a drill, `report.html`.
 
 The page needs no other files, because it contains all styles, drawings and scripts. If scripts are disabled, only the crosshair
 on the timeline is missing.
@@ -15,7 +15,7 @@ import jinja2
 from markupsafe import Markup
 
 from sim.check.run.availability import rates
-from sim.check.verdict import sentence
+from sim.check.verdict import RunVerdict, sentence
 from sim.report.data import Run, load_run
 from sim.report.svg import duration
 from sim.report.timeline import CLOSE_PANELS, fault_counts, timeline
@@ -63,7 +63,7 @@ def _card(name: str, value: str, note: str, good: bool = True) -> dict[str, Any]
     return {"name": name, "value": value, "note": note, "good": good}
 
 
-def _cards(verdict: Mapping[str, Any]) -> list[dict[str, Any]]:
+def _cards(verdict: RunVerdict) -> list[dict[str, Any]]:
     checks = {check["name"]: check["passed"] for check in verdict["checks"]}
     lost = verdict["acked_updates_lost"]
     outages = [outage["gap_us"] / 1000 for outage in verdict["write_outages"]]
@@ -109,7 +109,7 @@ def _cards(verdict: Mapping[str, Any]) -> list[dict[str, Any]]:
     return cards
 
 
-def _failed_reads_card(verdict: Mapping[str, Any], checks: Mapping[str, bool]) -> dict[str, Any]:
+def _failed_reads_card(verdict: RunVerdict, checks: Mapping[str, bool]) -> dict[str, Any]:
     failed, asked = verdict["rank_requests_failed"], f"of {verdict['rank_requests']:,}"
     if verdict.get("workload", "ranking") != "ranking":
         # A read with strong consistency may have to wait until a fault ends. The check only counts the other reads.
@@ -197,10 +197,9 @@ def _shares(availability: Mapping[str, Any]) -> list[dict[str, str]]:
     ]
 
 
-def _quality(verdict: Mapping[str, Any]) -> list[dict[str, str]]:
+def _quality(verdict: RunVerdict) -> list[dict[str, str]]:
     rows = []
-    for name, key in (("HR@10", "hr_at_10"), ("NDCG@10", "ndcg_at_10")):
-        quality = verdict.get(key)
+    for name, quality in (("HR@10", verdict.get("hr_at_10")), ("NDCG@10", verdict.get("ndcg_at_10"))):
         if quality:
             reference = quality["reference"]
             rows.append(

@@ -1,14 +1,15 @@
-"""Reads the files in the folder of a drill (a run with planned power cuts and faults). docs/reference/run-folder.md describes
-them."""
+"""The files in the folder of a drill: reads them, and makes the samples of `metrics.jsonl`. docs/reference/run-folder.md
+describes them."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from node.formats import check_version
+from sim.check.verdict import RunVerdict
 
 FORMAT: Final = 1
 """Version of all files in the folder, under the key `format` of `run.json`. A folder without it has version 1."""
@@ -21,7 +22,7 @@ class RunFolderError(ValueError):
     """A folder is not that of a finished run, or one of its files is damaged. The message names the file and the problem."""
 
 
-def read_verdict(folder: Path) -> dict[str, Any]:
+def read_verdict(folder: Path) -> RunVerdict:
     """Returns the content of `verdict.json`. Raises RunFolderError."""
     check_format(folder)
     path = folder / VERDICT
@@ -31,7 +32,7 @@ def read_verdict(folder: Path) -> dict[str, Any]:
     for name in _NEEDED:
         if name not in verdict:
             raise RunFolderError(f"{path} has no {name!r}; was it made by an older version?")
-    return verdict
+    return cast(RunVerdict, verdict)
 
 
 def read_facts(folder: Path) -> dict[str, Any]:
@@ -94,3 +95,21 @@ def _why_not_a_run(folder: Path) -> str:
     if any((folder / name).exists() for name in ("history.jsonl", "run.json", "scenario.toml")):
         return f"the run in {folder} was not finished: {VERDICT} is missing; run the drill again"
     return f"{folder} is not the folder of a run: {VERDICT} is missing"
+
+
+_SAMPLED: Final = {
+    "role": "role", "term": "term", "commit": "commit_index", "applied": "applied_index", "age_us": "age_us", "tier": "tier",
+    "disk_free": "disk_free_bytes",
+}  # fmt: skip
+"""Name in a sample -> name in a node's status."""
+
+
+def sample(node: str, domain: str, power: str, status: Mapping[str, Any] | None, now: int) -> dict[str, Any]:
+    """Return a sample of a node at the time `now` (us). `power`: `lit`, or `dark` if its domain has no power. `status`: the
+    node's answer to a status request; None if there was none."""
+    row: dict[str, Any] = {"t": now, "node": node, "domain": domain, "power": power}
+    if status is None:
+        return {**row, "role": None}
+    if status["quarantined"]:
+        row["quarantined"] = True
+    return {**row, **{name: status[key] for name, key in _SAMPLED.items()}}

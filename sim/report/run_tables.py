@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from node.admin.table_files import TableWriter, check_formats
 from sim.check.history import Operation, iterate_history
+from sim.check.verdict import RunVerdict
 from sim.report.figures import RunFigures, figures_of
 from sim.report.run_folder import RunFolderError, iterate_metrics, read_facts, read_verdict
 
@@ -124,7 +125,7 @@ class _Files:
     """The folder of a run, and the contents of its verdict.json and run.json, from which the tables are made."""
 
     folder: Path
-    verdict: Mapping[str, Any]
+    verdict: RunVerdict
     facts: Mapping[str, Any]
 
 

@@ -26,7 +26,7 @@ from node.io.client.client import Client
 from node.io.client.types import EventHook
 from node.io.config import plugins
 from node.io.server.applied_log import AppliedLog
-from sim.check.audit.signatures import Signatures
+from sim.check.audit.bft_promises import Signatures
 from sim.check.history import Operation
 from sim.faults.byzantine.committee import CLUSTER, EPOCH, notary
 from sim.faults.byzantine.lie_counts import LIES_FILE

@@ -12,9 +12,10 @@ from typing import Any
 from sim.check.audit.audit import AuditReport, NodeLog
 from sim.check.history import HistoryWriter, Operation
 from sim.check.run.acknowledged_writes import Replay
+from sim.check.run.all_checks import assemble
 from sim.check.run.availability import rank_availability, write_outages
 from sim.check.run.linear import Finding
-from sim.check.verdict import Cut, Quality, Requirements, RunFacts, assemble, write_verdict
+from sim.check.verdict import Cut, Quality, Requirements, RunFacts, write_verdict
 from sim.scenario.scenario import load
 
 NODES = {"n1": "east", "n2": "east", "n3": "west", "n4": "west", "n5": "harbour"}

@@ -13,7 +13,7 @@ To be independent of the code under test, this module decodes the records and re
 from __future__ import annotations
 
 import struct
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from hashlib import sha256
 from pathlib import Path
@@ -22,8 +22,21 @@ from typing import Any, Final
 import msgpack
 
 from sim.check.audit.folders import Damage, Item, read_folder
-from sim.check.audit.signatures import Signatures
 from sim.check.verdict import Check
+
+Verify = Callable[[str, bytes, bytes], bool]
+"""(node, data, signature) -> True if `signature` is the node's signature of `data`."""
+
+
+@dataclass(slots=True, frozen=True)
+class Signatures:
+    """The function that verifies a signature, and two values that are part of every signed message: the cluster's name and the
+    epoch, which is the number of its current set of members."""
+
+    cluster: str
+    epoch: int
+    verify: Verify
+
 
 _TAG: Final = b"ridethrough/bft/1"
 """Signed data begins with this text."""

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from sim.check.history import Operation
+from sim.check.verdict import AlarmsJson
 
 AFTERMATH_US: Final = 10_000_000
 """An alarm up to this many microseconds after the end of a disturbance may still belong to it: nodes restart and catch up."""
@@ -47,24 +48,24 @@ def warnings(
     rows: Iterable[dict[str, Any]],
     operations: Sequence[Operation],
     disturbed: Sequence[tuple[str, int, int]],
-    patience_us: int,
+    timeout_us: int,
     begin_us: int,
     end_us: int,
 ) -> Warnings:
     """Compare the alarms with the disturbances.
 
     `rows`: the rows of metrics.jsonl. `disturbed`: (description, begin, end) of each disturbance; the time on battery
-    power before a cut belongs to that cut. `patience_us`: how long users wait for an answer. `begin_us`, `end_us`: the time of
+    power before a cut belongs to that cut. `timeout_us`: how long users wait for an answer. `begin_us`, `end_us`: the time of
     the load. Requests whose deadline lies after `end_us` are ignored.
     """
     raised = [Raised(row["t"], row["node"], row["alarm"]) for row in rows if row.get("event") == "alarm" and row["raised"]]
     found = Warnings(len(raised))
     gave_up = [
-        operation.invoke + patience_us
+        operation.invoke + timeout_us
         for operation in operations
         if operation.op == "query"
-        and begin_us <= operation.invoke <= end_us - patience_us
-        and (operation.outcome != "ok" or (operation.returned or 0) - operation.invoke > patience_us)
+        and begin_us <= operation.invoke <= end_us - timeout_us
+        and (operation.outcome != "ok" or (operation.returned or 0) - operation.invoke > timeout_us)
     ]
     found.affected = min(gave_up, default=None)
     for what, begin, end in disturbed:
@@ -77,7 +78,7 @@ def warnings(
     return found
 
 
-def as_json(found: Warnings) -> dict[str, Any]:
+def as_json(found: Warnings) -> AlarmsJson:
     """Return the summary as plain data for verdict.json."""
     return {
         "raised": found.raised,

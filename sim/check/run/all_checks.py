@@ -1,25 +1,26 @@
-"""Runs all checks of one run in one call. Drills, which are rehearsals of outages, do this at their end. The checks can be
-repeated later from the run's folder.
-
-An answer to a query states its *age*: how old the node's state was."""
+"""Runs all checks of a run (`check_everything`), and combines their results into its verdict (`assemble`). A drill does this at
+its end. The checks can be repeated later from the run's folder."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import asdict, dataclass
 from pathlib import Path
+from typing import Any, Final, cast
 
-from sim.check.audit.audit import ArchivedLog, AuditReport
+from sim.check.audit.audit import ArchivedLog, AuditReport, NodeLog
 from sim.check.audit.folders import Source
 from sim.check.history import Operation
 from sim.check.run.acknowledged_writes import Replay, ReplayState, replay_history
+from sim.check.run.availability import Availability, Outage, check_outages, check_ranking
 from sim.check.run.claims import check_ages_true, check_bounded, check_sessions, check_tiers
 from sim.check.run.linear import Finding, Positions, check_chains_agree, check_real_time, check_unique_places
+from sim.check.verdict import Check, CheckJson, Cut, Quality, Requirements, RunFacts, RunVerdict
 
 
 @dataclass(slots=True)
 class Checked:
-    """Results of all checks; input for `sim.check.verdict.assemble`."""
+    """Results of all checks; input for `assemble`."""
 
     audit: AuditReport
     log: ArchivedLog
@@ -75,3 +76,214 @@ def check_everything(
     replay = replay_history(archived, state, operations, digests_at)
     findings = check_answers(operations, replay.positions, fresh_limit_us, age_slack_us)
     return Checked(archived.report, archived, replay, findings)
+
+
+_EXPLAINED: Final = {
+    "writes_in_log": "acknowledged writes are in the log, unchanged, at the positions that their replies named",
+    "results_match": "results told to clients equal those of the replayed log",
+    "exactly_once": "commands took effect exactly once",
+    "refused_stay_out": "refused writes had no effect",
+    "answers_match": "answers to queries equal, byte for byte, those of the log replayed to the same index",
+    "chain_values_match": "hash chain values told to clients match the log",
+    "real_time_order": "operations are in the log in an order that agrees with real time",
+    "places_unique": "acknowledged writes each have their own position in the log",
+    "chains_agree": "hash chain values are the same in all replies for the same entry: no fork",
+    "bounded_within_age": "bounded answers are no older than the requests allowed",
+    "ages_true": "answers include every write that is older than the age that they claim",
+    "tiers_true": "answers are labelled fresh or stale according to their age",
+    "sessions_true": "operations are in sessions of their own clients, opened earlier in the log",
+}
+"""Name of a passed check -> what it found. The number of checked things is put before the text."""
+
+_MAY_BE_EMPTY: Final = ("refused_stay_out", "bounded_within_age")
+"""Checks whose subject need not occur in every run."""
+
+
+def check_of(finding: Finding) -> Check:
+    """Convert a finding about the history into a check of the verdict."""
+    explained = _EXPLAINED.get(finding.name, finding.name.replace("_", " "))
+    detail = f"{finding.counted:,} {explained}" if finding.passed else "; ".join(finding.examples)
+    if finding.problems > len(finding.examples):
+        detail += f"; and {finding.problems - len(finding.examples):,} more"
+    return Check(finding.name, finding.passed, detail, finding.counted, finding.name not in _MAY_BE_EMPTY)
+
+
+def check_audit(report: AuditReport) -> Check:
+    """Convert the audit of the nodes' data folders into a check of the verdict."""
+    problems = [
+        f"fork at entry {fork.index}: {fork.nodes[0]} has {fork.chains[0][:16]}... ({fork.entries[0]}), {fork.nodes[1]} "
+        f"has {fork.chains[1][:16]}... ({fork.entries[1]})"
+        for fork in report.forks
+    ]
+    for name, log in report.nodes.items():
+        problems += [f"{name}: {error}" for error in log.errors]
+        problems += [f"{name}: {d.segment} is corrupt: {d.detail}" for d in log.damage if d.kind == "corrupt"]
+    problems += [f"entries {first}..{last} are missing from every node's log" for first, last in report.missing]
+    torn = sum(damage.kind == "torn" for log in report.nodes.values() for damage in log.damage)
+    detail = (
+        f"the logs of {len(report.nodes)} nodes agree up to entry {report.agreed_index:,} ({report.compared:,} hash chain values "
+        f"compared; {torn} torn tails of unacknowledged data)"
+    )
+    return Check("folders_agree", report.passed or not problems, "; ".join(problems) or detail, report.compared)
+
+
+def check_replicas_complete(operations: Sequence[Operation], logs: Mapping[str, NodeLog]) -> Check:
+    """Check that every acknowledged write is in every replica's own log. `logs`: node -> its log."""
+    indexes = [o.index for o in operations if o.op == "write" and o.outcome == "ok" and o.index is not None]
+    lacking = []
+    for name, log in logs.items():
+        lost = sum(index > log.agreed_index for index in indexes)
+        if lost:
+            lacking.append(
+                f"{name} lacks {lost:,} acknowledged writes: its log agrees with the others only up to entry {log.agreed_index:,}"
+            )
+    detail = f"{len(indexes):,} acknowledged writes are on each of {len(logs)} replicas"
+    return Check("replicas_complete", not lacking, "; ".join(lacking) or detail, len(indexes) * len(logs))
+
+
+def check_digests(final: Mapping[str, tuple[int, bytes]], replayed: Mapping[int, bytes]) -> Check:
+    """Check that the digests (hashes of the state) reported by the nodes equal those of the replayed log.
+
+    `final`: node -> (index, digest), as reported at the end of the run. `replayed`: index -> digest.
+    """
+    problems = []
+    counted = 0
+    for name, (index, digest) in sorted(final.items()):
+        expected = replayed.get(index)
+        if expected is None:
+            problems.append(f"{name} reports a state at entry {index:,}, but the log ends before it")
+            continue
+        counted += 1
+        if digest != expected:
+            problems.append(
+                f"{name} has digest {digest.hex()[:16]}... at entry {index:,}, the replayed log has {expected.hex()[:16]}..."
+            )
+    detail = f"{counted} replicas have the same state digest as the replayed log"
+    return Check("digests_equal", not problems, "; ".join(problems) or detail, counted)
+
+
+def check_quality(name: str, quality: Quality, required: Requirements) -> Check:
+    """Check that the power cuts hardly changed the model's ranking quality, and that it is not far below the published value, if
+    there is one."""
+    change = abs(quality.with_cuts - quality.without_cuts)
+    passed = change <= required.max_quality_change
+    detail = f"{quality.with_cuts:.4f} with cuts, {quality.without_cuts:.4f} without"
+    if quality.reference is not None:
+        passed = passed and quality.with_cuts >= quality.reference - required.max_quality_below_reference
+        detail += f", reference {quality.reference:.4f}"
+    return Check(name, passed, detail, 1)
+
+
+def _unmet_requirements(
+    cuts: Sequence[Cut], outages: Sequence[Outage], checks: Sequence[Check], required: Requirements
+) -> list[str]:
+    reasons = [f"the check {c.name} had nothing to check" for c in checks if c.needs_count and c.counted == 0]
+    if len(cuts) < required.min_cuts:
+        reasons.append(f"{len(cuts)} power cuts happened, {required.min_cuts} are required")
+    if required.leader_cut and not any(cut.leader_domain for cut in cuts):
+        reasons.append("no cut hit the leader's domain")
+    if required.cut_between_write_and_fsync and not any(cut.between_write_and_fsync for cut in cuts):
+        reasons.append("no cut fell between a write and its fsync")
+    if required.unsynced_bytes and not any(cut.unsynced_bytes_dropped for cut in cuts):
+        reasons.append("no cut dropped an unsynced byte")
+    for number, outage in enumerate(outages, 1):
+        if outage.offered_per_s < required.min_writes_per_s:
+            reasons.append(
+                f"only {outage.offered_per_s:.0f} writes a second were sent around cut {number}, "
+                f"{required.min_writes_per_s:.0f} are required"
+            )
+    return reasons
+
+
+def assemble(
+    *,
+    facts: RunFacts,
+    operations: Sequence[Operation],
+    findings: Sequence[Finding],
+    replay: Replay,
+    audit: AuditReport,
+    members: Collection[str] | None = None,
+    final_digests: Mapping[str, tuple[int, bytes]],
+    availability: Availability,
+    outages: Sequence[Outage],
+    cuts: Sequence[Cut],
+    hr_at_10: Quality | None = None,
+    ndcg_at_10: Quality | None = None,
+    required: Requirements | None = None,
+    more: Sequence[Check] = (),
+    reads: Check | None = None,
+    faults: Sequence[Mapping[str, Any]] = (),
+    void_reasons: Sequence[str] = (),
+    stopping: Mapping[int, str] | None = None,
+) -> RunVerdict:
+    """Combine all results into the verdict.
+
+    `findings`: checks of the history, besides those in `replay`. `members`: the nodes whose logs must have every acknowledged
+    write; None: all in `audit`. `more`: further checks of the caller. `reads`: replaces the check on rank requests if the load
+    had none. `faults`: network and process faults with their counts. `void_reasons`: further reasons of the caller why the run
+    is void. `stopping`: see `check_outages`."""
+    required = required or Requirements()
+    qualities = {"hr_at_10": hr_at_10, "ndcg_at_10": ndcg_at_10}
+    logs = {name: log for name, log in audit.nodes.items() if members is None or name in members}
+    checks = [
+        *map(check_of, [*replay.findings, *findings]),
+        check_audit(audit),
+        check_replicas_complete(operations, logs),
+        check_digests(final_digests, replay.digests),
+        *([check_outages(outages, required, stopping)] if required.min_writes_per_s else []),
+        reads or check_ranking(availability, required),
+        *(check_quality(name, quality, required) for name, quality in qualities.items() if quality),
+        *more,
+    ]
+    void = [*_unmet_requirements(cuts, outages, checks, required), *void_reasons]
+    return {
+        "passed": all(check.passed for check in checks) and not void,
+        "void": bool(void),
+        "void_reasons": void,
+        "acked_updates": replay.acked_updates,
+        "acked_updates_lost": _lost(operations, replay, logs),
+        "digests_equal": any(c.name == "digests_equal" and c.passed and c.counted for c in checks),
+        "linearizable": all(c.passed for c in checks if c.name in _LINEARIZABLE) and replay.acked_updates > 0,
+        "rank_requests": availability.requests,
+        "rank_requests_failed": availability.failed,
+        "rank_requests_by_tier": availability.by_tier,
+        "write_outage_ms": [round(outage.gap_ms, 1) for outage in outages],
+        "write_outages": [asdict(outage) for outage in outages],
+        "cuts": [asdict(cut) for cut in cuts],
+        "faults": [dict(fault) for fault in faults],
+        "unsynced_bytes_dropped": sum(cut.unsynced_bytes_dropped for cut in cuts),
+        "hr_at_10": asdict(hr_at_10) if hr_at_10 else None,
+        "ndcg_at_10": asdict(ndcg_at_10) if ndcg_at_10 else None,
+        "checks": [cast(CheckJson, asdict(check)) for check in checks],
+        "availability": availability.as_json(),
+        "log": {"agreed_index": audit.agreed_index, "chain": audit.chain, "replayed_to": replay.last_index},
+        "seed": facts.seed,
+        "command": facts.command,
+        "scenario": facts.scenario,
+        "duration_s": facts.duration_s,
+        "versions": facts.versions,
+        "machine": facts.machine,
+        "begin_us": facts.begin_us,
+    }
+
+
+_LINEARIZABLE: Final = (
+    "writes_in_log",
+    "results_match",
+    "exactly_once",
+    "refused_stay_out",
+    "answers_match",
+    "chain_values_match",
+    "real_time_order",
+    "places_unique",
+    "chains_agree",
+)
+"""The history is linearizable if all of these checks passed."""
+
+
+def _lost(operations: Sequence[Operation], replay: Replay, logs: Mapping[str, NodeLog]) -> int:
+    """Count the acknowledged writes that are missing from the log that the nodes agreed on, and those that are missing from each
+    log in `logs`. Returns the highest of these numbers."""
+    acknowledged = [o.index or 0 for o in operations if o.op == "write" and o.outcome == "ok"]
+    on_nodes = (sum(index > log.agreed_index for index in acknowledged) for log in logs.values())
+    return max([replay.acked_updates_lost, *on_nodes])

@@ -1,17 +1,19 @@
-"""Measures, from the client history alone, how long each power cut stopped writes and how many rank requests failed. A rank
-request asks the replicated model for a ranking of items."""
+"""Measures and checks, from the client history alone, how well a cluster served during a run: for how long power cuts and faults
+stopped writes, and how many rank requests failed."""
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 from typing import Any, Final
 
 import numpy as np
 
 from sim.check.history import Operation
+from sim.check.verdict import Check, Requirements
 
 RANK_LIMIT_US: Final = 500_000
 """A rank request fails if no node's model answers it within this time."""
@@ -55,7 +57,7 @@ def write_outages(operations: Sequence[Operation], cuts_us: Sequence[int], end_u
     if list(cuts_us) != sorted(cuts_us):
         raise ValueError("cuts must come in the order of time")
     invoked = np.sort(np.array([o.invoke for o in operations if o.op == "write"], dtype=np.int64))
-    acks = sorted(o.returned for o in operations if o.op == "write" and o.outcome == "ok" and o.returned is not None)
+    acks = acknowledgements(operations)
     end = end_us if end_us is not None else (int(invoked[-1]) if len(invoked) else 0)
     outages = []
     for number, cut in enumerate(cuts_us):
@@ -92,7 +94,7 @@ class Availability:
     by_consistency: dict[str, int]
     by_node: dict[str, int]
     by_domain: dict[str, int]
-    """Answers by power domain (nodes with a common power supply) of the answering node."""
+    """Answers by power domain of the answering node."""
     failed_by_reason: dict[str, int]
     latency_us: dict[str, int]
     """p50, p90, p99, p999 and max over all answered requests."""
@@ -187,3 +189,121 @@ def rates(times_us: Iterable[int], begin_us: int, end_us: int, bin_us: int) -> t
     edges = np.arange(begin_us, max(end_us, begin_us + 1) + bin_us, bin_us, dtype=np.int64)
     counts, _ = np.histogram(np.fromiter(times_us, dtype=np.int64), bins=edges)
     return edges[:-1].tolist(), (counts * (1e6 / bin_us)).tolist()
+
+
+def check_outages(outages: Sequence[Outage], required: Requirements, stopping: Mapping[int, str] | None = None) -> Check:
+    """Check that no power cut stopped writes for longer than allowed. `stopping`: number of a cut, from 1 on -> why the protocol
+    cannot acknowledge writes during this cut. Such a cut may stop writes for longer, but not until the load ends."""
+    stopping = stopping or {}
+    problems = [
+        f"cut {number}: no write was acknowledged for {outage.gap_ms:.0f} ms{'' if outage.ended else ' or more'}"
+        for number, outage in enumerate(outages, 1)
+        if (outage.gap_ms >= required.max_outage_ms and number not in stopping) or not outage.ended
+    ]
+    worst = max((outage.gap_ms for number, outage in enumerate(outages, 1) if number not in stopping), default=0.0)
+    detail = f"{len(outages)} cuts; longest write outage {worst:.0f} ms, allowed below {required.max_outage_ms:.0f} ms"
+    for number, reason in stopping.items():
+        detail += f"; cut {number} may stop writes, because {reason}: {outages[number - 1].gap_ms:.0f} ms"
+    loaded = sum(outage.offered_per_s >= required.min_writes_per_s for outage in outages)
+    return Check("write_outages", not problems, "; ".join(problems) or detail, loaded)
+
+
+def check_ranking(availability: Availability, required: Requirements) -> Check:
+    """Check that no more rank requests failed than allowed."""
+    passed = availability.failed <= required.rank_requests_may_fail
+    tiers = ", ".join(f"{count:,} {tier}" for tier, count in availability.by_tier.items())
+    detail = f"{availability.failed:,} of {availability.requests:,} rank requests failed (answers: {tiers})"
+    if not passed:
+        detail += "; " + "; ".join(availability.examples)
+    return Check("rank_requests_answered", passed, detail, availability.requests)
+
+
+@dataclass(slots=True)
+class Window:
+    """The time of one fault, and whether writes had to continue."""
+
+    name: str
+    begin_us: int
+    end_us: int
+    progress: bool
+    """True if writes must continue during the fault: a majority stays connected, and the scenario does not say otherwise."""
+
+
+def acknowledgements(operations: Sequence[Operation]) -> list[int]:
+    """Return the times at which writes were acknowledged, in order (us)."""
+    return sorted(o.returned for o in operations if o.op == "write" and o.outcome == "ok" and o.returned is not None)
+
+
+def longest_gap(acks: Sequence[int], begin_us: int, end_us: int) -> int:
+    """Return the longest time within [begin, end] without an acknowledged write (us)."""
+    inside = [begin_us, *acks[bisect_right(acks, begin_us) : bisect_left(acks, end_us)], end_us]
+    return max(after - before for before, after in pairwise(inside))
+
+
+def time_to_first(acks: Sequence[int], since_us: int) -> int | None:
+    """Return the time from `since_us` to the next acknowledged write (us), or None if there is none."""
+    place = bisect_right(acks, since_us)
+    return acks[place] - since_us if place < len(acks) else None
+
+
+def check_progress_during(
+    operations: Sequence[Operation], windows: Sequence[Window], bound_us: int, others: Sequence[tuple[int, int]] = ()
+) -> Check:
+    """Check that writes never stop for longer than `bound_us` while a fault leaves a quorum.
+
+    Only faults with `progress` are checked. A fault that overlaps another fault or a power cut is skipped, because both
+    together may leave no quorum. A fault that is not longer than `bound_us` is skipped, because it proves nothing. `others`:
+    (begin, end) of each power cut.
+    """
+    acks = acknowledgements(operations)
+    problems, gaps = [], []
+    for place, window in enumerate(windows):
+        if not window.progress or window.end_us - window.begin_us <= bound_us:
+            continue
+        rest = [(w.begin_us, w.end_us) for at, w in enumerate(windows) if at != place]
+        if any(begin < window.end_us and end > window.begin_us for begin, end in [*rest, *others]):
+            continue
+        gap = longest_gap(acks, window.begin_us, window.end_us)
+        gaps.append(gap)
+        if gap > bound_us:
+            problems.append(f"{window.name}: no write was acknowledged for {gap / 1000:.0f} ms")
+    each = f" ({', '.join(f'{gap / 1000:.0f}' for gap in gaps)})" if len(gaps) > 1 else ""
+    detail = (
+        f"writes continued during all {len(gaps)} faults that left a quorum; longest pause {max(gaps, default=0) / 1000:.0f} ms"
+        f"{each}, allowed {bound_us / 1000:.0f} ms"
+    )
+    wanted = any(window.progress for window in windows)
+    return Check("progress_during_faults", not problems, "; ".join(problems) or detail, len(gaps), wanted)
+
+
+def check_progress_after(
+    operations: Sequence[Operation], windows: Sequence[Window], bound_us: int, end_us: int, others: Sequence[tuple[int, int]] = ()
+) -> Check:
+    """Check that a write is acknowledged within `bound_us` after each fault ends.
+
+    A fault is skipped if another fault or power cut is still active when it ends. It is also skipped if no write was
+    acknowledged in time, but another fault, a power cut or the end of the load (`end_us`) came within `bound_us`. `others`:
+    (begin, end) of each power cut.
+    """
+    acks = acknowledgements(operations)
+    problems, worst, counted = [], 0, 0
+    spans = [*((w.begin_us, w.end_us) for w in windows), *others]
+    for window in windows:
+        ended_us = window.end_us
+        if any(begin <= ended_us < end for begin, end in spans):
+            continue
+        took = time_to_first(acks, ended_us)
+        if took is None or took > bound_us:
+            next_disturbance = min([end_us, *(begin for begin, _ in spans if begin > ended_us)])
+            if next_disturbance - ended_us < bound_us:
+                continue
+            words = "ever again" if took is None else f"for {took / 1000:.0f} ms"
+            problems.append(f"{window.name}: after it ended, no write was acknowledged {words}")
+        else:
+            worst = max(worst, took)
+        counted += 1
+    detail = (
+        f"writes were acknowledged again after all {counted} faults; the longest wait was {worst / 1000:.0f} ms, allowed "
+        f"{bound_us / 1000:.0f} ms"
+    )
+    return Check("progress_after_heals", not problems, "; ".join(problems) or detail, counted)

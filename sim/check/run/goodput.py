@@ -1,14 +1,14 @@
-"""Computes the goodput of a run, which is the share of rank requests (for a ranking of items) that were answered in time. Also
+"""Computes the goodput of a run, which is the share of rank requests that were answered in time. Also
 computes how long a cluster took to recover."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final
 
 from sim.check.history import Operation
-from sim.check.verdict import Check, Requirements
+from sim.check.verdict import Check, GoodputJson, Requirements
 
 MILLION: Final = 1_000_000
 WELL: Final = 0.95
@@ -56,11 +56,11 @@ class Goodput:
 
 
 def goodput(
-    operations: Sequence[Operation], patience_us: int, begin_us: int, end_us: int, dark: Sequence[tuple[int, int]]
+    operations: Sequence[Operation], timeout_us: int, begin_us: int, end_us: int, dark: Sequence[tuple[int, int]]
 ) -> Goodput:
     """Compute the goodput of the rank requests between `begin_us` and `end_us`.
 
-    `patience_us`: how long users wait for an answer. `dark`: (begin, end) of each power cut.
+    `timeout_us`: how long users wait for an answer. `dark`: (begin, end) of each power cut.
     """
     found = Goodput(seconds=[Second() for _ in range(max(1, (end_us - begin_us) // MILLION))])
     seconds = found.seconds
@@ -71,7 +71,7 @@ def goodput(
         second = seconds[place]
         second.asked += 1
         second.sent += operation.attempts
-        if operation.outcome == "ok" and (operation.returned or 0) - operation.invoke <= patience_us:
+        if operation.outcome == "ok" and (operation.returned or 0) - operation.invoke <= timeout_us:
             second.in_time += 1
             tier = operation.tier or "?"
             second.fresh += tier == "fresh"
@@ -132,7 +132,7 @@ def check_goodput(found: Goodput, required: Requirements) -> list[Check]:
     return checks
 
 
-def as_json(found: Goodput) -> dict[str, Any]:
+def as_json(found: Goodput) -> GoodputJson:
     """Return the goodput as plain data for verdict.json."""
     return {
         "asked": found.asked,

@@ -1,4 +1,4 @@
-"""Checks that a hostile client does not slow down other clients much more than a harmless program that uses as much processor
+"""Checks that a hostile client does not slow down other clients much more than a harmless program that uses as much CPU
 time. The harmless program is needed for comparison, because all nodes run on one machine."""
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def check_under_attack(operations: Sequence[Operation], faults: Sequence[Mapping
                 "latency_under_attack",
                 attack_ms <= most_times * control_ms,
                 f"99th percentile latency: {attack_ms:.1f} ms during the attack, {control_ms:.1f} ms while a harmless program "
-                f"used as much processor time; allowed {most_times:g} times as much",
+                f"used as much CPU time; allowed {most_times:g} times as much",
                 min(len(latencies), len(normal)),
             ),
             Check(

@@ -160,7 +160,7 @@ def carry_out(drill: PreparedDrill) -> DrillResult:
 
 def show_result(result: DrillResult, as_json: bool) -> None:
     """Print the verdict of a run and where its report is."""
-    verdict, folder, report = dict(result.verdict), result.folder, result.report
+    verdict, folder, report = result.verdict, result.folder, result.report
     lanes = folder / LANES
     if as_json:
         paths = {"folder": str(folder), "report": str(report), **({"lanes": str(lanes)} if lanes.exists() else {})}

@@ -3,7 +3,7 @@ and how runs differ."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Literal
 
@@ -12,6 +12,7 @@ from rich.progress_bar import ProgressBar
 from rich.table import Table
 from rich.text import Text
 
+from sim.check.verdict import RunVerdict
 from sim.drill.live import Live
 from sim.report.difference import Comparison, Row
 
@@ -33,7 +34,7 @@ def panel(live: Live) -> Group:
     return Group(*lines)
 
 
-def verdict_table(verdict: Mapping[str, Any]) -> Table:
+def verdict_table(verdict: RunVerdict) -> Table:
     """Return a table with one row per check, and one per reason why the run is void."""
     table = Table(box=None, padding=(0, 1))
     table.add_column("")

@@ -16,8 +16,7 @@ from consensus.bft.committee import Committee
 from consensus.core import NodeId
 from sim.explore.lockstep.forced import Build, Schedule, build
 from sim.explore.lockstep.fuzz import SCOPES, SMALL, Fuzz, Lie
-from sim.explore.lockstep.links import partitioned
-from sim.explore.lockstep.lockstep import PACE, Instance, Lockstep, Played, run_script
+from sim.explore.lockstep.lockstep import PACE, Instance, Lockstep, Played, partitioned, run_script
 from sim.explore.lockstep.scenarios import ScenarioError
 from sim.explore.lockstep.twins import node_names, settle_rounds
 from sim.faults.byzantine.keys import Notary

@@ -1,5 +1,4 @@
-"""Runs BFT cores (the protocol state machines of the nodes) alone, in numbered steps, to search for violations of safety and
-liveness.
+"""Runs BFT cores alone, in numbered steps, to search for violations of safety and liveness.
 
 There are no journals and no replicas. Records that a core wants to write to disk count as durable at once. Messages take no time,
 but may be lost. Each core has its own clock, which only advances when one of its deadlines passes; `Lockstep.settle` sets all
@@ -25,22 +24,21 @@ from __future__ import annotations
 
 import traceback
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
 from consensus.bft.block import decode_block
 from consensus.bft.certificates import CertificateError, decode_qc
-from consensus.bft.messages import Proposal, Timeout, Vote
+from consensus.bft.messages import Batch, Proposal, Timeout, Vote
 from consensus.bft.timing import Timing
 from consensus.core import NEVER, Core, EntryKind, NodeId, Out, entry_payload, entry_position
-from sim.explore.lockstep.links import Links, all_arrive
 from sim.faults.byzantine.strategy import Strategy
 
-MOST_TIMEOUTS: Final = 8
+MAX_TIMEOUTS: Final = 8
 """How many deadlines of a core may pass in one step. Not each of them makes the core give up its round."""
-MOST_MESSAGES: Final = 20_000
+MAX_MESSAGES: Final = 20_000
 """The most messages in one step. If there are more, the cores answer each other forever, which is reported as a failure."""
 PACE: Final = Timing(round=1_000, idle=500, backoff_most=16_000, resend=1_000, stall=1 << 40, turns=1 << 40)
 """The cores' time limits in microseconds. Because messages take no time, a deadline only passes when no messages are left.
@@ -52,6 +50,39 @@ CRASH: Final = "crash"
 """Reported as the failed check (`Played.oracle`) if a core raises an exception."""
 TERMINATION: Final = "termination"
 """Reported as the failed check if new requests are not committed in time, or the cores never stop sending messages."""
+
+
+Links = Callable[[int, int, Any], bool]
+"""(sender, receiver, message) -> whether the message arrives. Sender and receiver are numbers of instances (running cores)."""
+
+
+def all_arrive(source: int, target: int, message: Any) -> bool:
+    """Links without any fault: every message arrives."""
+    return True
+
+
+def partitioned(sides: Sequence[int], round: int, hears: Mapping[int, Sequence[bool]]) -> Links:
+    """Returns the links of one round. Only instances of the same side hear each other.
+    `sides`: the side of each instance. `hears`: round -> for each instance, whether it receives the votes of that round. This
+    also holds for votes that are sent again in a later round.
+
+    If only some instances receive the votes of the current round, only they know the certificate that these votes form. They
+    would pass it on to each instance whose round times out. To prevent this, all their messages except votes, proposals and
+    batches are lost in this round.
+    """
+    now = hears.get(round, ())
+    knowing = [heard and not all(now) for heard in now]
+
+    def arrives(source: int, target: int, message: Any) -> bool:
+        if sides[source] != sides[target]:
+            return False
+        kind = type(message)
+        if kind is Vote:
+            heard = hears.get(message.round)
+            return heard is None or heard[target]
+        return not knowing or not knowing[source] or kind is Proposal or kind is Batch
+
+    return arrives
 
 
 class CheckFailed(Exception):
@@ -142,7 +173,7 @@ class Lockstep:
         """Index -> (entry, the first honest node that committed it)."""
         self._rounds: dict[bytes, int] = {}
         """Encoded block -> its round."""
-        self._budget = MOST_MESSAGES
+        self._budget = MAX_MESSAGES
         """How many more messages may be delivered before the run counts as endless."""
         for instance in self.instances:
             self._call(instance, instance.core.start)
@@ -155,7 +186,7 @@ class Lockstep:
         at the beginning."""
         self.now += 1
         self._links = links
-        self._budget = MOST_MESSAGES
+        self._budget = MAX_MESSAGES
         for instance in self.instances:
             instance.may_time_out = True
         for number, payload in payloads:
@@ -163,7 +194,7 @@ class Lockstep:
         for source, target, message in self._delayed.pop(self.now, ()):
             self._enqueue(source, target, message)
         self._deliver()
-        for _ in range(MOST_TIMEOUTS):
+        for _ in range(MAX_TIMEOUTS):
             stuck = [one for one in self.instances if one.may_time_out and one.round <= self.now]
             if not stuck:
                 break
@@ -192,7 +223,7 @@ class Lockstep:
         clock = max(one.clock for one in self.instances)
         for one in self.instances:
             one.clock = clock
-        self._budget = MOST_MESSAGES * rounds
+        self._budget = MAX_MESSAGES * rounds
         while True:
             # Check after every commit, so that the run stops as soon as everything is committed.
             self._deliver(until=lambda: self._all_committed(honest, missing, seen))
@@ -292,7 +323,8 @@ class Lockstep:
                 return
 
     def _drain(self, instance: Instance) -> None:
-        """Carry out a core's output as a replica does, with a disk that takes no time."""
+        """Carry out a core's output as a replica does, with a disk that takes no time. `sim.cores` does not fit here: these
+        cores have no common clock, and nothing waits for a disk."""
         out = instance.out
         while True:
             now, wait, committed = out.now, out.wait, out.committed

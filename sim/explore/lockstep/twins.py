@@ -13,8 +13,7 @@ from dataclasses import dataclass
 from consensus.bft.committee import Committee
 from consensus.core import NodeId
 from sim.explore.lockstep.forced import Build, Schedule, build
-from sim.explore.lockstep.links import partitioned
-from sim.explore.lockstep.lockstep import PACE, Instance, Lockstep, Played, run_script
+from sim.explore.lockstep.lockstep import PACE, Instance, Lockstep, Played, partitioned, run_script
 from sim.explore.lockstep.scenarios import RoundPlan, Space
 from sim.faults.byzantine.keys import Notary
 

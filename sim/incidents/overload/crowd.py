@@ -20,7 +20,7 @@ from node.replica.answers import answer_queries
 from node.requests.queries import QueryDesk
 from node.settings import Settings
 from node.state.state import ReplicatedState
-from sim.workload.patience import Budget, Users
+from sim.workload.retries import Budget, Users
 
 HOP: Final = 500
 """Network delay in microseconds, in each direction."""

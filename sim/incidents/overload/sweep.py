@@ -10,7 +10,7 @@ from typing import Final
 from node.settings import Settings
 from sim.engine import processes
 from sim.incidents.overload.crowd import MILLION, Crowd, Trigger
-from sim.workload.patience import RETRY_RATIO, UNLIMITED, Users
+from sim.workload.retries import RETRY_RATIO, UNLIMITED, Users
 
 NODES: Final = 3
 NODE_PER_S: Final = 100

@@ -9,21 +9,9 @@ from pathlib import Path
 import pytest
 
 from consensus.raft import records as raft
-from sim.check.run.all_checks import check_everything
+from sim.check.run.all_checks import assemble, check_everything
 from sim.check.run.availability import rank_availability, write_outages
-from sim.check.verdict import (
-    FAILED,
-    PASSED,
-    VOID,
-    Cut,
-    Quality,
-    Requirements,
-    RunFacts,
-    assemble,
-    exit_code,
-    sentence,
-    write_verdict,
-)
+from sim.check.verdict import FAILED, PASSED, VOID, Cut, Quality, Requirements, RunFacts, exit_code, sentence, write_verdict
 
 FACTS = RunFacts(7, "python scripts/drill.py run quick --seed 7", "quick", 12.5, {"python": "3.11"}, {"cores": 2})
 EASY = Requirements(min_cuts=1, min_writes_per_s=1.0)

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from sim.check.run.samples import sample
 from sim.dashboard.board import Board, rates
+from sim.report.run_folder import sample
 
 DOMAINS = {"n1": "A", "n2": "A", "n3": "B"}
 STATUS = {

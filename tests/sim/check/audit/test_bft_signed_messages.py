@@ -17,8 +17,7 @@ from consensus.bft.rules import Safety
 from consensus.bft.signing import checkpoint_statement, proposal_statement, timeout_statement, vote_statement
 from consensus.bft.timing import Timing
 from consensus.core import Record
-from sim.check.audit.bft_promises import check_evidence, collect, judge
-from sim.check.audit.signatures import Signatures
+from sim.check.audit.bft_promises import Signatures, check_evidence, collect, judge
 from sim.check.verdict import Check
 from sim.faults.byzantine.keys import Notary
 

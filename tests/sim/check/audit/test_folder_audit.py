@@ -10,7 +10,7 @@ from consensus.core import EntryKind, Record, encode_entry, entry_position
 from consensus.raft import records as raft
 from sim.check.audit.audit import ArchivedLog, audit_folders
 from sim.check.audit.folders import ReadOnlyDisk, read_folder
-from sim.check.verdict import check_audit
+from sim.check.run.all_checks import check_audit
 
 SIZE = 12
 

@@ -10,7 +10,7 @@ from node.settings import Settings
 from sim.incidents.overload import crowd
 from sim.incidents.overload.crowd import MILLION, Crowd, Trigger
 from sim.incidents.overload.sweep import PATTERN, pattern, play, settings_of
-from sim.workload.patience import UNLIMITED, Users
+from sim.workload.retries import UNLIMITED, Users
 
 TRIGGER = Trigger(5 * MILLION, 10 * MILLION, dark=2)
 
