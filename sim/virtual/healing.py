@@ -22,7 +22,7 @@ from sim.virtual.oracles.raft_quorums import can_work, is_quorum, voters_of
 
 MEMBERS_AGAIN: Final = 300_000
 """Microseconds after which a change of the members is requested again."""
-READ_PATIENCE: Final = 200_000
+READ_TIMEOUT: Final = 200_000
 """Deadline of a linearizable read in microseconds."""
 ATTACK_SHARE: Final = 0.6
 """Share of the runs with hostile clients in which one of them attacks again after the scheduled faults."""
@@ -316,8 +316,8 @@ class Healing:
                 if operation is not None and operation.outcome == "ok":
                     continue
                 found.append(name)
-                if operation is None or world.timeline.now - operation.invoke > 2 * READ_PATIENCE:
-                    asked[name] = client.ask(name, Consistency.LINEARIZABLE, READ_PATIENCE)
+                if operation is None or world.timeline.now - operation.invoke > 2 * READ_TIMEOUT:
+                    asked[name] = client.ask(name, Consistency.LINEARIZABLE, READ_TIMEOUT)
             return found
 
         enough = 1 if world.protocol.vital else len(asked)

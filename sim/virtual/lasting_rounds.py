@@ -28,7 +28,7 @@ from sim.virtual.oracles.raft_quorums import Voters, can_commit, can_work, is_qu
 
 REST: Final = 1_500_000
 """The elections have come to an end if no term has begun for this many microseconds."""
-REST_PATIENCE: Final = 30_000_000
+REST_TIMEOUT: Final = 30_000_000
 """Microseconds in which that must happen. Each node may first have to learn that its attempts to hand over fail."""
 NOTICED: Final = 1_000_000
 """Microseconds after which a node must know which of its links are cut."""
@@ -99,7 +99,7 @@ class LastingRounds:
         for host in world.hosts.values():
             if host.slowness > 1:
                 host.slowness = 1
-                self._demand(host.lanes.is_idle, f"the disk of {host.name} has not finished its work", REST_PATIENCE)
+                self._demand(host.lanes.is_idle, f"the disk of {host.name} has not finished its work", REST_TIMEOUT)
 
     def _change_members(self, leader: CoreView, healthy: list[str]) -> None:
         """Ask for other members, of which the healthy nodes are a quorum, too. Voters keep their votes."""
@@ -191,7 +191,7 @@ class LastingRounds:
             return have_written() and world.timeline.now - since >= REST
 
         self._demand(have_written, "no progress", world.plan.patience)
-        self._demand(at_rest, "the elections have not come to an end", REST_PATIENCE)
+        self._demand(at_rest, "the elections have not come to an end", REST_TIMEOUT)
 
     def _demand(self, done: Callable[[], bool], otherwise: str, limit: int) -> None:
         if not self._healing.wait(done, limit):
@@ -216,7 +216,7 @@ class LastingRounds:
                 Operator(world.hosts[view.node]).ask(names_of(voters_of(view.membership)))
             return view.members_settled and view.commit_index > reached
 
-        self._demand(settled, "the members have not settled", REST_PATIENCE)
+        self._demand(settled, "the members have not settled", REST_TIMEOUT)
         return found[0]
 
     def _repaired(self) -> CoreView:

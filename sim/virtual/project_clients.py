@@ -29,7 +29,7 @@ UNSUITED: Final = ("loss", "duplicate", "reorder", "corrupt", "storm", "deaf cli
 """Kinds of faults that these runs cannot have. The first four affect single messages, but a connection of the project's client
 delivers every message once and in order, or breaks. The other kinds are written for simulated clients."""
 DEADLINE_S: Final = 4.0
-PATIENCE_MS: Final = 300
+QUERY_TIMEOUT_MS: Final = 300
 MAX_AGE_MS: Final = 200
 """Time limits of a write and of a query, and the maximum age of the state that answers a query with the consistency `bounded`."""
 
@@ -135,4 +135,4 @@ class ProjectClientsWorld(World):
         dialler.done += operation.outcome == "ok"
 
     async def _query(self, client: Client, query: bytes, consistency: Consistency) -> None:
-        await client_operations.query(client, self, query, consistency, max_age_ms=MAX_AGE_MS, patience_ms=PATIENCE_MS)
+        await client_operations.query(client, self, query, consistency, max_age_ms=MAX_AGE_MS, patience_ms=QUERY_TIMEOUT_MS)

@@ -23,7 +23,7 @@ OPENING: Final = 30_000
 VICTIM_STAYS: Final = 1_000_000
 """After this time, such a client leaves again. If the nodes allow few sessions, there is room for only one additional client."""
 BUSY: Final[dict[str, Any]] = {"pause": (40_000, 150_000), "beat": 0, "sleep": 0.0, "hang_ups": 0.0}
-"""Overrides of `sim.virtual.clients.client.Load` for a client that sends requests without long pauses."""
+"""Overrides of `sim.virtual.plan.Load` for a client that sends requests without long pauses."""
 
 
 def _greedy(world: BaseWorld, running: Running, client: Client) -> None:
