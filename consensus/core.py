@@ -202,8 +202,8 @@ class CoreView:
 
 
 class Out:
-    """What a core asks the node to do. The object is reused: `node.replica.core_driver` and `node.replica`, which run the core,
-    empty each field after they have processed it.
+    """What a core asks the node to do. The object is reused: `node.replica.replica.Replica`, which runs the core, empties each
+    field after it has processed it.
 
     records, ticket  records to persist, in this order. `ticket` is the number that the core gave the latest of them. The replica
                      calls `Core.persisted(ticket)` once they and all earlier records are durable.

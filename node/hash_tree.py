@@ -19,11 +19,11 @@ _GROUP: Final = 32
 """Number of buckets in a group. After a change, the part, its bucket, its group and the root are hashed again."""
 FEW: Final = 64
 """If there are at most this many parts, they are hashed as one list. That is cheaper than three levels of hashes."""
-MOST_CHANGED: Final = 1 << 14
+MAX_CHANGED: Final = 1 << 14
 """About how many changed parts may wait to be hashed with the next digest. If there are more, `keep_up` hashes the oldest."""
 AT_ONCE: Final = 256
 """If there are more, `keep_up` hashes at least this many. Removing names one by one from the front of a large dict is slow."""
-MOST_BYTES: Final = 8 << 20
+MAX_BYTES: Final = 8 << 20
 """Maximum size of the changed parts. When it is exceeded, `keep_up` hashes all of them, which takes about 20 ms."""
 CHEAP: Final = 16
 """Hashing a part takes about as long as hashing its bucket again if that has this many parts."""
@@ -70,10 +70,10 @@ class HashTree:
         """Hash changed parts now if there are too many, or if they are too large. `size`: bytes that have changed since the last
         call; short parts need not be counted."""
         self._bytes += size
-        if self._bytes > MOST_BYTES:
+        if self._bytes > MAX_BYTES:
             self._hash_changed(hash_of)
             return
-        excess = len(self.changed) - MOST_CHANGED
+        excess = len(self.changed) - MAX_CHANGED
         if excess <= 0:
             return
         excess = max(excess, AT_ONCE)
@@ -88,7 +88,7 @@ class HashTree:
     def _hash_changed(self, hash_of: HashOf) -> None:
         """Hash all changed parts with their present content."""
         while self._hash_frozen is not None:
-            self.advance(MOST_CHANGED)  # an older content of the same parts must not replace the present one later
+            self.advance(MAX_CHANGED)  # an older content of the same parts must not replace the present one later
         self._hash_parts(self.changed, hash_of)
         self.changed.clear()
         self._bytes = 0
@@ -113,7 +113,7 @@ class HashTree:
         """Begin to compute the digest of all parts as they are now; `advance` continues. `hash_of` must give the hashes of their
         present content also after they have changed, and must not refer to the owner of this tree."""
         while self._hash_frozen is not None:
-            self.advance(MOST_CHANGED)
+            self.advance(MAX_CHANGED)
         self._frozen = list(self.changed)
         self._hash_frozen = hash_of
         self.changed.clear()

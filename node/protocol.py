@@ -158,7 +158,7 @@ class Chunk:
 @register(48)
 @dataclass(slots=True)
 class StateWanted:
-    """Request for a snapshot at `index` or later (`node.replica.snapshot_search`). A replica that has replaced a wrong state
+    """Request for a snapshot at `index` or later (`node.replica.snapshots`). A replica that has replaced a wrong state
     sends this message with `index` 0, which only asks for a new comparison of all states."""
 
     index: int

@@ -19,7 +19,7 @@ from node.admin.folder import CONFIG
 from node.io.config.config import Address, Member
 from node.io.durable_file import replace
 from node.io.security.certificates import CERTIFICATE, KEY
-from node.storage.journal_reader import segment_name
+from node.storage.journal import segment_name
 
 NAME: Final = "ridethrough"
 """Name of the StatefulSet and of the service that gives each pod a host name."""

@@ -33,7 +33,7 @@ Code = list[tuple[str, str, list[bool], bytes, list[str]]]
 """For each loop: (name, symbol, which arguments are arrays, object file, external names that it refers to)."""
 
 _SOURCES: Final = ("compiled.py", "layout.py", "loops.py")
-_MOST_FILES: Final = 8
+_MAX_FILES: Final = 8
 """Maximum number of cached files in a folder. Several are useful if the folder is shared by different machines or Python
 versions."""
 _CHECKSUM_BYTES: Final = 32
@@ -102,7 +102,7 @@ def _write_cache(code: Code) -> None:
                     new.unlink()
                     raise
             kept = sorted(folder.glob("machine-code.*"), key=lambda path: path.stat().st_mtime)
-            for old in kept[:-_MOST_FILES]:
+            for old in kept[:-_MAX_FILES]:
                 old.unlink()
             return
 

@@ -22,7 +22,7 @@ EXPECTED: Final = f"an integer from 0, or a text of 1 to {MAX_ID} bytes in UTF-8
 """What an id must be, for error messages."""
 
 _INTEGERS: Final = {int}
-_MOST_DIGITS: Final = len(str(LARGEST_ID))
+_MAX_DIGITS: Final = len(str(LARGEST_ID))
 
 
 def stored(value: Any) -> Id | None:
@@ -33,7 +33,7 @@ def stored(value: Any) -> Id | None:
         return str(value) if 0 < value < 10**MAX_ID else None
     if type(value) is not str or not value or "\0" in value:
         return None
-    if len(value) <= _MOST_DIGITS and value.isascii() and value.isdigit() and (value[0] != "0" or value == "0"):
+    if len(value) <= _MAX_DIGITS and value.isascii() and value.isdigit() and (value[0] != "0" or value == "0"):
         number = int(value)
         if number <= LARGEST_ID:
             return number

@@ -24,12 +24,12 @@ from node.protocol import (
     Submit,
 )
 from node.replica.repair import Repair
-from node.requests.queries import QueryDesk
-from node.requests.signed import SignedDesk
-from node.requests.writes import WriteDesk
+from node.requests.queries import QueryScheduler
+from node.requests.signed import SignedWrites
+from node.requests.writes import WriteBatcher
 from node.state.state import Applied, DigestDue, LimitsSet, Opened, SignedOutcome
 
-MOST_MISSED: Final = 64
+MAX_MISSED: Final = 64
 """Maximum number of names that are read from a client's `Missed` message, which names unreachable members."""
 _VOTES: Final = re.compile(r"^(\S+ [a-z]+)\*\d")
 """A member's name, stage and number of votes, in the text form of `consensus.raft.membership`."""
@@ -43,7 +43,7 @@ class Clients:
     refuses all queries."""
 
     def __init__(
-        self, node: NodeId, writes: WriteDesk, signed: SignedDesk, queries: QueryDesk, repair: Repair, witness: bool
+        self, node: NodeId, writes: WriteBatcher, signed: SignedWrites, queries: QueryScheduler, repair: Repair, witness: bool
     ) -> None:
         """`repair` tells whether this replica is in quarantine. `witness`: whether this node is a witness, which answers no
         queries."""
@@ -55,7 +55,7 @@ class Clients:
         """Connections that sent invalid data and are not closed yet. Their further messages are ignored."""
         self._node = node
         self._writes = writes
-        self._signed_desk = signed
+        self._signed = signed
         self._queries = queries
         self._repair = repair
         self._witness = witness
@@ -76,7 +76,7 @@ class Clients:
         self.dropped.pop(connection, None)
         effects.clients = [reply for reply in effects.clients if reply[0] != connection]
         self._writes.forget(connection)
-        self._signed_desk.forget(connection)
+        self._signed.forget(connection)
         self._queries.forget(lambda who: who == connection)
 
     def set_leader(self, view: CoreView, effects: Effects) -> None:
@@ -101,14 +101,14 @@ class Clients:
         if self.dropped and connection in self.dropped:
             return
         if kind is Submit or kind is SignedSubmit:
-            refusal = self._refusal((kind is SignedSubmit) is self._signed_desk.required)
+            refusal = self._refusal((kind is SignedSubmit) is self._signed.required)
             if refusal is not None:
                 refused = Refused(0, message.session, message.seqs, *refusal)
                 effects.clients.append((connection, refused))
             elif kind is Submit:
                 effects.clients += self._writes.submit(connection, message, owner)
             else:
-                effects.clients += self._signed_desk.submit(connection, message)
+                effects.clients += self._signed.submit(connection, message)
                 self._drop_forgers(effects)
         elif kind is Query:
             refusal = self._refusal() or (self._no_state() if self._witness else None)
@@ -119,27 +119,27 @@ class Clients:
             if reply is not None:
                 effects.clients.append(reply)
         elif kind is OpenSession or kind is SignedOpen:
-            refusal = self._refusal((kind is SignedOpen) is self._signed_desk.required)
+            refusal = self._refusal((kind is SignedOpen) is self._signed.required)
             if refusal is not None:
                 request = message.request if kind is OpenSession else message.nonce
                 effects.clients.append((connection, Refused(request, 0, [], *refusal)))
             elif kind is OpenSession:
                 effects.clients += self._writes.open(connection, message, owner)
             else:
-                effects.clients += self._signed_desk.open(connection, message)
+                effects.clients += self._signed.open(connection, message)
                 self._drop_forgers(effects)
         elif kind is Missed:
             # Ignore invented names. A client could fill the memory with them, or displace the reports of other clients.
-            self.missed |= {member: now for member in message.members[:MOST_MISSED] if member in self._members}
+            self.missed |= {member: now for member in message.members[:MAX_MISSED] if member in self._members}
         elif kind is Introduce and not self._repair.reason:
-            self._signed_desk.introduce(connection, message)
+            self._signed.introduce(connection, message)
 
     def _refusal(self, signed_as_required: bool = True) -> tuple[int, str, NodeId | None] | None:
         """Return (code, reason, leader) if a request must be refused, else None. `signed_as_required`: False for a signed request
         in a cluster without signed requests, and for an unsigned one where all must be signed."""
         if not signed_as_required:
             sometimes("a request is refused: it must be signed and is not, or the other way round")
-            wanted = "signed requests only" if self._signed_desk.required else "no signed requests"
+            wanted = "signed requests only" if self._signed.required else "no signed requests"
             return int(Code.BAD_COMMAND), f"this cluster takes {wanted}", self.other_leader
         if self.stopping:
             sometimes("a request is refused: this node is shutting down")
@@ -156,10 +156,10 @@ class Clients:
     def _drop_forgers(self, effects: Effects) -> None:
         """Close connections that sent a bad signature, and ignore their further messages. Otherwise a client could keep this node
         busy, because checking a signature costs more than sending a bad one."""
-        for connection, reason in self._signed_desk.forgers:
+        for connection, reason in self._signed.forgers:
             self.dropped[connection] = None
             effects.dropped = [*effects.dropped, (connection, reason)]
-        self._signed_desk.forgers.clear()
+        self._signed.forgers.clear()
 
     # ----------------------------------------------------------------------------------------------- replies
 
@@ -173,7 +173,7 @@ class Clients:
                 if connection is not None:
                     replies.append((connection, item))
             elif isinstance(item, SignedOutcome):
-                replies += self._signed_desk.replies(item)
+                replies += self._signed.replies(item)
             elif isinstance(item, Opened):
                 replies += writes.opened(item)
             else:
@@ -194,4 +194,4 @@ class Clients:
         """Drop the record of who waits for the outcomes of requests that are already proposed. Called when this node's state is
         wrong, because the outcomes may be wrong, too."""
         self._writes.forget_all()
-        self._signed_desk.forget_all()
+        self._signed.forget_all()

@@ -2,7 +2,7 @@
 
 While there are writes, the leader appends a *digest mark* to the log at regular intervals (by default once a second). A replica
 that applies this entry computes a hash of its state, the digest, and sends it to all members. At the same mark, all digests must
-be equal.
+be equal. A replica that has diverged stops serving until `node.replica.repair` has replaced its state.
 """
 
 from __future__ import annotations
@@ -21,6 +21,40 @@ _DIGEST: Final = 32
 
 KEPT: Final = 16
 """Reports are kept for this many digest marks, the newest ones."""
+PART: Final = 300
+"""After a mark, wait at least this many microseconds for each part of the state that was hashed. Hashing a part takes about 3, so
+digests take about 1 % of the time."""
+LONGEST: Final = 5
+"""But do not wait longer than this many intervals: a replica that has diverged must be found soon."""
+PORTION_PAUSE: Final = 30
+"""A large state is hashed in portions. The next one begins after this many microseconds, times `Settings.digest_parts`. All
+replicas hash at the same time. Without pauses, writes would be slow until they have finished."""
+
+
+class MarkSchedule:
+    """When the leader proposes the next digest mark, and when this replica goes on hashing its state."""
+
+    def __init__(self, interval: int) -> None:
+        """`interval`: microseconds between two digest marks."""
+        self.deadline = 0
+        """When the leader proposes the next mark, if entries have been applied since `compared_index`."""
+        self.compared_index = -1
+        """Log index of the newest mark that was applied. A leader proposes no further mark while this is also the last entry that
+        was applied. It is -1 after the start, and after a member has asked for a comparison of all states. The next mark is then
+        proposed in any case."""
+        self.portion_at = 0
+        """When the next portion of an unfinished digest is hashed."""
+        self._interval = interval
+
+    def postpone(self, now: int, parts: int = 0) -> None:
+        """Let the next mark be proposed one interval from now, or later if `parts` parts of the state were hashed for the last
+        one. Called when a mark is proposed or applied."""
+        self.deadline = now + min(max(self._interval, PART * parts), LONGEST * self._interval)
+
+    def hasten(self, now: int) -> None:
+        """Let the next mark be proposed after one interval at the latest, even if nothing has been written since the last one."""
+        self.compared_index = -1
+        self.deadline = min(self.deadline, now + self._interval)
 
 
 @dataclass(slots=True, frozen=True)

@@ -24,7 +24,7 @@ from consensus.bft.committee import Committee
 from consensus.bft.signing import Keyring
 
 VERSION: Final = 1
-MOST_BLOCKS: Final = 1024
+MAX_BLOCKS: Final = 1024
 """Maximum number of blocks in a proof. Without faults, a proof has two."""
 
 
@@ -110,8 +110,8 @@ def prove(
             raise NoProof(f"the payload of entry {index} is no longer stored on this node")
         kind, payload = found
     blocks = tuple(block.encoded for block in path[place : at + 2])
-    if len(blocks) > MOST_BLOCKS:
-        raise NoProof(f"entry {index} became final only {len(blocks)} blocks later; a proof holds {MOST_BLOCKS}")
+    if len(blocks) > MAX_BLOCKS:
+        raise NoProof(f"entry {index} became final only {len(blocks)} blocks later; a proof holds {MAX_BLOCKS}")
     return Proof(committee.cluster, committee.epoch, index, kind, payload, blocks, last_certificate)
 
 
@@ -122,8 +122,8 @@ def verify(proof: Proof, committee: Committee, keyring: Keyring) -> Proven:
         raise NoProof(
             f"the proof is for epoch {proof.epoch} of cluster {proof.cluster}, not epoch {committee.epoch} of {committee.cluster}"
         )
-    if not 2 <= len(proof.blocks) <= MOST_BLOCKS:
-        raise NoProof(f"a proof has 2 to {MOST_BLOCKS} blocks, not {len(proof.blocks)}")
+    if not 2 <= len(proof.blocks) <= MAX_BLOCKS:
+        raise NoProof(f"a proof has 2 to {MAX_BLOCKS} blocks, not {len(proof.blocks)}")
     origin = genesis(committee).digest
     try:
         blocks = [decode_block(data) for data in proof.blocks]

@@ -1,9 +1,9 @@
 """Repair of a replica whose state differs from the majority's.
 
 Such a replica is put into *quarantine*: it answers no requests and applies no entries. It fetches a snapshot from a peer,
-replaces its state, and applies the log after the snapshot. At the next *digest mark*, a log entry at which all replicas compare
-the hashes of their states, a majority must confirm the new state. Then the replica serves again. A file on its disk records the
-quarantine, because after a restart the node would load the wrong state again."""
+replaces its state, and applies the log after the snapshot. At the next digest mark, a majority must confirm the new state. Then
+the replica serves again. A file on its disk records the quarantine, because after a restart the node would load the wrong state
+again."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from consensus.marks import sometimes
 from node.disk import Create, Disk, Remove, SyncDirectory
 from node.effects import Effects
 from node.protocol import DigestReport, StateWanted
+from node.replica.backlog import Backlog
 from node.replica.digests import DigestWatch
-from node.replica.snapshot_search import PACE, SnapshotSearch
-from node.replica.unapplied import Backlog
+from node.replica.snapshots import PACE, SnapshotSearch
 from node.storage.compaction import Compaction
 
 FILE: Final = "quarantine"

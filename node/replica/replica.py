@@ -8,20 +8,28 @@ arrived (`receive_peer`, `receive_client`, `job_done`). Then it calls `turn` onc
 the messages, performs the disk jobs, and reports each finished job. Everything that arrived before a turn is proposed, written
 and synced together. This gives group commit without a timer.
 
-The protocol core (`consensus.core.Core`) decides what to send, write and commit; `node.replica.core_driver` carries that out. The
-other parts are: `node.storage.durability_gate` (journal writes and the ordering rules), `node.replica.unapplied` (committed
-entries that are not applied yet), `node.replica.clients` (requests and replies), `node.replica.snapshot_schedule`,
-`node.storage.compaction` and `node.replica.installing` (snapshots), `node.replica.digest_marks` and `node.replica.repair`
-(finding and replacing a diverged state) and `node.storage.space` (a full disk)."""
+The protocol core (`consensus.core.Core`) decides what to send, write and commit. Only `Replica` calls it, and carries out its
+output. The other parts know nothing of the core:
+
+node.storage.durability_gate   journal writes and the ordering rules
+node.storage.compaction        snapshots on the disk, and their transfer
+node.storage.space             a full disk
+backlog                        committed entries that are not applied yet
+clients                        requests and replies
+snapshots                      when to take a snapshot, and whom to ask for one
+digests, repair                finding and replacing a diverged state
+"""
 
 from __future__ import annotations
 
 from dataclasses import replace
 from typing import Any, Final
 
-from consensus.core import Core, CoreAbilities, CoreView, EntryKind, NodeId, SnapshotMeta
+from consensus.core import Core, CoreAbilities, CoreView, EntryKind, NodeId, Out, SnapshotMeta
 from consensus.hashing import BLOCK_KINDS
 from consensus.marks import sometimes
+from consensus.quorum import spare
+from consensus.raft.membership import read_texts
 from node.disk import SNAPSHOT, Disk
 from node.effects import Connection, Effects
 from node.protocol import (
@@ -36,21 +44,15 @@ from node.protocol import (
     Status,
     StatusRequest,
 )
-from node.replica.answers import answer_queries
+from node.replica.backlog import Backlog
 from node.replica.clients import Clients
-from node.replica.core_driver import CoreDriver, restore
-from node.replica.digest_marks import PORTION_PAUSE, DigestMarks
-from node.replica.digests import ByzantineDigestWatch, DigestWatch
-from node.replica.installing import Installer
-from node.replica.members import change_members
+from node.replica.digests import PORTION_PAUSE, ByzantineDigestWatch, DigestWatch, MarkSchedule
 from node.replica.repair import Repair
-from node.replica.snapshot_schedule import SnapshotSchedule
-from node.replica.snapshot_search import SnapshotSearch
-from node.replica.status import status
-from node.replica.unapplied import Backlog
-from node.requests.queries import QueryDesk
-from node.requests.signed import SignedDesk
-from node.requests.writes import IdleWatch, WriteDesk
+from node.replica.snapshots import SnapshotSchedule, SnapshotSearch
+from node.replica.status import MISSED_US, SILENT_US
+from node.requests.queries import QueryScheduler
+from node.requests.signed import SignedWrites
+from node.requests.writes import CODES, IdleWatch, WriteBatcher
 from node.settings import Settings
 from node.state.signed_requests import RequestCheck
 from node.state.state import Applied, DigestDue, ReplicatedState
@@ -65,6 +67,12 @@ __all__ = ["Connection", "Effects", "Replica", "Settings"]
 APPLY_BYTES_A_TURN: Final = 32 << 10
 """When a turn has applied this many bytes of committed entries, it leaves the others to the next turn. The limit keeps heartbeats
 on time."""
+
+ROLLED_BACK: Final = "this node lacks an entry that it had acknowledged: it runs on an older copy of its disk"
+LOG_CONFLICT: Final = (
+    "the leader has committed another entry than this node: a node that voted for it ran on an older copy of its disk, and "
+    "acknowledged writes may be lost. This node takes no further part, and keeps its log"
+)
 
 _HANDLED_HERE: Final = frozenset((DigestReport, ChunkRequest, Chunk, StateWanted, StateOffer))
 """Messages between replicas that this module handles. All others go to the core."""
@@ -104,14 +112,26 @@ class Replica:
         beginning = [] if newest else state.snapshot()
         self._damaged = bool(recovered.after_damage)
         """Whether the journal or the newest snapshot has a damaged part."""
-        view = restore(core, state, recovered, newest)
+        if newest is not None:
+            state.restore(newest[1])
+        if recovered.after_damage:
+            assert abilities.healing is not None  # `read_disk` accepts damage only for such a core
+            abilities.healing.recover_damaged(recovered.records, meta, recovered.after_damage)
+        else:
+            core.recover(recovered.records, meta)
+        view = core.observe()
+        self.view: CoreView = view
+        """The core's view of the cluster, as of the last change of role, term, leader or members."""
+        self._leads = False
+        self._out = Out()
+        self._core_deadline = core.deadline  # a copy, because in compiled code it is much faster to read
         first = recovered.incarnation << _COUNTER_BITS
         signed = requests is not None
         # Clients of a BFT cluster need equal answers from several nodes, so one node's cheaper answer would be useless.
         answering = replace(settings, cheaper=False) if signed else settings
-        self.desk = QueryDesk(settings.queries_in_queue, settings.barrier, settings.fresh, first, answering)
-        self.writes = WriteDesk(node, state, settings.max_command_bytes, first)
-        self.signed = SignedDesk(requests, self.writes, state)
+        self.queries = QueryScheduler(settings.queries_in_queue, settings.barrier, settings.fresh, first, answering)
+        self.writes = WriteBatcher(node, state, settings.max_command_bytes, first)
+        self.signed = SignedWrites(requests, self.writes, state)
         self.digests = digests = (ByzantineDigestWatch if signed else DigestWatch)(node, view.members)
         digests.set_members(view.members, view.quorums)
         self._gate = gate = Gate(journal, disk)
@@ -120,20 +140,16 @@ class Replica:
         )
         compaction.rotate = recovered.outdated
         self.space = Space(disk, gate, compaction, settings.snapshot_bytes)
-        self._backlog = backlog = Backlog(state, beginning, digests, view.last_index, abilities.snapshots_at_checkpoints)
+        at_checkpoints = abilities.snapshots_at_checkpoints
+        self._backlog = backlog = Backlog(state, beginning, digests, view.last_index, at_checkpoints)
         self._to_apply = backlog.entries
         self._search = search = SnapshotSearch(digests, backlog, compaction)
         self._repair = repair = Repair(disk, digests, backlog, compaction, search)
         members_at = abilities.past_members.members_at if abilities.past_members is not None else lambda index: view.members
-        self._snapshots = snapshots = SnapshotSchedule(
-            settings, members_at, backlog, gate, self.space, compaction, repair, search, abilities.snapshots_at_checkpoints
-        )
-        self._clients = clients = Clients(node, self.writes, self.signed, self.desk, repair, state.witness)
+        self._snapshots = SnapshotSchedule(settings, members_at, backlog, gate, self.space, compaction, search, at_checkpoints)
+        self._clients = clients = Clients(node, self.writes, self.signed, self.queries, repair, state.witness)
         clients.set_leader(view, self._effects)
-        self._driver = driver = CoreDriver(core, gate, backlog, compaction, self.desk, self.writes, clients, digests, search)
-        self._out = driver.out
-        self._marks = marks = DigestMarks(settings.digest, driver, digests, repair, snapshots, clients)
-        self._installer = Installer(driver, compaction, repair, marks)
+        self._marks = MarkSchedule(settings.digest)
         self._idle = IdleWatch(settings.session_ttl)
         self._limits = settings.proposed_limits()
         self.set_battery(False)
@@ -143,14 +159,14 @@ class Replica:
     def start(self, now: int) -> None:
         """Begin to take part in the cluster. The caller must call `turn` next."""
         self.started_at = now
-        self.desk.warm_at = now + self.settings.cold
+        self.queries.warm_at = now + self.settings.cold
         self._idle.sweep(self.state.sessions.last_used(), now)
         self.core.start(now, self._out)
         if self.quarantined or self.state.witness:
             self.core.resign(now, self._out)
         if self.abilities.promises is not None:
             self._out.records.append(self.abilities.promises.promise())  # so that the first turn writes a batch with it
-        self._driver.carry_out(now, self._effects)
+        self._carry_out(now)
         self._compaction.start(self.view.certified_snapshot, self._effects)
         self._update_space(now)
 
@@ -160,9 +176,9 @@ class Replica:
         kind = type(message)
         if kind not in _HANDLED_HERE:
             self.core.receive(sender, message, now, self._out)
-            self._driver.carry_out(now, self._effects)
+            self._carry_out(now)
         elif kind is DigestReport:
-            self._marks.compare(sender, message, now, self._effects)
+            self._compare_digest(sender, message, now)
         elif kind is ChunkRequest:
             self._compaction.serve(sender, message, now, self._effects, distrusted=bool(self.quarantined))
         elif kind is StateWanted:
@@ -197,9 +213,30 @@ class Replica:
             if kind is StatusRequest:
                 answer: Status | MembersAnswer = Status(message.request, self.status(now))
             else:
-                answer = change_members(self.core, message, owner == self.settings.operator, now, self._out)
-                self._driver.carry_out(now, self._effects)
+                answer = self._change_members(message, owner, now)
+                self._carry_out(now)
             self._effects.clients.append((connection, answer))
+
+    def _change_members(self, message: ChangeMembers, owner: str, now: int) -> MembersAnswer:
+        """Ask the core to change the members, and return the answer for the client `owner`."""
+        number = message.request
+        if owner != self.settings.operator:
+            reason = "only the operator may change the members; `operator` in the node's configuration names the certificate"
+            return MembersAnswer(number, Code.BAD_COMMAND, reason, None)
+        changes = self.abilities.member_changes
+        if changes is None:
+            return MembersAnswer(number, Code.BAD_COMMAND, "only the members of a Raft cluster can change", None)
+        view = self.core.observe()
+        if view.role == "leader" and sorted(view.membership) != sorted(message.seen):
+            reason = f"the cluster has other members than you have seen: {', '.join(view.membership)}"
+            return MembersAnswer(number, Code.BUSY, reason, view.leader)
+        try:
+            refusal = changes.change_members(read_texts(message.members), now, self._out)
+        except ValueError as error:
+            return MembersAnswer(number, Code.BAD_COMMAND, str(error), view.leader)
+        if refusal is not None:
+            return MembersAnswer(number, CODES[refusal.code], refusal.reason, refusal.leader)
+        return MembersAnswer(number, 0, "", view.leader)
 
     def job_done(self, lane: int, number: int, now: int) -> None:
         """Handle the end of disk job `number`. All earlier jobs of the same lane (queue) must also be done."""
@@ -207,14 +244,14 @@ class Replica:
             if self._compaction.reserved(number):
                 self._update_space(now)
             else:
-                self._installer.job_done(number, now, self._effects)
+                self._snapshot_job_done(number, now)
             return
         ticket = self._gate.done(number, self._effects)
         if self._gate.space_changed:
             self._update_space(now)
         if ticket:
             self.core.persisted(ticket, now, self._out)
-            self._driver.carry_out(now, self._effects)
+            self._carry_out(now)
 
     def set_battery(self, on: bool) -> None:
         """Note whether this node runs on battery power. If so, it hands over leadership and takes a snapshot, because the power
@@ -229,7 +266,7 @@ class Replica:
         """Refuse further requests and give up leadership. The caller then calls `turn` until `busy` is False, and exits."""
         self.stopping = self._clients.stopping = True
         self.core.resign(now, self._out)
-        self._driver.carry_out(now, self._effects)
+        self._carry_out(now)
         self._clients.refuse_waiting(Code.STOPPING, f"{self.node} is shutting down", self._effects)
 
     # ------------------------------------------------------------------------------------------------- turn
@@ -242,40 +279,40 @@ class Replica:
         Returns immediately if `idle_until` finds no work. So each new kind of work must be added there, or to `deadline` if it is
         due at a certain time. Snapshots and the search for idle sessions are checked here: they can wait until a turn happens
         anyway."""
-        if self.idle_until(now) and now < self._idle.due and not self._snapshots.is_due(now):
+        if self.idle_until(now) and now < self._idle.due and not self._snapshots.is_due(now, self._repair.reason):
             return _NOTHING
-        core, desk = self.core, self.desk
+        core, queries = self.core, self.queries
         self._run_timers(now)
         if self.writes.unproposed:
             blocks = [(BLOCK_KINDS[self.settings.hash], block) for block in self.writes.blocks()]
             self._effects.clients += self.writes.proposed(core.propose(blocks, now, self._out))
-            self._driver.carry_out(now, self._effects)
-        desk_due = desk.deadline()
-        if now >= desk_due and not self.stopping:
-            token = desk.wants_barrier(now)
+            self._carry_out(now)
+        queries_due = queries.deadline()
+        if now >= queries_due and not self.stopping:
+            token = queries.wants_barrier(now)
             if token is not None:
-                core.read(token, now, self._out, desk.lazy)
-                self._driver.carry_out(now, self._effects)
+                core.read(token, now, self._out, queries.lazy)
+                self._carry_out(now)
         if self.state.digest_unfinished and now >= self._marks.portion_at:
             self._marks.portion_at = now + PORTION_PAUSE * self.settings.digest_parts
             self._handle(self.state.continue_digest(), now)
-        if self._to_apply and not self._repair.halted and not desk.blocking:
+        if self._to_apply and not self._repair.halted and not queries.blocking:
             self._apply(now)
-        if desk.returned:
-            desk.caught_up(self.state.applied_index, now)
-        if desk.early_index <= self.state.applied_index:
-            desk.reached(self.state.applied_index)
-        if desk.pinned.items:
-            desk.release(self.state.applied_index, now)
-        if self._snapshots.is_due(now):
+        if queries.returned:
+            queries.caught_up(self.state.applied_index, now)
+        if queries.early_index <= self.state.applied_index:
+            queries.reached(self.state.applied_index)
+        if queries.pinned.items:
+            queries.release(self.state.applied_index, now)
+        if self._snapshots.is_due(now, self._repair.reason):
             self._snapshots.take(now, self._clients.other_leader, self._effects)
-        if now >= desk_due or (desk.answerable and desk.can_answer(now)):
-            answer_queries(desk, self.state, self.node, now, self._effects)
+        if now >= queries_due or (queries.answerable and queries.can_answer(now)):
+            queries.answer(self.state, self.node, now, self._effects)
         if self._out.records or self._compaction.rotate:
             self._write()
         effects = self._effects
-        applies = self._to_apply and not self._repair.halted and not desk.blocking
-        again = bool(applies or (desk.answerable and desk.can_answer(now)))
+        applies = self._to_apply and not self._repair.halted and not queries.blocking
+        again = bool(applies or (queries.answerable and queries.can_answer(now)))
         if not (again or effects.peers or effects.jobs or effects.clients or effects.bulk or effects.events):
             return _NOTHING
         # Use two objects alternately. Creating a new one in each turn took 2.5% of a simulation's run time.
@@ -287,7 +324,7 @@ class Replica:
     def idle_until(self, now: int) -> int:
         """Return 0 if a turn has work to do now, else the time of the next work (`deadline`). The shell can use this to skip
         turns: most acknowledgements that a leader receives need none."""
-        effects, desk = self._effects, self.desk
+        effects, queries = self._effects, self.queries
         if (
             effects.peers
             or effects.clients
@@ -295,10 +332,10 @@ class Replica:
             or effects.events
             or effects.bulk
             or self._out.records
-            or (self._to_apply and not self._repair.halted and not desk.blocking)
+            or (self._to_apply and not self._repair.halted and not queries.blocking)
             or self.writes.unproposed
-            or desk.returned
-            or (desk.answerable and desk.can_answer(now))
+            or queries.returned
+            or (queries.answerable and queries.can_answer(now))
             or self._compaction.rotate
         ):
             return 0
@@ -309,7 +346,7 @@ class Replica:
     def deadline(self) -> int:
         """When the next turn is due even if nothing arrives."""
         # This runs after every turn, so it does without `min`, which takes five times as long.
-        due = self._driver.deadline
+        due = self._core_deadline
         other = self._compaction.deadline
         if other < due:
             due = other
@@ -322,11 +359,11 @@ class Replica:
             other = self._idle.deadline
             if other < due:
                 due = other
-            known = self.desk.due
-            other = known if known is not None else self.desk.deadline()
+            known = self.queries.due
+            other = known if known is not None else self.queries.deadline()
             if other < due:
                 due = other
-        if self._driver.leads and self._marks.deadline < due and self._may_mark():
+        if self._leads and self._marks.deadline < due and self._may_mark():
             due = self._marks.deadline
         return due
 
@@ -336,9 +373,9 @@ class Replica:
 
     def _run_timers(self, now: int) -> None:
         """Do the work whose time has come, except for queries."""
-        if now >= self._driver.deadline:
+        if now >= self._core_deadline:
             self.core.timeout(now, self._out)
-            self._driver.carry_out(now, self._effects)
+            self._carry_out(now)
         if now >= self._compaction.deadline:
             self._compaction.timeout(now, self._effects)
             if self._compaction.must_retry_space(now):
@@ -347,25 +384,76 @@ class Replica:
             self._repair.seek(now, self._clients.other_leader, self._effects)
         if now >= self._idle.due:
             idle = self._idle.sweep(self.state.sessions.last_used(), now)
-            for session, last_index in idle if self._driver.leads else ():
+            for session, last_index in idle if self._leads else ():
                 sometimes("a leader proposes to forget an idle session")
                 self.writes.expire(session, last_index)
-        if self._driver.leads and now >= self._marks.deadline and self._may_mark():
+        if self._leads and now >= self._marks.deadline and self._may_mark():
             self._marks.postpone(now)
             if self.state.limits.revision < self._limits.revision:
                 self.writes.set_limits(self._limits)
             # A refusal needs no handling: the next digest mark is proposed later.
             self.core.propose([(EntryKind.DIGEST, b"")], now, self._out)
-            self._driver.carry_out(now, self._effects)
+            self._carry_out(now)
+
+    # ----------------------------------------------------------------------------------------------- status
 
     def status(self, now: int) -> dict[str, Any]:
-        """The status for operators: see `node.replica.status`."""
-        return status(self, now)
-
-    @property
-    def view(self) -> CoreView:
-        """The core's view of the cluster, as of the last change of role, term, leader or members."""
-        return self._driver.view
+        """Return the status for operators (`node.replica.status`)."""
+        core, state, queries, digests = self.core.observe(), self.state, self.queries, self.digests
+        own = digests.own
+        silent = [peer for peer, heard in core.heard.items() if now - heard > SILENT_US]
+        missed = [peer for peer in core.heard if peer not in silent and now - self.missed.get(peer, -MISSED_US) < MISSED_US]
+        fields = {
+            "node": self.node,
+            "role": core.role,
+            "term": core.term,
+            "leader": core.leader,
+            "commit_index": core.commit_index,
+            "applied_index": state.applied_index,
+            "durable_index": core.durable_index,
+            "first_index": core.first_index,
+            "last_index": core.last_index,
+            "lost_up_to_index": core.lost_up_to,
+            "rolled_back_from_index": core.rolled_back_from,
+            "conflict_index": core.conflict_index,
+            "chain": state.chain.hex(),
+            "digest": own.digest.hex() if own else None,
+            "digest_index": own.index if own else None,
+            "digest_agreed_index": digests.agreed_index,
+            "age_us": queries.age(now),
+            "tier": queries.tier(now),
+            "quarantined": self.quarantined or None,
+            "witness": state.witness,
+            "sessions": len(state.sessions),
+            "result_bytes": state.sessions.remembered_bytes(),
+            "limits": state.limits.named(),
+            "commands_applied": state.commands_applied,
+            "commands_refused": dict(self.writes.refused_commands),
+            "snapshot_index": self.snapshot_index,
+            "journal_bytes": self.journal_bytes,
+            "queries_waiting": len(queries),
+            "queries_answered": queries.answered,
+            "match_index": core.match_index,
+            "silent": silent,
+            "missed": missed,
+            "members": list(core.membership or core.members),
+            "members_settled": core.members_settled,
+            "spare": spare(core.quorums or (core.members,), silent) if core.match_index else None,
+            "storage_stalled": core.storage_stalled,
+            "disk_free_bytes": self.space.free_bytes,
+            "disk_reserved_bytes": self.space.reserved_bytes,
+            "disk_full": self.space.full,
+            "disk_scarce": self.space.scarce,
+            "full_members": list(core.full),
+            "writes_refused_for_space": core.lacks_space,
+            "uptime_us": now - self.started_at,
+            "stopping": self.stopping,
+            "on_battery": self.on_battery,
+            **self.process_status,
+        }
+        if core.facts:
+            fields["facts"] = core.facts
+        return fields
 
     @property
     def missed(self) -> dict[NodeId, int]:
@@ -392,6 +480,65 @@ class Replica:
         """Whether a job of the journal is unfinished, or a snapshot is being written."""
         return self._gate.busy or self._compaction.busy
 
+    # ---------------------------------------------------------------------------------------- the core's output
+
+    def _carry_out(self, now: int) -> None:
+        """Process and empty the core's output. Must follow every call of the core. The journal records stay until the end of the
+        turn, so that everything that arrived together is written together."""
+        self._core_deadline = self.core.deadline
+        out = self._out
+        if out.now:
+            self._effects.peers += out.now
+            out.now.clear()
+        if out.wait:
+            # Ordering rule 2 (`consensus.core`): these messages wait for all unfinished journal writes. If there are none, they
+            # are sent now.
+            self._gate.send_when_durable(out.ticket, out.wait, self._effects)
+            out.wait.clear()
+        if out.committed:
+            self._backlog.entries.extend(out.committed)
+            self._backlog.last_index += len(out.committed)
+            out.committed.clear()
+        if out.reads:
+            for token, index in out.reads:
+                self.queries.passed(token, index)
+            out.reads.clear()
+        if out.refused_reads:
+            for token, refusal in out.refused_reads:
+                self.queries.refused(token, refusal, now)
+            out.refused_reads.clear()
+        if out.install is not None:
+            peer, meta = out.install
+            out.install = None
+            if meta.index > self._backlog.last_index:
+                self._compaction.offered(peer, meta, now, self._effects)
+        if out.lender is not None:
+            self._search.ask(out.lender, now, self._effects)
+            out.lender = None
+        if out.certified:
+            self._compaction.signed(out.certified)
+            out.certified = 0
+        if out.changed:
+            out.changed = False
+            self._view_changed()
+
+    def _view_changed(self) -> None:
+        old, self.view = self.view, self.core.observe()
+        new = self.view
+        self._leads = new.role == "leader"
+        self.writes.term = new.term
+        if (old.leader, old.term, old.membership) != (new.leader, new.term, new.membership):
+            self._clients.set_leader(new, self._effects)
+        if old.membership != new.membership:
+            self.digests.set_members(new.members, new.quorums)
+            self._effects.events.append(("members", {"members": list(new.membership)}))
+        if old.rolled_back_from != new.rolled_back_from:
+            self._effects.events.append(("rolled_back", {"index": new.rolled_back_from, "reason": ROLLED_BACK}))
+        if old.conflict_index != new.conflict_index:
+            self._effects.events.append(("log_conflict", {"index": new.conflict_index, "reason": LOG_CONFLICT}))
+        if (old.role, old.term, old.leader) != (new.role, new.term, new.leader):
+            self._effects.events.append(("role", {"role": new.role, "term": new.term, "leader": new.leader}))
+
     # ------------------------------------------------------------------------------------------------ apply
 
     def _apply(self, now: int) -> None:
@@ -400,7 +547,7 @@ class Replica:
             sometimes("a long entry is applied after messages and records are on their way")
             return
         # If a query must be answered from the state after one particular entry, apply no later entry before that is done.
-        last = self.desk.pinned.entry
+        last = self.queries.pinned.entry
         budget = APPLY_BYTES_A_TURN
         # Applying a digest mark may reveal that this state has diverged. `halted` is then set, and nothing more is applied.
         while queue and budget > 0 and state.applied_index < last and not self._repair.halted:
@@ -414,9 +561,61 @@ class Replica:
         """Tell the clients, the other members and the log what has resulted from entries."""
         for item in self._clients.tell(applied, self._effects):
             if isinstance(item, DigestDue):
-                self._marks.applied(item, now, self._effects)
+                self._report_digest(item, now)
             else:
                 self._effects.events.append(("limits", self._limits.compare_with_log(item.limits)))
+
+    # ---------------------------------------------------------------------------------------------- digests
+
+    def _report_digest(self, item: DigestDue, now: int) -> None:
+        """Report this replica's digest to all members, because it has applied the mark `item`. If the mark is a checkpoint, also
+        take a snapshot."""
+        if self._repair.halted:
+            return  # it was computed in portions, and meanwhile another one has shown that the state is wrong
+        if item.snapshot is not None and not self._repair.reason:
+            self._snapshots.take_at_checkpoint(item.snapshot, self._effects)
+        self._marks.compared_index = item.index
+        self._marks.postpone(now, item.parts)
+        report = DigestReport(item.index, item.digest, item.chain)
+        node = self.node
+        self._effects.peers += [(peer, report) for peer in self.digests.members if peer != node]
+        if self._repair.reason:
+            self._repair.report = report
+        else:
+            self.core.applied(item.index, item.digest, now, self._out)
+            self._carry_out(now)
+        self._compare_digest(node, report, now)
+
+    def _compare_digest(self, sender: NodeId, report: DigestReport, now: int) -> None:
+        """Add the digest reported by `sender` (which may be this node), and compare it with those of the others. This may begin
+        or end a quarantine of this replica. A replica in quarantine serves nobody."""
+        node = self.node
+        for finding in self.digests.add(sender, report):
+            if finding.node == node and finding.index <= self._repair.stale_to:
+                continue  # the finding is about an old state, which has been replaced since
+            fields = {"node": finding.node, "index": finding.index, "forked": finding.forked}
+            self._effects.events.append(("diverged", fields))
+            if finding.node == node and not self._repair.halted:
+                self._quarantine(f"quarantined: {finding}", now)
+        self._end_repair(now)
+
+    def _quarantine(self, reason: str, now: int) -> None:
+        """Stop serving and leading until the state has been replaced. Only the state is wrong, not the log, so this node
+        continues to vote and to append entries."""
+        sometimes("a replica has diverged and serves no more")
+        self._repair.begin(reason, now, self._effects)
+        self.core.resign(now, self._out)
+        self._carry_out(now)
+        self._clients.refuse_waiting(Code.QUARANTINED, reason, self._effects)
+        self._clients.forget_outcomes()
+
+    def _end_repair(self, now: int) -> None:
+        """Serve again if a majority has confirmed the digest of the new state. Else do nothing."""
+        if self._repair.end_if_confirmed(self._effects):
+            self._clients.forget_age()
+            if not self.stopping:
+                self.core.rejoin(now, self._out)
+                self._carry_out(now)
 
     # ------------------------------------------------------------------------------------------------- disk
 
@@ -438,9 +637,48 @@ class Replica:
             if not self._damaged:
                 self._gate.rotate(self.core.state_records(), out.ticket, self._effects)
 
+    def _snapshot_job_done(self, number: int, now: int) -> None:
+        """Handle the end of disk job `number`, if it wrote a snapshot: tell the core, and restore the state from it if it was
+        fetched from a peer."""
+        written = self._compaction.done(number)
+        if written is None:
+            return
+        core, out = self.core, self._out
+        meta = written.meta
+        diverged = self._repair.halted
+        fetched = () if diverged else self._compaction.fetched_by_peers(now)
+        if self.abilities.transfers is not None:
+            self.abilities.transfers.snapshots_in_transfer(fetched)
+        if written.chunks is not None and meta.index > self._repair.reached:
+            try:
+                delivered = self._repair.restore(meta.index, written.chunks, meta.chain)
+            except ValueError as error:
+                # The peer may be Byzantine. With this file on its disk, the node could not start any more.
+                self._effects.events.append(("bad_snapshot", {"index": meta.index, "reason": str(error)}))
+                self._compaction.remove(meta.index, self._effects)
+                return
+            if delivered:
+                core.snapshot_taken(meta, now, out)
+            else:
+                core.snapshot_installed(meta, now, out)
+            if diverged:
+                self._end_repair(now)
+            self._effects.events.append(("installed", {"index": meta.index, "bytes": meta.size}))
+        else:
+            if written.chunks is not None:
+                sometimes("a fetched snapshot is overtaken by the log while it is written")
+            # The state needs no change: this node took the snapshot itself, or it has meanwhile received all entries that a
+            # fetched snapshot covers, and applies them itself.
+            core.snapshot_taken(meta, now, out)
+        self._carry_out(now)
+        certified = core.observe().certified_snapshot
+        self._compaction.settle(meta, certified, fetched, self._effects, distrusted=diverged and not self._repair.halted)
+        # Another snapshot may have been fetched completely while this one was being written.
+        self._compaction.install(self._repair.reached, self._effects)
+
     def _update_space(self, now: int) -> None:
         """Tell the core how many bytes of entries still fit on the disk, if that has changed."""
         room = self.space.look(self._out.records, now, self._effects)
         if room is not None:
             self.core.disk_space(room, now, self._out)
-            self._driver.carry_out(now, self._effects)
+            self._carry_out(now)

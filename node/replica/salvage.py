@@ -20,7 +20,7 @@ from node.machine import Machine
 from node.replica import repair
 from node.state.state import ReplicatedState
 from node.storage import snapshot
-from node.storage.journal_reader import choose_segment
+from node.storage.journal import choose_segment
 from node.storage.segment import Identity
 
 

@@ -1,75 +1,20 @@
-"""Queries that must be answered from the state right after one particular log entry.
+"""How a client chooses the log entry from whose state all nodes are to answer a query.
 
 A client of a BFT cluster accepts an answer only if several nodes give the same one. Replicas apply the log at different speeds,
 so the nodes must answer from the same entry. The client names an entry slightly ahead of the nodes (`TargetEntry`). Each node
-pins the query until its state has reached that entry, and answers it before it applies the next one (`PinnedQueries`)."""
+pins the query until its state has reached that entry, and answers it before it applies the next one
+(`node.requests.queries.PinnedQueries`)."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
-
-from consensus.core import NEVER
-from consensus.marks import sometimes
-from node.requests.waiting import Connection, Waiting
 
 HOLD: Final = 50_000
 """Maximum microseconds for which a query is pinned. If the entry has not come by then, the log has probably stopped growing. All
 nodes then have the same newest entry, and answer from that one."""
 
-MOST_AHEAD: Final = 64
+MAX_AHEAD: Final = 64
 """Maximum number of entries by which a client's target entry is ahead of the nodes (`Lead`)."""
-
-
-class PinnedQueries:
-    """The pinned queries of a node.
-
-    `entry` is the lowest entry that a query is pinned to. The replica may apply this entry, but must answer the query before it
-    applies a later one. `due` is the time at which the first query must no longer be pinned. Both are NEVER if no query is
-    pinned."""
-
-    def __init__(self) -> None:
-        self.items: list[Waiting] = []
-        self.entry = NEVER
-        self.due = NEVER
-
-    def __len__(self) -> int:
-        return len(self.items)
-
-    def pin(self, item: Waiting, applied_index: int, now: int) -> bool:
-        """Pin a query, unless its entry has been applied already or its `pinned_until` has passed. Returns whether it was
-        pinned."""
-        # Pin it for at most half of its remaining time, so that it can still be answered in time if the entry does not come.
-        item.pinned_until = item.pinned_until or min((now + item.until) // 2, now + HOLD)
-        if item.query.entry <= applied_index or item.pinned_until <= now:
-            return False
-        sometimes("a query is held for the entry that it is to be answered from")
-        self.items.append(item)
-        self.entry = min(self.entry, item.query.entry)
-        self.due = min(self.due, item.pinned_until)
-        return True
-
-    def release(self, applied_index: int, now: int) -> list[Waiting]:
-        """Remove and return the queries whose entry has been applied or whose `pinned_until` has passed, in order of arrival."""
-        if self.entry > applied_index and self.due > now:
-            return []
-        if self.entry > applied_index:
-            sometimes("a query was held for an entry that does not come")
-        free: list[Waiting] = []
-        stay: list[Waiting] = []
-        for item in self.items:
-            (free if item.query.entry <= applied_index or item.pinned_until <= now else stay).append(item)
-        self._keep(stay)
-        return free
-
-    def forget(self, gone: Callable[[Connection], bool]) -> None:
-        """Drop the queries of connections for which `gone` returns True."""
-        self._keep([item for item in self.items if not gone(item.connection)])
-
-    def _keep(self, items: list[Waiting]) -> None:
-        self.items = items
-        self.entry = min((item.query.entry for item in items), default=NEVER)
-        self.due = min((item.pinned_until for item in items), default=NEVER)
 
 
 class Lead:
@@ -85,12 +30,12 @@ class Lead:
 
     @property
     def entries(self) -> int:
-        """How many entries ahead the next target must be, from 0 to `MOST_AHEAD`."""
+        """How many entries ahead the next target must be, from 0 to `MAX_AHEAD`."""
         return self._eighths // 8
 
     def too_short(self, entries: int) -> None:
         """Increase the lead, because the nodes were already `entries` entries past the target."""
-        self._eighths = min(self._eighths + 8 * entries, 8 * MOST_AHEAD)
+        self._eighths = min(self._eighths + 8 * entries, 8 * MAX_AHEAD)
 
     def too_long(self) -> None:
         """Halve the lead, because the nodes did not reach the target in time."""

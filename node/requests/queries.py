@@ -11,29 +11,31 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from heapq import heapify, heappop, heappush
 from typing import Any, Final
 
-from consensus.core import NEVER, Refusal, RefusalCode, Token
+from consensus.core import NEVER, NodeId, Refusal, RefusalCode, Token
 from consensus.marks import sometimes
-from node.protocol import Code, Consistency, Query, QueryRefused
-from node.requests.pinned_queries import PinnedQueries
-from node.requests.query_refusals import no_barrier, no_entry, queue_full, too_late
-from node.requests.waiting import Barrier, Connection, Waiting
+from node.effects import Connection, Effects
+from node.machine import QueryError
+from node.protocol import Answer, Code, Consistency, Query, QueryRefused
+from node.requests.pinned_queries import HOLD
 from node.settings import COLD, Settings
 from node.shares import FairQueue, Shares
+from node.state.state import ReplicatedState
 
 RETRY: Final = 20_000
 """Microseconds to wait after a refused barrier before asking for the next one."""
-LONGEST_PATIENCE: Final = 60_000_000
+MAX_TIMEOUT: Final = 60_000_000
 """Maximum microseconds that a query may wait, even if its client allows more."""
 LONGEST_QUERY: Final = 128 << 10
 """Maximum bytes of a query. A query to rank ten thousand items fits into it, if their ids have at most 12 characters."""
 QUERIES_A_TURN: Final = 16
 """Maximum number of queries answered in one turn (`Replica.turn`), so that heartbeats stay on time."""
-MOST_RETURNED: Final = 64
+MAX_RETURNED: Final = 64
 """If more barriers than this wait until the state has reached their index, those without queries are forgotten."""
-MOST_BLOCKING: Final = 64
+MAX_BLOCKING: Final = 64
 """Maximum number of queries pinned to one entry that can delay the next entry. They are answered before it is applied."""
 
 OWN: Final = "node"
@@ -43,17 +45,96 @@ Refusals = list[tuple[Connection, Any]]
 """Pairs (connection, QueryRefused), in the format of `Effects.clients`."""
 
 
-class QueryDesk:
-    """Decides when a query may be answered. The replica then answers a limited number in each turn.
+@dataclass(slots=True, eq=False)
+class Waiting:
+    """A query that waits for its answer. `owner`: the client's name. `since`: its arrival time. `until`: when it must have been
+    answered or refused. `pinned_until`: until when it may wait for the log entry from whose state it should be answered
+    (`Query.entry`); 0 if it has not waited for that entry yet."""
+
+    connection: Connection
+    query: Query
+    until: int
+    owner: str
+    since: int
+    pinned_until: int = 0
+    taken: bool = False
+    """Whether the query has been removed from the queue `QueryScheduler.ready`."""
+
+
+@dataclass(slots=True, eq=False)
+class Barrier:
+    """A read barrier, which asks a quorum how far the log is committed, and the queries that wait for it. `index`: the answer, a
+    log index; None until it arrives."""
+
+    asked_at: int
+    queries: list[Waiting]
+    lazy: bool
+    """Whether the barrier was requested at a regular interval, not for a query."""
+    index: int | None = None
+
+
+class PinnedQueries:
+    """The pinned queries of a node.
+
+    `entry` is the lowest entry that a query is pinned to. The replica may apply this entry, but must answer the query before it
+    applies a later one. `due` is the time at which the first query must no longer be pinned. Both are NEVER if no query is
+    pinned."""
+
+    def __init__(self) -> None:
+        self.items: list[Waiting] = []
+        self.entry = NEVER
+        self.due = NEVER
+
+    def __len__(self) -> int:
+        return len(self.items)
+
+    def pin(self, item: Waiting, applied_index: int, now: int) -> bool:
+        """Pin a query, unless its entry has been applied already or its `pinned_until` has passed. Returns whether it was
+        pinned."""
+        # Pin it for at most half of its remaining time, so that it can still be answered in time if the entry does not come.
+        item.pinned_until = item.pinned_until or min((now + item.until) // 2, now + HOLD)
+        if item.query.entry <= applied_index or item.pinned_until <= now:
+            return False
+        sometimes("a query is held for the entry that it is to be answered from")
+        self.items.append(item)
+        self.entry = min(self.entry, item.query.entry)
+        self.due = min(self.due, item.pinned_until)
+        return True
+
+    def release(self, applied_index: int, now: int) -> list[Waiting]:
+        """Remove and return the queries whose entry has been applied or whose `pinned_until` has passed, in order of arrival."""
+        if self.entry > applied_index and self.due > now:
+            return []
+        if self.entry > applied_index:
+            sometimes("a query was held for an entry that does not come")
+        free: list[Waiting] = []
+        stay: list[Waiting] = []
+        for item in self.items:
+            (free if item.query.entry <= applied_index or item.pinned_until <= now else stay).append(item)
+        self._keep(stay)
+        return free
+
+    def forget(self, gone: Callable[[Connection], bool]) -> None:
+        """Drop the queries of connections for which `gone` returns True."""
+        self._keep([item for item in self.items if not gone(item.connection)])
+
+    def _keep(self, items: list[Waiting]) -> None:
+        self.items = items
+        self.entry = min((item.query.entry for item in items), default=NEVER)
+        self.due = min((item.pinned_until for item in items), default=NEVER)
+
+
+class QueryScheduler:
+    """Decides when a query may be answered, and answers a limited number in each turn.
 
     There are two queues with `capacity` places each: for queries that can be answered now, and for those that must wait. So
     during an outage, queries that wait for a quorum take no places from those that any node can answer. When a queue is full, the
     client with the most queries in it loses one (`node.shares`).
 
     Queries that arrive while a barrier is in progress wait for the next one, which they share. Barriers are also requested at
-    regular intervals without any query, so that the node knows how old its state is. The core, which runs the consensus protocol,
-    may delay such a *lazy* barrier (`consensus.core.Core.read`). So if a query arrives meanwhile, another barrier is requested
-    for it immediately, and the lazy one is forgotten.
+    regular intervals without any query, so that the node knows how old its state is. The core may delay such a *lazy* barrier
+    (`consensus.core.Core.read`). So if a query arrives meanwhile, another barrier is requested for it immediately, and the lazy
+    one is forgotten.
 
     `fresh_at` is the time at which the last successful barrier was *requested*, counting only barriers whose index the state has
     reached. Every write acknowledged before then is in the state."""
@@ -127,8 +208,8 @@ class QueryDesk:
         if len(query.query) > LONGEST_QUERY:
             reason = f"a query of {len(query.query)} bytes; the limit is {LONGEST_QUERY}, so ask for fewer candidates at a time"
             return connection, QueryRefused(query.request, Code.BAD_QUERY, reason, None)
-        patience = min(query.patience, LONGEST_PATIENCE)
-        item = Waiting(connection, query, now + patience, owner, now)
+        timeout = min(query.patience, MAX_TIMEOUT)
+        item = Waiting(connection, query, now + timeout, owner, now)
         immediate = query.consistency == Consistency.ANY or (
             query.consistency == Consistency.BOUNDED and self._young_enough(item, now)
         )
@@ -202,7 +283,7 @@ class QueryDesk:
         if self._asked is not None and token == self._token:
             self._asked.index = index
             self.returned.append(self._asked)
-            if len(self.returned) > MOST_RETURNED:
+            if len(self.returned) > MAX_RETURNED:
                 self.returned[1:] = [barrier for barrier in self.returned[1:] if barrier.queries]
             self._asked = None
             self.due = None
@@ -270,8 +351,43 @@ class QueryDesk:
                 self._shares.give(item.owner)
             self._released.extend(free)
             self.answerable += len(free)
-            self.blocking = min(self.blocking + len(free), MOST_BLOCKING)
+            self.blocking = min(self.blocking + len(free), MAX_BLOCKING)
             self.due = None
+
+    def answer(self, state: ReplicatedState, node: NodeId, now: int, effects: Effects) -> None:
+        """Answer up to `QUERIES_A_TURN` queries from `state`, and refuse those whose time limit has passed. In addition, each
+        query that has waited for half of its time limit gets the result of a cheaper query, if there is one."""
+        effects.clients += self.give_up(now)
+        if self.answerable > QUERIES_A_TURN:
+            sometimes("more queries are ready than one turn answers")
+        for item, substitute in self.take_overdue(now, state.cheaper, effects.clients):
+            effects.clients.append((item.connection, self._run(item, substitute, state, node, now, effects)))
+        for _ in range(min(QUERIES_A_TURN, self.answerable)):
+            if now < self.model_free_at:
+                return
+            chosen = self.take(state.applied_index, now, effects.clients)
+            if chosen is None:
+                return
+            effects.clients.append((chosen.connection, self._run(chosen, chosen.query.query, state, node, now, effects)))
+
+    def _run(
+        self, item: Waiting, query: bytes, state: ReplicatedState, node: NodeId, now: int, effects: Effects
+    ) -> Answer | QueryRefused:
+        """Run `query` on the current state, and return the reply to the waiting request `item`. `query` is the client's own query
+        or, if that has waited too long, a cheaper one in its place (`take_overdue`)."""
+        asked = item.query
+        try:
+            result = state.query(query)
+        except QueryError as refusal:
+            return QueryRefused(asked.request, Code.BAD_QUERY, str(refusal), None)
+        except Exception as error:
+            # An exception here is a bug of the state machine. A query changes nothing, so this replica can continue. If it
+            # stopped, the client would retry at the other replicas and stop them, too.
+            effects.events.append(("query_failed", {"error": repr(error)[:300], "query": query.hex()[:200]}))
+            reason = f"the state machine failed on this query ({type(error).__name__}); see the log of {node}"
+            return QueryRefused(asked.request, Code.BAD_QUERY, reason, None)
+        self.answered += item.owner != OWN
+        return Answer(asked.request, state.applied_index, state.chain, self.age(now), self.tier(now), result)
 
     def take(self, applied_index: int, now: int, refused: Refusals) -> Waiting | None:
         """Return the next query to answer from the current state, which is that of entry `applied_index`. Returns None if there
@@ -445,3 +561,33 @@ class QueryDesk:
             due = min(due, self._check_times[0][0])
         self.due = due = min(due, self.pinned.due)
         return due
+
+
+# ------------------------------------------------------------------------------------ what a refused client is told
+
+
+def queue_full(query: Query, capacity: int) -> QueryRefused:
+    """Return the refusal of a query for which there is no place."""
+    return QueryRefused(query.request, Code.BUSY, f"{capacity} queries are waiting already; try again later or elsewhere", None)
+
+
+def too_late(query: Query) -> QueryRefused:
+    """Return the refusal of a query that could have been answered, but was not in time."""
+    reason = f"not answered within {query.patience // 1000} ms: too many queries are waiting"
+    return QueryRefused(query.request, Code.BUSY, reason, None)
+
+
+def no_barrier(query: Query, age: int | None, last: Refusal) -> QueryRefused:
+    """Return the refusal of a query that has waited too long for a read barrier. `age`: of the state, None if unknown. `last`: of
+    the last barrier."""
+    if query.consistency == Consistency.BOUNDED and age is not None:
+        reason = f"the state here is {age // 1000} ms old; the query allows {query.max_age // 1000} ms"
+        return QueryRefused(query.request, Code.TOO_OLD, reason, last.leader)
+    reason = f"no read barrier within {query.patience // 1000} ms: {last.reason}"
+    return QueryRefused(query.request, Code.NO_QUORUM, reason, last.leader)
+
+
+def no_entry(query: Query, leader: NodeId | None) -> QueryRefused:
+    """Return the refusal of a query for an entry that the state has not reached in time."""
+    reason = f"the state here has not reached log entry {query.min_index} within {query.patience // 1000} ms"
+    return QueryRefused(query.request, Code.TOO_OLD, reason, leader)

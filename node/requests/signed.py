@@ -15,7 +15,7 @@ from typing import Final
 from consensus.marks import sometimes
 from node.effects import Connection
 from node.protocol import Code, Introduce, Refused, SignedOpen, SignedSubmit
-from node.requests.writes import Reply, WriteDesk
+from node.requests.writes import Reply, WriteBatcher
 from node.state import blocks
 from node.state.signed_requests import FORGED, KEY_BYTES, RequestCheck
 from node.state.state import ReplicatedState, SignedOutcome
@@ -30,11 +30,11 @@ _COMMAND_BYTES: Final = 8
 """Approximate bytes that each command needs in addition to its content."""
 
 
-class SignedDesk:
-    """Checks signed requests and passes them to the `WriteDesk`, which proposes them. Records which connections are subscribed to
-    the outcomes of which key."""
+class SignedWrites:
+    """Checks signed requests and passes them to the `WriteBatcher`, which proposes them. Records which connections are subscribed
+    to the outcomes of which key."""
 
-    def __init__(self, check: RequestCheck | None, writes: WriteDesk, state: ReplicatedState) -> None:
+    def __init__(self, check: RequestCheck | None, writes: WriteBatcher, state: ReplicatedState) -> None:
         """`check`: None in clusters without signed requests (Raft). `state` is only read."""
         self.required = check is not None
         """Whether requests must be signed. If not, signed requests are refused."""

@@ -56,7 +56,7 @@ class _Unproposed:
     nonce: int = 0
 
 
-class WriteDesk:
+class WriteBatcher:
     """Collects requests into blocks, and finds the connection that gets each outcome.
 
     It does not decide which commands take effect: `node.state.sessions` does that when the log is applied. If no connection is
@@ -218,12 +218,12 @@ class WriteDesk:
         """Return the unproposed groups as encoded blocks of limited size. A group that alone exceeds the limit gets its own block
         (a long command, or a long signed request, which cannot be split). The caller must propose the blocks, and then call
         `proposed`."""
-        if self._bytes <= self._block_bytes and len(self.unproposed) <= blocks.MOST_GROUPS:
+        if self._bytes <= self._block_bytes and len(self.unproposed) <= blocks.MAX_GROUPS:
             return [blocks.encode_block([asked.group for asked in self.unproposed])] if self.unproposed else []
         parts: list[list[blocks.Group]] = [[]]
         size = 0
         for asked in self.unproposed:
-            if size and (size + asked.size > self._block_bytes or len(parts[-1]) >= blocks.MOST_GROUPS):
+            if size and (size + asked.size > self._block_bytes or len(parts[-1]) >= blocks.MAX_GROUPS):
                 parts.append([])
                 size = 0
             parts[-1].append(asked.group)
@@ -314,9 +314,9 @@ class WriteDesk:
 
 
 class IdleWatch:
-    """Finds idle sessions by this node's clock, so that the leader can propose to forget them (`WriteDesk.expire`). Followers do
-    the same, so that a new leader knows how long each session has been idle. Otherwise sessions would never expire while leaders
-    change often."""
+    """Finds idle sessions by this node's clock, so that the leader can propose to forget them (`WriteBatcher.expire`). Followers
+    do the same, so that a new leader knows how long each session has been idle. Otherwise sessions would never expire while
+    leaders change often."""
 
     def __init__(self, ttl: int) -> None:
         """`ttl`: microseconds after which an unused session is idle."""

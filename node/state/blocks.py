@@ -42,7 +42,7 @@ PLACES: Final = 1 << 20
 """Maximum number of places in a block. A place is the position of a command or session opening in its entry. A session is named
 by the number `index * PLACES + place`, where `index` is the log index of the entry that opened it. So names are unique."""
 
-MOST_GROUPS: Final = 512
+MAX_GROUPS: Final = 512
 """Maximum number of groups in a block made by this node. With signed requests it also limits blocks from other nodes: each group
 costs one signature verification, and the node does nothing else while it verifies a block."""
 

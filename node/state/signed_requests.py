@@ -16,7 +16,7 @@ from consensus.hashing import BLAKE3, BLOCK_KINDS, SHA256, hash_of
 from consensus.marks import sometimes
 from consensus.wire import MAX_INT, is_bytes_list, is_int_list, pack
 from node.machine import check_command
-from node.state.blocks import MOST_GROUPS, PLACES, SIGNED_COMMANDS, SIGNED_OPEN, WINDOW, decode_block
+from node.state.blocks import MAX_GROUPS, PLACES, SIGNED_COMMANDS, SIGNED_OPEN, WINDOW, decode_block
 
 DOMAIN: Final = b"ridethrough/request/1"
 KEY_BYTES: Final = 32
@@ -28,7 +28,7 @@ BUNDLE_BYTES: Final = 1 << 20
 command may have more. A bundle is never split, and must fit into a batch."""
 FORGED: Final = "the signature does not verify: another key, cluster, session or content was signed"
 """The result of `RequestCheck` for an invalid signature. No correct client sends one."""
-_MOST_ARRAYS: Final = 1 + 3 * MOST_GROUPS
+_MAX_ARRAYS: Final = 1 + 3 * MAX_GROUPS
 """Maximum number of arrays in a batch: the batch itself, its groups, and two lists in each."""
 REMEMBERED: Final = 4096
 """Number of verified signatures to remember, so that a request that arrives from several nodes is verified once."""
@@ -126,13 +126,13 @@ class RequestCheck:
         if kind not in (BLOCK_KINDS[SHA256], BLOCK_KINDS[self._hash]):
             return f"a batch of kind {kind}; client requests have kind {BLOCK_KINDS[self._hash]}"
         try:
-            groups = decode_block(payload, _MOST_ARRAYS)
+            groups = decode_block(payload, _MAX_ARRAYS)
         except ValueError as error:
             return str(error)
         if not groups:
             return "an empty block"
-        if len(groups) > MOST_GROUPS:
-            return f"{len(groups)} signed requests in a batch; the limit is {MOST_GROUPS}"
+        if len(groups) > MAX_GROUPS:
+            return f"{len(groups)} signed requests in a batch; the limit is {MAX_GROUPS}"
         places = 0
         for number, group in enumerate(groups):
             problem = self.check_group(group)

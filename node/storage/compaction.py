@@ -26,8 +26,8 @@ from node.storage.segment import Identity
 from node.storage.transfer import Transfer
 
 UNSIGNED: Final = 4
-MOST_UNSIGNED: Final = 64
-"""How many snapshots of a BFT node are kept although no quorum has signed them yet: `MOST_UNSIGNED`, or only `UNSIGNED` if less
+MAX_UNSIGNED: Final = 64
+"""How many snapshots of a BFT node are kept although no quorum has signed them yet: `MAX_UNSIGNED`, or only `UNSIGNED` if less
 than `PLENTY` times the space of the next snapshot is free."""
 PLENTY: Final = 16
 """With this many times the space of the next snapshot, a BFT node can afford to wait for signatures."""
@@ -125,7 +125,7 @@ class Compaction:
         that is behind. If that node is needed for a quorum, nothing could be committed any more."""
         if not self._distrust:
             return []
-        most = MOST_UNSIGNED if self._has_plenty() else UNSIGNED
+        most = MAX_UNSIGNED if self._has_plenty() else UNSIGNED
         return [index for index in snapshot.snapshot_indexes(names) if index > certified][-most:]
 
     def _has_plenty(self) -> bool:
@@ -262,9 +262,9 @@ class Compaction:
         return len(assembly.chunks) + 1 if assembly is not None and assembly.wanted != 0 else 0
 
     @property
-    def piece_patience(self) -> int:
+    def piece_timeout(self) -> int:
         """Microseconds after which a missing piece is requested again for the first time."""
-        return self._transfer.patience
+        return self._transfer.piece_timeout
 
     def give_up(self) -> None:
         """Stop fetching a snapshot."""

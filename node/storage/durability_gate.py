@@ -16,7 +16,7 @@ from node.disk import JOURNAL, Disk, Job, Op
 from node.effects import Effects
 from node.storage.journal import SPARE, Recorder
 
-MOST_DELAYED: Final = 4096
+MAX_DELAYED: Final = 4096
 """Maximum number of messages that wait for the disk."""
 SCARCE: Final = 16
 """Disk space is scarce if fewer bytes are free than SCARCE times the journal's reserve (`Gate.reserve_size`)."""
@@ -52,7 +52,7 @@ class Gate:
         self._number = 0  # number of the last job
         self._open: deque[tuple[int, int, int]] = deque()  # unfinished jobs: (number, ticket, journal position after it)
         # (ticket to wait for, destination, message). If the disk hangs, the oldest are dropped. Messages may get lost anyway.
-        self._delayed: deque[tuple[int, NodeId, Any]] = deque(maxlen=MOST_DELAYED)
+        self._delayed: deque[tuple[int, NodeId, Any]] = deque(maxlen=MAX_DELAYED)
         self._update_space()
 
     @property

@@ -38,7 +38,7 @@ _FIELDS: Final = struct.Struct("<4sIIQQ")
 _BATCH: Final = struct.Struct("<4sIIQQII")
 _RECORD: Final = struct.Struct("<BI")
 BATCH_HEADER_SIZE: Final = _BATCH.size
-MOST_OF_INIT: Final = _HEADER.size + 2 * 255 + _CRC.size + BATCH_HEADER_SIZE
+MAX_INIT_BYTES: Final = _HEADER.size + 2 * 255 + _CRC.size + BATCH_HEADER_SIZE
 """Largest size of what `init` writes to the first segment of a new node: a header, and a batch without records."""
 MAX_PAYLOAD: Final = (1 << 32) - 1
 MAX_KIND: Final = 255

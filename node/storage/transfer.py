@@ -12,15 +12,15 @@ from node.protocol import Chunk, ChunkRequest
 from node.storage import snapshot
 from node.storage.segment import Identity
 
-PATIENCE: Final = 1_000_000
+PIECE_TIMEOUT: Final = 1_000_000
 """Microseconds to wait for a piece before it is requested again. On a slow link it is longer: twice as long as the last piece
 took, and doubled after each request. Otherwise the link would be busy with copies of pieces that are on their way already."""
-MOST_PATIENCE: Final = 16 * PATIENCE
+MAX_PIECE_TIMEOUT: Final = 16 * PIECE_TIMEOUT
 """But it is never longer than this. A request may also have been lost because the link had failed."""
 OPENING: Final = 128 << 10
 """For the limit `SERVED_BYTES`, opening a snapshot counts as much as sending this many bytes."""
-STALLED: Final = 3 * PATIENCE
-PIECE_TIME: Final = PATIENCE // 4
+STALLED: Final = 3 * PIECE_TIMEOUT
+PIECE_TIME: Final = PIECE_TIMEOUT // 4
 """If peers may be Byzantine, a newer snapshot does not replace the one that is being fetched for `STALLED` microseconds. Each
 piece extends this time by `PIECE_TIME`. So one slow, Byzantine peer cannot hold a node up for long. But all peers may be slow, so
 each snapshot that is given up for a newer one doubles `PIECE_TIME`, until one is complete."""
@@ -48,7 +48,7 @@ class Transfer:
         """The peer from which pieces are requested."""
         self.deadline = NEVER
         """When `timeout` is due."""
-        self.patience = PATIENCE
+        self.piece_timeout = PIECE_TIMEOUT
         """How long to wait for the next piece, judged by the last one, before it is requested again."""
         self._repeated = 0
         """How often the missing piece was requested again. Each time doubles the wait."""
@@ -82,7 +82,7 @@ class Transfer:
         renewed = source != self.source or now - self._offered_at > STALLED
         self.source, self._offered_at = source, now
         if renewed:
-            self.patience, self._repeated, self._asked_at = PATIENCE, 0, now
+            self.piece_timeout, self._repeated, self._asked_at = PIECE_TIMEOUT, 0, now
         # In a BFT cluster, newer snapshots are certified all the time. If each of them replaced the one that is being fetched,
         # the transfer of a large state might never end.
         arrives = self._distrust and now < self._stalled_at
@@ -113,7 +113,7 @@ class Transfer:
         if self.assembly is None or wanted is None or self.source is None:
             self.deadline = NEVER
             return []
-        self.deadline = now + min(self.patience << self._repeated, MOST_PATIENCE)
+        self.deadline = now + min(self.piece_timeout << self._repeated, MAX_PIECE_TIMEOUT)
         self._asked[self.source] = None
         return [(self.source, ChunkRequest(self.assembly.meta.index, wanted))]
 
@@ -143,7 +143,7 @@ class Transfer:
         if not taken:
             return []
         self._stalled_at = min(now + STALLED, self._stalled_at + self._piece_time)
-        self.patience = min(max(PATIENCE, 2 * (now - self._asked_at)), MOST_PATIENCE)
+        self.piece_timeout = min(max(PIECE_TIMEOUT, 2 * (now - self._asked_at)), MAX_PIECE_TIMEOUT)
         self._asked_at, self._repeated = now, 0
         return self._ask(now)
 
@@ -159,7 +159,7 @@ class Transfer:
         self.assembly = None
         self._asked.clear()
         self._piece_time = PIECE_TIME
-        self.patience, self._repeated = PATIENCE, 0
+        self.piece_timeout, self._repeated = PIECE_TIMEOUT, 0
         self.deadline = NEVER
 
     def serve(self, peer: NodeId, request: ChunkRequest, now: int) -> Chunk | None:

@@ -36,7 +36,7 @@ def menu(options: Options) -> list[str]:
 
 OWN_PLACES: Final[dict[str, tuple[str, ...]]] = {
     "raft": ("consensus/raft/",),
-    "bft": ("consensus/bft/", "node/requests/pinned_queries.py:", "node/state/signed_requests.py:", "node/requests/signed.py:"),
+    "bft": ("consensus/bft/", "node/state/signed_requests.py:", "node/requests/signed.py:"),
 }
 """Protocol -> files whose marks only this protocol can reach."""
 OWN_MARKS: Final[dict[str, tuple[str, ...]]] = {
@@ -60,6 +60,8 @@ OWN_MARKS: Final[dict[str, tuple[str, ...]]] = {
         "a member reports a second digest for one mark",
         "a request is refused: it must be signed and is not, or the other way round",
         "a session is opened again that is open, or under an old nonce",
+        "a query is held for the entry that it is to be answered from",
+        "a query was held for an entry that does not come",
         "a peer denies a snapshot that a quorum has",
         "a new file of the journal begins when a quorum has signed the snapshot",
     ),

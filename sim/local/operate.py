@@ -34,7 +34,7 @@ from node.ranking.batches import observe_batches
 from node.ranking.ids import LARGEST_ID, Id
 from node.replica import finality
 from node.replica.finality import Proven
-from node.storage.journal_reader import JournalVersion
+from node.storage.journal import JournalVersion
 from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
 from sim.local import blocking, process
 from sim.local.folder import layout

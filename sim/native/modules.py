@@ -35,12 +35,10 @@ _PACKAGES: Final = {
     "node.io.security": "direct",
     "node.io.server": "lanes peers server",
     "node.kv": "machine",
-    "node.replica": (
-        "answers clients core_driver digest_marks digests installing repair replica snapshot_schedule snapshot_search unapplied"
-    ),
-    "node.requests": "pinned_queries queries query_refusals signed waiting writes",
-    "node.state": "blocks session sessions signed_requests state",
-    "node.storage": "compaction durability_gate journal journal_reader segment snapshot space",
+    "node.replica": "backlog clients digests repair replica snapshots",
+    "node.requests": "pinned_queries queries signed writes",
+    "node.state": "blocks sessions signed_requests state",
+    "node.storage": "compaction durability_gate journal segment snapshot space",
     "sim.check": "history",
     "sim.check.run": "acknowledged_writes claims linear replicated",
     "sim.faults.byzantine": "keys",

@@ -17,7 +17,7 @@ from node.disk import Append, Sync
 from node.io.monitoring import metrics
 from node.kv import KvMachine, put
 from node.protocol import Code, Submit
-from node.requests.writes import WriteDesk
+from node.requests.writes import WriteBatcher
 from node.state.state import ReplicatedState
 from sim.virtual.disk.faults import FOREVER, Latency, SlowDisk, Stall
 from sim.virtual.disk.memory_disk import MemoryDisk
@@ -120,7 +120,7 @@ def test_a_condition_of_a_disk_needs_only_what_the_first_release_asked_for():
 
 
 def test_the_metrics_of_pending_and_failed_proposals_count():
-    desk = WriteDesk("n1", ReplicatedState(KvMachine()), 20, 0)
+    desk = WriteBatcher("n1", ReplicatedState(KvMachine()), 20, 0)
     good = put(b"a", b"b")
     desk.submit(1, Submit(session=1 << 40, low=0, seqs=[1, 2, 3], commands=[good, bytes(21), good]), "client/a")
     desk.refuse(Code.NOT_LEADER, "another node leads")

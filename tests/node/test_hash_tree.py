@@ -57,7 +57,7 @@ def test_trees_have_equal_digests_exactly_if_their_parts_are_equal(steps: list, 
 
 
 def test_computing_a_digest_hashes_no_more_changed_parts_than_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hash_tree, "MOST_CHANGED", 100)
+    monkeypatch.setattr(hash_tree, "MAX_CHANGED", 100)
     monkeypatch.setattr(hash_tree, "AT_ONCE", 1)
     parts = Parts()
     for name in range(1000):
@@ -67,7 +67,7 @@ def test_computing_a_digest_hashes_no_more_changed_parts_than_the_limit(monkeypa
     parts.digest()
     assert parts.hashed - before <= 100
     parts.tree.changed[5] = None
-    parts.tree.keep_up(parts.hash_of, hash_tree.MOST_BYTES + 1)
+    parts.tree.keep_up(parts.hash_of, hash_tree.MAX_BYTES + 1)
     assert not parts.tree.changed
 
 
@@ -93,7 +93,7 @@ def test_a_frozen_digest_ignores_later_changes_and_the_next_digest_includes_them
     before: list, after: list, most: int, interrupted: bool, limit: int
 ) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(hash_tree, "MOST_CHANGED", limit)
+        patch.setattr(hash_tree, "MAX_CHANGED", limit)
         _check_frozen_digest(before, after, most, interrupted)
 
 

@@ -6,7 +6,7 @@ from hashlib import sha256
 
 import pytest
 
-from node.hash_tree import AT_ONCE, BUCKETS, CHEAP, FEW, MOST_BYTES, MOST_CHANGED, HashTree
+from node.hash_tree import AT_ONCE, BUCKETS, CHEAP, FEW, MAX_BYTES, MAX_CHANGED, HashTree
 
 
 def old(name: int) -> bytes:
@@ -35,7 +35,7 @@ def test_parts_are_hashed_as_one_list_exactly_if_they_are_few(count: int, step: 
 
 def test_changed_parts_are_hashed_as_soon_as_they_exceed_the_maximum_size() -> None:
     tree = tree_of(range(2))
-    tree.keep_up(old, MOST_BYTES)
+    tree.keep_up(old, MAX_BYTES)
     assert len(tree.changed) == 2
     tree.keep_up(old, 1)
     assert not tree.changed
@@ -45,10 +45,10 @@ def test_keeping_up_with_many_changes_during_an_unfinished_digest_keeps_old_and_
     frozen = range(AT_ONCE + 1)
     tree = tree_of(frozen)
     tree.freeze(old)
-    tree.changed.update(dict.fromkeys(range(MOST_CHANGED + 1)))
+    tree.changed.update(dict.fromkeys(range(MAX_CHANGED + 1)))
     tree.keep_up(new)
-    assert tree.advance(MOST_CHANGED) == tree_of(frozen).digest(old)
-    assert tree.digest(new) == tree_of(range(MOST_CHANGED + 1)).digest(new)
+    assert tree.advance(MAX_CHANGED) == tree_of(frozen).digest(old)
+    assert tree.digest(new) == tree_of(range(MAX_CHANGED + 1)).digest(new)
 
 
 def test_a_digest_includes_the_parts_of_an_unfinished_one() -> None:

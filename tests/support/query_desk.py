@@ -1,9 +1,9 @@
-"""Short ways to create a `QueryDesk`, the queue of a replica's queries, and queries for it."""
+"""Short ways to create a `QueryScheduler`, the queue of a replica's queries, and queries for it."""
 
 from __future__ import annotations
 
 from node.protocol import Consistency, Query
-from node.requests.queries import QueryDesk
+from node.requests.queries import QueryScheduler
 
 PACE, FRESH = 100_000, 1_000_000
 """In microseconds: the interval at which the desk asks a quorum how far the log is committed (a *read barrier*), and the age of
@@ -11,15 +11,15 @@ the state up to which answers count as fresh."""
 ANY, BOUNDED, LINEARIZABLE = Consistency.ANY, Consistency.BOUNDED, Consistency.LINEARIZABLE
 
 
-def desk(capacity: int = 8, first: int = 0) -> QueryDesk:
-    return QueryDesk(capacity, PACE, FRESH, first)
+def desk(capacity: int = 8, first: int = 0) -> QueryScheduler:
+    return QueryScheduler(capacity, PACE, FRESH, first)
 
 
 def query(request: int, consistency: int, max_age: int = 0, patience: int = 500_000, entry: int = 0, min_index: int = 0) -> Query:
     return Query(request, int(consistency), max_age, patience, b"", entry, min_index)
 
 
-def ready(one: QueryDesk, now: int, applied: int = 0) -> list[int]:
+def ready(one: QueryScheduler, now: int, applied: int = 0) -> list[int]:
     """Take all queries that can be answered now. Returns their request numbers."""
     found = []
     while (item := one.take(applied, now, [])) is not None:

@@ -7,7 +7,7 @@ import random
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
-from consensus.core import NEVER, CoreView, EntryKind, NodeId, Out, Record, Refusal, SnapshotMeta, Token, encode_entry
+from consensus.core import NEVER, Core, CoreView, EntryKind, NodeId, Out, Record, Refusal, SnapshotMeta, Token, encode_entry
 from consensus.raft import RaftCore, Timing
 from node.disk import JOURNAL, Job, Op
 from node.kv import KvMachine
@@ -19,7 +19,7 @@ from node.state.blocks import Group, encode_block
 from node.state.signed_requests import RequestCheck
 from node.state.state import ReplicatedState
 from node.storage import snapshot
-from node.storage.journal import Journal
+from node.storage.journal import Journal, Recovered
 from node.storage.segment import Identity
 from sim.virtual.disk.memory_disk import MemoryDisk
 
@@ -112,6 +112,14 @@ class MarkedCore(ScriptedCore):
     snapshots_at_marks = True
 
 
+def replica_around(core: Core, recovered: Recovered | None = None) -> Replica:
+    """Create the replica n1 with this core, on a new disk. `recovered`: what it is told that its journal contains."""
+    disk, identity = MemoryDisk(), Identity("bench", "n1")
+    disk.perform(Journal.create_ops(identity, 4096))
+    journal, empty = Journal.open(disk, identity, reserve=4096)
+    return Replica("n1", identity, core, journal, recovered or empty, ReplicatedState(KvMachine()), disk)
+
+
 class Bench:
     """A replica with a `ScriptedCore` or, if requests are signed, a `MarkedCore`."""
 
@@ -139,7 +147,7 @@ class Bench:
             "n1", self.identity, self.core, self.journal, recovered, self.state, self.disk, None, settings, requests
         )
         self.replica.start(self.now)
-        self.replica.desk._next_pace = self.replica._marks.deadline = NEVER
+        self.replica.queries._next_pace = self.replica._marks.deadline = NEVER
         self.jobs: list[Job] = []
         self.effects = Effects()
         self.turn()

@@ -26,7 +26,7 @@ from node.kv import KvMachine, get
 from node.machine import Machine
 from node.protocol import Chunk, ChunkRequest, DigestReport, Outcome
 from node.replica.replica import Replica, Settings
-from node.storage.journal_reader import read_segments
+from node.storage.journal import read_segments
 from node.storage.snapshot import SnapshotError
 from sim.check.audit.folders import Damage, Item
 from sim.check.history import Operation

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from consensus.core import Record
 from node.disk import DiskError, Op
-from node.storage.journal_reader import read_segments
+from node.storage.journal import read_segments
 
 
 @dataclass(slots=True)
@@ -68,7 +68,7 @@ def read_folder(folder: Path) -> Iterator[Item]:
     """Yield the journal records of a folder, oldest first, and any damage.
 
     Archived segments come before the live one. Only one segment is in memory at a time. Raises OSError or
-    node.storage.journal_reader.JournalVersion.
+    node.storage.journal.JournalVersion.
     """
     empty = True
     for view in read_segments(ReadOnlyDisk(folder)):

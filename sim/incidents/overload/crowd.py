@@ -1,9 +1,9 @@
 """Simulates users who retry, and nodes with limited capacity, on virtual time. Shows why an outage can continue after the power
 is back.
 
-The nodes answer queries with `node.requests.queries.QueryDesk`, the code that real nodes use. There is no log, and the network is
-only a fixed delay. So a run is fast, and thousands of runs can be compared (`sweep.py`). All times are in microseconds. Start
-with `Crowd.run`.
+The nodes answer queries with `node.requests.queries.QueryScheduler`, the code that real nodes use. There is no log, and the
+network is only a fixed delay. So a run is fast, and thousands of runs can be compared (`sweep.py`). All times are in
+microseconds. Start with `Crowd.run`.
 """
 
 from __future__ import annotations
@@ -16,8 +16,7 @@ from typing import Any, Final, cast
 
 from node.effects import Effects
 from node.protocol import Answer, Consistency, Query
-from node.replica.answers import answer_queries
-from node.requests.queries import QueryDesk
+from node.requests.queries import QueryScheduler
 from node.settings import Settings
 from node.state.state import ReplicatedState
 from sim.workload.retries import Budget, Users
@@ -60,7 +59,7 @@ class _Request:
 
 
 class _Model:
-    """The part of a replicated state that a `QueryDesk` uses. It contains no data, because only the timing matters here."""
+    """The part of a replicated state that a `QueryScheduler` uses. It contains no data, because only the timing matters here."""
 
     applied_index = 0
     chain = b""
@@ -73,13 +72,13 @@ class _Model:
 
 
 class _Node:
-    """`desk` has the queue of queries. `dark`: the node has no power. `due`: when `Crowd._answer` is called next."""
+    """`queries` has the queue of queries. `dark`: the node has no power. `due`: when `Crowd._answer` is called next."""
 
-    __slots__ = ("dark", "desk", "due", "effects")
+    __slots__ = ("dark", "due", "effects", "queries")
 
     def __init__(self, settings: Settings) -> None:
         # The large numbers have no effect here: they are for queries that need a quorum, and for the age of the state.
-        self.desk = QueryDesk(settings.queries_in_queue, 1 << 60, 1 << 60, 0, settings)
+        self.queries = QueryScheduler(settings.queries_in_queue, 1 << 60, 1 << 60, 0, settings)
         self.effects = Effects()
         self.due = 0
         self.dark = False
@@ -139,14 +138,14 @@ class Crowd:
     def _set_pace(self, model: int) -> None:
         """Make every node need `model` microseconds for an answer."""
         for node in self._nodes:
-            node.desk.settings = replace(self.settings, model=model)
+            node.queries.settings = replace(self.settings, model=model)
 
     def _end_outage(self, _: None) -> None:
         self._set_pace(self.settings.model)
         for place, node in enumerate(self._nodes):
             if node.dark:
                 node = self._nodes[place] = _Node(self.settings)
-                node.desk.warm_at = self._now + self.settings.cold
+                node.queries.warm_at = self._now + self.settings.cold
 
     # Users
 
@@ -187,7 +186,7 @@ class Crowd:
         node, query = about
         if node.dark:
             return
-        refused = node.desk.add(None, query, self._now, "users")
+        refused = node.queries.add(None, query, self._now, "users")
         if refused is not None:
             self._schedule(self._now + HOP, self._receive_answer, refused[1])
         self._answer(node)
@@ -196,15 +195,15 @@ class Crowd:
         """Send the answers that a node has ready now, and schedule the next call for the time when another one is due."""
         if node.dark:
             return
-        now, desk, effects = self._now, node.desk, node.effects
+        now, queries, effects = self._now, node.queries, node.effects
         while True:
-            answer_queries(desk, cast(ReplicatedState, _MODEL), "", now, effects)
-            if not desk.can_answer(now):
+            queries.answer(cast(ReplicatedState, _MODEL), "", now, effects)
+            if not queries.can_answer(now):
                 break
         for _, message in effects.clients:
             self._schedule(now + HOP, self._receive_answer, message)
         effects.clients.clear()
-        due = desk.deadline() if desk.answerable else 0
+        due = queries.deadline() if queries.answerable else 0
         if due and (node.due <= now or due < node.due):
             node.due = due
             self._schedule(max(due, now + 1), self._answer, node)

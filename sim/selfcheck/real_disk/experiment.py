@@ -11,7 +11,7 @@ from typing import Final
 
 from node.disk import Append, Create, DiskError, NoSpace, Rename, Sync, SyncDirectory
 from node.io.disk.file_disk import FileDisk
-from node.storage.journal_reader import segment_numbers
+from node.storage.journal import segment_numbers
 from node.storage.snapshot import snapshot_indexes
 from sim.local.recorded_disk.device import Device
 from sim.local.recorded_disk.recording import Cut, Recording

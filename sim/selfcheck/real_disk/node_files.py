@@ -12,7 +12,8 @@ from typing import Final
 from consensus.core import Record, SnapshotMeta
 from node.disk import Disk, DiskError, NoSpace, Op, Reserve, Sync, SyncDirectory
 from node.storage import snapshot
-from node.storage.journal import Identity, Journal, JournalError
+from node.storage.journal import Journal, JournalError
+from node.storage.segment import Identity
 
 OWNER: Final = Identity("cluster", "n1")
 RESERVE: Final = 96 << 10

@@ -21,7 +21,7 @@ from node.protocol import (
     SessionOpened,
     Submit,
 )
-from node.requests.queries import LONGEST_PATIENCE
+from node.requests.queries import MAX_TIMEOUT
 from node.state.blocks import PLACES
 from sim.check.history import Operation
 from sim.virtual.clients.connection import CONNECT, HANG_UP, Connection
@@ -284,7 +284,7 @@ class Client:
         """Send `count` linearizable queries with the longest allowed deadline to node `name`, and ignore the answers."""
         connection = self._connection(name)
         for _ in range(count):
-            connection.to_node(Query(UNANSWERED_REQUEST, 2, 0, LONGEST_PATIENCE, self.workload.query()))
+            connection.to_node(Query(UNANSWERED_REQUEST, 2, 0, MAX_TIMEOUT, self.workload.query()))
 
     def flood(self, rng: Random, count: int) -> None:
         """Send `count` invalid requests."""

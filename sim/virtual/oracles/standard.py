@@ -14,7 +14,7 @@ import msgpack
 from consensus.core import NEVER, CoreView, Record, entry_position
 from node.protocol import Answer, Code, Consistency, DigestReport, Outcome, Query
 from node.replica.repair import FILE
-from node.requests.queries import LONGEST_PATIENCE
+from node.requests.queries import MAX_TIMEOUT
 from sim.check.history import Operation
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.host import Host
@@ -339,7 +339,7 @@ class QueriesInTime(Oracle):
         local = host.clock.read(now)
         asked = (connection, message.request)
         if type(message) is Query:
-            patience = min(message.patience, LONGEST_PATIENCE)
+            patience = min(message.patience, MAX_TIMEOUT)
             kind = message.consistency
             if message.min_index and kind == Consistency.ANY:
                 # The query may have to wait for this entry in the other queue, and is refused as busy if that is full. So treat
@@ -471,7 +471,7 @@ class BusyLoop(Oracle):
         # The node has more to do, but does not ask for another turn. This is correct in two cases. If a timer is due already, the
         # next turn follows at once (`overdue` counts these). And after a successful read barrier, the node may have to wait until
         # it can apply more entries; `idle_until` counts this as work.
-        if replica.deadline > local and not replica.desk.returned:
+        if replica.deadline > local and not replica.queries.returned:
             self.violated(f"{host.name} has more to do, but waits for a message or a timer before it goes on", host.name)
 
 

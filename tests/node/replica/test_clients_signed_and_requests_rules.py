@@ -11,8 +11,8 @@ from signers import Ring
 
 from node.kv import KvMachine, append
 from node.protocol import Code, Introduce, Pong, SessionOpened
-from node.requests.signed import CONNECTIONS_A_KEY, SignedDesk
-from node.requests.writes import WriteDesk
+from node.requests.signed import CONNECTIONS_A_KEY, SignedWrites
+from node.requests.writes import WriteBatcher
 from node.state import signed_requests
 from node.state.blocks import PLACES, SIGNED_COMMANDS, SIGNED_OPEN
 from node.state.signed_requests import KEY_BYTES, SIGNATURE_BYTES, RequestCheck
@@ -27,12 +27,12 @@ def new_check() -> RequestCheck:
     return RequestCheck("bench", RING.verify, KvMachine().check)
 
 
-def new_desk(check: RequestCheck | None) -> SignedDesk:
+def new_desk(check: RequestCheck | None) -> SignedWrites:
     state = ReplicatedState(KvMachine())
-    return SignedDesk(check, WriteDesk("n1", state, 100, 0), state)
+    return SignedWrites(check, WriteBatcher("n1", state, 100, 0), state)
 
 
-def listeners(desk: SignedDesk, key: bytes) -> list[Any]:
+def listeners(desk: SignedWrites, key: bytes) -> list[Any]:
     """Returns the connections that get the outcomes of `key`."""
     return [connection for connection, _ in desk.replies(SignedOutcome(key, SessionOpened(1, PLACES, 1, b"")))]
 

@@ -11,9 +11,9 @@ from replica_requests import ask
 from consensus.core import EntryKind, Refusal, RefusalCode, encode_entry
 from node.kv import KvMachine, get
 from node.protocol import Answer, Consistency, Missed, Query
+from node.replica.backlog import Backlog
 from node.replica.digests import DigestWatch
 from node.replica.status import MISSED_US, SILENT_US
-from node.replica.unapplied import Backlog
 from node.requests.queries import RETRY
 from node.state.state import ReplicatedState
 

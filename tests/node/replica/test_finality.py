@@ -244,7 +244,7 @@ def test_an_entry_whose_payload_is_no_longer_stored_has_no_proof() -> None:
 
 
 def test_no_proof_is_made_that_has_more_blocks_than_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("node.replica.finality.MOST_BLOCKS", 2)
+    monkeypatch.setattr("node.replica.finality.MAX_BLOCKS", 2)
     assert len(proof_of(PATH, 1).blocks) == 2
     with pytest.raises(NoProof, match="only 3 blocks later; a proof holds 2"):
         proof_of(PATH, PATH[1].index)

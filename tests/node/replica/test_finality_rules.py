@@ -10,7 +10,7 @@ from bft_chain import committee_of, seal
 
 from consensus.bft.block import Block, batch_digest, genesis, genesis_qc, make_block
 from consensus.bft.certificates import QuorumCertificate
-from node.replica.finality import MOST_BLOCKS, NoProof, Proof, Proven, verify
+from node.replica.finality import MAX_BLOCKS, NoProof, Proof, Proven, verify
 from sim.faults.byzantine.keys import Notary
 
 COMMITTEE = committee_of(4)
@@ -43,12 +43,12 @@ def test_the_entry_after_a_block_without_a_mark_cannot_be_passed_off_as_its_mark
 
 def test_a_proof_may_have_exactly_the_maximum_number_of_blocks() -> None:
     path = [FIRST]
-    while len(path) < MOST_BLOCKS - 1:  # only the last two certificates need votes
+    while len(path) < MAX_BLOCKS - 1:  # only the last two certificates need votes
         path.append(block(QuorumCertificate(path[-1].round, path[-1].digest, ()), len(path) + 1))
-    path.append(child(path[-1], MOST_BLOCKS))
-    assert check(path).committed_round == MOST_BLOCKS - 1
-    with pytest.raises(NoProof, match=f"not {MOST_BLOCKS + 1}"):
-        check([*path, child(path[-1], MOST_BLOCKS + 1)])
+    path.append(child(path[-1], MAX_BLOCKS))
+    assert check(path).committed_round == MAX_BLOCKS - 1
+    with pytest.raises(NoProof, match=f"not {MAX_BLOCKS + 1}"):
+        check([*path, child(path[-1], MAX_BLOCKS + 1)])
 
 
 def test_a_certificate_that_names_the_parent_with_another_round_does_not_link_two_blocks() -> None:

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from unittest.mock import Mock
+from unittest.mock import patch
 
 import pytest
 from raft_solo import THREE, Solo
+from replica_bench import ScriptedCore, replica_around
 
-from consensus.core import Core, Out
+from consensus.core import Core
 from node.protocol import ChangeMembers, Code, MembersAnswer
-from node.replica.members import change_members
 
 
 def leader() -> Solo:
@@ -19,8 +19,17 @@ def leader() -> Solo:
     return solo
 
 
+def answer_of(core: Core, message: ChangeMembers, now: int, allowed: bool = True) -> MembersAnswer:
+    """Send the request to a replica that runs `core` as it is now."""
+    with patch.object(core, "recover"):
+        replica = replica_around(core)
+    replica.receive_client("client", message, now, replica.settings.operator if allowed else "client/other")
+    (answer,) = [reply for _, reply in replica.turn(now).clients if isinstance(reply, MembersAnswer)]
+    return answer
+
+
 def ask(solo: Solo, members: Sequence[str] = (*THREE, "n4"), seen: Sequence[str] = THREE, allowed: bool = True) -> MembersAnswer:
-    return change_members(solo.core, ChangeMembers(7, list(members), list(seen)), allowed, solo.clock, solo.out)
+    return answer_of(solo.core, ChangeMembers(7, list(members), list(seen)), solo.clock, allowed)
 
 
 def test_a_leader_begins_the_change_if_the_operator_has_seen_its_members_in_any_order() -> None:
@@ -37,7 +46,7 @@ def test_only_the_operator_may_change_the_members() -> None:
 
 
 def test_a_protocol_with_fixed_members_refuses_a_change() -> None:
-    answer = change_members(Mock(spec=Core), ChangeMembers(7, ["n1"], []), True, 0, Out())
+    answer = answer_of(ScriptedCore("n1"), ChangeMembers(7, ["n1"], []), 0)
     assert answer == MembersAnswer(7, Code.BAD_COMMAND, "only the members of a Raft cluster can change", None)
 
 

@@ -22,8 +22,7 @@ from node.replica.replica import Replica, Settings
 from node.state.signed_requests import RequestCheck
 from node.state.state import ReplicatedState
 from node.storage import snapshot
-from node.storage.journal import Journal
-from node.storage.journal_reader import read_segments
+from node.storage.journal import Journal, read_segments
 from node.storage.segment import Identity
 from sim.check.audit.audit import ArchivedLog
 from sim.check.audit.bft_log import translate

@@ -27,10 +27,10 @@ from node.protocol import (
     StatusRequest,
     Submit,
 )
-from node.replica.clients import MOST_MISSED
+from node.replica.clients import MAX_MISSED
 from node.replica.replica import APPLY_BYTES_A_TURN, Settings
 from node.requests.writes import BLOCK_BYTES, OPENINGS_A_CLIENT
-from node.state.blocks import MOST_GROUPS, PLACES, WINDOW, commands_group, decode_block, expire_group, open_group
+from node.state.blocks import MAX_GROUPS, PLACES, WINDOW, commands_group, decode_block, expire_group, open_group
 
 
 def test_an_outcome_tells_where_its_commands_are_in_the_log_and_goes_to_the_connection_that_last_used_the_session() -> None:
@@ -77,11 +77,11 @@ def test_many_large_commands_of_a_turn_are_divided_into_blocks_in_order() -> Non
 
 def test_a_block_has_at_most_the_allowed_number_of_groups() -> None:
     bench = leading()
-    for seq in range(1, MOST_GROUPS + 101):
+    for seq in range(1, MAX_GROUPS + 101):
         bench.replica.receive_client("alice", submit(seq), bench.now)
     bench.turn()
     groups = [decode_block(payload) for _, payload in bench.core.proposed]
-    assert [len(group) for group in groups] == [MOST_GROUPS, 100]
+    assert [len(group) for group in groups] == [MAX_GROUPS, 100]
 
 
 def test_only_the_invalid_commands_of_a_message_are_refused() -> None:
@@ -208,7 +208,7 @@ def test_nothing_is_sent_to_a_client_after_it_has_disconnected() -> None:
     bench.replica.client_gone("alice")
     assert said(bench) == []
     assert commit_proposed(bench) == []
-    bench.replica.desk.passed(bench.core.asked[0], 0)
+    bench.replica.queries.passed(bench.core.asked[0], 0)
     assert said(bench) == []
     bench.follow(None)
     assert said(bench) == []
@@ -236,7 +236,7 @@ def test_a_client_that_invents_members_does_not_displace_a_report_of_an_unreacha
     bench = Bench()
     bench.core.view.heard = {"n2": bench.now}
     ask(bench, Missed(["n2"]))
-    for number in range(MOST_MISSED + 1):
+    for number in range(MAX_MISSED + 1):
         ask(bench, Missed([f"invented{number}"]), "mallory")
     assert bench.replica.status(bench.now)["missed"] == ["n2"]
     assert list(bench.replica.missed) == ["n2"], "invented names use no memory"

@@ -7,7 +7,7 @@ from replica_bench import Bench
 
 from node.disk import JOURNAL, SNAPSHOT
 from node.protocol import ChunkRequest
-from node.storage.durability_gate import MOST_DELAYED
+from node.storage.durability_gate import MAX_DELAYED
 
 
 def test_a_waiting_message_is_sent_only_after_the_disk_job_that_writes_its_record() -> None:
@@ -112,7 +112,7 @@ def test_pieces_of_snapshots_are_sent_separately_from_protocol_messages() -> Non
 def test_while_the_disk_hangs_only_the_latest_messages_are_kept() -> None:
     bench = Bench()
     bench.record(1)
-    for number in range(MOST_DELAYED + 10):
+    for number in range(MAX_DELAYED + 10):
         bench.core_says(lambda out, number=number: out.wait.append(("n2", number)))
     sent = [message for _, message in bench.finish(bench.jobs[0]).peers]
-    assert sent == list(range(10, MOST_DELAYED + 10))
+    assert sent == list(range(10, MAX_DELAYED + 10))

@@ -9,9 +9,9 @@ from replica_bench import Bench
 
 from consensus.core import EntryKind
 from node.protocol import DigestReport, StateWanted
-from node.replica.snapshot_search import PACE
+from node.replica.snapshots import PACE
 from node.storage import journal
-from node.storage.journal_reader import segment_numbers
+from node.storage.journal import segment_numbers
 from node.storage.segment import VERSION, Header
 
 

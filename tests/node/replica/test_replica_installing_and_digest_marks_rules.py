@@ -12,7 +12,7 @@ from node.effects import Effects
 from node.protocol import Chunk, ChunkRequest, DigestReport, StateOffer, StateWanted
 from node.state.blocks import open_group
 from node.storage.snapshot import Manifest, make_manifest, snapshot_indexes
-from node.storage.transfer import PATIENCE
+from node.storage.transfer import PIECE_TIMEOUT
 
 
 def hear(bench: Bench, sender: str, *messages: Any) -> Effects:
@@ -87,10 +87,10 @@ def test_a_fetched_snapshot_replaces_the_state_unless_the_log_reaches_it_while_i
 def test_a_lost_piece_is_requested_again_without_a_search_for_disk_space() -> None:
     bench, (manifest, _) = Bench(), snapshot_of(1)
     leader_offers(bench, manifest)
-    bench.now += PATIENCE
+    bench.now += PIECE_TIMEOUT
     effects = bench.turn()
     assert (effects.bulk, effects.jobs) == ([("n2", ChunkRequest(1, 0))], [])
-    assert bench.replica.deadline == bench.now + 2 * PATIENCE
+    assert bench.replica.deadline == bench.now + 2 * PIECE_TIMEOUT
 
 
 def test_a_stray_piece_starts_no_repair_of_a_correct_state() -> None:

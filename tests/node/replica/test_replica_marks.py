@@ -13,10 +13,10 @@ from consensus.core import NEVER, EntryKind, SnapshotMeta, encode_entry, entry_p
 from node.disk import JOURNAL, SNAPSHOT, Create
 from node.kv import KvMachine, append, get, put
 from node.protocol import Chunk, ChunkRequest, DigestReport
+from node.replica.backlog import BUSY_COMMANDS, MAX_SKIPPED, QUIET_ROUNDS, Backlog
 from node.replica.digests import KEPT, ByzantineDigestWatch
 from node.replica.repair import FILE
 from node.replica.replica import Settings
-from node.replica.unapplied import BUSY_COMMANDS, MOST_SKIPPED, QUIET_ROUNDS, Backlog
 from node.state.blocks import PLACES
 from node.state.signed_requests import RequestCheck
 from node.state.state import ReplicatedState
@@ -366,7 +366,7 @@ def test_under_load_only_every_fourth_mark_is_hashed_counted_from_the_last_check
     empty = state.snapshot()
     backlog = Backlog(state, empty, ByzantineDigestWatch("n1", MEMBERS), 0, bft=True)
     busy, calm = (BUSY_COMMANDS, EntryKind.DIGEST), (BUSY_COMMANDS - 1, EntryKind.DIGEST)
-    cycle = [False] * MOST_SKIPPED + [True]
+    cycle = [False] * MAX_SKIPPED + [True]
     assert hashed_marks(backlog, [calm, calm, busy, calm]) == [True, True, False, True]
     assert hashed_marks(backlog, [busy] * 2 * len(cycle)) == cycle * 2
     assert hashed_marks(backlog, [busy, (BUSY_COMMANDS, EntryKind.CHECKPOINT), *[busy] * len(cycle)]) == [False, True, *cycle]

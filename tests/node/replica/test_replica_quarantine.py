@@ -159,12 +159,12 @@ def test_after_a_repair_it_is_not_known_how_old_the_new_state_is() -> None:
     wrong = other(commit_mark())
     hear(bench, *((name, wrong) for name in others))
     bench.turn()  # makes the state anew from the log
-    bench.replica.desk.fresh_at = bench.now
+    bench.replica.queries.fresh_at = bench.now
     confirmed = commit_mark()
     assert bench.replica.quarantined
     hear(bench, *((name, confirmed) for name in others))
     assert not bench.replica.quarantined
-    assert bench.replica.desk.age(bench.now) is None
+    assert bench.replica.queries.age(bench.now) is None
 
 
 def test_in_a_bft_cluster_no_mark_is_skipped() -> None:

@@ -12,7 +12,7 @@ from node.kv import append, get
 from node.protocol import Answer, Code, Consistency, Query, QueryRefused
 from node.replica.replica import Settings
 from node.requests.pinned_queries import HOLD
-from node.requests.queries import LONGEST_QUERY, MOST_BLOCKING, OWN, QUERIES_A_TURN
+from node.requests.queries import LONGEST_QUERY, MAX_BLOCKING, OWN, QUERIES_A_TURN
 from node.state.blocks import commands_group
 
 
@@ -41,11 +41,11 @@ def test_a_pinned_query_is_answered_before_the_entry_after_its_own_is_applied() 
 def test_a_limited_number_of_queries_pinned_to_one_entry_is_answered_before_the_next_entry_is_applied() -> None:
     bench = leading()
     at = bench.state.applied_index
-    for request in range(1, MOST_BLOCKING + 41):
+    for request in range(1, MAX_BLOCKING + 41):
         bench.replica.receive_client("alice", Query(request, Consistency.ANY, 0, 100_000, get(b"k"), at + 1), bench.now)
     while bench.turn().again:
         pass
-    assert len(bench.replica.desk.pinned) == MOST_BLOCKING + 40
+    assert len(bench.replica.queries.pinned) == MAX_BLOCKING + 40
     entries = [bench.entry(commands_group(SESSION, 0, [seq], [append(b"k", b"x")])) for seq in range(1, 4)]
     heard: list[int] = []
     effects = bench.core_says(lambda out: out.committed.extend(entries))
@@ -54,8 +54,8 @@ def test_a_limited_number_of_queries_pinned_to_one_entry_is_answered_before_the_
         if not effects.again:
             break
         effects = bench.turn()
-    assert len(heard) == MOST_BLOCKING + 40
-    assert heard[:MOST_BLOCKING] == [at + 1] * MOST_BLOCKING
+    assert len(heard) == MAX_BLOCKING + 40
+    assert heard[:MAX_BLOCKING] == [at + 1] * MAX_BLOCKING
     assert bench.state.applied_index == at + 3
 
 

@@ -16,7 +16,7 @@ from node.replica.replica import Settings
 from node.state.blocks import PLACES, commands_group, open_group
 from node.state.state import ReplicatedState
 from node.storage import snapshot
-from node.storage.journal_reader import read_segments
+from node.storage.journal import read_segments
 from node.storage.snapshot import SnapshotError, make_manifest
 
 QUIET = Settings(barrier=NEVER, digest=NEVER, snapshot_bytes=500)

@@ -8,9 +8,9 @@ from replica_bench import Bench
 from consensus.core import ENTRY_HEADER_SIZE, NEVER, EntryKind, Out, encode_entry
 from node.kv import get, put
 from node.protocol import Consistency, OpenSession, Query, StateWanted, StatusRequest
-from node.replica.digest_marks import LONGEST, PART, PORTION_PAUSE
+from node.replica.backlog import LONG_ENTRY
+from node.replica.digests import LONGEST, PART, PORTION_PAUSE
 from node.replica.replica import Settings
-from node.replica.unapplied import LONG_ENTRY
 from node.state.blocks import PLACES, commands_group, open_group
 
 
@@ -21,14 +21,16 @@ def test_the_deadline_is_the_earliest_of_all_parts_of_the_replica() -> None:
     bench.finish_all()
     replica, due = bench.replica, bench.now + 5
     parts = {name: part for name, part in vars(replica).items() if type(getattr(part, "deadline", None)) is int}
-    del parts["core"]  # its deadline is that of the `CoreDriver`
-    assert len(parts) == 5
+    del parts["core"]  # the replica has a copy of its deadline
+    assert len(parts) == 4
     replica._idle.deadline = replica._idle.due = NEVER
     assert replica.deadline == NEVER
     for name, part in parts.items():
         part.deadline = due
         assert (replica.deadline, replica.idle_until(due - 1), replica.idle_until(due)) == (due, due, 0), name
         part.deadline = NEVER
+    bench.core_says(lambda out: setattr(bench.core, "deadline", due))
+    assert (replica.deadline, replica.idle_until(due - 1), replica.idle_until(due)) == (due, due, 0)
 
 
 def test_a_turn_does_no_work_that_idle_until_does_not_report(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,11 +9,10 @@ from node.disk import Create
 from node.effects import Effects
 from node.kv import KvMachine
 from node.protocol import Chunk, StateWanted
+from node.replica.backlog import Backlog
 from node.replica.digests import DigestWatch
 from node.replica.repair import FILE, Repair
-from node.replica.snapshot_schedule import SnapshotSchedule
-from node.replica.snapshot_search import PACE, PATIENCE, SnapshotSearch
-from node.replica.unapplied import Backlog
+from node.replica.snapshots import PACE, STALL_TIMEOUT, SnapshotSchedule, SnapshotSearch
 from node.settings import Settings
 from node.state.state import ReplicatedState
 from node.storage.compaction import Compaction
@@ -48,9 +47,7 @@ class Parts:
         self.search = SnapshotSearch(digests, backlog, compaction)
         self.repair = Repair(disk, digests, backlog, compaction, self.search)
         space = Space(disk, self.gate, compaction, BYTES)
-        self.schedule = SnapshotSchedule(
-            SETTINGS, lambda index: members, backlog, self.gate, space, compaction, self.repair, self.search, bft
-        )
+        self.schedule = SnapshotSchedule(SETTINGS, lambda index: members, backlog, self.gate, space, compaction, self.search, bft)
 
     def commit(self) -> None:
         self.backlog.last_index += 1
@@ -85,7 +82,7 @@ class Parts:
 def test_at_its_full_size_the_journal_causes_a_snapshot_and_is_rotated(size: int, full: bool) -> None:
     parts = Parts()
     parts.gate.journal_bytes = size
-    assert parts.schedule.is_due(0) is full
+    assert parts.schedule.is_due(0, "") is full
     parts.take()
     assert parts.compaction.rotate is full
 
@@ -96,7 +93,7 @@ def test_a_snapshot_waits_for_unapplied_entries_unless_the_journal_has_its_full_
     parts.commit()
     parts.schedule.request()
     parts.gate.journal_bytes = size
-    assert parts.schedule.is_due(0) is due
+    assert parts.schedule.is_due(0, "") is due
 
 
 @pytest.mark.parametrize(
@@ -106,15 +103,15 @@ def test_commands_cause_a_snapshot_if_they_exceed_the_limit_and_the_rest_is_over
     parts = Parts()
     parts.take()
     parts.state.commands_applied = commands
-    assert parts.schedule.is_due(now) is due
+    assert parts.schedule.is_due(now, "") is due
 
 
 def test_a_request_causes_only_one_snapshot() -> None:
     parts = Parts()
     parts.schedule.request()
-    assert parts.schedule.is_due(0)
+    assert parts.schedule.is_due(0, "")
     parts.take()
-    assert not parts.schedule.is_due(REST)
+    assert not parts.schedule.is_due(REST, "")
 
 
 @pytest.mark.parametrize(("wanted", "taken"), [(1, False), (2, True)])
@@ -152,7 +149,7 @@ def test_the_wait_for_the_next_piece_begins_when_a_piece_is_seen_to_have_arrived
     parts = Parts()
     parts.asks(0)
     parts.fetch_manifest(1)
-    assert [parts.asks(PACE + later) for later in (0, PATIENCE - 1, PATIENCE)] == [False, False, True]
+    assert [parts.asks(PACE + later) for later in (0, STALL_TIMEOUT - 1, STALL_TIMEOUT)] == [False, False, True]
 
 
 def test_when_a_transfer_has_ended_the_next_request_does_not_wait() -> None:

@@ -6,7 +6,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.requests.pinned_queries import MOST_AHEAD, Lead, TargetEntry
+from node.requests.pinned_queries import MAX_AHEAD, Lead, TargetEntry
 
 
 @given(
@@ -71,7 +71,7 @@ def test_the_lead_becomes_as_long_as_the_log_grows_while_a_query_travels(growth:
 def test_the_lead_has_a_limit_and_vanishes_when_the_log_stands_still() -> None:
     lead = Lead()
     lead.too_short(10**9)
-    assert lead.entries == MOST_AHEAD
+    assert lead.entries == MAX_AHEAD
     for _ in range(7):
         target = TargetEntry(2, lead)
         target.heard("n1", 5, 0)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from query_desk import ANY, query
 
-from node.requests.pinned_queries import HOLD, Lead, PinnedQueries, TargetEntry
-from node.requests.waiting import Waiting
+from node.requests.pinned_queries import HOLD, Lead, TargetEntry
+from node.requests.queries import PinnedQueries, Waiting
 from node.shares import FairQueue, Shares
 
 

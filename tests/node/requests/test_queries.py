@@ -1,4 +1,4 @@
-"""Tests of `QueryDesk`, which decides when a query may be answered."""
+"""Tests of `QueryScheduler`, which decides when a query may be answered."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from query_desk import ANY, BOUNDED, LINEARIZABLE, PACE, desk, query, ready
 from consensus.core import NEVER, Refusal, RefusalCode
 from node.protocol import Code
 from node.requests.pinned_queries import HOLD
-from node.requests.queries import LONGEST_PATIENCE, MOST_RETURNED, QUERIES_A_TURN, RETRY, QueryDesk
+from node.requests.queries import MAX_RETURNED, MAX_TIMEOUT, QUERIES_A_TURN, RETRY, QueryScheduler
 
 
 def test_a_query_with_consistency_any_is_answered_at_once_even_before_the_first_barrier() -> None:
@@ -208,7 +208,7 @@ def test_the_refusal_of_a_bounded_query_says_how_old_the_state_is() -> None:
 def test_no_query_waits_longer_than_the_maximum() -> None:
     one = desk()
     one.add("a", query(1, LINEARIZABLE, patience=1 << 62), 0)
-    assert len(list(one.give_up(LONGEST_PATIENCE))) == 1
+    assert len(list(one.give_up(MAX_TIMEOUT))) == 1
 
 
 def test_an_unknown_consistency_is_refused() -> None:
@@ -217,7 +217,7 @@ def test_an_unknown_consistency_is_refused() -> None:
     assert refused[1].code == Code.BAD_QUERY
 
 
-def everywhere() -> QueryDesk:
+def everywhere() -> QueryScheduler:
     """Returns a desk with two queries, from `a` and `b`, in each of the four places where a query can wait."""
     one = desk(capacity=20)
     number = 0
@@ -351,6 +351,6 @@ def test_barriers_that_wait_for_a_state_that_never_comes_are_forgotten_unless_a_
         token = one.wants_barrier(number * PACE)
         assert token is not None
         one.passed(token, 1_000 + number)
-    assert len(one.returned) <= MOST_RETURNED
+    assert len(one.returned) <= MAX_RETURNED
     one.caught_up(1_150, 200 * PACE)
     assert ready(one, 200 * PACE) == [50, 150]

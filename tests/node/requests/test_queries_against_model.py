@@ -1,4 +1,4 @@
-"""Compares `QueryDesk` with a simple model on random steps."""
+"""Compares `QueryScheduler` with a simple model on random steps."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from query_desk import ANY, BOUNDED, FRESH, LINEARIZABLE, query
 
 from consensus.core import Refusal, RefusalCode
 from node.protocol import Query
-from node.requests.queries import QueryDesk
+from node.requests.queries import QueryScheduler
 
 PATIENCE = 400
 
@@ -20,7 +20,7 @@ class Model:
     that the state has reached. Each method from `ask` on is one kind of step."""
 
     def __init__(self) -> None:
-        self.desk = QueryDesk(6, 150, FRESH, 0)
+        self.desk = QueryScheduler(6, 150, FRESH, 0)
         self.now = self.request = self.commit = self.applied = 0
         self.open: dict[int, tuple[int, Query]] = {}
         """Request -> (time of arrival, query)."""

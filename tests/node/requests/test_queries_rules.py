@@ -1,4 +1,4 @@
-"""Tests of the limits and times of `QueryDesk`: which queries it accepts, what they wait for, and when it needs a turn."""
+"""Tests of the limits and times of `QueryScheduler`: which queries it accepts, what they wait for, and when it needs a turn."""
 
 from __future__ import annotations
 
@@ -9,34 +9,33 @@ from query_desk import ANY, BOUNDED, FRESH, LINEARIZABLE, PACE, desk, query, rea
 
 from consensus.core import Refusal, RefusalCode
 from node.protocol import Code
-from node.requests.queries import LONGEST_QUERY, MOST_RETURNED, QUERIES_A_TURN, QueryDesk, Refusals
-from node.requests.query_refusals import no_barrier
+from node.requests.queries import LONGEST_QUERY, MAX_RETURNED, QUERIES_A_TURN, QueryScheduler, Refusals, no_barrier
 from node.settings import COLD, Settings
 
 NO_QUORUM = Refusal(RefusalCode.NO_QUORUM, "nobody answers")
 MODEL = 100
 
 
-def ask(one: QueryDesk, now: int) -> int:
+def ask(one: QueryScheduler, now: int) -> int:
     """Returns the token of the barrier that must be due now."""
     token = one.wants_barrier(now)
     assert token is not None
     return token
 
 
-def confirm(one: QueryDesk, now: int) -> QueryDesk:
+def confirm(one: QueryScheduler, now: int) -> QueryScheduler:
     """Let a barrier succeed without delay."""
     one.passed(ask(one, now), 0)
     one.caught_up(0, now)
     return one
 
 
-def modelled(capacity: int = 8, *, cheaper: bool = True, refuse_late: bool = True) -> QueryDesk:
+def modelled(capacity: int = 8, *, cheaper: bool = True, refuse_late: bool = True) -> QueryScheduler:
     """Returns a desk with a simulated model. It watches the time limit of every answerable query."""
-    return QueryDesk(capacity, PACE, FRESH, 0, Settings(model=MODEL, cheaper=cheaper, refuse_late=refuse_late))
+    return QueryScheduler(capacity, PACE, FRESH, 0, Settings(model=MODEL, cheaper=cheaper, refuse_late=refuse_late))
 
 
-def overdue(one: QueryDesk, now: int) -> tuple[list[int], list[int]]:
+def overdue(one: QueryScheduler, now: int) -> tuple[list[int], list[int]]:
     """Returns the requests that get a cheaper answer now, and those that are refused."""
     refused: Refusals = []
     cheaper = [item.query.request for item, _ in one.take_overdue(now, lambda _: b"cheap", refused)]
@@ -106,10 +105,10 @@ def test_a_refusal_of_a_barrier_that_has_succeeded_is_ignored() -> None:
 
 def test_returned_barriers_without_queries_are_forgotten_only_beyond_the_limit() -> None:
     one = desk()
-    for number in range(MOST_RETURNED):
+    for number in range(MAX_RETURNED):
         one.passed(ask(one, number * PACE), number + 1)
-    assert len(one.returned) == MOST_RETURNED
-    one.passed(ask(one, MOST_RETURNED * PACE), MOST_RETURNED + 1)
+    assert len(one.returned) == MAX_RETURNED
+    one.passed(ask(one, MAX_RETURNED * PACE), MAX_RETURNED + 1)
     assert [barrier.index for barrier in one.returned] == [1]
 
 
@@ -258,7 +257,7 @@ def test_without_a_simulated_model_answering_a_query_sets_no_deadline() -> None:
 
 
 def test_the_desk_does_not_wait_for_the_simulated_model_after_it_has_refused_the_last_query() -> None:
-    one = QueryDesk(1, PACE, FRESH, 0, Settings(model=100))
+    one = QueryScheduler(1, PACE, FRESH, 0, Settings(model=100))
     one.add("a", query(1, LINEARIZABLE), 0)
     one.wants_barrier(0)
     one.add("a", query(2, ANY), 0)

@@ -1,4 +1,4 @@
-"""Tests of `QueryDesk` when more queries arrive than can be answered."""
+"""Tests of `QueryScheduler` when more queries arrive than can be answered."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 from query_desk import ANY, FRESH, LINEARIZABLE, PACE, desk, query, ready
 
 from node.protocol import Code
-from node.requests.queries import QueryDesk
+from node.requests.queries import QueryScheduler
 from node.settings import Settings
 
 
@@ -75,9 +75,9 @@ def test_when_the_queue_is_full_a_query_is_answered_at_once_instead_of_being_pin
     assert len(one.pinned) == 2
 
 
-def with_busy_model() -> QueryDesk:
+def with_busy_model() -> QueryScheduler:
     """Returns a desk with a simulated ranking model that needs 100 microseconds for each query."""
-    return QueryDesk(64, PACE, FRESH, 0, Settings(model=100))
+    return QueryScheduler(64, PACE, FRESH, 0, Settings(model=100))
 
 
 def test_a_busy_model_answers_one_query_at_a_time() -> None:
@@ -136,7 +136,7 @@ def test_a_query_for_which_there_is_no_cheaper_one_stays_in_the_queue() -> None:
     assert taken(one, 6_000) == 2
 
 
-def taken(desk: QueryDesk, now: int) -> int:
+def taken(desk: QueryScheduler, now: int) -> int:
     """Take the next query to answer. Returns its request number."""
     item = desk.take(0, now, [])
     assert item is not None
@@ -162,7 +162,7 @@ def test_a_client_that_gives_way_loses_its_own_query_and_not_a_newer_one_of_anot
 
 @pytest.mark.parametrize("refuse_late", [False, True])
 def test_a_query_without_a_cheaper_one_is_refused_after_its_time_limit_unless_that_is_switched_off(refuse_late: bool) -> None:
-    one = QueryDesk(8, PACE, FRESH, 0, Settings(refuse_late=refuse_late, model=1))
+    one = QueryScheduler(8, PACE, FRESH, 0, Settings(refuse_late=refuse_late, model=1))
     one.add("a", query(1, ANY, patience=2_000), 0)
     refused: list[Any] = []
     assert list(one.take_overdue(1_500, lambda _: None, refused)) == refused == []

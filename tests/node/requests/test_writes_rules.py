@@ -1,4 +1,4 @@
-"""Tests of `WriteDesk`: the limits of requests and blocks, and which connection gets an outcome."""
+"""Tests of `WriteBatcher`: the limits of requests and blocks, and which connection gets an outcome."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from consensus.core import EntryKind, encode_entry
 from node.kv import KvMachine, append
 from node.protocol import Code, OpenSession, Outcome, Refused, Submit
-from node.requests.writes import BLOCK_BYTES, WriteDesk
+from node.requests.writes import BLOCK_BYTES, WriteBatcher
 from node.state import blocks
 from node.state.blocks import PLACES, decode_block, encode_block, expire_group, open_group
 from node.state.state import Opened, ReplicatedState
@@ -20,10 +20,10 @@ SESSION = PLACES
 OUTCOME = Outcome(SESSION, 2, b"", [1], [0], [b""])
 
 
-def new_desk(*, witness: bool = False) -> tuple[WriteDesk, ReplicatedState]:
+def new_desk(*, witness: bool = False) -> tuple[WriteBatcher, ReplicatedState]:
     """Returns a desk that accepts no longer command than `COMMAND`, and its empty state."""
     state = ReplicatedState(KvMachine(), witness=witness)
-    return WriteDesk("n1", state, len(COMMAND), 0), state
+    return WriteBatcher("n1", state, len(COMMAND), 0), state
 
 
 def apply(state: ReplicatedState, block: bytes) -> list[Any]:
@@ -35,12 +35,12 @@ def open_elsewhere(state: ReplicatedState) -> None:
     apply(state, encode_block([open_group("n2", 1, "ann")]))
 
 
-def submit(desk: WriteDesk, seqs: list[int], low: int = 0) -> list[int]:
+def submit(desk: WriteBatcher, seqs: list[int], low: int = 0) -> list[int]:
     """Submit commands of ann on the connection "a". Returns the codes of the refusals."""
     return [reply.code for _, reply in desk.submit("a", Submit(SESSION, low, seqs, [COMMAND] * len(seqs)), "ann")]
 
 
-def answered_openings(desk: WriteDesk, state: ReplicatedState) -> list[Any]:
+def answered_openings(desk: WriteBatcher, state: ReplicatedState) -> list[Any]:
     """Apply the unproposed openings. Returns the connections that get an answer."""
     opened: list[Opened] = apply(state, *desk.blocks())
     return [connection for item in opened for connection, _ in desk.opened(item)]

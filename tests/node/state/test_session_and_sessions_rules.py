@@ -1,5 +1,6 @@
-"""Tests of what a session remembers (`node.state.session`), and of the exact limits of the session table (`node.state.sessions`).
-These belong to the replicated state: every version of the program must get the same result from the same log."""
+"""Tests of what a session remembers (`node.state.sessions`), and of the exact limits of the session table
+(`node.state.sessions`). These belong to the replicated state: every version of the program must get the same result from the same
+log."""
 
 from __future__ import annotations
 
@@ -11,8 +12,7 @@ from session_table import CHAIN, Tally, apply
 
 from node.limits import Limits
 from node.protocol import Code, Outcome, Refused
-from node.state.session import SHORT, Session
-from node.state.sessions import ROW, SLICE, Sessions
+from node.state.sessions import ROW, SHORT, SLICE, Session, Sessions
 
 SMALL = Limits(sessions=8, results=16 * ROW)
 """Room for 16 results. A session may always have 2, and is full with 4."""

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from session_table import Tally, apply, chain
 
-from node.hash_tree import MOST_CHANGED
+from node.hash_tree import MAX_CHANGED
 from node.limits import Limits
 from node.protocol import Code, Outcome, Refused, SessionOpened
 from node.state.blocks import commands_group
@@ -79,11 +79,11 @@ def test_an_owner_with_its_share_of_the_table_loses_its_own_longest_idle_session
 
 def test_an_owner_that_opens_sessions_without_end_uses_no_more_memory_than_its_share() -> None:
     table = Sessions(Limits(sessions=8))
-    for index in range(1, MOST_CHANGED + 1000):
+    for index in range(1, MAX_CHANGED + 1000):
         table.open(index, 0, chain(index), 0, "client/eve")
     assert len(table) == 2
     assert len(table._idle) <= 2 * len(table) + 65
-    assert len(table._tree.changed) <= MOST_CHANGED
+    assert len(table._tree.changed) <= MAX_CHANGED
 
 
 def test_commands_whose_results_do_not_fit_into_memory_are_refused_until_earlier_ones_are_settled() -> None:

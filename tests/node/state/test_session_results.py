@@ -1,11 +1,11 @@
-"""Tests of the results that one session remembers (`node.state.session`), and of their hash."""
+"""Tests of the results that one session remembers (`node.state.sessions`), and of their hash."""
 
 from __future__ import annotations
 
 import pytest
 from session_table import CHAIN
 
-from node.state.session import Session
+from node.state.sessions import Session
 
 
 def remember(session: Session, *seqs: int) -> None:

@@ -13,8 +13,7 @@ from session_table import Tally, apply, chain
 from node.limits import Limits
 from node.protocol import Code, Outcome, Refused
 from node.state.blocks import PLACES, commands_group, decode_block, encode_block, expire_group, open_group
-from node.state.session import Session, excess_of
-from node.state.sessions import Sessions
+from node.state.sessions import Session, Sessions, excess_of
 
 
 def test_new_commands_take_effect_in_the_order_of_the_group_whatever_their_numbers() -> None:

@@ -16,7 +16,7 @@ from node.ranking import commands
 from node.ranking.machine import RankingMachine
 from node.state import signed_requests
 from node.state.blocks import (
-    MOST_GROUPS,
+    MAX_GROUPS,
     PLACES,
     WINDOW,
     commands_group,
@@ -74,8 +74,8 @@ def test_only_a_limited_number_of_verified_signatures_is_remembered(monkeypatch:
 def test_a_block_with_too_many_signatures_is_refused_before_one_is_verified() -> None:
     ring = Ring()
     ann = ring.signer("ann")
-    groups = [ann.open_group(nonce) for nonce in range(MOST_GROUPS + 1)]
-    assert f"{MOST_GROUPS + 1} signed requests in a batch" in refusal(new_check(ring), *groups)
+    groups = [ann.open_group(nonce) for nonce in range(MAX_GROUPS + 1)]
+    assert f"{MAX_GROUPS + 1} signed requests in a batch" in refusal(new_check(ring), *groups)
     assert ring.verified == 0
     assert refusal(new_check(ring), *groups[1:]) == ""
 

@@ -13,7 +13,7 @@ from node.kv import KvMachine
 from node.protocol import ChunkRequest, StateOffer
 from node.settings import SNAPSHOT_BYTES_A_COMMAND
 from node.state.state import ReplicatedState, StateCopy
-from node.storage.compaction import MOST_UNSIGNED, PLENTY, UNSIGNED, Compaction
+from node.storage.compaction import MAX_UNSIGNED, PLENTY, UNSIGNED, Compaction
 from node.storage.segment import Identity
 from node.storage.snapshot import SPARE, make_manifest, snapshot_indexes, snapshot_name, write_ops
 from sim.virtual.disk.memory_disk import MemoryDisk
@@ -79,7 +79,7 @@ def test_a_raft_node_keeps_only_the_new_snapshot_and_the_previous_one() -> None:
     assert Node([1, 2, 3]).settle(4) == [3, 4]
 
 
-@pytest.mark.parametrize(("missing", "kept"), [(0, MOST_UNSIGNED), (1, UNSIGNED)])
+@pytest.mark.parametrize(("missing", "kept"), [(0, MAX_UNSIGNED), (1, UNSIGNED)])
 def test_a_bft_node_keeps_many_unsigned_snapshots_only_with_plenty_of_space(missing: int, kept: int) -> None:
     node = Node(range(1, 70), bft=True)
     node.disk.left = PLENTY * node.needed - missing

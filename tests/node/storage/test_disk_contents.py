@@ -17,7 +17,8 @@ from node.replica.replica import Replica
 from node.state.state import ReplicatedState
 from node.storage.compaction import Compaction
 from node.storage.disk_contents import DiskContents, read_disk
-from node.storage.journal import Identity, Journal, JournalCorrupt
+from node.storage.journal import Journal, JournalCorrupt
+from node.storage.segment import Identity
 from node.storage.snapshot import SnapshotCorrupt, make_manifest, snapshot_name, write_ops
 from sim.virtual.disk.faults import overwrite
 from sim.virtual.disk.memory_disk import MemoryDisk

@@ -10,8 +10,7 @@ from node.disk import Reserve, Truncate
 from node.effects import Effects
 from node.storage.compaction import Compaction
 from node.storage.durability_gate import SCARCE, Gate
-from node.storage.journal import SPARE, Journal
-from node.storage.journal_reader import read_segments, segment_name
+from node.storage.journal import SPARE, Journal, read_segments, segment_name
 from node.storage.segment import BATCH_HEADER_SIZE, Identity
 from node.storage.space import PACE, Space
 from sim.virtual.disk.memory_disk import MemoryDisk

@@ -12,8 +12,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node.disk import Op
-from node.storage.journal import Identity, Journal, Recovered, merge
-from node.storage.journal_reader import read_segments
+from node.storage.journal import Journal, Recovered, merge, read_segments
+from node.storage.segment import Identity
 from sim.virtual.disk.memory_disk import MemoryDisk
 
 ME = Identity("feed", "n1")

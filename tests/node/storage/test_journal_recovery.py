@@ -23,8 +23,8 @@ from node.storage.journal import (
     JournalVersion,
     Recovered,
     merge,
+    read_segments,
 )
-from node.storage.journal_reader import read_segments
 from node.storage.segment import parse_segment
 from sim.virtual.disk.memory_disk import MemoryDisk
 

@@ -9,14 +9,13 @@ from zlib import crc32
 import pytest
 
 from node.disk import Append, Create, Op, Reserve, SyncDirectory
-from node.storage.journal import SPARE, Journal
-from node.storage.journal_reader import JournalCorrupt, choose_segment, read_segments, segment_name
+from node.storage.journal import SPARE, Journal, JournalCorrupt, choose_segment, read_segments, segment_name
 from node.storage.segment import (
     BATCH_HEADER_SIZE,
     BATCH_MAGIC,
     MAGIC,
+    MAX_INIT_BYTES,
     MAX_PAYLOAD,
-    MOST_OF_INIT,
     VERSION,
     Header,
     Identity,
@@ -162,7 +161,7 @@ def test_batches_after_damage_are_not_used_if_durable_ones_after_them_cannot_be_
     assert parsed(joined(parts, 2)).later == []
 
 
-@pytest.mark.parametrize(("number", "size", "hint"), [(1, MOST_OF_INIT, True), (1, MOST_OF_INIT + 1, False), (2, 10, False)])
+@pytest.mark.parametrize(("number", "size", "hint"), [(1, MAX_INIT_BYTES, True), (1, MAX_INIT_BYTES + 1, False), (2, 10, False)])
 def test_emptying_the_folder_is_advised_only_if_init_can_have_written_all_of_it(number: int, size: int, hint: bool) -> None:
     assert ("empty the folder" in refusal(disk_with(b"x" * size, first=number))) is hint
 

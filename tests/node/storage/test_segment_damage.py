@@ -9,7 +9,7 @@ import pytest
 
 from node.disk import Append, Create
 from node.storage import segment
-from node.storage.journal_reader import JournalCorrupt, JournalVersion, choose_segment, read_segments, segment_name
+from node.storage.journal import JournalCorrupt, JournalVersion, choose_segment, read_segments, segment_name
 from node.storage.segment import BATCH_MAGIC, MAGIC, VERSION, Header, Identity, decode_header, encode_batch, parse_segment
 from sim.virtual.disk.memory_disk import MemoryDisk
 

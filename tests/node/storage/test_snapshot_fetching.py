@@ -13,8 +13,7 @@ from node.effects import Effects
 from node.kv import KvMachine, get
 from node.protocol import Chunk, ChunkRequest, Code, Consistency, Query, StateOffer, StateWanted
 from node.replica.replica import Settings
-from node.replica.snapshot_schedule import WITNESS_PATIENCE
-from node.replica.snapshot_search import PACE
+from node.replica.snapshots import PACE, WITNESS_STALL_TIMEOUT
 from node.state.state import ReplicatedState, StateCopy
 from node.storage import snapshot, transfer
 from node.storage.compaction import Compaction
@@ -155,7 +154,7 @@ def test_a_replica_takes_a_snapshot_for_a_peer_unless_it_is_shutting_down(stoppi
 def test_a_witness_takes_no_snapshot_and_asks_for_one_again_after_a_pause() -> None:
     bench = witness()
     bench.now += PACE - 1
-    assert not bench.replica._snapshots.is_due(bench.now)
+    assert not bench.replica._snapshots.is_due(bench.now, "")
     bench.now += 1
     assert bench.turn().peers == [("n2", StateWanted(1))]
     assert (bench.jobs, bench.replica.snapshot_index) == ([], 0)
@@ -168,7 +167,7 @@ def test_a_witness_fetches_no_snapshot_of_entries_that_it_does_not_know_to_be_co
 def test_a_witness_stores_a_snapshot_of_entries_that_it_has_applied_and_asks_for_no_other_meanwhile() -> None:
     bench = witness()
     hear(bench, "n3", offer_of(2), *snapshot_at(2)[1])
-    bench.now += WITNESS_PATIENCE
+    bench.now += WITNESS_STALL_TIMEOUT
     assert bench.turn().peers == []
     bench.finish_all()
     assert (bench.replica.snapshot_index, bench.state.applied_index) == (2, 3)

@@ -9,7 +9,7 @@ from node.disk import Remove
 from node.protocol import Chunk, ChunkRequest
 from node.storage.segment import Identity
 from node.storage.snapshot import SnapshotCorrupt, make_manifest, snapshot_name, write_ops
-from node.storage.transfer import PATIENCE, PIECE_TIME, SERVED_EVERY, STALLED, Transfer
+from node.storage.transfer import PIECE_TIME, PIECE_TIMEOUT, SERVED_EVERY, STALLED, Transfer
 from sim.virtual.disk.memory_disk import MemoryDisk
 
 ME = Identity("c", "me")
@@ -68,22 +68,22 @@ def test_a_piece_that_does_not_come_is_asked_for_again_after_a_while() -> None:
     _, meta, _ = source()
     here = receiver()
     first = here.fetch("you", meta, 0)
-    assert here.deadline == PATIENCE
-    assert here.timeout(PATIENCE - 1) == []
-    assert here.timeout(PATIENCE) == first
-    assert here.deadline == 3 * PATIENCE, "the link may be slow, so the next wait is twice as long"
+    assert here.deadline == PIECE_TIMEOUT
+    assert here.timeout(PIECE_TIMEOUT - 1) == []
+    assert here.timeout(PIECE_TIMEOUT) == first
+    assert here.deadline == 3 * PIECE_TIMEOUT, "the link may be slow, so the next wait is twice as long"
 
 
 def test_the_wait_for_a_piece_adapts_to_the_speed_of_the_link() -> None:
     far, meta, _ = source()
     here = receiver()
     here.fetch("you", meta, 0)
-    here.timeout(PATIENCE)
-    now = 5 * PATIENCE
+    here.timeout(PIECE_TIMEOUT)
+    now = 5 * PIECE_TIMEOUT
     here.receive("you", served(far, ChunkRequest(9, 0)), now)
-    assert here.deadline == now + 2 * 5 * PATIENCE
+    assert here.deadline == now + 2 * 5 * PIECE_TIMEOUT
     here.receive("you", served(far, ChunkRequest(9, 1)), now + 1)
-    assert here.deadline == now + 1 + PATIENCE
+    assert here.deadline == now + 1 + PIECE_TIMEOUT
 
 
 @pytest.mark.parametrize("returns", ["you", "another"])
@@ -93,14 +93,14 @@ def test_after_an_outage_the_next_offer_is_answered_at_once_and_the_waits_are_sh
     here.fetch("you", meta, 0)
     here.receive("you", served(far, ChunkRequest(9, 0)), 1)
     now = 1
-    while now < 60 * PATIENCE:
+    while now < 60 * PIECE_TIMEOUT:
         now = here.deadline
         here.timeout(now)
-    now += PATIENCE // 2
+    now += PIECE_TIMEOUT // 2
     assert here.fetch(returns, meta, now) == [(returns, ChunkRequest(9, 1))]
-    assert here.deadline == now + PATIENCE
+    assert here.deadline == now + PIECE_TIMEOUT
     here.receive(returns, served(far, ChunkRequest(9, 1)), now + 5)
-    assert here.deadline == now + 5 + PATIENCE, "the outage does not count as a slow link"
+    assert here.deadline == now + 5 + PIECE_TIMEOUT, "the outage does not count as a slow link"
 
 
 def test_repeated_late_and_foreign_pieces_change_nothing() -> None:

@@ -9,7 +9,7 @@ from node.disk import Truncate
 from node.protocol import Chunk, ChunkRequest
 from node.storage.segment import Identity
 from node.storage.snapshot import Manifest, make_manifest, snapshot_name, write_ops
-from node.storage.transfer import FETCHING, OPENING, PATIENCE, PIECE_TIME, SERVED_BYTES, STALLED, Transfer
+from node.storage.transfer import FETCHING, OPENING, PIECE_TIME, PIECE_TIMEOUT, SERVED_BYTES, STALLED, Transfer
 from sim.virtual.disk.memory_disk import MemoryDisk
 
 ME = Identity("c", "me")
@@ -42,17 +42,17 @@ def test_a_repeated_offer_renews_the_request_only_after_a_long_gap(gap: int, ask
 def test_repeated_offers_do_not_shorten_the_growing_wait_for_a_piece() -> None:
     here = Transfer(MemoryDisk(), ME)
     here.fetch("you", meta(9), 0)
-    here.timeout(PATIENCE)
-    here.fetch("you", meta(9), 2 * PATIENCE)
-    here.timeout(3 * PATIENCE)
-    assert here.deadline == (3 + 4) * PATIENCE
+    here.timeout(PIECE_TIMEOUT)
+    here.fetch("you", meta(9), 2 * PIECE_TIMEOUT)
+    here.timeout(3 * PIECE_TIMEOUT)
+    assert here.deadline == (3 + 4) * PIECE_TIMEOUT
 
 
 def test_each_piece_of_the_first_snapshot_protects_it_from_newer_ones_for_one_more_piece_time() -> None:
     here = Transfer(MemoryDisk(), ME, distrust=True)
     here.fetch("you", meta(9), 0)
-    here.receive("you", Chunk(9, 0, 2, manifest(9).encode()), PATIENCE)
-    assert here.fetch("you", meta(9), PATIENCE) == []
+    here.receive("you", Chunk(9, 0, 2, manifest(9).encode()), PIECE_TIMEOUT)
+    assert here.fetch("you", meta(9), PIECE_TIMEOUT) == []
     assert here.fetch("you", meta(12), STALLED + PIECE_TIME - 1) == []
     assert here.fetch("you", meta(12), STALLED + PIECE_TIME) == [("you", ChunkRequest(12, 0))]
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from node.requests.writes import WriteDesk
+from node.requests.writes import WriteBatcher
 from node.state.sessions import Sessions
 from sim.check.history import Operation
 from sim.check.run.under_attack import check_under_attack
@@ -71,7 +71,7 @@ def test_the_drill_fails_if_the_hostile_client_can_write_in_the_sessions_of_othe
         return apply(self, group, *rest[:4], self.owner_of(group[1]) or "")
 
     monkeypatch.setattr(Sessions, "apply", apply_as_owner)
-    monkeypatch.setattr(WriteDesk, "_foreign", lambda *rest: None)
+    monkeypatch.setattr(WriteBatcher, "_foreign", lambda *rest: None)
     assert exit_code(run(tmp_path)) == FAILED
 
 

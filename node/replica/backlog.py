@@ -1,7 +1,4 @@
-"""The queue of committed log entries that are not applied yet. It is adjusted when a snapshot replaces the state.
-
-A *digest mark* is a log entry without payload, at which all replicas compare the hashes (digests) of their states.
-"""
+"""The queue of committed log entries that are not applied yet. It is adjusted when a snapshot replaces the state."""
 
 from __future__ import annotations
 
@@ -17,9 +14,9 @@ from node.state.state import ReplicatedState
 LONG_ENTRY: Final = 16 << 10
 """From this many bytes on, applying an entry takes much longer than another turn of the main loop."""
 BUSY_COMMANDS: Final = 2000
-MOST_SKIPPED: Final = 3
+MAX_SKIPPED: Final = 3
 """In a BFT log, marks follow each other after a fixed number of blocks. Under load, hashing what has changed each time would take
-a sixth of the processor time. So a mark after `BUSY_COMMANDS` commands or more is skipped, up to `MOST_SKIPPED` in a row."""
+a sixth of the CPU time. So a mark after `BUSY_COMMANDS` commands or more is skipped, up to `MAX_SKIPPED` in a row."""
 QUIET_ROUNDS: Final = 2
 """If the last entry is more rounds before a mark, writes have stopped. That mark is not skipped, because none may follow it."""
 
@@ -40,7 +37,7 @@ class Backlog:
         self.entries: deque[bytes] = deque()
         """Oldest first."""
         self.last_index = state.applied_index
-        """Index of the newest entry that the core, which runs the consensus protocol, has delivered."""
+        """Index of the newest entry that the core has delivered."""
         self.since_checkpoint: list[bytes] = []
         """Entries applied since the last checkpoint, an entry at which all replicas take a snapshot. Only used in a BFT log."""
         self._replay_to = replay_to
@@ -74,7 +71,7 @@ class Backlog:
             return True
         goes_on = round - self.state.applied_term <= QUIET_ROUNDS
         busy = goes_on and self.state.commands_applied - self._commands_at_mark >= BUSY_COMMANDS
-        self._count_again(self._skipped + 1 if kind == _MARK and busy and self._skipped < MOST_SKIPPED else 0)
+        self._count_again(self._skipped + 1 if kind == _MARK and busy and self._skipped < MAX_SKIPPED else 0)
         return self._skipped == 0
 
     def _count_again(self, skipped: int) -> None:

@@ -1,0 +1,205 @@
+"""Where a replica's snapshots come from: when it takes one of its own state, and whom it asks for one.
+
+A snapshot makes the journal shorter and the next start faster. In a Raft cluster, each replica decides by itself. A witness,
+which has no state, asks another member for a snapshot instead. In a BFT cluster, replicas take snapshots only at checkpoint
+entries of the log. So all have the same ones, and a quorum can sign them.
+
+A replica asks its peers in three cases: its own state is wrong (`node.replica.repair`); it is a witness; or it cannot be elected
+without entries that its peers have only in a snapshot (`consensus.raft.lending`). A follower that is far behind need not ask: its
+leader offers a snapshot."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from consensus.core import NEVER, NodeId, SnapshotMeta
+from node.effects import Effects
+from node.protocol import StateOffer, StateWanted
+from node.replica.backlog import Backlog
+from node.replica.digests import DigestWatch
+from node.settings import Settings
+from node.state.state import StateCopy
+from node.storage.compaction import Compaction
+from node.storage.durability_gate import Gate
+from node.storage.space import Space
+
+PACE: Final = 500_000
+"""Microseconds to wait for the first piece of a snapshot before another peer is asked. Also the time between two calls of
+`ask_in_turn`. If no peer has sent a piece in this time, perhaps because all are far away, the wait is doubled, up to
+`MAX_DOUBLINGS` times."""
+MAX_DOUBLINGS: Final = 3
+STALL_TIMEOUT: Final = 2_500_000
+"""Microseconds to wait for the next piece. This is longer, because a lost piece is first requested again
+(`node.storage.transfer`)."""
+WITNESS_STALL_TIMEOUT: Final = 20_000_000
+"""A witness waits for the next piece of a snapshot for this many microseconds before it asks another peer. It is in no hurry, and
+its connection may be slow."""
+
+
+class SnapshotSearch:
+    """The search for a peer's snapshot: whom this node has asked, and which offers it accepts. While pieces of a snapshot arrive,
+    from whichever peer, nobody else is asked."""
+
+    def __init__(self, digests: DigestWatch, backlog: Backlog, compaction: Compaction) -> None:
+        self._digests = digests
+        self._backlog = backlog
+        self._compaction = compaction
+        self._source: NodeId | None = None
+        """The peer that was asked last. Only its offers are accepted. None: no offers are accepted."""
+        self._above = 0
+        """Only a snapshot of a later entry than this one is useful."""
+        self._may_be_ahead = False
+        """Whether to accept a snapshot of entries that this node does not know to be committed. A Byzantine peer could invent
+        such entries."""
+        self._tries = 0
+        self._pieces = 0
+        self._fruitless = 0
+        """Number of requests since a piece was last seen to have arrived."""
+        self._advanced_at = -NEVER
+        """When a peer was asked, or when the number of fetched pieces was last seen to have grown."""
+
+    @property
+    def peers(self) -> list[NodeId]:
+        """All other members."""
+        return [member for member in self._digests.members if member != self._digests.node]
+
+    def ask_in_turn(self, above: int, leader: NodeId | None, now: int, effects: Effects, timeout: int = STALL_TIMEOUT) -> None:
+        """Ask one peer for a snapshot of a later entry than `above`. To be called every `PACE` microseconds until a snapshot has
+        arrived: if the peer sends nothing, or nothing more for `timeout` microseconds, a later call asks another one."""
+        peers = self.peers
+        if not peers or self._advances(now, timeout):
+            return
+        # Ask the leader every second time, because it is reachable.
+        source = peers[self._tries // 2 % len(peers)]
+        if leader in peers and self._tries % 2 == 0:
+            source = leader
+        self._tries += 1
+        self._ask(source, above, False, now, effects)
+
+    def ask(self, peer: NodeId, now: int, effects: Effects) -> None:
+        """Ask this peer for a snapshot of entries that this node does not know to be committed. Not for clusters with Byzantine
+        peers, which could invent such entries."""
+        if self._advances(now, STALL_TIMEOUT):
+            return  # the snapshot requested last, perhaps from another peer, may still arrive
+        self._ask(peer, self._backlog.last_index, True, now, effects)
+
+    def _advances(self, now: int, timeout: int) -> bool:
+        """Return whether the snapshot of the last request may still arrive."""
+        before, self._pieces = self._pieces, self._compaction.fetched_pieces
+        if self._pieces > before:
+            self._advanced_at = now
+            self._fruitless = 0
+        elif self._pieces < before:
+            return False  # the transfer has ended
+        rounds = self._fruitless // (2 * max(1, len(self.peers)))  # `ask_in_turn` asks the leader every second time
+        if not self._pieces:
+            return now - self._advanced_at < PACE << min(rounds, MAX_DOUBLINGS)
+        return now - self._advanced_at < max(timeout, 2 * self._compaction.piece_timeout)
+
+    def _ask(self, peer: NodeId, above: int, may_be_ahead: bool, now: int, effects: Effects) -> None:
+        if above > self._above:
+            self._fruitless = 0  # this node has received a snapshot, or log entries, since the last request
+        self._source, self._above, self._may_be_ahead = peer, above, may_be_ahead
+        self._fruitless += 1
+        self._pieces, self._advanced_at = 0, now
+        self._compaction.give_up()
+        effects.peers.append((peer, StateWanted(above + 1)))
+
+    def offered(self, sender: NodeId, offer: StateOffer, now: int, effects: Effects) -> None:
+        """Fetch the snapshot that a peer offers, if it was requested from this peer and is useful."""
+        known = self._may_be_ahead or offer.index <= self._backlog.last_index
+        if sender == self._source and offer.index > self._above and known:
+            meta = SnapshotMeta(offer.index, offer.term, offer.chain, tuple(offer.members), offer.root, offer.size)
+            self._compaction.offered(sender, meta, now, effects)
+
+    def failed(self) -> None:
+        """Note that the last peer does not have the snapshot any more, so that another peer can be asked immediately."""
+        self._advanced_at = -NEVER
+
+    def stop(self) -> None:
+        """Accept no more offers until a snapshot is requested again."""
+        self._source = None
+        self._fruitless = 0
+
+    def begin_with_leader(self) -> None:
+        """Ask the leader first in the next search, instead of the peer whose turn it would be."""
+        self._tries = 0
+
+
+class SnapshotSchedule:
+    """Decides when `Compaction` writes a snapshot of the state."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        members_at: Callable[[int], Sequence[str]],
+        backlog: Backlog,
+        gate: Gate,
+        space: Space,
+        compaction: Compaction,
+        search: SnapshotSearch,
+        at_checkpoints: bool,
+    ) -> None:
+        """`members_at(index)` returns the members after a log entry, as in `SnapshotMeta.members`. `at_checkpoints`: snapshots
+        are taken at checkpoint entries only (BFT)."""
+        self._settings = settings
+        self._members_at = members_at
+        self._backlog = backlog
+        self._gate = gate
+        self._space = space
+        self._compaction = compaction
+        self._search = search
+        self._at_checkpoints = at_checkpoints
+        self._requested = False  # whether `request` was called and no snapshot has been taken since
+        self._rested_at = 0  # earliest time of the next snapshot that is taken only because of the number of commands
+        self._asks_at = 0  # a witness does not ask for a snapshot before this time
+
+    def is_due(self, now: int, quarantined: str) -> bool:
+        """Return whether to take a snapshot now, because the journal has grown, because many commands have been applied since the
+        last snapshot, or because of `request`. `quarantined`: as `Replica.quarantined`."""
+        # `snapshot_at` is the setting `snapshot_bytes`, or less while the disk is full.
+        grown = self._requested or self._gate.journal_bytes >= self._space.snapshot_at
+        if self._backlog.state.witness:
+            return grown and now >= self._asks_at
+        if not grown and (self._backlog.state.commands_applied <= self._compaction.due_at_commands or now < self._rested_at):
+            return False
+        # A quarantined replica takes no snapshots, because its state is wrong. After a snapshot, the journal may continue in a
+        # new file, which must repeat every entry that the snapshot does not cover. So a snapshot waits until all committed
+        # entries are applied, unless the journal has reached its full size (`snapshot_bytes`).
+        return not (quarantined or self._at_checkpoints) and (
+            not self._backlog.entries or self._gate.journal_bytes >= self._settings.snapshot_bytes
+        )
+
+    def request(self) -> None:
+        """Take a snapshot soon, so that the next start is fast. Has no effect if snapshots are taken only at checkpoints."""
+        self._requested = not self._at_checkpoints
+
+    def take(self, now: int, leader: NodeId | None, effects: Effects) -> None:
+        """Take the snapshot that is due. A witness asks a peer for one instead, every second time the `leader`."""
+        # A snapshot that is being written does not contain the latest entries. After it, take the requested one.
+        self._requested = self._requested and (self._compaction.busy or self._compaction.rotate)
+        if self._backlog.state.witness:
+            self._asks_at = now + PACE
+            if not self._compaction.busy:
+                self._search.ask_in_turn(self._compaction.index, leader, now, effects, WITNESS_STALL_TIMEOUT)
+            return
+        self._rested_at = now + self._settings.snapshot_rest
+        early = self._gate.journal_bytes < self._space.snapshot_at
+        self._compaction.take(self._backlog.state, self._members(), effects, early=early)
+
+    def take_at_checkpoint(self, state: StateCopy, effects: Effects) -> None:
+        """Take a snapshot of the state at a checkpoint. Later entries may have been applied while its digest was computed."""
+        self._backlog.forget_up_to(state.index)
+        self._compaction.take_at_checkpoint(state, self._members(), effects)
+
+    def offer(self, peer: NodeId, index: int, effects: Effects) -> None:
+        """Offer a snapshot of entry `index` or later to a peer. If there is none, take one, unless this node is a witness or
+        snapshots are taken at checkpoints only. The peer will ask again."""
+        offered = self._compaction.offer(peer, index, effects)
+        if not (offered or self._at_checkpoints or self._backlog.state.witness):
+            self._compaction.take(self._backlog.state, self._members(), effects)
+
+    def _members(self) -> Sequence[str]:
+        # The log may already begin after a fetched snapshot although not all entries up to there are applied.
+        return self._members_at(max(self._backlog.state.applied_index, self._compaction.index))
