@@ -58,7 +58,6 @@ MOVED: Final = {
     "consensus.bft.serving:Serving": "consensus.bft.sync:Responder",
     "consensus.bft.state_transfer": "consensus.bft.checkpoints",
     "consensus.bft.sync:Sync": "consensus.bft.sync:Synchronizer",
-    "consensus.bft.timing:SafetyViolation": "consensus.bft.rules:SafetyViolation",
     "consensus.bft.votes:CachingKeyring": "consensus.bft.signing:CachingKeyring",
     "consensus.bft.votes:CertificateVerifier": "consensus.bft.certificates:CertificateVerifier",
     "consensus.bft.voting": "consensus.bft.voter",

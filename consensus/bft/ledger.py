@@ -25,9 +25,8 @@ from consensus.bft.checkpoints import StateTransfer, read_header
 from consensus.bft.committee import Committee
 from consensus.bft.payload import Payloads
 from consensus.bft.records import JournalWriter, PersistentState, Replayed
-from consensus.bft.rules import SafetyViolation
 from consensus.bft.signing import Keyring
-from consensus.bft.timing import Timing
+from consensus.bft.timing import SafetyViolation, Timing
 from consensus.bft.tree import Placed, Tree
 from consensus.core import NodeId, Out, Record, SnapshotMeta, encode_entry
 from consensus.marks import sometimes

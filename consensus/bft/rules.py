@@ -30,11 +30,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from consensus.bft.certificates import TimeoutCertificate
-
-
-class SafetyViolation(AssertionError):
-    """The core was about to break one of its own invariants, so the process stops. During recovery it means that the journal
-    contradicts itself."""
+from consensus.bft.timing import SafetyViolation
 
 
 @dataclass(slots=True)

@@ -8,6 +8,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 
+class SafetyViolation(AssertionError):
+    """The core was about to break one of its own invariants, so the process stops. During recovery it means that the journal
+    contradicts itself. It is here because this module stays interpreted: mypyc cannot compile a subclass of AssertionError."""
+
+
 @dataclass(slots=True, frozen=True)
 class Timing:
     """Times in microseconds, sizes in bytes."""

@@ -15,9 +15,8 @@ from consensus.bft.block import Block, batch_digest
 from consensus.bft.certificates import CheckpointCertificate
 from consensus.bft.ledger import Ledger
 from consensus.bft.messages import Certificates
-from consensus.bft.rules import SafetyViolation
 from consensus.bft.sync import PendingBlock
-from consensus.bft.timing import Timing
+from consensus.bft.timing import SafetyViolation, Timing
 from consensus.bft.tree import Placed
 from consensus.core import EntryKind, Out, SnapshotMeta, entry_position
 from sim.faults.byzantine.keys import Notary

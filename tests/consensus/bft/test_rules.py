@@ -8,7 +8,8 @@ from hypothesis import strategies as st
 
 from consensus.bft import rules
 from consensus.bft.certificates import TimeoutCertificate
-from consensus.bft.rules import Safety, SafetyViolation
+from consensus.bft.rules import Safety
+from consensus.bft.timing import SafetyViolation
 
 SIGNATURE = bytes(64)
 ROUNDS = st.integers(0, 12)

@@ -17,9 +17,8 @@ from consensus.bft.certificates import QuorumCertificate, TimeoutCertificate
 from consensus.bft.chain import extend, leader_of
 from consensus.bft.committee import Committee
 from consensus.bft.messages import BatchRequest, BlockRequest, Blocks, Certificates, Rejected, Vote
-from consensus.bft.rules import SafetyViolation
 from consensus.bft.sync import MAX_AHEAD, MAX_BLOCKS, REPLY_BYTES, PendingBlock, Responder, Synchronizer
-from consensus.bft.timing import Timing
+from consensus.bft.timing import SafetyViolation, Timing
 from consensus.core import EntryKind, Out
 
 NAMES = ("n1", "n2", "n3", "n4")

@@ -7,8 +7,7 @@ from bft_chain import batch, committee_of, seal
 
 from consensus.bft.block import genesis
 from consensus.bft.chain import extend
-from consensus.bft.rules import SafetyViolation
-from consensus.bft.timing import Timing
+from consensus.bft.timing import SafetyViolation, Timing
 from consensus.bft.tree import Placed, Tree
 
 FOUR = committee_of(4)
