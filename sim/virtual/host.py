@@ -854,7 +854,7 @@ class DiskLanes:
                         return
                     after = (life, lane, ops, place, number, world.timeline.now)
                     if host.stall is not None and (lane == JOURNAL or not host.stall_journal_only):
-                        host.stall.bite("stalled syncs")
+                        host.stall.took_effect("stalled syncs")
                         self._blocked.append(after)
                     else:
                         world.timeline.after(self._sync_time(lane), self._continue, after)
