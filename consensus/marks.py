@@ -1,7 +1,7 @@
 """Coverage marks: `sometimes("...")` counts how often a rare branch is taken. After a campaign (many simulated runs, each from
 another seed), the counts show which safeguards were never exercised.
 
-A mark does not change behaviour, and only test harnesses read the counts. `sim.explore.coverage_marks` lists all marks with
+A mark does not change behaviour, and only test harnesses read the counts. `sim.explore.coverage` lists all marks with
 their places in the source. A mark costs a tenth of a microsecond, so it belongs in branches that few messages take,
 never on the path of every heartbeat. A mark's name is a literal string, a short sentence in lower case, and is used in one
 place only.

@@ -25,8 +25,7 @@ from sim import invocation
 from sim.check.formats import FORMATS, MODELS, FormatError, Loaded, load
 from sim.check.general import CellVerdict, Op, Outcome, Verdict, check_history, describe
 from sim.check.general.operations import printable, show
-from sim.command_line import HELP
-from sim.finite import Finite
+from sim.cli.command_line import HELP, Finite
 from sim.report.linearizability import page, timeline, words
 
 CODES = {Outcome.LINEARIZABLE: 0, Outcome.NOT: 1, Outcome.UNDECIDED: 3}

@@ -14,7 +14,8 @@ from typing import Final, NamedTuple
 import click
 from click.shell_completion import get_completion_class
 
-from sim import command_line, invocation
+from sim import invocation
+from sim.cli import command_line
 
 
 class Tool(NamedTuple):

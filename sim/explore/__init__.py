@@ -1,5 +1,4 @@
-"""Runs simulations with random faults: campaigns (runs of many seeds), replay of single runs, and shrinking. A plan describes one
-run (cluster, load and faults) and is drawn from a seed; shrinking simplifies a plan that fails.
+"""Runs simulations with random faults: campaigns of many seeds, replay of single runs, and shrinking of plans that fail.
 
 Start with `campaign.py` and `worker.py`. `swarm.py` draws the plan of a seed.
 """
@@ -9,7 +8,7 @@ from typing import TYPE_CHECKING
 from consensus.lazy_exports import export_lazily
 
 if TYPE_CHECKING:
-    from sim.explore.launch import CampaignResult, Failure, run_campaign
+    from sim.explore.campaign import CampaignResult, Failure, run_campaign
 
 __all__ = ["CampaignResult", "Failure", "run_campaign"]
 

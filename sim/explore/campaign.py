@@ -1,20 +1,28 @@
-"""Runs a campaign: a range of seeds, in batches, on several processes. The results do not depend on the number of processes."""
+"""Runs a campaign: a range of seeds, in batches, on several processes. The results do not depend on the number of processes.
+
+`run_campaign` does it with one call. `ridethrough partition explore` uses `run`, and also prints and writes reports.
+"""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from concurrent.futures.process import BrokenProcessPool
-from dataclasses import dataclass
-from typing import Final
+from dataclasses import dataclass, field
+from typing import Any, Final
 
-from sim.engine import Engine, why_died
+from node.io.config import plugins
+from sim.engine import Engine, EngineError, why_died
+from sim.explore import worker
 from sim.explore.guided import starters
 from sim.explore.guided.search import Guide
-from sim.explore.request import Request
-from sim.explore.summary import Summary
+from sim.explore.replay import replay_line
+from sim.explore.request import Request, check
+from sim.explore.summary import EXIT_OK, Summary
+from sim.explore.swarm import Options, usual_nodes
 from sim.explore.worker import Batch, run_batch
+from sim.faults.fault import FaultError
 from sim.virtual.plan import Plan
 from sim.virtual.result import Result
 
@@ -23,9 +31,7 @@ BATCH: Final = 25
 FOR_EVER: Final = 1 << 62
 """The number of seeds of a campaign that is limited only by time."""
 COMPLETE_FROM: Final = 5000
-"""By default, a Raft campaign (a run of many seeds) with all kinds of faults and at least this many seeds is void if it is not
-complete. Complete means that every kind of fault had an effect, and that every mark (a rarely taken branch that is counted) was
-reached."""
+"""By default, a Raft campaign with all kinds of faults and at least this many seeds must be complete (`Campaign.complete`)."""
 GUIDED_BATCH: Final = 2
 """Number of runs in a batch of a guided campaign, which makes its plans from earlier ones."""
 LAG: Final = 24
@@ -40,7 +46,7 @@ class Campaign:
     """What a campaign runs, and when it ends. `seeds`: the number of seeds. `first`: the first of them. `request`: the options
     from which plans are drawn. `minutes`: no batch begins after this time (0: no limit). `stop_after`: ends after this number of
     failures (0: never). `complete`: the result is void (it proves nothing) unless every kind of fault had an effect and every
-    mark (a rarely taken branch that is counted) was reached. `guided`: plans are made from earlier ones that reached new marks
+    mark was reached. `guided`: plans are made from earlier ones that reached new marks
     (`sim.explore.guided`), and `seeds` is the number of runs. `corpus`: plans that a guided campaign runs first."""
 
     request: Request
@@ -201,3 +207,104 @@ class _RunningCampaign:
         self.watch(
             Progress(self.summary.seeds + ready, total, len(self.summary.failures) + failures, time.perf_counter() - self.began)
         )
+
+
+# ----------------------------------------------------------------------------------------------------- a campaign with one call
+
+
+@dataclass(slots=True, frozen=True)
+class Failure:
+    """A seed whose run failed."""
+
+    seed: int
+    outcome: str
+    """`violation` (a wrong result), `liveness` (no progress) or `crash`."""
+    oracle: str
+    """The check that reported it."""
+    text: str
+    replay: str
+    """The shell command that repeats the run."""
+    plan: Plan = field(repr=False)
+
+
+@dataclass(slots=True, frozen=True)
+class CampaignResult:
+    """A finished campaign."""
+
+    passed: bool
+    """No seed failed, and the campaign is not void."""
+    seeds: int
+    """How many were run."""
+    failures: tuple[Failure, ...]
+    void_reasons: tuple[str, ...]
+    """Why the campaign proves nothing, for example because no fault had an effect."""
+    seconds: float
+    digest: str
+    """A hash of all runs. The same code and arguments give the same one, with any number of processes."""
+    faults: Mapping[str, int] = field(repr=False)
+    """Label of a fault -> how often it had an effect."""
+    figures: Mapping[str, Any] = field(repr=False)
+    """Everything, as `explore --json` prints it."""
+
+    def __bool__(self) -> bool:
+        """`passed`, so that `assert run_campaign(...)` means what it says."""
+        return self.passed
+
+
+def run_campaign(
+    seeds: int = 100,
+    *,
+    first: int = 0,
+    protocol: str = "raft",
+    machine: str = "kv",
+    nodes: int | None = None,
+    clients: int = Options().clients,
+    faults: Sequence[str] = (),
+    without: Sequence[str] = (),
+    oracles: Sequence[str] = (),
+    themes: Sequence[str] = (),
+    plugin_faults: Sequence[str] = (),
+    members: bool = False,
+    over_budget: bool = False,
+    minutes: float = 0.0,
+    stop_after: int = 0,
+    jobs: int | None = None,
+    engine: str | None = None,
+    progress: Callable[[Progress], None] = lambda progress: None,
+) -> CampaignResult:
+    """Simulate a run for each of `seeds` seeds, and check each. The arguments are the options of `ridethrough partition explore`.
+
+    Your own protocol, machine, oracle, theme or fault is named as `module:Name`. `progress` is called several times a second.
+
+    A failed seed is a result, not an exception. Raises FaultError or SubjectError for bad input, and EngineError if the workers
+    cannot be reached or one dies."""
+    for name, value, least in (("seeds", seeds, 1), ("first", first, 0), ("nodes", nodes, 1), ("jobs", jobs, 1)):
+        if value is not None and value < least:
+            raise FaultError(f"{name} must be at least {least}, not {value}")
+    options = Options(
+        protocol, machine, nodes or usual_nodes(protocol), clients, _names(faults), _names(without), over_budget, members,
+        _names(oracles), _names(themes),
+    )  # fmt: skip
+    request = Request(options, faults=_names(plugin_faults))
+    plugins.search_current_folder()
+    check(request)
+    campaign = Campaign(request, seeds, first, minutes, stop_after, usually_complete(request, seeds))
+    with worker.start(request, seeds, jobs, engine) as running:
+        summary = run(campaign, running, progress)
+    if summary.interrupted:
+        raise KeyboardInterrupt
+    if summary.died:
+        raise EngineError(summary.died)
+    replays = {run.plan.seed: replay_line(request, run.plan.seed) for run in summary.failures}
+    failures = [
+        Failure(run.plan.seed, run.outcome, run.oracle, run.text, replays[run.plan.seed], run.plan) for run in summary.failures
+    ]
+    return CampaignResult(
+        summary.exit_code() == EXIT_OK, summary.seeds, tuple(failures), tuple(summary.void()), summary.wall_s, summary.digest(),
+        summary.faults(), summary.as_json(replays, {}),
+    )  # fmt: skip
+
+
+def _names(given: Sequence[str]) -> tuple[str, ...]:
+    """A single name may stand without a list."""
+    return (given,) if isinstance(given, str) else tuple(given)

@@ -15,8 +15,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from types import ModuleType
 
-import click
-
 from node.io.config import plugins
 from node.io.config.plugins import PluginError
 from sim.faults.themes import Theme
@@ -31,20 +29,6 @@ class OwnCode:
     oracles: tuple[str, ...] = ()
     faults: tuple[str, ...] = ()
     themes: tuple[str, ...] = ()
-
-
-class OwnFolder(click.ParamType[OwnCode]):
-    """The value of the option `--own`."""
-
-    name = "folder"
-
-    def convert(self, value: str | OwnCode, param: click.Parameter | None, ctx: click.Context | None) -> OwnCode:
-        if isinstance(value, OwnCode):
-            return value
-        try:
-            return read_folder(Path(value))
-        except PluginError as error:
-            self.fail(str(error), param, ctx)
 
 
 def read_folder(folder: Path) -> OwnCode:

@@ -1,4 +1,4 @@
-"""Runs one plan (the description of a simulated run) with a trace of all events, and writes the results to a folder."""
+"""Runs one plan with a trace of all events, describes it in words, and writes the results to a folder."""
 
 from __future__ import annotations
 
@@ -12,12 +12,14 @@ from typing import Any, Final
 
 from sim import invocation
 from sim.check.history import encode_operation
-from sim.explore.descriptions import plan_in_words
+from sim.explore.coverage import counted_as
 from sim.explore.request import Request, options_of_mutants
 from sim.explore.worker import run_plan
+from sim.faults.fault import Fault
 from sim.report import lanes, perfetto, terminal
 from sim.report.facts import RunFacts, Violation
 from sim.virtual import plan as plans
+from sim.virtual.faults import catalogue
 from sim.virtual.plan import Plan
 from sim.virtual.result import OK, Result
 from sim.virtual.trace import Trace
@@ -132,3 +134,60 @@ def verdict_lines(result: Result) -> list[str]:
         return [f"ok after {result.at / 1e6:.3f} s: {result.operations} operations, {result.messages} messages"]
     first, *rest = result.text.splitlines() or [""]
     return [f"{result.outcome} at {result.at / 1e6:.6f} s, {result.oracle}: {first}", *(f"  {line}" for line in rest)]
+
+
+# --------------------------------------------------------------------------------------------------------------- plans in words
+
+
+def seconds(us: int) -> str:
+    """Returns a time in microseconds as text, in seconds."""
+    return f"{us / 1e6:.3f} s"
+
+
+def fault_in_words(fault: Fault) -> str:
+    """Returns one line with a fault's time, kind and parameters."""
+    kind = catalogue.KINDS.get(fault.kind)
+    title = kind.title if kind else "unknown kind of fault"
+    params = ", ".join(f"{key} {_value(key, value)}" for key, value in fault.params.items())
+    when = f"{fault.at / 1e6:8.3f} to {fault.until / 1e6:.3f} s"
+    return f"{when}  #{fault.number} {counted_as(fault)}: {title}" + (f" ({params})" if params else "")
+
+
+def _value(key: str, value: Any) -> str:
+    if isinstance(value, list):
+        return "[" + " ".join(_value(key, one) for one in value) + "]"
+    return f"{value:,}" if type(value) is int else str(value)
+
+
+def plan_in_words(plan: Plan) -> list[str]:
+    """Returns a description of a plan, one line per topic. Settings with default values are left out."""
+    lines = [
+        f"seed {plan.seed}, {plan.protocol} with {plan.machine}: {plan.nodes} nodes, {plan.clients} clients, faults for "
+        f"{seconds(plan.duration)}"
+        + (
+            f", then {seconds(plan.quorum)} with only a majority healthy"
+            if plan.quorum
+            else ", no phase with only a majority healthy"
+        )
+    ]
+    usual = Plan(plan.seed)
+    for name in ("weather", "load"):
+        mine, default = getattr(plan, name), getattr(usual, name)
+        changed = [
+            f"{item.name} {getattr(mine, item.name)}"
+            for item in dataclasses.fields(mine)
+            if getattr(mine, item.name) != getattr(default, item.name)
+        ]
+        if changed:
+            lines.append(f"{name}: {', '.join(changed)}")
+    for name in ("timing", "settings"):
+        values = getattr(plan, name)
+        if values:
+            lines.append(f"{name}: {', '.join(f'{key} {value}' for key, value in values.items())}")
+    for name in ("founders", "witnesses", "votes", "drift", "coded", "committee", "over_budget", "oracles"):
+        if getattr(plan, name) != getattr(usual, name):
+            lines.append(f"{name.replace('_', ' ')}: {getattr(plan, name)}")
+    if not plan.schedule:
+        lines.append("no faults")
+    lines += [fault_in_words(fault) for fault in plan.schedule]
+    return lines

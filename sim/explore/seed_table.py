@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from node.admin.table_files import TableError, TableWriter
-from sim.explore.menu import without_direction
+from sim.explore.coverage import without_direction
 from sim.virtual.result import Result
 
 NAME: Final = "seeds"

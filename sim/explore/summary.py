@@ -8,8 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from sim.explore.ineffective_faults import ineffective, shares_hold
-from sim.explore.menu import all_places, counted_as, mark_places, menu, without_direction
+from sim.explore.coverage import all_places, counted_as, ineffective, mark_places, menu, shares_hold, without_direction
 from sim.explore.request import Request
 from sim.explore.statistics import until_first, wilson
 from sim.explore.worker import Batch

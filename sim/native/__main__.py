@@ -10,15 +10,13 @@ import sys
 
 import click
 
-from sim.command_line import HELP, INTERRUPTED
-from sim.native.build import CannotCompile, CompileError
-from sim.native.console import make
+from sim.native.build import CannotCompile, CompileError, make
 from sim.native.finder import NATIVE, use
 
-FAILED, CANNOT_COMPILE = 1, 3
+FAILED, CANNOT_COMPILE, INTERRUPTED = 1, 3, 130
 
 
-@click.group(help=__doc__, context_settings=HELP)
+@click.group(help=__doc__, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110})
 def main() -> None:
     pass
 

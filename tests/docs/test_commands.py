@@ -29,7 +29,7 @@ NOT_RUN: Final = {
     r"^scp |/opt/ridethrough|/etc/systemd|--cacert ca\.pem|--folder clusters/production|^cd clusters/production": (
         "needs other machines; tests/sim/cli/cluster/test_several_hosts.py has network namespaces in their place"
     ),
-    r"--engine tcp://": "needs a Dask scheduler on another machine; test_engines.py and test_bench_engine.py start their own",
+    r"--engine tcp://": "needs a Dask scheduler on another machine; test_worker.py and test_bench_engine.py start their own",
     r"^(kubectl|docker) |^cd clusters/pods": "needs a container registry and Kubernetes",
     r"pip install|jupyter lab": "needs a package index; test_notebook.py runs the notebook",
     r"simple_http_infer_client\.py": "is a file in Triton's repository; test_standard_client.py uses that client",

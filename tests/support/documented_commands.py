@@ -26,8 +26,8 @@ from unittest.mock import patch
 
 import click
 
+from sim.cli.command_line import HELP
 from sim.cli.launch import TOOLS, ridethrough
-from sim.command_line import HELP
 from sim.local.folder.layout import load
 from sim.local.supervisor.control import Control
 

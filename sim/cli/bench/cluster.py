@@ -22,7 +22,7 @@ from sim.bench.systems import BenchError, key, keys_for
 from sim.bench.throughput import Contender, Results, check_bytes, measure_all
 from sim.cli.bench.measurement import json_option
 from sim.cli.bench.output import console, fail, say, show_machines, show_table
-from sim.finite import Finite
+from sim.cli.command_line import Finite
 from sim.local.folder.ports import NoPorts
 
 

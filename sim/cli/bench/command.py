@@ -17,8 +17,7 @@ from sim.cli.bench.output import console, show_environment, show_table
 from sim.cli.bench.reproduce import reproduce
 from sim.cli.bench.throughput import compare_, payload, scale, targets, throughput
 from sim.cli.bench.wan import wan
-from sim.command_line import HELP
-from sim.finite import Finite
+from sim.cli.command_line import HELP, Finite
 
 
 @click.group(help=__doc__, context_settings=HELP)

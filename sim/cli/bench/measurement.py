@@ -20,8 +20,8 @@ from sim.bench.results import FORMAT, Run
 from sim.bench.systems import BenchError
 from sim.bench.throughput import Contender, Results, measure_all, measure_repetition
 from sim.cli.bench.output import check_output, console, fail, say, show_machines, show_table
+from sim.cli.command_line import Finite
 from sim.engine import EngineError
-from sim.finite import Finite
 from sim.local.folder.ports import NoPorts
 
 TABLES: Final = tuple(f".{kind}" for kind in FORMATS)

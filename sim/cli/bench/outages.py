@@ -25,8 +25,7 @@ from sim.bench.throughput import Contender, describe_machine
 from sim.cli.bench.measurement import PLOTS, Measurement, json_option, measurement_options
 from sim.cli.bench.output import check_output, console, fail, show_environment, show_table
 from sim.cli.bench.throughput import protocol_option
-from sim.command_line import Names
-from sim.finite import Finite
+from sim.cli.command_line import Finite, Names
 
 ELECTIONS: Final = (20, 40, 60, 90, 120, 180, 300)
 PEERS = ("etcd",)

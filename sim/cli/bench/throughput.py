@@ -24,8 +24,7 @@ from sim.bench.targets import SHARED, SIGNED
 from sim.bench.throughput import OWN, PEERS, Contender, check_bytes
 from sim.cli.bench.measurement import Measurement, measurement_options
 from sim.cli.bench.output import check_output, console, fail, show_table
-from sim.command_line import Names
-from sim.finite import Finite
+from sim.cli.command_line import Finite, Names
 
 SIZES: Final = (16, 256, 4096, 16_384)
 """Bytes of a value, for `payload`."""

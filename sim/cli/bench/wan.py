@@ -25,9 +25,8 @@ from sim.bench.wan.simulation import Setup
 from sim.bench.workers import on_workers
 from sim.cli.bench.measurement import TABLES, check_files, engine_option, json_option, out_option
 from sim.cli.bench.output import console, fail, say, show_machines, show_table
-from sim.command_line import Names
+from sim.cli.command_line import Finite, Names
 from sim.engine import EngineError
-from sim.finite import Finite
 
 REGIONS: Final = "us-east-1,us-west-1,eu-west-1,eu-central-1,ap-northeast-1"
 _option = partial(click.option, show_default=True)

@@ -9,7 +9,8 @@ from typing import Final
 import click
 
 from node.admin.errors import FAILED, ClusterError
-from sim import command_line, invocation
+from sim import invocation
+from sim.cli import command_line
 
 COMMANDS: Final = {
     "sim.cli.cluster.start_stop": "init up down",

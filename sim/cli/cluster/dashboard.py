@@ -17,8 +17,7 @@ from rich.live import Live
 from rich.text import Text
 
 from node.admin.errors import NOT_RUNNING, ClusterError
-from sim import command_line
-from sim.cli import tables
+from sim.cli import command_line, tables
 from sim.cli.cluster.options import common, runnable, say, wants_json
 from sim.cli.tables import Grid
 from sim.dashboard.board import KINDS, STEP_US, rates

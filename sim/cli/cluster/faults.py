@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from sim.cli.cluster.options import common, say
-from sim.finite import Finite
+from sim.cli.command_line import Finite
 from sim.local import results
 from sim.local.local_cluster import START_SECONDS, LocalCluster
 from sim.scenario.scenario import ALL

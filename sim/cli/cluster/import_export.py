@@ -17,9 +17,9 @@ from node.admin.interactions import InteractionFile, Survey
 from node.admin.table_files import CSV, FORMATS, TableError, check_formats
 from node.admin.table_reader import UnreadableTable
 from node.ranking.commands import SERVING
-from sim import command_line
+from sim.cli import command_line
 from sim.cli.cluster.options import common, say
-from sim.finite import Finite
+from sim.cli.command_line import Finite
 from sim.local import operate
 from sim.local.folder.layout import Cluster
 

@@ -10,7 +10,7 @@ import click
 from consensus.raft.membership import MOST_VOTES
 from node.admin.errors import ClusterError
 from sim.cli.cluster.options import common, say, warn
-from sim.finite import Finite
+from sim.cli.command_line import Finite
 from sim.local import members as changes
 from sim.local import results
 from sim.local.folder import layout

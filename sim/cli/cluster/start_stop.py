@@ -14,8 +14,8 @@ from click.core import ParameterSource
 from node.admin.errors import ClusterError
 from node.io.config import config
 from sim.cli.cluster.options import common, say, show, warn
+from sim.cli.command_line import Finite
 from sim.cli.tables import Grid
-from sim.finite import Finite
 from sim.local import operate, results
 from sim.local.folder import layout
 from sim.local.local_cluster import LocalCluster

@@ -19,9 +19,9 @@ from rich.live import Live as RichLive
 
 from node.admin.errors import ClusterError
 from node.admin.table_files import CSV, FORMATS
-from sim import command_line
 from sim.check.history import HistoryError
 from sim.check.verdict import exit_code
+from sim.cli import command_line
 from sim.cli.drill.progress import comparison, figures_table, panel, verdict_table
 from sim.cli.tables import WIDTH
 from sim.drill import run as drills

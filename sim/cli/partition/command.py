@@ -22,18 +22,17 @@ from rich.console import Console
 from node.admin.table_files import CSV, FORMATS, TableError, check_formats
 from node.io.config import plugins
 from sim import invocation, native
-from sim.cli.partition import native_choice, show
+from sim.cli.command_line import HELP, Finite, Names
+from sim.cli.partition import native_choice, output
 from sim.cli.partition import options as shared
-from sim.cli.partition.debug import debug
 from sim.cli.partition.disk import disk
 from sim.cli.partition.exhaust import exhaust
-from sim.cli.partition.listing import TOPICS
+from sim.cli.partition.listing import list_
 from sim.cli.partition.lockstep import byzzfuzz, twins
 from sim.cli.partition.mutants import add_mutant_option, exit_as_mutant, mutants
 from sim.cli.partition.output import fail, say
-from sim.cli.partition.single_run import replay_, shrink
+from sim.cli.partition.single_run import debug, replay_, shrink
 from sim.cli.partition.sweep import sweep
-from sim.command_line import HELP, Names
 from sim.engine import EngineError
 from sim.engine.sources import OtherSources, fingerprint
 from sim.explore import campaign as campaigns
@@ -44,7 +43,6 @@ from sim.explore.request import Request, check
 from sim.explore.seed_table import seed_table
 from sim.explore.summary import EXIT_BAD_INPUT, EXIT_CLOSED, EXIT_INTERRUPTED, Summary
 from sim.faults.fault import FaultError, ScheduleError
-from sim.finite import Finite
 from sim.virtual import plan as plans
 from sim.virtual.plan import Plan
 from sim.virtual.subjects import SubjectError
@@ -98,26 +96,6 @@ def _discard_output() -> None:
 def main() -> None:
     plugins.search_current_folder()
     signal.signal(signal.SIGTERM, interrupt)
-
-
-@main.command("list")
-@click.argument("topic", type=click.Choice(list(TOPICS)), required=False)
-@click.option("--json", "as_json", is_flag=True, help="print JSON instead of text")
-def list_(topic: str | None, as_json: bool) -> None:
-    """List the known faults, oracles, scenarios and so on.
-
-    Oracles are checks that watch a run. Marks are rarely taken branches that are counted; they are listed with their places in
-    the code."""
-    found = {name: TOPICS[name]() for name in ([topic] if topic else TOPICS)}
-    if as_json:
-        click.echo(json.dumps(found[topic] if topic else found))
-        return
-    for name, rows in found.items():
-        if topic is None:
-            click.echo(f"{name} ({len(rows)})")
-        width = min(max(map(len, rows), default=0), 66)
-        for key, words in rows.items():
-            click.echo(f"{'' if topic else '  '}{key:{width}}  {words}".rstrip())
 
 
 @main.command()
@@ -200,9 +178,9 @@ def explore(
     campaign = campaigns.Campaign(request, seeds, first, minutes or 0.0, stop_after, complete, guided, tuple(known))
     try:
         with worker.start(request, seeds, jobs, engine) as running:
-            lines = show.beginning(campaign, running.words, fingerprint(request.modules()), native_choice.chosen())
+            lines = output.beginning(campaign, running.words, fingerprint(request.modules()), native_choice.chosen())
             say(lines, as_json)
-            with seed_table(out, formats, lambda words: say([words], True)) as record, show.progress(console) as watch:
+            with seed_table(out, formats, lambda words: say([words], True)) as record, output.progress(console) as watch:
                 summary = campaigns.run(campaign, running, watch, record)
     except BAD_INPUT as error:
         fail(str(error), as_json)
@@ -224,7 +202,7 @@ def finish(summary: Summary, out: Path | None, as_json: bool) -> NoReturn:
         # A plan of a guided campaign cannot be drawn again from its seed.
         replays = {result.plan.seed: _saved(request, out, result.plan) for result in summary.failures}
     # Print the results first, in case the reports cannot be written.
-    say(show.ending(summary, replays), as_json)
+    say(output.ending(summary, replays), as_json)
     code = summary.exit_code()
     folders: dict[int, str] = {}
     try:
@@ -278,7 +256,7 @@ def start() -> None:
     main(prog_name=invocation.name("partition"), **HELP)
 
 
-for command in (replay_, shrink, debug, mutants, sweep, exhaust, disk, twins, byzzfuzz):
+for command in (list_, replay_, shrink, debug, mutants, sweep, exhaust, disk, twins, byzzfuzz):
     main.add_command(command)
 for command in (twins, byzzfuzz):
     add_mutant_option(command)

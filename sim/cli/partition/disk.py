@@ -15,8 +15,7 @@ from sim.cli.partition.output import fail, say
 from sim.engine import cores, why_died
 from sim.explore.summary import EXIT_CRASH
 from sim.local.recorded_disk.device import Unsupported
-from sim.selfcheck.real_disk.campaign import run
-from sim.selfcheck.real_disk.experiment import Result
+from sim.selfcheck.real_disk.experiment import CutResults, run
 from sim.selfcheck.real_disk.losses import Loss
 
 EVERY_S: Final = 5.0
@@ -40,7 +39,7 @@ def disk(cuts: int, seed: int, jobs: int | None, without_fdatasync: bool, as_jso
     Exit codes: 0 no promise was broken, 1 a promise was broken or the simulated disk cannot lose the same, 2 bad input, or this
     machine lacks something. With --without-fdatasync: 0 if most cuts broke a promise, 1 otherwise."""
     began = last = time.perf_counter()
-    result = Result()
+    result = CutResults()
     try:
         for result in run(cuts, seed, jobs or 2 * cores(), not without_fdatasync):
             now = time.perf_counter()
@@ -66,7 +65,7 @@ def disk(cuts: int, seed: int, jobs: int | None, without_fdatasync: bool, as_jso
     sys.exit(int(failed))
 
 
-def _report(result: Result) -> Iterator[str]:
+def _report(result: CutResults) -> Iterator[str]:
     broken = f"{len(result.broken):,} broke a promise" if result.broken else "no promise was broken"
     yield f"{result.cuts:,} power cuts, {result.again:,} of them while a node recovered from another one: {broken}"
     yield f"the nodes did: {', '.join(f'{count:,} {what}' for what, count in result.work.items() if count)}"
@@ -83,7 +82,7 @@ def _report(result: Result) -> Iterator[str]:
             yield f"{loss:{width}}  {'never':>7}  can do this"
 
 
-def _as_json(result: Result) -> dict[str, Any]:
+def _as_json(result: CutResults) -> dict[str, Any]:
     return {
         "cuts": result.cuts,
         "cuts_during_recovery": result.again,

@@ -14,13 +14,13 @@ from typing import Final
 import click
 
 from node.io.config.plugins import PluginError, load
+from sim.cli.command_line import Finite
 from sim.cli.partition.mutants import exit_as_mutant
 from sim.cli.partition.output import fail, say
 from sim.engine import cores, processes, why_died
 from sim.explore.exhaust.scopes import SCOPES, Scope
 from sim.explore.exhaust.search import Found, ScopeError, Search
 from sim.explore.summary import EXIT_BAD_INPUT, EXIT_CRASH, EXIT_OK, EXIT_VIOLATION
-from sim.finite import Finite
 
 EVERY_S: Final = 10.0
 """Seconds between two lines of progress."""

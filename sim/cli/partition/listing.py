@@ -1,12 +1,14 @@
-"""The lists printed by `ridethrough partition list`: partition shapes, faults, oracles (checks that watch a simulated run), marks
-(rarely taken branches that are counted), protocols, state machines, and scenarios (scripted experiments)."""
+"""The command `ridethrough partition list`."""
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from typing import Final
 
-from sim.explore import coverage_marks
+import click
+
+from sim.explore import coverage
 from sim.faults import shapes
 from sim.scenario import scenario
 from sim.virtual import subjects
@@ -54,9 +56,29 @@ TOPICS: Final[dict[str, Callable[[], dict[str, str]]]] = {
     "shapes": shapes.titles,
     "faults": _faults,
     "oracles": _oracles,
-    "marks": coverage_marks.places,
+    "marks": coverage.places,
     "protocols": _protocols,
     "machines": _machines,
     "scenarios": _scenarios,
 }
 """Topic -> function that returns name -> description. For marks, the description is the place in the code."""
+
+
+@click.command("list")
+@click.argument("topic", type=click.Choice(list(TOPICS)), required=False)
+@click.option("--json", "as_json", is_flag=True, help="print JSON instead of text")
+def list_(topic: str | None, as_json: bool) -> None:
+    """List the known faults, oracles, scenarios and so on.
+
+    Oracles are checks that watch a run. Marks are rarely taken branches that are counted; they are listed with their places in
+    the code."""
+    found = {name: TOPICS[name]() for name in ([topic] if topic else TOPICS)}
+    if as_json:
+        click.echo(json.dumps(found[topic] if topic else found))
+        return
+    for name, rows in found.items():
+        if topic is None:
+            click.echo(f"{name} ({len(rows)})")
+        width = min(max(map(len, rows), default=0), 66)
+        for key, words in rows.items():
+            click.echo(f"{'' if topic else '  '}{key:{width}}  {words}".rstrip())

@@ -14,17 +14,17 @@ import click
 
 from consensus.bft.committee import Committee, CommitteeError
 from sim import invocation
+from sim.cli.command_line import Finite
 from sim.cli.partition.output import fail, say
 from sim.engine import cores
 from sim.explore.lockstep import byzzfuzz as fuzzing
 from sim.explore.lockstep import campaign as campaigns
 from sim.explore.lockstep import twins as twinning
+from sim.explore.lockstep.byzzfuzz import SCOPES
 from sim.explore.lockstep.campaign import FOR_EVER, FuzzTask, Player, Tally, Task, TwinsTask, space_of
-from sim.explore.lockstep.fuzz import SCOPES
 from sim.explore.lockstep.lockstep import Played
 from sim.explore.lockstep.scenarios import ScenarioError
 from sim.explore.request import options_of_mutants
-from sim.finite import Finite
 
 USUAL: Final = 1_000
 """The number of runs if neither a number nor a time limit is given."""

@@ -19,12 +19,11 @@ from click.core import ParameterSource
 
 from node.admin.table_files import CSV, FORMATS, TableError, check_formats, write_table
 from sim import installation, invocation
+from sim.cli.command_line import Finite, Names
 from sim.cli.partition import options as shared
 from sim.cli.partition.output import fail
-from sim.command_line import Names
 from sim.engine import cores
 from sim.explore.replay import SEEDS_FOLDER
-from sim.finite import Finite
 from sim.installation import module_command
 from sim.selfcheck.mutants import comparison, findings, random_changes
 from sim.selfcheck.mutants.catalogue import EXPLORE, LOCAL, TABLES, MutantError, focus_of, instrument_of, load, pick, show

@@ -23,9 +23,9 @@ from typing import Final
 
 from node.io.documents import read_json
 from sim import native
-from sim.command_line import INTERRUPTED
+from sim.cli.command_line import INTERRUPTED
 from sim.installation import module_command
-from sim.native import console
+from sim.native import build
 from sim.native.build import CannotCompile, CompileError
 
 COMMANDS: Final = ("explore", "replay", "shrink")
@@ -114,7 +114,7 @@ def _compiled() -> str:
     # Handle SIGTERM like Ctrl-C, as `explore` itself does later.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        console.make(f"{SWITCH} skips this, and runs at half the speed")
+        build.make(f"{SWITCH} skips this, and runs at half the speed")
         return native.use()
     except CannotCompile as error:
         return f"interpreted: {error}"

@@ -1,15 +1,16 @@
-"""Command-line options shared by all commands that simulate runs, and the `Request` that they produce. Each run follows a plan
-(cluster, load and faults), which is drawn from a seed."""
+"""Command-line options shared by all commands that simulate runs, and the `Request` that they produce."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any, Final
 
 import click
 
+from node.io.config.plugins import PluginError
 from sim.cli.partition.native_choice import SWITCH
-from sim.explore.own_folder import OwnCode, OwnFolder
+from sim.explore.own_folder import OwnCode, read_folder
 from sim.explore.request import Request
 from sim.explore.swarm import Options, usual_nodes
 
@@ -31,6 +32,21 @@ PLAN_VALUES: Final = {
 """Names of the command parameters that determine what may be drawn from a seed."""
 
 Command = Callable[..., Any]
+
+
+class OwnFolder(click.ParamType[OwnCode]):
+    """The value of the option `--own`."""
+
+    name = "folder"
+
+    def convert(self, value: str | OwnCode, param: click.Parameter | None, ctx: click.Context | None) -> OwnCode:
+        if isinstance(value, OwnCode):
+            return value
+        try:
+            return read_folder(Path(value))
+        except PluginError as error:
+            self.fail(str(error), param, ctx)
+
 
 _PLUGIN_OPTIONS = (
     click.option("--plugin", "plugins", multiple=True, metavar="MODULE", help="import this module first; may be repeated"),

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from sim import installation
+from sim.cli.command_line import Finite
 from sim.cli.partition.output import fail
 from sim.engine import cores
-from sim.finite import Finite
 from sim.installation import ROOT
 from sim.selfcheck.mutants import conditions, equivalent
 from sim.selfcheck.mutants.catalogue import MutantError

@@ -1,22 +1,23 @@
-"""Carries out the commands of the debugger on a simulated run."""
+"""Carries out the commands of the debugger on a simulated run, and decides after each event whether the run must stop."""
 
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable
+import operator
+from collections.abc import Callable, Hashable
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
-from sim.explore.debug import language, node_states
-from sim.explore.debug.entry_log import EntryLog
-from sim.explore.debug.language import Argument, Command, CommandError, Condition, Names
+from sim.explore.coverage import mark_places
+from sim.explore.debug import language, views
+from sim.explore.debug.language import LEADER, Argument, Command, CommandError, Comparison, Condition, Names, Occurrence, Time
 from sim.explore.debug.paused_run import PausedRun
-from sim.explore.debug.triggers import Trigger, sent_as
-from sim.explore.menu import mark_places
+from sim.explore.debug.views import EntryLog, numbers
 from sim.explore.replay import verdict_lines
 from sim.explore.request import Request
 from sim.report.facts import seconds, words
 from sim.virtual.plan import Plan
+from sim.virtual.trace import Moment
 
 ENTRIES: Final = 8
 """How many log entries `show NODE` lists."""
@@ -162,19 +163,17 @@ class Session:
     def do_show(self, node: str) -> Answer:
         run = self._run
         if not node:
-            states = [node_states.state_of(run, name) for name in run.world.names]
-            return Answer(node_states.table(run), {"nodes": states, "faults": list(node_states.faults(run))})
+            states = [views.state_of(run, name) for name in run.world.names]
+            return Answer(views.table(run), {"nodes": states, "faults": list(views.faults(run))})
         entries = self._entries.last(node, ENTRIES)
-        lines = node_states.detail(run, node)
+        lines = views.detail(run, node)
         lines += ["last entries:", *(f"  {entry}" for entry in entries)] if entries else ["no entries"]
         messages = self.do_messages(node)
         lines += ["messages in flight:", *(f"  {line}" for line in messages.lines)]
-        return Answer(
-            lines, {**node_states.state_of(run, node), "entries": [asdict(entry) for entry in entries], **messages.data}
-        )
+        return Answer(lines, {**views.state_of(run, node), "entries": [asdict(entry) for entry in entries], **messages.data})
 
     def do_messages(self, node: str) -> Answer:
-        found = [one for one in node_states.in_flight(self._run) if node in ("", one.source, one.dest)]
+        found = [one for one in views.in_flight(self._run) if node in ("", one.source, one.dest)]
         lines = [one.line(self._run.timeline.now) for one in found]
         return Answer(lines or ["none"], {"messages": [asdict(one) for one in found]})
 
@@ -205,3 +204,69 @@ class Session:
     def do_quit(self, _argument: Argument) -> Answer:
         self.ended = True
         return Answer()
+
+
+# ------------------------------------------------------------------------------------------------------------------- conditions
+
+_RELATIONS: Final[dict[str, Callable[[int, int], bool]]] = {
+    "<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge, "==": operator.eq, "!=": operator.ne,
+}  # fmt: skip
+
+
+class Trigger:
+    """Detects when a condition becomes true in a run. Events before its creation do not count."""
+
+    def __init__(self, condition: Condition, run: PausedRun) -> None:
+        self._run = run
+        if isinstance(condition, Time) and condition.relative:
+            condition = Time(run.timeline.now + condition.us)
+        self.condition = condition
+        self._before = self._value()
+
+    def refuse_if_true(self) -> None:
+        """Raise CommandError if the condition is true already. It might never become true again, and the run would go on to its
+        end."""
+        if isinstance(self.condition, Time | Comparison) and self._before:
+            now = seconds(self._run.timeline.now)
+            raise CommandError(f"this is true already, at {now} s; `back until CONDITION` goes to where it became true")
+
+    def has_fired(self) -> bool:
+        """Whether the condition has become true with the latest event. Must be called once after each event."""
+        value, before = self._value(), self._before
+        self._before = value
+        return bool(value) and value != before
+
+    def _value(self) -> Hashable:
+        """Returns a value that is false while the condition does not hold. For an `Occurrence`, each matching event gives a new
+        value, so that two of them in a row both count."""
+        condition, run = self.condition, self._run
+        if isinstance(condition, Time):
+            return run.timeline.now >= condition.us
+        if isinstance(condition, Comparison):
+            return self._compared(condition)
+        if condition.kind == LEADER and run.world.protocol.leader is not None:
+            # In this protocol, `CoreView.role` does not say which node leads.
+            leader = run.world.leader()
+            core = run.world.core(leader) if leader else None
+            return (leader, core.observe().term) if core is not None and condition.party in ("", leader) else None
+        return run.position if any(self._shows(moment, condition) for moment in run.moments(run.position)) else 0
+
+    def _compared(self, condition: Comparison) -> bool:
+        holds = _RELATIONS[condition.relation]
+        hosts = self._run.world.hosts
+        chosen = [hosts[condition.node]] if condition.node else hosts.values()
+        found = (numbers(host).get(condition.field) for host in chosen)
+        return any(number is not None and holds(number, condition.number) for number in found)
+
+    def _shows(self, moment: Moment, condition: Occurrence) -> bool:
+        if condition.party not in ("", moment.node, moment.peer):
+            return False
+        if condition.kind == LEADER:
+            return moment.kind == "role" and moment.data["role"] == "leader"
+        return moment.kind == condition.kind and condition.text in words(moment, sent_as(self._run, moment))
+
+
+def sent_as(run: PausedRun, moment: Moment) -> dict[str, object] | None:
+    """If a message arrives or is dropped at this moment, returns the data that the trace recorded when it was sent. Otherwise
+    returns None."""
+    return run.sent.get(moment.data["id"]) if moment.kind in ("deliver", "drop") else None

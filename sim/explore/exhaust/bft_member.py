@@ -30,7 +30,7 @@ from consensus.bft.signing import timeout_statement, vote_statement
 from consensus.bft.timing import Timing
 from consensus.bft.votes import Timeouts, Votes
 from consensus.core import NEVER, EntryKind, NodeId, Out, Record
-from sim.explore.exhaust.canonical import NO_CHANCE, NOW
+from sim.explore.exhaust.protocol import NO_CHANCE, NOW
 
 BYZANTINE: Final = "n2"
 """The Byzantine member. It leads the first round of the scope and the third one."""

@@ -14,7 +14,7 @@ from __future__ import annotations
 from typing import Final
 
 from consensus.core import NodeId
-from sim.explore.exhaust.node_table import Facts, Step
+from sim.explore.exhaust.node_table import Facts, Transition
 
 History = tuple[tuple[tuple[int, NodeId], ...], tuple[tuple[int, bytes, int], ...], tuple[tuple[NodeId, int, int], ...]]
 """((term, leader) for each term that had a leader, (index, entry, term) for each committed entry, (node, token, index) for each
@@ -34,7 +34,7 @@ class Histories:
         self.known: list[History] = [((), (), ())]
         self._numbers: dict[History, int] = {self.known[0]: BEGINNING}
 
-    def after(self, history: int, name: NodeId, before: Facts, step: Step, facts: Facts) -> int:
+    def after(self, history: int, name: NodeId, before: Facts, step: Transition, facts: Facts) -> int:
         """Return the number of the history after a step of the node `name`. `before` and `facts` describe the node before and
         after the step. Raises Violation."""
         if step.error:

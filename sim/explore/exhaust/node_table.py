@@ -13,8 +13,7 @@ from typing import Any, Final
 from consensus.core import Core, EntryKind, NodeId, Out, Record, SnapshotMeta, entry_position
 from consensus.raft.membership import of_names
 from node.protocol import StateWanted
-from sim.explore.exhaust.canonical import LATER, NOW, canonical
-from sim.explore.exhaust.protocol import Explored
+from sim.explore.exhaust.protocol import LATER, NOW, Explored, canonical
 
 # Inputs of a node, besides messages.
 TIMEOUT: Final = "a time-out"
@@ -41,7 +40,7 @@ Message = tuple[NodeId, NodeId, Any]
 
 
 @dataclass(slots=True)
-class Step:
+class Transition:
     """What follows from an input."""
 
     state: int
@@ -136,17 +135,17 @@ class NodeTable:
         self._numbers: dict[Any, int] = {}
         self._stored: list[bytes] = []
         self._message_numbers: dict[Any, int] = {}
-        self._steps: dict[tuple[int, Any], Step] = {}
+        self._steps: dict[tuple[int, Any], Transition] = {}
         self._answers: dict[tuple[int, int], int] = {}
         self._relayed: dict[int, tuple[int, str]] = {}
 
     # ------------------------------------------------------------------------------------------------- inputs
 
-    def first(self, name: NodeId, journal: Sequence[Record], snapshot: SnapshotMeta | None) -> Step:
+    def first(self, name: NodeId, journal: Sequence[Record], snapshot: SnapshotMeta | None) -> Transition:
         """Start a node whose disk has this journal and this snapshot. Returns its first state and what it does."""
         return self._start(_Node(self.protocol.make(name, self._founders), snapshot=snapshot, journal=list(journal)))
 
-    def step(self, state: int, what: str | int) -> Step:
+    def step(self, state: int, what: str | int) -> Transition:
         """Return what a node in state `state` does after an input. `what`: the number of a message, or one of the constants
         above, such as TIMEOUT."""
         known = self._steps.get((state, what))
@@ -198,7 +197,7 @@ class NodeTable:
             known = self._relayed[messages] = numbers, found.violation
         return known
 
-    def _run(self, node: _Node, what: str | int) -> Step:
+    def _run(self, node: _Node, what: str | int) -> Transition:
         core = node.core
         if isinstance(what, int):
             sender, _, message = self.messages[what]
@@ -232,7 +231,7 @@ class NodeTable:
         fresh = self.protocol.make(name, self._founders)
         return self._start(_Node(fresh, snapshot=node.snapshot, journal=node.journal, reads=node.reads))
 
-    def _receive(self, node: _Node, sender: NodeId, message: Any) -> Step:
+    def _receive(self, node: _Node, sender: NodeId, message: Any) -> Transition:
         """Handle a message. The core gets it, except a request for this node's snapshot and the answer, which is the description
         of the snapshot: a replica handles these."""
         snapshot = node.snapshot
@@ -246,7 +245,7 @@ class NodeTable:
         # LATER: so that the node does not refuse its vote because it has heard a leader recently.
         return self._collect(node, lambda out: node.core.receive(sender, message, LATER, out))
 
-    def _start(self, node: _Node) -> Step:
+    def _start(self, node: _Node) -> Transition:
         def start(out: Out) -> None:
             node.core.recover(node.journal, node.snapshot)
             node.core.start(NOW, out)
@@ -260,7 +259,7 @@ class NodeTable:
 
     # ------------------------------------------------------------------------------------------------ outputs
 
-    def _collect(self, node: _Node, call: Callable[[Out], object], sent: list[tuple[NodeId, Any]] | None = None) -> Step:
+    def _collect(self, node: _Node, call: Callable[[Out], object], sent: list[tuple[NodeId, Any]] | None = None) -> Transition:
         """Call the core, and carry out what it asks for, as a replica does. `sent`: a list to which `call` itself adds (receiver,
         message), if it sends messages."""
         out = Out()
@@ -294,7 +293,7 @@ class NodeTable:
         for receiver, message in sent:
             if receiver in self.members:  # the others are down
                 numbers |= 1 << self._message((name, receiver, message))
-        return Step(self._number(node), numbers, tuple(applied), error, granted=granted)
+        return Transition(self._number(node), numbers, tuple(applied), error, granted=granted)
 
     def _carry_out(self, node: _Node, out: Out, sent: list[tuple[NodeId, Any]], applied: list[tuple[int, bytes]]) -> None:
         sent += out.now

@@ -13,8 +13,7 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Final
 
-from sim.explore.guided.busy import BusyPlans
-from sim.explore.guided.changes import CHANGES, sizes
+from sim.explore.guided.changes import CHANGES, BusyPlans, sizes
 from sim.explore.request import Request
 from sim.virtual.plan import Plan
 from sim.virtual.result import Result

@@ -25,7 +25,7 @@ from functools import cached_property
 from math import factorial, prod
 from typing import Final
 
-MOST_IMAGES: Final = 1_000_000
+MAX_IMAGES: Final = 1_000_000
 """Limit on the number of entries in all tables `Letter.images` together. If more would be needed, fewer of the nodes that
 run only once are treated as interchangeable."""
 
@@ -74,14 +74,14 @@ class Space:
         partitions = _stirling_sum(self.instances, sides)
         choices = partitions + ((1 << self.instances) if deaf else 1) + nodes
         twin_symmetries = factorial(twins) << twins
-        if choices * twin_symmetries > MOST_IMAGES:
+        if choices * twin_symmetries > MAX_IMAGES:
             raise ScenarioError(
                 f"{self.instances} instances have {choices:,} choices per round, and {twin_symmetries:,} symmetries among twins "
                 f"alone; use fewer nodes, twins or sides"
             )
         self._partitions = _partitions(self.instances, sides)
         self.alike = max(
-            (k for k in range(1, nodes - twins + 1) if twin_symmetries * factorial(k) * choices <= MOST_IMAGES), default=0
+            (k for k in range(1, nodes - twins + 1) if twin_symmetries * factorial(k) * choices <= MAX_IMAGES), default=0
         )
         """How many of the nodes that run only once are treated as interchangeable."""
         self._symmetries = _symmetries(nodes, twins, self.alike)

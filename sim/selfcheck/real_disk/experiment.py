@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import tempfile
 from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import as_completed
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
@@ -13,12 +16,13 @@ from node.disk import Append, Create, DiskError, NoSpace, Rename, Sync, SyncDire
 from node.io.disk.file_disk import FileDisk
 from node.storage.journal import segment_numbers
 from node.storage.snapshot import snapshot_indexes
-from sim.local.recorded_disk.device import Device
+from sim.engine import processes
+from sim.local.recorded_disk.device import Device, device
 from sim.local.recorded_disk.recording import Cut, Recording
-from sim.selfcheck.real_disk.losses import Expected, Files, Loss, SyncedDataLost
+from sim.local.recorded_disk.system_calls import end_with_parent
+from sim.selfcheck.real_disk.losses import DiskOperation, Expected, Files, Loss, ObservedDisk, SyncedDataLost
 from sim.selfcheck.real_disk.neighbours import Neighbour, RandomFiles
 from sim.selfcheck.real_disk.node_files import BrokenPromise, NodeFiles, Promise
-from sim.selfcheck.real_disk.observed_disk import ObservedDisk, Step
 
 NODE, RANDOM = "node", "random"
 """The folders on the disk: one for the files of the node, one for those of `RandomFiles`."""
@@ -34,7 +38,7 @@ simulated disk has shown the same losses before."""
 
 
 @dataclass(slots=True)
-class Result:
+class CutResults:
     """What a number of power cuts has shown."""
 
     cuts: int = 0
@@ -49,7 +53,7 @@ class Result:
     broken: list[str] = field(default_factory=list)
     """One text for each cut after which acknowledged data was missing, or the files could not be used."""
 
-    def add(self, other: Result) -> None:
+    def add(self, other: CutResults) -> None:
         self.cuts += other.cuts
         self.again += other.again
         self.work += other.work
@@ -65,7 +69,7 @@ class Life:
     recording: Recording
     before: dict[str, Files]
     """Folder -> its files at the beginning."""
-    steps: dict[str, list[Step]]
+    steps: dict[str, list[DiskOperation]]
     """Folder -> the operations on its files."""
     promises: list[tuple[int, Promise]]
     """(position in the recording, promise), in the order of time. The promise says what must exist if the power is cut between
@@ -77,14 +81,14 @@ class Experiment:
 
     def __init__(self, device: Device, seed: int, cuts: int, syncs: bool) -> None:
         """`device`: a new one. `cuts`: how often the power is cut. `syncs`: if false, the node does not call fdatasync."""
-        self.result = Result()
+        self.result = CutResults()
         self._device = device
         self._rng = Random(seed)
         self._cuts = cuts
         self._syncs = syncs
         self._lives = 0
 
-    def run(self) -> Result:
+    def run(self) -> CutResults:
         """Let the node work on an empty disk, and cut the power at random moments of this work. Raises OSError if the file system
         cannot be mounted."""
         life = self._live(bytes(self._device.content), Promise(), FIRST_STEPS, set_up=True)
@@ -164,7 +168,7 @@ class Experiment:
                 tries += 1
 
     def _count(self, disk: ObservedDisk) -> None:
-        """Count in `Result.work` what a node did."""
+        """Count in `CutResults.work` what a node did."""
         ops = [step.op for step in disk.steps]
         self.result.work.update(
             {
@@ -178,3 +182,33 @@ class Experiment:
 
 def _files(folder: Path) -> Files:
     return {path.name: path.read_bytes() for path in folder.iterdir()} if folder.exists() else {}
+
+
+# -------------------------------------------------------------------------------------------------------- several disks at once
+
+ROUND: Final = 100
+"""Power cuts of one disk. Then a new disk is made."""
+
+
+def run(cuts: int, seed: int, jobs: int, syncs: bool) -> Iterator[CutResults]:
+    """Cut the power `cuts` times, in rounds of up to `ROUND` cuts of one disk. `seed`: the seed of the first round; each further
+    round has the next number. `syncs`: if false, the node does not call fdatasync. Yields the result so far after each round.
+    Raises Unsupported or OSError if this machine cannot mount such disks, and BrokenProcessPool if a worker process was killed.
+
+    No mount and no loop device is left, even if a process is killed: see `system_calls.private_mounts`."""
+    total = CutResults()
+    rounds = [(seed + number, min(ROUND, cuts - done)) for number, done in enumerate(range(0, cuts, ROUND))]
+    with (
+        tempfile.TemporaryDirectory(prefix="ridethrough-disk-") as folder,
+        processes(min(jobs, len(rounds)), end_with_parent) as engine,
+    ):
+        for task in as_completed([engine.executor.submit(_round, folder, number, count, syncs) for number, count in rounds]):
+            total.add(task.result())
+            yield total
+
+
+def _round(folder: str, seed: int, cuts: int, syncs: bool) -> CutResults:
+    with tempfile.TemporaryDirectory(dir=folder) as own, device(Path(own)) as disk:
+        result = Experiment(disk, seed, cuts, syncs).run()
+    result.broken = [f"seed {seed}, {text}" for text in result.broken]
+    return result

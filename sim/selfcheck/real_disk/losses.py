@@ -2,21 +2,74 @@
 
 `Expected` knows what had been written, synced and renamed before the cut. It names the losses on a real file system and on the
 simulated disk in the same way. So the two can be compared: whatever happens to real files must also be possible in the
-simulation."""
+simulation.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass
 from enum import StrEnum
 from random import Random
 from typing import Final
 
-from node.disk import Append, Create, Op, Remove, Rename, Reserve, Sync, SyncDirectory
-from sim.selfcheck.real_disk.observed_disk import Step
+from node.disk import Append, Create, Disk, NoSpace, Op, Remove, Rename, Reserve, Sync, SyncDirectory
 from sim.virtual.disk.memory_disk import File, MemoryDisk
 from sim.virtual.disk.unsynced_bytes import PAGE, SECTOR
+
+# ------------------------------------------------------------------------------------------------- what a power cut interrupted
+
+
+@dataclass(slots=True)
+class DiskOperation:
+    """An operation. `begun`, `done`: positions in the recording of the disk's writes (`recording.py`) when the operation began
+    and ended; `done` is None if it did not end. `size`: length of its file afterwards, with reserved space. If the disk was
+    nearly full, less may be reserved than the operation asked for."""
+
+    op: Op
+    begun: int
+    done: int | None = None
+    size: int = 0
+
+
+class ObservedDisk:
+    """A `node.disk.Disk` that passes everything on to another one, and lists the operations in `steps`."""
+
+    def __init__(self, disk: Disk, position: Callable[[], int], without: tuple[type, ...] = ()) -> None:
+        """`position`: returns the current position in the recording. `without`: operations that are not performed."""
+        self.steps: list[DiskOperation] = []
+        self.refused = 0
+        """How many operations found no space."""
+        self._disk = disk
+        self._position = position
+        self._without = without
+        self.names = disk.names
+        self.read = disk.read
+        self.size = disk.size
+        self.free = disk.free
+        self.close = disk.close
+
+    def perform(self, ops: Sequence[Op]) -> None:
+        """As `Disk.perform`. An operation that finds no space changes nothing, so it is not listed."""
+        for place, op in enumerate(ops):
+            if isinstance(op, self._without):
+                continue
+            step = DiskOperation(op, self._position())
+            self.steps.append(step)
+            try:
+                self._disk.perform([op])
+            except NoSpace as error:
+                error.done = place
+                self.steps.pop()
+                self.refused += 1
+                raise
+            step.done = self._position()
+            name = getattr(op, "new", "") or getattr(op, "name", "")
+            step.size = self._disk.size(name) if name else 0
+
+
+# ----------------------------------------------------------------------------------------------------------------------- losses
 
 Files = Mapping[str, bytes]
 """The files of a folder: name -> content."""
@@ -61,7 +114,7 @@ class _Past:
 class Expected:
     """The files of a folder at the moment of a power cut. `disk`: the same files on a simulated disk."""
 
-    def __init__(self, before: Files, steps: Sequence[Step], position: int) -> None:
+    def __init__(self, before: Files, steps: Sequence[DiskOperation], position: int) -> None:
         """`before`: the durable files at the beginning. `steps`: the operations since then. `position`: when the power is cut, as
         a position in the recording of the disk's writes."""
         self.disk = MemoryDisk()
@@ -88,7 +141,7 @@ class Expected:
             self._past[id(file)] = _Past(file, [b""])
         return self._past[id(file)]
 
-    def _note(self, step: Step, done: bool) -> None:
+    def _note(self, step: DiskOperation, done: bool) -> None:
         """Repeat an operation on the simulated disk. `done`: whether it had ended when the power was cut."""
         op = step.op
         if not done and isinstance(op, Sync | SyncDirectory):

@@ -12,7 +12,8 @@ import pytest
 import trio
 from script_inside import run_inside
 
-from sim import command_line, invocation
+from sim import invocation
+from sim.cli import command_line
 from sim.local.folder import layout
 from sim.local.process import is_alive
 from sim.local.supervisor import control

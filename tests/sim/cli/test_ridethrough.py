@@ -94,7 +94,7 @@ def test_a_users_own_script_is_not_taken_for_a_launcher(tmp_path: Path, monkeypa
 def test_of_the_files_in_the_current_folder_only_a_named_plugin_is_imported(tmp_path: Path) -> None:
     for name in ("node", "sim", "consensus", "random", "trio"):
         (tmp_path / f"{name}.py").write_text(f"open({str(tmp_path / 'imported')!r}, 'a').write({name!r})\n")
-    (tmp_path / "mine.py").write_text((ROOT / "docs/examples/bank.py").read_text() + "\nimport sim.finite\n")
+    (tmp_path / "mine.py").write_text((ROOT / "docs/examples/bank.py").read_text() + "\nimport sim.installation\n")
     try:
         started = run(PROGRAM, "cluster", "up", "--nodes", "1", "--machine", "mine:Bank", "--json", cwd=tmp_path)
         assert json.loads(started.stdout)["ended"] == {}

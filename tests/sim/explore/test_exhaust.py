@@ -22,8 +22,8 @@ from consensus.raft.messages import RequestVoteReply
 from consensus.raft.records import hard_state
 from sim.cli.partition import exhaust
 from sim.explore.exhaust.bft_member import PAYLOADS
-from sim.explore.exhaust.canonical import LATER, NOW, canonical
 from sim.explore.exhaust.node_table import CHANGE, INSTALL, PROPOSAL, READ, RESTART, SILENCE, SNAPSHOT, SYNC, TIMEOUT, bits
+from sim.explore.exhaust.protocol import LATER, NOW, canonical
 from sim.explore.exhaust.scopes import SCOPES, Disk, Scope
 from sim.explore.exhaust.search import Found, Limits, ScopeError, Search
 

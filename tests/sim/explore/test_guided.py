@@ -21,7 +21,7 @@ from sim.engine import Engine
 from sim.explore import campaign as campaigns
 from sim.explore.campaign import Campaign
 from sim.explore.guided import changes, corpus, starters
-from sim.explore.guided.busy import LENGTHS, BusyPlans, traits
+from sim.explore.guided.changes import LENGTHS, BusyPlans, traits
 from sim.explore.guided.search import Guide
 from sim.explore.request import Request, play
 from sim.explore.swarm import Options, budget

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from docs.examples.brown_out import BROWN_OUT
-from sim.explore import simplify
+from sim.explore import shrink
 from sim.explore.swarm import Options, draw
 from sim.faults.fault import Fault, FaultError, Topology
 from sim.selfcheck.mutants.catalogue import EXPLORE, PROTOCOLS, focuses, instrument_of
@@ -34,7 +34,7 @@ WRITTEN_ONLY = {"full disk": {"stays"}}
 """Kind -> parameters that only hand-written schedules contain. With them, a run could not meet the requirements for runs with
 drawn faults."""
 ADDED_LATER = {"write error": {"reboot"}, "sync error": {"reboot"}, "members": {"learners"}}
-"""Kind -> parameters that `sim.explore.disk_variants` or `sim.explore.swarm` adds to a drawn schedule."""
+"""Kind -> parameters that `sim.explore.swarm` or `sim.explore.swarm` adds to a drawn schedule."""
 
 
 @pytest.mark.parametrize("name", KINDS)
@@ -158,5 +158,5 @@ def test_with_fewer_nodes_too_high_node_numbers_start_again_from_zero_so_that_pl
     found = fitted(schedule, 3)
     assert [fault.params.get("node", fault.params.get("ppm")) for fault in found] == [1, [1, 2, 3], None, None]
     plan = Plan(1, schedule=schedule[:3])
-    fewer = [plan for words, plan in simplify.fewer(plan) if words == "3 nodes"]
+    fewer = [plan for words, plan in shrink.fewer(plan) if words == "3 nodes"]
     catalogue.check(fewer[0].schedule, topology(fewer[0]))

@@ -17,7 +17,6 @@ from sim.cli.partition import native_choice
 from sim.installation import ROOT
 from sim.local.process import is_alive, wait_gone
 from sim.native import build as building
-from sim.native import console
 from sim.native import finder as finders
 from sim.native.build import CannotCompile
 from sim.native.finder import NativeFinder, use
@@ -154,7 +153,7 @@ def compiler(monkeypatch: pytest.MonkeyPatch) -> Compiler:
     found = Compiler()
     answers = iter(["interpreted: there is no native build", "native"])
     monkeypatch.setattr(native_choice.native, "use", lambda: next(answers))
-    monkeypatch.setattr(native_choice.console, "make", found)
+    monkeypatch.setattr(building, "make", found)
     monkeypatch.setattr(native_choice, "_chosen", "")
     monkeypatch.setattr(native_choice.signal, "signal", lambda *rest: None)
     return found
@@ -209,9 +208,9 @@ def test_the_progress_of_the_compiler_is_shown(monkeypatch: pytest.MonkeyPatch, 
         watch(110, 220)
         return Path("made")
 
-    monkeypatch.setattr(console, "build", build)
-    monkeypatch.setattr(console, "QUIET_S", 0.0)
-    assert console.make("instead") == Path("made")
+    monkeypatch.setattr(building, "build", build)
+    monkeypatch.setattr(building, "QUIET_S", 0.0)
+    assert building.make("instead") == Path("made")
     told = capsys.readouterr()
     assert told.out == ""
     for words in ("(instead)", "translating to C", "110 of 220 C files compiled", "compiled in 0 s"):

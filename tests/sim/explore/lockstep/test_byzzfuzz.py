@@ -8,10 +8,9 @@ import pytest
 
 from consensus.bft import chain, rules
 from consensus.bft.certificates import QuorumCertificate, TimeoutCertificate
-from sim.cli.partition.lockstep import FuzzTask
 from sim.explore.lockstep import campaign
-from sim.explore.lockstep.byzzfuzz import Player, Shape
-from sim.explore.lockstep.fuzz import ANY, SCOPES
+from sim.explore.lockstep.byzzfuzz import ANY, SCOPES, Player, Shape
+from sim.explore.lockstep.campaign import FuzzTask
 from sim.explore.lockstep.lockstep import CRASH
 from sim.explore.lockstep.scenarios import ScenarioError
 

@@ -11,8 +11,8 @@ from consensus.bft import rules
 from consensus.bft.block import Block
 from consensus.bft.committee import CommitteeError
 from consensus.bft.messages import Vote
-from sim.cli.partition.lockstep import TwinsTask
 from sim.explore.lockstep import campaign
+from sim.explore.lockstep.campaign import TwinsTask
 from sim.explore.lockstep.forced import LedCore, build_of
 from sim.explore.lockstep.lockstep import CRASH, TERMINATION
 from sim.explore.lockstep.scenarios import Order, RoundPlan

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from sim.explore.coverage_marks import places
+from sim.explore.coverage import places
 from sim.explore.statistics import until_first, wilson
 from sim.selfcheck.mutants.catalogue import (
     CATALOGUE,

@@ -23,9 +23,8 @@ from node.disk import Append, Create, Op, Remove, Rename, Sync, SyncDirectory, T
 from sim.local.recorded_disk import device, system_calls
 from sim.local.recorded_disk.recording import FLUSH, LOSSES, SUPERBLOCK, Cut, Recording, write_head
 from sim.selfcheck.real_disk.experiment import Experiment, Life
-from sim.selfcheck.real_disk.losses import Expected, Loss, SyncedDataLost
+from sim.selfcheck.real_disk.losses import DiskOperation, Expected, Loss, ObservedDisk, SyncedDataLost
 from sim.selfcheck.real_disk.node_files import BrokenPromise, NodeFiles, Promise
-from sim.selfcheck.real_disk.observed_disk import ObservedDisk, Step
 from sim.virtual.disk.memory_disk import MemoryDisk
 
 ROOT = Path(__file__).parents[4]
@@ -112,9 +111,9 @@ def test_the_power_is_cut_at_moments_of_the_whole_recording(monkeypatch: pytest.
     assert sum(moment > 2 / 3 for moment in moments) > len(moments) / 5
 
 
-def steps(*ops: Op) -> list[Step]:
+def steps(*ops: Op) -> list[DiskOperation]:
     """Returns finished operations. Operation i begins at position i."""
-    return [Step(op, place, place + 1, 1 << 30) for place, op in enumerate(ops)]
+    return [DiskOperation(op, place, place + 1, 1 << 30) for place, op in enumerate(ops)]
 
 
 N, O = b"n" * 3000, b"o" * 20_000  # noqa: E741

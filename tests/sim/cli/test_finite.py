@@ -7,9 +7,9 @@ from pathlib import Path
 import click
 import pytest
 
-from sim.finite import Finite
+from sim.cli.command_line import Finite
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 
 
 @pytest.mark.parametrize("text", ["nan", "inf", "-inf", "1e999", "NaN"])

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from sim.explore import shrink, simplify
+from sim.explore import shrink
 from sim.explore.request import Request, play
 from sim.explore.shrink import NotFailing, Shrinker, nearest_passing, signature
 from sim.explore.swarm import Options, draw
@@ -22,11 +22,11 @@ from sim.virtual.result import CRASH, OK, VIOLATION, Result
 
 pytestmark = pytest.mark.simulation
 
-PASSES = (simplify.tails, simplify.shorter, simplify.fewer, simplify.plainer, simplify.briefer, simplify.simpler_faults)
+PASSES = (shrink.tails, shrink.shorter, shrink.fewer, shrink.plainer, shrink.briefer, shrink.simpler_faults)
 
 
 def candidates(plan: Plan) -> Iterator[tuple[str, Plan]]:
-    yield from simplify.without_chunks(plan, 2)
+    yield from shrink.without_chunks(plan, 2)
     for one in PASSES:
         yield from one(plan)
 
@@ -44,7 +44,7 @@ def test_every_candidate_is_another_plan_that_can_be_saved_and_whose_faults_lie_
         assert plans.loads(plans.dumps(other)) == other, words
         assert all(0 <= fault.at <= fault.until for fault in other.schedule), words
         assert len(other.schedule) <= len(plan.schedule)
-    for other in (simplify.cut_to(plan, 2_000_000), simplify.ended(plan, 2_000_000)):
+    for other in (shrink.cut_to(plan, 2_000_000), shrink.ended(plan, 2_000_000)):
         assert all(fault.at < fault.until <= 2_000_000 for fault in other.schedule)
 
 
@@ -78,8 +78,8 @@ def test_a_smaller_cluster_has_no_more_damage_than_its_protocol_tolerates(
 ) -> None:
     schedule = tuple(Fault(n, kind, 1_000_000, 2_000_000, {"node": f"n{n + 1}"}) for n in range(harmed))
     plan = Plan(1, protocol, nodes=nodes, clients=1, schedule=schedule)
-    assert [other.nodes for _, other in simplify.fewer(plan)] == sizes
-    assert [other.nodes for _, other in simplify.fewer(replace(plan, over_budget=True))] == sorted({3, nodes - 2})
+    assert [other.nodes for _, other in shrink.fewer(plan)] == sizes
+    assert [other.nodes for _, other in shrink.fewer(replace(plan, over_budget=True))] == sorted({3, nodes - 2})
 
 
 def failing_if(needed: set[int], clients: int) -> Any:

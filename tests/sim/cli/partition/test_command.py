@@ -24,7 +24,7 @@ from sim.explore.summary import Summary
 
 pytestmark = pytest.mark.process
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[4]
 SCRIPT = ROOT / "scripts" / "partition.py"
 SMALL = ("--nodes", "3", "--clients", "2")
 

@@ -25,7 +25,7 @@ from sim.virtual.world import World
 
 pytestmark = pytest.mark.process
 
-SCRIPT = Path(__file__).parents[3] / "scripts" / "partition.py"
+SCRIPT = Path(__file__).parents[4] / "scripts" / "partition.py"
 EMPTY = '{"format": 1, "seed": 1}'
 SMALL = ("--nodes", "3", "--clients", "2")
 

@@ -1,9 +1,10 @@
-"""What all command lines share: the option `-h`, options whose value is a list of names, exit codes, and errors as JSON."""
+"""What all command lines share: the option `-h`, types of options, exit codes, and errors as JSON."""
 
 from __future__ import annotations
 
 import importlib
 import json
+import math
 import sys
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NoReturn
@@ -90,3 +91,13 @@ def interrupted(error: BaseException) -> bool:
     if isinstance(error, BaseExceptionGroup):
         return error.subgroup(KeyboardInterrupt) is not None
     return isinstance(error, (KeyboardInterrupt, click.Abort))
+
+
+class Finite(click.FloatRange):
+    """A `click.FloatRange` that rejects `nan` and `inf`, which `float` accepts and range checks may let pass."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        number = super().convert(value, param, ctx)
+        if not math.isfinite(number):
+            self.fail(f"{value!r} is not a finite number", param, ctx)
+        return number

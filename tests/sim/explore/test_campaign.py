@@ -5,7 +5,10 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import signal
+import subprocess
+import sys
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from typing import Any
@@ -14,17 +17,17 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from sim.cli.partition.show import ending, window
+from sim.cli.partition.output import ending, window
 from sim.engine import Engine
 from sim.explore import campaign as campaigns
+from sim.explore import run_campaign, worker
 from sim.explore import summary as summaries
-from sim.explore import worker
 from sim.explore.campaign import Campaign, Progress
 from sim.explore.request import Request
 from sim.explore.summary import EXIT_CRASH, Summary
 from sim.explore.swarm import Options
 from sim.explore.worker import Batch
-from sim.faults.fault import Fault
+from sim.faults.fault import Fault, FaultError
 from sim.virtual.plan import Plan
 from sim.virtual.result import CRASH, LIVENESS, OK, VIOLATION, Result
 
@@ -219,3 +222,38 @@ def test_the_output_says_which_part_of_a_run_is_shown_and_why() -> None:
     assert window(green, 50, None).startswith("shown: the last 50 ms of 11.320 s, because this run did not fail")
     assert window(red, 50, None).startswith("shown: 50 ms before and after the failure at 2.000 s")
     assert window(green, 50, 60.0).endswith("after 60 s; the run lasted 11.320 s")
+
+
+# ----------------------------------------------------------------------------------------------------------------- run_campaign
+
+
+def command(line: str) -> dict:
+    words = [sys.executable, "-m", "sim.cli", *shlex.split(line)[1:], "--json"]
+    return json.loads(subprocess.run(words, capture_output=True, timeout=120).stdout)
+
+
+@pytest.mark.process
+def test_one_call_runs_the_same_campaign_as_the_command() -> None:
+    result = run_campaign(3, first=5, nodes=3, clients=2, faults="partition", jobs=1)
+    assert (result.passed, result.seeds, result.failures, result.void_reasons) == (True, 3, (), ())
+    assert sum(result.faults.values()) > 0
+    printed = command("ridethrough partition explore --seeds 3 --first 5 --nodes 3 --clients 2 --fault partition --jobs 1")
+    assert result.digest in printed.values()
+
+
+@pytest.mark.process
+def test_a_failing_seed_is_a_result_with_a_command_that_repeats_it(monkeypatch: pytest.MonkeyPatch, request) -> None:
+    monkeypatch.setenv("PYTHONPATH", str(request.config.rootpath / "tests" / "support"))
+    result = run_campaign(20, nodes=3, clients=2, oracles=["picky_oracle:NobodyDies"], stop_after=1, jobs=1)
+    assert not result
+    (failure,) = result.failures
+    again = command(failure.replay)
+    assert (again["seed"], again["outcome"], again["text"]) == (failure.seed, "violation", failure.text)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "words"), [({"seeds": 0}, "seeds must"), ({"jobs": 0}, "jobs must"), ({"faults": ["partiton"]}, "partition")]
+)
+def test_bad_arguments_are_refused(arguments: dict, words: str) -> None:
+    with pytest.raises(FaultError, match=words):
+        run_campaign(**arguments)
