@@ -120,11 +120,11 @@ def test_a_condition_of_a_disk_needs_only_what_the_first_release_asked_for():
 
 
 def test_the_metrics_of_pending_and_failed_proposals_count():
-    desk = WriteBatcher("n1", ReplicatedState(KvMachine()), 20, 0)
+    batcher = WriteBatcher("n1", ReplicatedState(KvMachine()), 20, 0)
     good = put(b"a", b"b")
-    desk.submit(1, Submit(session=1 << 40, low=0, seqs=[1, 2, 3], commands=[good, bytes(21), good]), "client/a")
-    desk.refuse(Code.NOT_LEADER, "another node leads")
-    assert desk.refused_commands == {"bad_command": 1, "not_leader": 2}
-    found = metrics.samples({"commands_refused": desk.refused_commands, "last_index": 9, "applied_index": 6})
+    batcher.submit(1, Submit(session=1 << 40, low=0, seqs=[1, 2, 3], commands=[good, bytes(21), good]), "client/a")
+    batcher.refuse(Code.NOT_LEADER, "another node leads")
+    assert batcher.refused_commands == {"bad_command": 1, "not_leader": 2}
+    found = metrics.samples({"commands_refused": batcher.refused_commands, "last_index": 9, "applied_index": 6})
     assert found["ridethrough_server_proposals_failed"] == [1, 2]
     assert found["ridethrough_server_proposals_pending"] == [3]

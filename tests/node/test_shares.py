@@ -66,3 +66,19 @@ def test_an_owner_whose_only_item_was_dropped_gets_no_turn() -> None:
     queue.put("b", "b1")
     assert queue.drop_last("a") == "a1"
     assert queue.take() == "b1"
+
+
+def test_nobody_gives_way_to_an_owner_with_the_average_share() -> None:
+    shares = Shares()
+    for owner, amount in {"below": 1, "average": 3, "above": 5}.items():
+        shares.take(owner, amount)
+    assert shares.gives_way("average") is None
+    assert shares.gives_way("below") == "above"
+
+
+def test_an_owner_whose_only_item_is_removed_has_no_turn() -> None:
+    queue: FairQueue[int] = FairQueue()
+    queue.put("ann", 1)
+    queue.put("bob", 2)
+    queue.remove("ann", 1)
+    assert queue.take() == 2

@@ -24,6 +24,8 @@ from node.storage.segment import Identity
 from sim.virtual.disk.memory_disk import MemoryDisk
 
 MEMBERS = ("n1", "n2", "n3")
+QUIET = Settings(barrier=NEVER, digest=NEVER)
+"""With these, a replica requests no read barriers and no digest comparisons by itself."""
 
 
 class ScriptedCore:
@@ -141,8 +143,7 @@ class Bench:
         self.core = ScriptedCore("n1") if requests is None else MarkedCore("n1", (*MEMBERS, "n4"))
         self.core.view.last_index = rerun_to
         self.state = ReplicatedState(machine or KvMachine(), Limits(sessions=max_sessions), witness)
-        # By default, the replica requests no read barriers and no digest comparisons by itself.
-        settings = settings or Settings(barrier=NEVER, digest=NEVER)
+        settings = settings or QUIET
         self.replica = Replica(
             "n1", self.identity, self.core, self.journal, recovered, self.state, self.disk, None, settings, requests
         )

@@ -8,7 +8,7 @@ from replica_bench import Bench
 
 from consensus.core import EntryKind
 from node.kv import append
-from node.protocol import Submit
+from node.protocol import StatusRequest, Submit
 from node.state.blocks import PLACES, decode_block, open_group
 
 SESSION = PLACES
@@ -46,3 +46,9 @@ def commit_proposed(bench: Bench) -> list[Any]:
         heard += [message for _, message in bench.commit(*decode_block(payload)).clients]
     bench.core.proposed.clear()
     return heard
+
+
+def full_turn(bench: Bench, now: int) -> None:
+    """Run a turn at `now`. A request makes sure that it is not skipped for lack of work."""
+    bench.now = now
+    ask(bench, StatusRequest(1))

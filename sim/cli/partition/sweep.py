@@ -30,10 +30,10 @@ if TYPE_CHECKING:
 
 NOTICED, EQUIVALENT, SURVIVED, REFUTED = RESULTS = ("noticed", "equivalent", "survived", "wrongly called equivalent")
 LEFT_OUT: Final = (
-    "--ignore=tests/node/replica/test_replica_world.py",
+    "--ignore=tests/node/replica/test_world.py",
     "--deselect=tests/sim/virtual/test_cost_of_an_update.py::test_simulated_runs_make_a_bounded_number_of_function_calls",
 )
-"""The tests in `test_replica_world.py` share 20 s of simulated runs, which would be repeated for each of them. The test that
+"""The tests in `replica/test_world.py` share 20 s of simulated runs, which would be repeated for each of them. The test that
 counts function calls would fail, because recording the values of conditions adds calls."""
 _NAMING: Final = ("file", "function", "before", "nth", "after")
 """The fields that identify a change, even if lines have moved."""

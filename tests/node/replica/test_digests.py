@@ -6,14 +6,17 @@ value).
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from consensus import marks
 from node.protocol import DigestReport
-from node.replica.digests import KEPT, ByzantineDigestWatch, DigestWatch
+from node.replica.digests import KEPT, ByzantineDigestWatch, DigestWatch, Finding
 
 GOOD, BAD, WORSE = b"g" * 32, b"b" * 32, b"w" * 32
 CHAIN = b"c" * 32
+MEMBERS = ("a", "b", "c")
 
 
 def report(index: int, digest: bytes = GOOD, chain: bytes = CHAIN) -> DigestReport:
@@ -170,3 +173,42 @@ def test_a_byzantine_watch_knows_a_mark_once_any_member_has_reported_it() -> Non
     one.add("n3", report(5))
     assert one.knows(5)
     assert not one.knows(6)
+
+
+@pytest.mark.parametrize("kind", [DigestWatch, ByzantineDigestWatch])
+def test_only_a_report_of_the_node_itself_becomes_its_own(kind: type[DigestWatch]) -> None:
+    watch = kind("a", MEMBERS)
+    watch.add("a", report(1))
+    watch.add("b", report(2))
+    assert watch.own == report(1)
+
+
+def test_a_report_older_than_all_kept_marks_displaces_none_of_them() -> None:
+    watch = DigestWatch("a", MEMBERS)
+    for index in range(2, 2 + KEPT):
+        watch.add("a", report(index))
+    assert watch.add("b", report(1)) == []
+    assert (watch.knows(1), watch.knows(2)) == (False, True)
+
+
+def test_coverage_counts_a_differing_digest_only_if_one_differs() -> None:
+    name = "a digest differs from the majority's"
+    watch, before = DigestWatch("a", MEMBERS), marks.reached().get(name, 0)
+    watch.add("a", report(1))
+    watch.add("b", report(1))
+    assert marks.reached().get(name, 0) == before
+    watch.add("c", report(1, BAD))
+    assert marks.reached()[name] == before + 1
+
+
+@pytest.mark.parametrize(("digest", "chain"), [(31, 32), (33, 32), (32, 31), (32, 33)])
+def test_a_byzantine_report_is_not_stored_unless_both_hashes_have_32_bytes(digest: int, chain: int) -> None:
+    watch = ByzantineDigestWatch("a", MEMBERS)
+    assert watch.add("b", DigestReport(1, bytes(digest), bytes(chain))) == []
+    assert not watch.knows(1)
+
+
+def test_byzantine_reports_are_compared_only_when_the_node_has_its_own_digest_for_the_mark() -> None:
+    watch = ByzantineDigestWatch("a", MEMBERS)
+    assert watch.add("b", report(1)) == watch.add("c", report(1, BAD)) == []
+    assert watch.add("a", report(1)) == [Finding("c", 1, False)]

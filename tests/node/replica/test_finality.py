@@ -5,24 +5,30 @@ from __future__ import annotations
 import dataclasses
 import itertools
 import json
+from collections.abc import Sequence
+from dataclasses import replace
 from hashlib import blake2b
 
 import pytest
+from bft_chain import committee_of, seal
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from consensus.bft.block import Block, batch_digest, decode_block, genesis, genesis_qc
+from consensus.bft.block import Block, batch_digest, decode_block, genesis, genesis_qc, make_block
 from consensus.bft.certificates import QuorumCertificate
 from consensus.bft.chain import extend
 from consensus.bft.committee import Committee
 from consensus.bft.signing import vote_statement
 from consensus.bft.timing import Timing
 from consensus.core import EntryKind
-from node.replica.finality import NoProof, Proof, first_index, from_json, prove, to_json, verify
+from node.replica.finality import MAX_BLOCKS, NoProof, Proof, Proven, first_index, from_json, prove, to_json, verify
+from sim.faults.byzantine.keys import Notary
 
 NAMES = ("n1", "n2", "n3", "n4")
 COMMITTEE = Committee.usual("3f2a9c01", 1, NAMES)
 TIMING = Timing(mark_heights=3)
+FOUR = committee_of(4)
+SIGNERS = FOUR.members[:3]
 
 
 def signature(node: str, data: bytes) -> bytes:
@@ -248,3 +254,56 @@ def test_no_proof_is_made_that_has_more_blocks_than_the_limit(monkeypatch: pytes
     assert len(proof_of(PATH, 1).blocks) == 2
     with pytest.raises(NoProof, match="only 3 blocks later; a proof holds 2"):
         proof_of(PATH, PATH[1].index)
+
+
+def block(parent: QuorumCertificate, round: int, kind: int = 1, epoch: int = FOUR.epoch) -> Block:
+    """Returns a block with one batch and no mark. The batch is entry number `round`."""
+    start, payload = genesis(FOUR), (batch_digest(kind, b"batch"),)
+    return make_block(epoch, round, round, "a", parent.encode(), payload, round, 0, 0, (0, 0), start.standing, start.schedule)
+
+
+def child(parent: Block, round: int, epoch: int = FOUR.epoch) -> Block:
+    return block(seal(FOUR, parent, SIGNERS), round, epoch=epoch)
+
+
+def check(path: Sequence[Block], index: int = 1, kind: int = 1, payload: bytes = b"batch") -> Proven:
+    certificate = seal(FOUR, path[-1], SIGNERS).encode()
+    proof = Proof(FOUR.cluster, FOUR.epoch, index, kind, payload, tuple(one.encoded for one in path), certificate)
+    return verify(proof, FOUR, Notary(FOUR.members).keyring("a"))
+
+
+FIRST = block(genesis_qc(FOUR), 1)
+
+
+def test_the_entry_after_a_block_without_a_mark_cannot_be_passed_off_as_its_mark() -> None:
+    with pytest.raises(NoProof, match="entry 2 is not in the block of round 1"):
+        check([FIRST, child(FIRST, 2)], index=2, kind=0, payload=b"")
+
+
+def test_a_proof_may_have_exactly_the_maximum_number_of_blocks() -> None:
+    path = [FIRST]
+    while len(path) < MAX_BLOCKS - 1:  # only the last two certificates need votes
+        path.append(block(QuorumCertificate(path[-1].round, path[-1].digest, ()), len(path) + 1))
+    path.append(child(path[-1], MAX_BLOCKS))
+    assert check(path).committed_round == MAX_BLOCKS - 1
+    with pytest.raises(NoProof, match=f"not {MAX_BLOCKS + 1}"):
+        check([*path, child(path[-1], MAX_BLOCKS + 1)])
+
+
+def test_a_certificate_that_names_the_parent_with_another_round_does_not_link_two_blocks() -> None:
+    with pytest.raises(NoProof, match="round 1 is not the parent"):
+        check([FIRST, child(replace(FIRST, round=7), 2)])
+
+
+def test_a_block_of_another_epoch_makes_a_proof_invalid() -> None:
+    with pytest.raises(NoProof, match="another epoch"):
+        check([FIRST, child(FIRST, 2, epoch=FOUR.epoch + 1)])
+
+
+@pytest.mark.parametrize(("kind", "beyond"), [(0, -1), (255, 256)])
+def test_the_kind_of_a_proven_batch_is_any_value_of_one_byte(kind: int, beyond: int) -> None:
+    first = block(genesis_qc(FOUR), 1, kind)
+    path = [first, child(first, 2)]
+    assert check(path, kind=kind).kind == kind
+    with pytest.raises(NoProof, match="another payload or kind"):
+        check(path, kind=beyond)

@@ -2,23 +2,38 @@
 
 from __future__ import annotations
 
-from query_desk import ANY, BOUNDED, LINEARIZABLE, PACE, desk, query, ready
+from dataclasses import replace
+
+import pytest
+from query_scheduler import ANY, BOUNDED, FRESH, LINEARIZABLE, PACE, ask, confirm, query, ready, scheduler
 
 from consensus.core import NEVER, Refusal, RefusalCode
 from node.protocol import Code
 from node.requests.pinned_queries import HOLD
-from node.requests.queries import MAX_RETURNED, MAX_TIMEOUT, QUERIES_A_TURN, RETRY, QueryScheduler
+from node.requests.queries import (
+    LONGEST_QUERY,
+    MAX_RETURNED,
+    MAX_TIMEOUT,
+    QUERIES_A_TURN,
+    RETRY,
+    PinnedQueries,
+    QueryScheduler,
+    Waiting,
+    no_barrier,
+)
+
+NO_QUORUM = Refusal(RefusalCode.NO_QUORUM, "nobody answers")
 
 
 def test_a_query_with_consistency_any_is_answered_at_once_even_before_the_first_barrier() -> None:
-    one = desk()
+    one = scheduler()
     assert one.add("a", query(1, ANY), 5) is None
     assert ready(one, 5) == [1]
     assert (one.age(5), one.tier(5)) == (None, "stale")
 
 
 def test_a_linearizable_query_waits_for_a_barrier_that_was_requested_after_it_arrived() -> None:
-    one = desk()
+    one = scheduler()
     one.add("a", query(1, LINEARIZABLE), 9)
     before = one.wants_barrier(10)
     assert before is not None
@@ -37,7 +52,7 @@ def test_a_linearizable_query_waits_for_a_barrier_that_was_requested_after_it_ar
 
 
 def test_a_query_does_not_wait_for_a_lazy_barrier_because_its_own_is_requested_at_once() -> None:
-    one = desk()
+    one = scheduler()
     lazy = one.wants_barrier(10)
     assert lazy is not None
     assert one.lazy
@@ -57,7 +72,7 @@ def test_a_query_does_not_wait_for_a_lazy_barrier_because_its_own_is_requested_a
 
 
 def test_the_age_of_the_state_is_counted_from_the_request_of_a_lazy_barrier() -> None:
-    one = desk()
+    one = scheduler()
     token = one.wants_barrier(10)
     assert token is not None
     one.passed(token, 0)
@@ -68,7 +83,7 @@ def test_the_age_of_the_state_is_counted_from_the_request_of_a_lazy_barrier() ->
 
 
 def test_queries_of_a_barrier_wait_until_the_state_has_reached_its_index() -> None:
-    one = desk()
+    one = scheduler()
     one.add("a", query(1, LINEARIZABLE), 0)
     token = one.wants_barrier(0)
     assert token is not None
@@ -81,7 +96,7 @@ def test_queries_of_a_barrier_wait_until_the_state_has_reached_its_index() -> No
 
 
 def test_results_of_barriers_that_are_not_in_progress_are_ignored() -> None:
-    one = desk(first=1 << 32)
+    one = scheduler(first=1 << 32)
     one.add("a", query(1, LINEARIZABLE), 0)
     token = one.wants_barrier(0)
     assert token == (1 << 32) + 1
@@ -96,7 +111,7 @@ def test_results_of_barriers_that_are_not_in_progress_are_ignored() -> None:
 
 
 def test_a_refused_barrier_is_requested_again_after_a_pause_and_its_queries_keep_their_order() -> None:
-    one = desk()
+    one = scheduler()
     one.add("a", query(1, LINEARIZABLE), 0)
     token = one.wants_barrier(0)
     assert token is not None
@@ -112,7 +127,7 @@ def test_a_refused_barrier_is_requested_again_after_a_pause_and_its_queries_keep
 
 
 def test_without_any_query_barriers_are_requested_at_regular_intervals() -> None:
-    one = desk()
+    one = scheduler()
     token = one.wants_barrier(0)
     assert token is not None
     one.passed(token, 0)
@@ -123,7 +138,7 @@ def test_without_any_query_barriers_are_requested_at_regular_intervals() -> None
 
 
 def test_a_pinned_query_waits_for_its_entry_but_no_longer_than_the_limit() -> None:
-    one = desk()
+    one = scheduler()
     for request, entry in ((1, 7), (2, 5), (3, 4), (4, 9)):
         one.add("a", query(request, ANY, entry=entry), 100)
     assert ready(one, 100, applied=4) == [3], "the state has already reached that entry"
@@ -143,7 +158,7 @@ def test_a_pinned_query_waits_for_its_entry_but_no_longer_than_the_limit() -> No
 
 
 def test_a_pinned_query_is_answered_and_not_refused_if_its_entry_does_not_come() -> None:
-    one = desk()
+    one = scheduler()
     one.add("a", query(1, ANY, patience=300, entry=7), 0)
     assert ready(one, 0) == []
     assert list(one.give_up(300)) == []
@@ -152,7 +167,7 @@ def test_a_pinned_query_is_answered_and_not_refused_if_its_entry_does_not_come()
 
 
 def test_pinned_queries_are_dropped_with_their_connection_and_refused_with_all_others() -> None:
-    one = desk()
+    one = scheduler()
     for request, who in ((1, "a"), (2, "b")):
         one.add(who, query(request, ANY, entry=6 + request), 0)
     assert ready(one, 0) == []
@@ -163,7 +178,7 @@ def test_pinned_queries_are_dropped_with_their_connection_and_refused_with_all_o
 
 
 def test_a_bounded_query_needs_a_young_state_when_it_is_answered_and_not_when_it_arrives() -> None:
-    one = desk()
+    one = scheduler()
     token = one.wants_barrier(1000)
     assert token is not None
     one.passed(token, 0)
@@ -176,7 +191,7 @@ def test_a_bounded_query_needs_a_young_state_when_it_is_answered_and_not_when_it
 
 
 def test_a_query_that_has_waited_too_long_is_refused_with_the_reason_and_the_leader() -> None:
-    one = desk()
+    one = scheduler()
     one.add("a", query(1, LINEARIZABLE, patience=100), 0)
     one.add("b", query(2, BOUNDED, max_age=5, patience=100), 0)
     token = one.wants_barrier(0)
@@ -194,7 +209,7 @@ def test_a_query_that_has_waited_too_long_is_refused_with_the_reason_and_the_lea
 
 
 def test_the_refusal_of_a_bounded_query_says_how_old_the_state_is() -> None:
-    one = desk()
+    one = scheduler()
     token = one.wants_barrier(0)
     assert token is not None
     one.passed(token, 0)
@@ -206,20 +221,20 @@ def test_the_refusal_of_a_bounded_query_says_how_old_the_state_is() -> None:
 
 
 def test_no_query_waits_longer_than_the_maximum() -> None:
-    one = desk()
+    one = scheduler()
     one.add("a", query(1, LINEARIZABLE, patience=1 << 62), 0)
     assert len(list(one.give_up(MAX_TIMEOUT))) == 1
 
 
 def test_an_unknown_consistency_is_refused() -> None:
-    refused = desk().add("a", query(1, 3), 0)
+    refused = scheduler().add("a", query(1, 3), 0)
     assert refused is not None
     assert refused[1].code == Code.BAD_QUERY
 
 
 def everywhere() -> QueryScheduler:
-    """Returns a desk with two queries, from `a` and `b`, in each of the four places where a query can wait."""
-    one = desk(capacity=20)
+    """Returns a scheduler with two queries, from `a` and `b`, in each of the four places where a query can wait."""
+    one = scheduler(capacity=20)
     number = 0
 
     def two(consistency: int) -> None:
@@ -256,7 +271,7 @@ def test_refuse_all_refuses_each_query_once_wherever_it_waits() -> None:
 
 
 def test_the_deadline_is_the_first_time_limit_of_a_query_or_the_next_barrier() -> None:
-    one = desk()
+    one = scheduler()
     one.add("a", query(1, LINEARIZABLE, patience=700), 0)
     assert one.deadline() == 0, "a query waits, and no barrier is in progress"
     token = one.wants_barrier(0)
@@ -269,7 +284,7 @@ def test_the_deadline_is_the_first_time_limit_of_a_query_or_the_next_barrier() -
 
 
 def test_a_query_waits_until_the_state_contains_the_entry_that_it_names() -> None:
-    one = desk()
+    one = scheduler()
     one.add("a", query(1, ANY, min_index=7), 5)
     one.add("a", query(2, ANY, min_index=9), 5)
     one.add("a", query(3, ANY, min_index=6), 5)
@@ -282,7 +297,7 @@ def test_a_query_waits_until_the_state_contains_the_entry_that_it_names() -> Non
 
 
 def test_a_query_for_an_entry_that_does_not_come_is_refused_at_the_end_of_its_patience() -> None:
-    one = desk()
+    one = scheduler()
     one.add("a", query(1, ANY, patience=1000, min_index=7), 5)
     assert ready(one, 5, applied=6) == []
     assert one.deadline() <= 1005
@@ -297,7 +312,7 @@ def test_a_query_for_an_entry_that_does_not_come_is_refused_at_the_end_of_its_pa
 
 
 def test_queries_for_later_entries_take_no_place_from_those_that_can_be_answered() -> None:
-    one = desk(capacity=2)
+    one = scheduler(capacity=2)
     for number in (1, 2):
         one.add("a", query(number, ANY, min_index=7), 5)
     assert ready(one, 5, applied=6) == []
@@ -310,7 +325,7 @@ def test_queries_for_later_entries_take_no_place_from_those_that_can_be_answered
 
 
 def test_a_query_that_names_a_minimum_entry_gets_no_cheaper_answer() -> None:
-    one = desk(capacity=64)
+    one = scheduler(capacity=64)
     for number in range(QUERIES_A_TURN + 2):
         one.add("a", query(number, ANY, patience=1000, min_index=7 * (number % 2)), 0)
     overdue = [item.query.min_index for item, _ in one.take_overdue(600, lambda query: query, [])]
@@ -318,7 +333,7 @@ def test_a_query_that_names_a_minimum_entry_gets_no_cheaper_answer() -> None:
 
 
 def test_a_bounded_query_is_answered_as_soon_as_the_state_is_young_enough_even_if_no_later_barrier_succeeds() -> None:
-    one = desk()
+    one = scheduler()
     one.add("a", query(1, LINEARIZABLE), 0)
     first = one.wants_barrier(10)
     assert first is not None
@@ -331,7 +346,7 @@ def test_a_bounded_query_is_answered_as_soon_as_the_state_is_young_enough_even_i
 
 
 def test_a_bounded_query_that_has_become_too_old_is_refused_if_there_is_no_place_to_wait() -> None:
-    one = desk(capacity=1)
+    one = scheduler(capacity=1)
     token = one.wants_barrier(1000)
     assert token is not None
     one.passed(token, 0)
@@ -344,7 +359,7 @@ def test_a_bounded_query_that_has_become_too_old_is_refused_if_there_is_no_place
 
 
 def test_barriers_that_wait_for_a_state_that_never_comes_are_forgotten_unless_a_query_waits_for_them() -> None:
-    one = desk()
+    one = scheduler()
     for number in range(200):
         if number in (50, 150):
             one.add("a", query(number, LINEARIZABLE, patience=60_000_000), number * PACE)
@@ -354,3 +369,158 @@ def test_barriers_that_wait_for_a_state_that_never_comes_are_forgotten_unless_a_
     assert len(one.returned) <= MAX_RETURNED
     one.caught_up(1_150, 200 * PACE)
     assert ready(one, 200 * PACE) == [50, 150]
+
+
+def test_a_query_stays_pinned_when_one_for_an_earlier_entry_is_released() -> None:
+    pinned = PinnedQueries()
+    first, second = (Waiting("a", query(entry, ANY, entry=entry), 10 * HOLD, "", 0) for entry in (5, 6))
+    assert pinned.pin(first, 4, 0)
+    assert pinned.pin(second, 4, 0)
+    assert pinned.release(5, 1) == [first]
+    assert pinned.release(6, 2) == [second]
+
+
+# ---------------------------------------------------------------------------------------------------- accepting
+
+
+def test_a_query_of_exactly_the_maximum_length_is_accepted_and_a_longer_one_is_not() -> None:
+    one = scheduler()
+    assert one.add("a", replace(query(1, ANY), query=bytes(LONGEST_QUERY)), 0) is None
+    reply = one.add("a", replace(query(2, ANY), query=bytes(LONGEST_QUERY + 1)), 0)
+    assert reply is not None
+    assert (reply[1].request, reply[1].code) == (2, Code.BAD_QUERY)
+    assert ready(one, 0) == [1]
+
+
+def test_the_state_is_fresh_up_to_exactly_the_configured_age() -> None:
+    one = confirm(scheduler(), 0)
+    assert [one.tier(now) for now in (0, FRESH, FRESH + 1)] == ["fresh", "fresh", "stale"]
+
+
+def test_a_linearizable_query_needs_its_own_barrier_whatever_age_it_allows() -> None:
+    one = confirm(scheduler(), 0)
+    one.add("a", query(1, LINEARIZABLE, max_age=FRESH), 1)
+    assert ready(one, 1) == []
+
+
+def test_a_closed_connection_loses_its_unpinned_queries_and_the_others_keep_theirs() -> None:
+    one = scheduler()
+    one.add("a", query(1, ANY, entry=5), 0)
+    one.add("b", query(2, ANY, entry=5), 0)
+    assert ready(one, 0) == []
+    one.release(5, 1)
+    one.forget(lambda connection: connection == "a")
+    assert ready(one, 1, applied=5) == [2]
+
+
+# ----------------------------------------------------------------------------------------------------- barriers
+
+
+def test_a_lazy_barrier_in_progress_is_not_replaced_by_another_lazy_one() -> None:
+    one = scheduler()
+    assert not one.lazy
+    ask(one, 0)
+    assert one.lazy
+    assert one.wants_barrier(2 * PACE) is None
+
+
+def test_a_query_that_waits_for_an_entry_causes_one_barrier_at_once() -> None:
+    one = confirm(scheduler(), 0)
+    one.add("a", query(1, ANY, min_index=5), 1)
+    assert ready(one, 1) == []
+    confirm(one, 1)
+    assert one.wants_barrier(2) is None
+
+
+def test_a_refusal_of_a_barrier_that_has_succeeded_is_ignored() -> None:
+    one = scheduler()
+    token = ask(one, 0)
+    one.passed(token, 0)
+    one.refused(token, NO_QUORUM, 1)
+    one.add("a", query(1, LINEARIZABLE), 1)
+    assert one.wants_barrier(1) is not None
+
+
+def test_returned_barriers_without_queries_are_forgotten_only_beyond_the_limit() -> None:
+    one = scheduler()
+    for number in range(MAX_RETURNED):
+        one.passed(ask(one, number * PACE), number + 1)
+    assert len(one.returned) == MAX_RETURNED
+    one.passed(ask(one, MAX_RETURNED * PACE), MAX_RETURNED + 1)
+    assert [barrier.index for barrier in one.returned] == [1]
+
+
+@pytest.mark.parametrize(("took", "answerable"), [(100, 1), (101, 0)])
+def test_a_bounded_query_needs_another_barrier_if_its_own_took_longer_than_the_age_it_allows(took: int, answerable: int) -> None:
+    one = scheduler()
+    one.add("a", query(1, BOUNDED, max_age=100), 0)
+    one.passed(ask(one, 0), 0)
+    one.caught_up(0, took)
+    assert one.answerable == answerable
+    assert (one.wants_barrier(took) is None) == bool(answerable)
+
+
+def test_bounded_and_linearizable_queries_of_one_barrier_are_answered_in_order_of_arrival() -> None:
+    one = scheduler()
+    one.add("a", query(1, BOUNDED, max_age=100), 0)
+    one.add("a", query(2, LINEARIZABLE), 0)
+    assert ready(confirm(one, 0), 0) == [1, 2]
+
+
+def test_an_earlier_barrier_frees_only_the_bounded_queries_for_which_it_is_recent_enough() -> None:
+    one = scheduler()
+    token = ask(one, 0)
+    one.add("a", query(1, BOUNDED, max_age=100), 1)
+    one.add("a", query(2, BOUNDED, max_age=99), 1)
+    one.add("a", query(3, LINEARIZABLE, max_age=100), 1)
+    one.passed(token, 0)
+    one.caught_up(0, 100)
+    assert one.answerable == 1
+    assert ready(one, 100) == [1]
+    assert ready(confirm(one, 100), 100) == [2, 3]
+
+
+def test_a_bounded_query_that_grows_too_old_in_line_waits_for_a_barrier_if_there_is_room() -> None:
+    one = confirm(scheduler(), 0)
+    one.add("a", query(1, BOUNDED, max_age=100), 100)
+    assert ready(one, 101) == []
+    assert ready(confirm(one, 101), 101) == [1]
+
+
+# -------------------------------------------------------------------------------------------------- time limits
+
+
+def test_a_query_that_is_given_up_leaves_the_more_patient_ones_waiting() -> None:
+    one = scheduler()
+    one.add("a", query(1, LINEARIZABLE, patience=100), 0)
+    one.add("a", query(2, LINEARIZABLE, patience=101), 0)
+    assert [refusal.request for _, refusal in one.give_up(100)] == [1]
+    assert ready(confirm(one, 100), 100) == [2]
+
+
+def test_without_a_barrier_only_a_bounded_query_is_told_that_the_state_is_too_old() -> None:
+    assert no_barrier(query(1, BOUNDED), 5000, NO_QUORUM).code == Code.TOO_OLD
+    assert no_barrier(query(1, LINEARIZABLE), 5000, NO_QUORUM).code == Code.NO_QUORUM
+
+
+def test_while_a_barrier_is_in_progress_only_the_time_limits_of_queries_are_due() -> None:
+    one = scheduler()
+    one.add("a", query(1, LINEARIZABLE, patience=3 * PACE), 0)
+    ask(one, 0)
+    assert one.deadline() == 3 * PACE
+    one.add("a", query(2, LINEARIZABLE, patience=2 * PACE), 0)
+    assert one.deadline() == 2 * PACE
+
+
+def test_the_time_limit_of_a_query_that_waits_for_an_entry_is_a_deadline() -> None:
+    one = scheduler()
+    one.add("a", query(1, ANY, patience=100, min_index=5), 0)
+    assert ready(one, 0) == []
+    assert confirm(one, 0).deadline() == 100
+
+
+def test_the_time_limit_of_a_query_whose_barrier_is_ahead_of_the_state_is_a_deadline() -> None:
+    one = scheduler()
+    one.add("a", query(1, LINEARIZABLE, patience=100), 0)
+    one.passed(ask(one, 0), 5)
+    assert one.deadline() == 100

@@ -6,7 +6,7 @@ from typing import Any
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from query_desk import ANY, BOUNDED, FRESH, LINEARIZABLE, query
+from query_scheduler import ANY, BOUNDED, FRESH, LINEARIZABLE, query
 
 from consensus.core import Refusal, RefusalCode
 from node.protocol import Query
@@ -16,11 +16,11 @@ PATIENCE = 400
 
 
 class Model:
-    """A desk, and what must hold for it. The model knows only when each query arrived, and when the read barriers were requested
-    that the state has reached. Each method from `ask` on is one kind of step."""
+    """A scheduler, and what must hold for it. The model knows only when each query arrived, and when the read barriers were
+    requested that the state has reached. Each method from `ask` on is one kind of step."""
 
     def __init__(self) -> None:
-        self.desk = QueryScheduler(6, 150, FRESH, 0)
+        self.scheduler = QueryScheduler(6, 150, FRESH, 0)
         self.now = self.request = self.commit = self.applied = 0
         self.open: dict[int, tuple[int, Query]] = {}
         """Request -> (time of arrival, query)."""
@@ -34,61 +34,61 @@ class Model:
         """(time of the request, index) of each barrier that has passed."""
 
     def check(self) -> None:
-        assert len(self.desk) == len(self.open)
-        remembered, self.desk.due = self.desk.deadline(), None
-        assert self.desk.deadline() == remembered, "the remembered deadline is out of date"
+        assert len(self.scheduler) == len(self.open)
+        remembered, self.scheduler.due = self.scheduler.deadline(), None
+        assert self.scheduler.deadline() == remembered, "the remembered deadline is out of date"
 
     def ask(self, consistency: int, max_age: int, entry: int, who: str) -> None:
         self.request += 1
         made = query(self.request, consistency, max_age=max_age, patience=PATIENCE, entry=entry)
         self.open[self.request] = (self.now, made)
-        refused = self.desk.add(who, made, self.now, who)
+        refused = self.scheduler.add(who, made, self.now, who)
         if refused is not None:
-            assert len(self.desk) >= 6
+            assert len(self.scheduler) >= 6
             del self.open[refused[1].request]
 
     def request_barrier(self) -> None:
-        token = self.desk.wants_barrier(self.now)
+        token = self.scheduler.wants_barrier(self.now)
         if token is not None:
             if self.barrier is not None:
                 assert self.lazy, "one barrier at a time"
                 self.replaced.append(self.barrier[0])
-            self.barrier, self.lazy = (token, self.now), self.desk.lazy
+            self.barrier, self.lazy = (token, self.now), self.scheduler.lazy
 
     def pass_barrier(self, new_entries: int) -> None:
         if self.barrier is not None:
             self.commit += new_entries
-            self.desk.passed(self.barrier[0], self.commit)
+            self.scheduler.passed(self.barrier[0], self.commit)
             self.passed.append((self.barrier[1], self.commit))
             self.barrier = None
 
     def pass_replaced_barrier(self) -> None:
         if self.replaced:
-            self.desk.passed(self.replaced.pop(), self.commit)
+            self.scheduler.passed(self.replaced.pop(), self.commit)
 
     def refuse_barrier(self) -> None:
         if self.barrier is not None:
-            self.desk.refused(self.barrier[0], Refusal(RefusalCode.NO_QUORUM, "x"), self.now)
+            self.scheduler.refused(self.barrier[0], Refusal(RefusalCode.NO_QUORUM, "x"), self.now)
             self.barrier = None
 
     def apply(self, entries: int) -> None:
         self.applied = min(self.applied + entries, self.commit)
-        self.desk.caught_up(self.applied, self.now)
-        self.desk.release(self.applied, self.now)
-        for item in self.desk.pinned.items:
+        self.scheduler.caught_up(self.applied, self.now)
+        self.scheduler.release(self.applied, self.now)
+        for item in self.scheduler.pinned.items:
             assert item.query.entry > self.applied
             assert self.now < self.open[item.query.request][0] + PATIENCE, "pinned for too long"
 
     def answer(self) -> None:
         late: list[Any] = []
-        item = self.desk.take(self.applied, self.now, late)
+        item = self.scheduler.take(self.applied, self.now, late)
         for _, message in late:
             assert self.now > self.open.pop(message.request)[0] + PATIENCE
         if item is None:
             return
         came, made = self.open.pop(item.query.request)
         assert self.now <= came + PATIENCE, "answered after the end of its patience"
-        assert made.entry <= self.applied or item.pinned_until <= self.now or self.desk._shares.total >= 6, (
+        assert made.entry <= self.applied or item.pinned_until <= self.now or self.scheduler._shares.total >= 6, (
             "its entry has not been applied, and it was not pinned for long enough"
         )
         reached = max((when for when, index in self.passed if index <= self.applied), default=None)
@@ -100,7 +100,7 @@ class Model:
             assert self.now - reached <= made.max_age
 
     def give_up(self) -> None:
-        for _, message in self.desk.give_up(self.now):
+        for _, message in self.scheduler.give_up(self.now):
             assert self.now - self.open.pop(message.request)[0] >= PATIENCE
 
 

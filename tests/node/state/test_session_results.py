@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from session_table import CHAIN
 
-from node.state.sessions import Session
+from node.state.sessions import SHORT, Session
 
 
 def remember(session: Session, *seqs: int) -> None:
@@ -40,3 +40,35 @@ def test_nothing_is_remembered_unless_there_is_one_result_for_each_command(resul
     with pytest.raises(ValueError, match=f"{results} results of 2 commands"):
         session.remember([1, 2], 2, [0, 1], CHAIN, [b""] * results)
     assert (session.done, session.high) == ({}, 0)
+
+
+def session_with(*groups: list[int], result: bytes = b"result") -> Session:
+    session = Session(1)
+    for seqs in groups:
+        session.remember(seqs, 2, [0] * len(seqs), CHAIN, [result] * len(seqs))
+    return session
+
+
+@pytest.mark.parametrize("seq", [1, 600])
+def test_the_hash_of_a_session_covers_its_results(seq: int) -> None:
+    assert session_with([seq], result=b"one").hash(7) != session_with([seq], result=b"two").hash(7)
+
+
+def test_a_page_without_results_does_not_change_the_hash_of_a_session() -> None:
+    # Only the group of three numbers spans the empty page between 2 and 600.
+    assert session_with([1, 2, 600]).hash(7) == session_with([1, 2], [600]).hash(7)
+
+
+@pytest.mark.parametrize(("length", "excess"), [(0, 0), (SHORT, 0), (SHORT + 1, 1)])
+def test_only_the_bytes_of_a_result_above_the_short_length_are_excess(length: int, excess: int) -> None:
+    assert session_with([1], result=bytes(length)).excess == excess
+
+
+@pytest.mark.parametrize(
+    ("groups", "low", "left"),
+    [([[5], [2]], 2, [5]), ([[1], [2], [3], [4]], 3, [4]), ([[1, 2]], 1, [2]), ([[8, 10, 11]], 10, [11])],
+)
+def test_settling_forgets_exactly_the_results_up_to_that_number(groups: list[list[int]], low: int, left: list[int]) -> None:
+    session = session_with(*groups)
+    session.settle(low)
+    assert (session.rows, sorted(session.done)) == (len(left), left)

@@ -18,6 +18,8 @@ from node.state import signed_requests
 from node.state.blocks import (
     MAX_GROUPS,
     PLACES,
+    SIGNED_COMMANDS,
+    SIGNED_OPEN,
     WINDOW,
     commands_group,
     encode_block,
@@ -26,9 +28,12 @@ from node.state.blocks import (
     signed_commands_group,
     signed_open_group,
 )
-from node.state.signed_requests import RequestCheck, open_statement, submit_statement
+from node.state.signed_requests import SIGNATURE_BYTES, RequestCheck, open_statement, submit_statement
 
 SESSION = 3 * PLACES
+RING = Ring()
+ANN = RING.signer("ann")
+COMMAND = append(b"k", b"v")
 
 
 def new_check(ring: Ring, cluster: str = "bench") -> RequestCheck:
@@ -277,3 +282,27 @@ _value = st.recursive(
 def test_random_bytes_are_refused_without_an_exception(payload: bytes) -> None:
     ring = Ring()
     assert new_check(ring).check(EntryKind.BLOCK, payload) is not None
+
+
+@pytest.mark.parametrize(
+    ("group", "problem"),
+    [
+        ([float(SIGNED_OPEN), *ANN.open_group(1)[1:]], "a group of kind float;"),
+        ([99], "a group of kind 99;"),
+        ([SIGNED_COMMANDS, PLACES, 0, [1], 7, ANN.key, bytes(SIGNATURE_BYTES)], "there must be one sequence number"),
+        ([SIGNED_OPEN, ANN.key, 1, "s" * SIGNATURE_BYTES], "a signature that is not"),
+    ],
+)
+def test_the_refusal_of_a_malformed_group_says_what_is_wrong(group: list[Any], problem: str) -> None:
+    assert (new_check(RING).check_group(group) or "").startswith(problem)
+
+
+def test_a_bundle_may_fill_the_window_exactly(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(signed_requests, "WINDOW", 4)
+
+    def problem(*seqs: int) -> str:
+        return new_check(RING).check_group(ANN.group(PLACES, 10, seqs, [COMMAND] * len(seqs))) or ""
+
+    assert problem(11, 12, 13, 14) == ""
+    assert "5 commands at once" in problem(10, 11, 12, 13, 14)
+    assert "between 1 and 14" in problem(15)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from hashlib import sha256
 
 import msgpack
@@ -13,9 +13,13 @@ from hypothesis import strategies as st
 from consensus.core import EntryKind, encode_entry
 from node.kv import KvMachine, append, cas, get, put
 from node.limits import Limits
+from node.machine import ApplyFailed
 from node.protocol import Code, Outcome, Refused
 from node.state.blocks import PLACES, Group, commands_group, encode_block, expire_group, open_group
 from node.state.state import CHUNK, GENESIS, VERSION, DigestDue, Opened, ReplicatedState, WatchedState, extend_chain
+
+OPEN = open_group("a", 1)
+COMMANDS = commands_group(PLACES, 0, [1], [put(b"key", b"value")])
 
 
 def entry(index: int, *groups: Group, kind: int = EntryKind.BLOCK, term: int = 1) -> bytes:
@@ -337,3 +341,51 @@ def test_a_watched_state_shows_each_entry_to_its_hooks_before_it_applies_it() ->
     assert len(state.apply(first)) == 1
     assert state.apply(second, compare=False) == []
     assert seen == [(first, 0), (second, 1)]
+
+
+def first_entry(*groups: Group) -> bytes:
+    return encode_entry(1, 1, EntryKind.BLOCK, encode_block(groups))
+
+
+def test_groups_from_before_sessions_had_owners_belong_to_the_empty_name() -> None:
+    opened, outcome = ReplicatedState(KvMachine()).apply(first_entry(OPEN[:-1], COMMANDS[:-1]))
+    assert isinstance(opened, Opened)
+    assert opened.owner == ""
+    assert isinstance(outcome, Outcome)
+
+
+@pytest.mark.parametrize(("error", "shown"), [(RuntimeError("broken"), "RuntimeError: broken"), (MemoryError(), "MemoryError")])
+def test_a_failure_of_the_machine_is_reported_with_its_type_and_its_text_if_it_has_one(error: Exception, shown: str) -> None:
+    class Failing(KvMachine):
+        def apply(self, commands: Sequence[bytes]) -> list[bytes]:
+            raise error
+
+    with pytest.raises(ApplyFailed) as failure:
+        ReplicatedState(Failing()).apply(first_entry(OPEN, COMMANDS))
+    assert str(failure.value) == f"entry 1 could not be applied ({shown})"
+
+
+def test_a_machine_that_can_freeze_is_encoded_only_when_the_snapshot_is_written() -> None:
+    encoded: list[bool] = []
+
+    class Lazy(KvMachine):
+        def snapshot(self) -> list[bytes]:
+            encoded.append(True)
+            return [b"machine"]
+
+        def freeze(self) -> Callable[[], list[bytes]]:
+            return self.snapshot
+
+    write = ReplicatedState(Lazy()).freeze()
+    assert not encoded
+    assert write()[-1] == b"machine"
+
+
+@pytest.mark.parametrize("witness", [False, True])
+@pytest.mark.parametrize("pieces", [-1, 2])
+def test_a_snapshot_is_refused_if_it_cannot_have_as_many_chunks_of_sessions_as_it_says(pieces: int, witness: bool) -> None:
+    head, table, *_ = ReplicatedState(KvMachine()).snapshot()
+    fields = msgpack.unpackb(head)
+    fields[4] = pieces
+    with pytest.raises(ValueError, match="its first chunk is malformed"):
+        ReplicatedState(KvMachine(), witness=witness).restore([msgpack.packb(fields), table])

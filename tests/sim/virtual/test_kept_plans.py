@@ -22,7 +22,7 @@ from sim.virtual.result import LIVENESS, OK, Result
 from sim.virtual.world import observed
 
 # bft-snapshots-that-nobody-else-has-signed: nodes kept only their two newest snapshots, and no node had the one that a quorum had
-# signed. tests/node/replica/test_replica_snapshots.py tests that it is kept. Since clients ask for one entry at a time, this plan
+# signed. tests/node/replica/test_snapshots.py tests that it is kept. Since clients ask for one entry at a time, this plan
 # passes even if that snapshot is not kept. half-cut-leader-with-a-dead-voter: a leader that could commit nothing kept its place.
 # A test below sets up the same situation. a-short-session-*: sessions live for 1.2 s, clients act once a second, and two of five
 # nodes are dark. A client opened a new session only in its next turn and wrote in the turn after that. If it had asked a dark

@@ -100,8 +100,10 @@ NOW = 500
 
 def host(idle_until: int = 0, deadline: int = NOW + 1, returned: bool = False) -> Any:
     """Returns a node. `idle_until`: 0 if it has work to do. `returned`: whether a read barrier waits for entries."""
-    desk = SimpleNamespace(returned=[1] if returned else [])
-    return SimpleNamespace(name="n1", replica=SimpleNamespace(idle_until=lambda _now: idle_until, deadline=deadline, desk=desk))
+    queries = SimpleNamespace(returned=[1] if returned else [])
+    return SimpleNamespace(
+        name="n1", replica=SimpleNamespace(idle_until=lambda _now: idle_until, deadline=deadline, queries=queries)
+    )
 
 
 def oracle(kind: Any) -> Any:

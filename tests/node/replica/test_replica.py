@@ -1,29 +1,47 @@
-"""Tests of what a replica does at its start, and of the times at which it does its work: neither earlier nor later."""
+"""Tests of what a replica does at its start, what it tells its core, and how it carries out the core's output."""
 
 from __future__ import annotations
 
+import random
 from dataclasses import replace
 from random import Random
-from unittest.mock import Mock
+from typing import Any
 
 import pytest
-from replica_bench import Bench, ScriptedCore
-from replica_requests import ask, said
+from raft_solo import THREE, entries
+from replica_bench import QUIET, Bench, ScriptedCore, replica_around
+from replica_requests import ask, full_turn, said
 
-from consensus.core import NEVER, UNLIMITED_SPACE, EntryKind, Record, encode_entry
+from consensus.core import UNLIMITED_SPACE, EntryKind, Record, Refusal, RefusalCode
+from consensus.raft import RaftCore, records
 from node.disk import Create
-from node.kv import KvMachine, get, put
-from node.protocol import Consistency, DigestReport, Query, StatusRequest
+from node.kv import KvMachine, get
+from node.protocol import Answer, Consistency, DigestReport, Query, StateWanted
 from node.replica.repair import FILE
-from node.replica.replica import APPLY_BYTES_A_TURN, Replica, Settings
-from node.state.blocks import PLACES, commands_group, open_group
+from node.replica.replica import Replica, Settings
+from node.replica.snapshots import PACE
+from node.requests.queries import RETRY
+from node.state.blocks import open_group
 from node.state.signed_requests import RequestCheck
 from node.state.state import ReplicatedState
-from node.storage.journal import Journal
+from node.storage.journal import Journal, Recovered
 from sim.virtual.disk.faults import FullDisk
 
-QUIET = Settings(barrier=NEVER, digest=NEVER)
 PROMISE = (5, b"promise")
+
+
+def test_a_core_is_restored_with_the_promises_after_the_damaged_part_of_its_journal() -> None:
+    before = [records.hard_state(1, None), (records.ENTRY, entries(1)[0])]
+    recovered = Recovered(before, after_damage=[records.promise(3, "n2", (3, 4))])
+    view = replica_around(RaftCore("n1", THREE, random.Random(1)), recovered).view
+    assert (view.term, view.voted_for, view.last_index, view.lost_up_to) == (3, "n2", 1, 4)
+
+
+def test_the_lender_that_the_core_names_is_asked_for_its_snapshot_once() -> None:
+    bench = Bench()
+    assert bench.core_says(lambda out: setattr(out, "lender", "n3")).peers == [("n3", StateWanted(1))]
+    bench.now += PACE  # by now, another request would be sent
+    assert bench.core_says(lambda out: None).peers == []
 
 
 class RaftLikeCore(ScriptedCore):
@@ -46,12 +64,6 @@ def restart(bench: Bench, core: ScriptedCore, settings: Settings = QUIET) -> Non
     bench.replica = Replica("n1", bench.identity, core, bench.journal, recovered, bench.state, bench.disk, None, settings)
     bench.replica.start(bench.now)
     bench.turn()
-
-
-def full_turn(bench: Bench, now: int) -> None:
-    """Run a turn at `now`. A request makes sure that it is not skipped for lack of work."""
-    bench.now = now
-    ask(bench, StatusRequest(1))
 
 
 def request_check(signed: bool) -> RequestCheck | None:
@@ -154,30 +166,6 @@ def test_a_member_can_correct_its_digest_unless_requests_are_signed(signed: bool
     assert bench.replica.digests.agreed_index == (0 if signed else 1)
 
 
-# --------------------------------------------------------------------------------------------------------- turns
-
-
-def test_the_core_is_called_at_its_deadline_and_not_in_a_turn_that_has_nothing_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    bench, calls = Bench(), Mock()
-    due = bench.core.deadline = bench.now + 10
-    bench.lead()
-    monkeypatch.setattr(bench.core, "timeout", calls.timeout)
-    monkeypatch.setattr(bench.core, "propose", calls.propose)
-    full_turn(bench, due - 1)
-    assert calls.mock_calls == []
-    full_turn(bench, due)
-    assert [name for name, _, _ in calls.mock_calls] == ["timeout"]
-
-
-@pytest.mark.parametrize(("short_by", "applied"), [(0, 1), (1, 2)])
-def test_a_turn_applies_no_further_entry_once_it_has_reached_its_limit_of_bytes(short_by: int, applied: int) -> None:
-    bench = Bench()
-    size = APPLY_BYTES_A_TURN - short_by - len(encode_entry(1, 1, EntryKind.NOOP, b""))
-    entries = [encode_entry(index, 1, EntryKind.NOOP, bytes(size)) for index in (1, 2, 3)]
-    assert bench.core_says(lambda out: out.committed.extend(entries)).again
-    assert bench.state.applied_index == applied
-
-
 @pytest.mark.parametrize("stopping", [False, True])
 def test_a_read_barrier_is_requested_exactly_at_its_interval_unless_the_node_is_stopping(stopping: bool) -> None:
     bench = Bench()
@@ -192,54 +180,41 @@ def test_a_read_barrier_is_requested_exactly_at_its_interval_unless_the_node_is_
     assert len(bench.core.asked) == (1 if stopping else 2)
 
 
-def test_a_query_for_a_later_entry_is_answered_in_the_turn_that_applies_it() -> None:
+# --------------------------------------------------------------------------------------------- the core's output
+
+
+def test_a_refused_read_barrier_is_requested_again_and_its_query_is_answered_as_soon_as_one_passes() -> None:
     bench = Bench()
-    assert ask(bench, Query(1, Consistency.ANY, 0, 100_000, get(b"k"), min_index=2)) == []
-    assert bench.commit(open_group("elsewhere", 1)).clients == []
-    assert [answer.index for _, answer in bench.commit(open_group("elsewhere", 2)).clients] == [2]
+    assert ask(bench, Query(1, Consistency.LINEARIZABLE, 0, 1_000_000, get(b"k"))) == []
+    (first,) = bench.core.asked
+    bench.core_says(lambda out: out.refused_reads.append((first, Refusal(RefusalCode.NO_QUORUM, "no quorum"))))
+    bench.now += RETRY
+    assert bench.turn().clients == []
+    _, second = bench.core.asked
+    effects = bench.core_says(lambda out: out.reads.append((second, 0)))
+    assert [type(message) for _, message in effects.clients] == [Answer]
 
 
-@pytest.mark.parametrize("leads", [False, True])
-def test_only_a_leader_proposes_to_forget_a_session_and_does_so_in_the_first_sweep_that_finds_it_idle(leads: bool) -> None:
-    bench = Bench(replace(QUIET, session_ttl=400))
-    bench.commit(open_group("elsewhere", 1))
-    if leads:
-        bench.lead()
-    # There is a sweep every 100 microseconds. The first one sees the session, and the fifth finds it idle.
-    for _ in range(5):
-        assert not bench.core.proposed
-        full_turn(bench, bench.now + 100)
-    assert len(bench.core.proposed) == (1 if leads else 0)
+def change(bench: Bench, **fields: Any) -> list[tuple[str, dict[str, Any]]]:
+    """Let the core report a change of these fields of its view. Returns the events."""
+    for name, value in fields.items():
+        setattr(bench.core.view, name, value)
+    return bench.core_says(lambda out: setattr(out, "changed", True)).events
 
 
-# -------------------------------------------------------------------------------------------------- digest marks
+def test_a_change_of_the_role_or_the_members_is_logged_once_and_new_members_get_digests() -> None:
+    bench = Bench()
+    assert change(bench, term=2, leader="n2") == [("role", {"role": "follower", "term": 2, "leader": "n2"})]
+    membership = ("n1 voter", "n4 voter")
+    assert change(bench, members=("n1", "n4"), membership=membership) == [("members", {"members": list(membership)})]
+    assert change(bench) == []
+    assert [peer for peer, _ in bench.commit(kind=EntryKind.DIGEST).peers] == ["n4"]
 
 
-@pytest.mark.parametrize("obstacle", [None, "follows", "stopping", "nothing written"])
-def test_a_mark_is_due_one_interval_after_the_last_but_only_on_a_running_leader_after_writes(obstacle: str | None) -> None:
-    bench = Bench(replace(QUIET, digest=100))
-    bench.commit(kind=EntryKind.DIGEST)
-    due = bench.now + 100
-    if obstacle != "nothing written":
-        bench.commit(open_group("elsewhere", 1))
-    if obstacle == "stopping":
-        bench.replica.leave(bench.now)
-    if obstacle != "follows":
-        bench.lead()
-    assert (bench.replica.deadline == due) is (obstacle is None)
-    full_turn(bench, due - 1)
-    assert not bench.core.proposed
-    full_turn(bench, due)
-    assert bench.core.proposed.count((EntryKind.DIGEST, b"")) == (0 if obstacle else 1)
-
-
-def test_the_pause_between_the_portions_of_a_digest_is_kept_in_other_turns_and_delays_no_other_work() -> None:
-    bench = Bench(replace(QUIET, digest_parts=1))
-    bench.core.deadline = bench.now + 1
-    bench.commit(open_group("elsewhere", 1))
-    bench.commit(commands_group(PLACES, 0, [1, 2, 3, 4, 5], [put(b"%d" % key, b"") for key in range(5)]))
-    bench.commit(kind=EntryKind.DIGEST)
-    for _ in range(10):
-        full_turn(bench, bench.now)
-    assert bench.state.digest_unfinished
-    assert bench.replica.deadline == bench.core.deadline
+def test_the_replicas_view_is_that_of_the_last_change_that_the_core_has_reported() -> None:
+    bench = Bench()
+    bench.core.view.commit_index = 1
+    bench.commit(kind=EntryKind.NOOP)
+    assert bench.replica.view.commit_index == 0
+    change(bench, term=2)
+    assert bench.replica.view.commit_index == 1

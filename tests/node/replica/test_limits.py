@@ -182,14 +182,14 @@ def test_requests_that_are_never_proposed_leave_nothing_in_memory() -> None:
     """A client that invents session numbers must not fill the memory of a node."""
     bench = Bench()
     bench.lead()
-    desk = bench.replica.writes
+    writes = bench.replica.writes
     for name in range(PLACES * 900, PLACES * 940, PLACES):
         propose(bench, "eve's", Submit(name, 0, [1], [b"no command"]), EVE)
-    assert (desk._reply_to, desk._claimed) == ({}, {})
+    assert (writes._reply_to, writes._claimed) == ({}, {})
     for code in RefusalCode:
         bench.core.refusal = Refusal(code, "not now")
         propose(bench, "eve's", Submit(PLACES * 950, 0, [1], [put(b"k", b"")]), EVE)
-        assert (desk._reply_to, desk._claimed) == ({}, {})
+        assert (writes._reply_to, writes._claimed) == ({}, {})
 
 
 def test_the_first_limits_come_from_the_configuration_only_if_requests_are_signed() -> None:
@@ -197,3 +197,17 @@ def test_the_first_limits_come_from_the_configuration_only_if_requests_are_signe
     first = settings.first_limits(signed=True)
     assert (first.sessions, first.revision) == (7, 0)
     assert settings.first_limits(signed=False) == DEFAULT
+
+
+@pytest.mark.parametrize("revision", [1, 2])
+def test_the_limits_event_names_exactly_the_limits_that_differ(revision: int) -> None:
+    log = Limits(2, sessions=9)
+    advice = "the limits in the log apply; to replace them, also raise limits.revision"
+    differs = f"max_sessions is 7 here and 9 in the log: {advice}"
+    assert Limits(revision, sessions=7).compare_with_log(log) == {**log.named(), "differs": differs}
+
+
+@pytest.mark.parametrize("configured", [Limits(1, sessions=9), Limits(2, sessions=9), Limits(3, sessions=7)])
+def test_the_limits_event_has_no_advice_if_the_limits_are_equal_or_will_be_replaced(configured: Limits) -> None:
+    log = Limits(2, sessions=9)
+    assert configured.compare_with_log(log) == log.named()

@@ -1,16 +1,20 @@
-"""Tests of `Replica.idle_until` and `Replica.deadline`, which decide when a turn has work to do."""
+"""Tests that a replica does its work neither earlier nor later than it is due (`Replica.idle_until`, `Replica.deadline`)."""
 
 from __future__ import annotations
 
+from dataclasses import replace
+from unittest.mock import Mock
+
 import pytest
-from replica_bench import Bench
+from replica_bench import QUIET, Bench
+from replica_requests import ask, full_turn
 
 from consensus.core import ENTRY_HEADER_SIZE, NEVER, EntryKind, Out, encode_entry
 from node.kv import get, put
 from node.protocol import Consistency, OpenSession, Query, StateWanted, StatusRequest
 from node.replica.backlog import LONG_ENTRY
 from node.replica.digests import LONGEST, PART, PORTION_PAUSE
-from node.replica.replica import Settings
+from node.replica.replica import APPLY_BYTES_A_TURN, Settings
 from node.state.blocks import PLACES, commands_group, open_group
 
 
@@ -124,3 +128,74 @@ def test_each_long_entry_waits_for_one_turn_if_there_is_something_to_send_or_wri
         assert bench.state.applied_index == index - waits
         turn()
         assert bench.state.applied_index == index
+
+
+def test_the_core_is_called_at_its_deadline_and_not_in_a_turn_that_has_nothing_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    bench, calls = Bench(), Mock()
+    due = bench.core.deadline = bench.now + 10
+    bench.lead()
+    monkeypatch.setattr(bench.core, "timeout", calls.timeout)
+    monkeypatch.setattr(bench.core, "propose", calls.propose)
+    full_turn(bench, due - 1)
+    assert calls.mock_calls == []
+    full_turn(bench, due)
+    assert [name for name, _, _ in calls.mock_calls] == ["timeout"]
+
+
+@pytest.mark.parametrize(("short_by", "applied"), [(0, 1), (1, 2)])
+def test_a_turn_applies_no_further_entry_once_it_has_reached_its_limit_of_bytes(short_by: int, applied: int) -> None:
+    bench = Bench()
+    size = APPLY_BYTES_A_TURN - short_by - len(encode_entry(1, 1, EntryKind.NOOP, b""))
+    entries = [encode_entry(index, 1, EntryKind.NOOP, bytes(size)) for index in (1, 2, 3)]
+    assert bench.core_says(lambda out: out.committed.extend(entries)).again
+    assert bench.state.applied_index == applied
+
+
+def test_a_query_for_a_later_entry_is_answered_in_the_turn_that_applies_it() -> None:
+    bench = Bench()
+    assert ask(bench, Query(1, Consistency.ANY, 0, 100_000, get(b"k"), min_index=2)) == []
+    assert bench.commit(open_group("elsewhere", 1)).clients == []
+    assert [answer.index for _, answer in bench.commit(open_group("elsewhere", 2)).clients] == [2]
+
+
+@pytest.mark.parametrize("leads", [False, True])
+def test_only_a_leader_proposes_to_forget_a_session_and_does_so_in_the_first_sweep_that_finds_it_idle(leads: bool) -> None:
+    bench = Bench(replace(QUIET, session_ttl=400))
+    bench.commit(open_group("elsewhere", 1))
+    if leads:
+        bench.lead()
+    # There is a sweep every 100 microseconds. The first one sees the session, and the fifth finds it idle.
+    for _ in range(5):
+        assert not bench.core.proposed
+        full_turn(bench, bench.now + 100)
+    assert len(bench.core.proposed) == (1 if leads else 0)
+
+
+@pytest.mark.parametrize("obstacle", [None, "follows", "stopping", "nothing written"])
+def test_a_mark_is_due_one_interval_after_the_last_but_only_on_a_running_leader_after_writes(obstacle: str | None) -> None:
+    bench = Bench(replace(QUIET, digest=100))
+    bench.commit(kind=EntryKind.DIGEST)
+    due = bench.now + 100
+    if obstacle != "nothing written":
+        bench.commit(open_group("elsewhere", 1))
+    if obstacle == "stopping":
+        bench.replica.leave(bench.now)
+    if obstacle != "follows":
+        bench.lead()
+    assert (bench.replica.deadline == due) is (obstacle is None)
+    full_turn(bench, due - 1)
+    assert not bench.core.proposed
+    full_turn(bench, due)
+    assert bench.core.proposed.count((EntryKind.DIGEST, b"")) == (0 if obstacle else 1)
+
+
+def test_the_pause_between_the_portions_of_a_digest_is_kept_in_other_turns_and_delays_no_other_work() -> None:
+    bench = Bench(replace(QUIET, digest_parts=1))
+    bench.core.deadline = bench.now + 1
+    bench.commit(open_group("elsewhere", 1))
+    bench.commit(commands_group(PLACES, 0, [1, 2, 3, 4, 5], [put(b"%d" % key, b"") for key in range(5)]))
+    bench.commit(kind=EntryKind.DIGEST)
+    for _ in range(10):
+        full_turn(bench, bench.now)
+    assert bench.state.digest_unfinished
+    assert bench.replica.deadline == bench.core.deadline

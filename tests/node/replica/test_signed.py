@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from replica_bench import Bench
 from signers import Ring, Signer
 
@@ -23,8 +24,11 @@ from node.protocol import (
     Submit,
 )
 from node.requests import signed
+from node.requests.signed import CONNECTIONS_A_KEY, SignedWrites
+from node.requests.writes import WriteBatcher
 from node.state.blocks import PLACES, decode_block
-from node.state.signed_requests import RequestCheck
+from node.state.signed_requests import KEY_BYTES, RequestCheck
+from node.state.state import ReplicatedState, SignedOutcome
 
 RING = Ring()
 ANN, BOB = RING.signer("ann"), RING.signer("bob")
@@ -278,3 +282,39 @@ def test_no_connection_is_dropped_for_a_command_that_the_machine_refuses() -> No
     effects = one.turn()
     assert [message.code for _, message in effects.clients] == [Code.BAD_COMMAND]
     assert not effects.dropped
+
+
+def new_check() -> RequestCheck:
+    return RequestCheck("bench", RING.verify, KvMachine().check)
+
+
+def new_signed_writes(check: RequestCheck | None) -> SignedWrites:
+    state = ReplicatedState(KvMachine())
+    return SignedWrites(check, WriteBatcher("n1", state, 100, 0), state)
+
+
+def listeners(signed: SignedWrites, key: bytes) -> list[Any]:
+    """Returns the connections that get the outcomes of `key`."""
+    return [connection for connection, _ in signed.replies(SignedOutcome(key, SessionOpened(1, PLACES, 1, b"")))]
+
+
+def test_a_node_that_cannot_check_signatures_accepts_no_requests_and_no_subscriptions() -> None:
+    signed = new_signed_writes(None)
+    assert [reply.code for _, reply in signed.open("a", ANN.open(1))] == [Code.BAD_COMMAND]
+    signed.introduce("a", Introduce(ANN.key))
+    assert listeners(signed, ANN.key) == []
+
+
+@pytest.mark.parametrize(("length", "expected"), [(KEY_BYTES - 1, []), (KEY_BYTES, ["a"]), (KEY_BYTES + 1, [])])
+def test_only_a_key_of_the_right_length_can_be_subscribed_to(length: int, expected: list[str]) -> None:
+    signed = new_signed_writes(new_check())
+    signed.introduce("a", Introduce(bytes(length)))
+    assert listeners(signed, bytes(length)) == expected
+
+
+def test_a_repeated_subscription_displaces_no_other_connection() -> None:
+    signed = new_signed_writes(new_check())
+    connections = list(range(CONNECTIONS_A_KEY))
+    for connection in [*connections, connections[-1]]:
+        signed.introduce(connection, Introduce(ANN.key))
+    assert listeners(signed, ANN.key) == connections

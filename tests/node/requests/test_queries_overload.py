@@ -5,15 +5,17 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from query_desk import ANY, FRESH, LINEARIZABLE, PACE, desk, query, ready
+from query_scheduler import ANY, BOUNDED, FRESH, LINEARIZABLE, PACE, confirm, query, ready, scheduler
 
 from node.protocol import Code
-from node.requests.queries import QueryScheduler
-from node.settings import Settings
+from node.requests.queries import QUERIES_A_TURN, QueryScheduler, Refusals
+from node.settings import COLD, Settings
+
+MODEL = 100
 
 
 def test_queries_that_wait_take_no_place_from_those_that_can_be_answered() -> None:
-    one = desk(capacity=4)
+    one = scheduler(capacity=4)
     for request in range(4):
         assert one.add("a", query(request, LINEARIZABLE), 0) is None
     refused = one.add("a", query(4, LINEARIZABLE), 0)
@@ -30,7 +32,7 @@ def test_queries_that_wait_take_no_place_from_those_that_can_be_answered() -> No
 
 @pytest.mark.parametrize("consistency", [ANY, LINEARIZABLE])
 def test_when_the_queue_is_full_the_client_with_the_most_queries_loses_one(consistency: int) -> None:
-    one = desk(capacity=6)
+    one = scheduler(capacity=6)
     for request in range(6):
         assert one.add("greedy", query(request, consistency), 0, "client/greedy") is None
     for request, gave_way in ((10, 5), (11, 4), (12, 3)):
@@ -45,7 +47,7 @@ def test_when_the_queue_is_full_the_client_with_the_most_queries_loses_one(consi
 
 
 def test_a_client_with_one_query_is_answered_before_the_second_of_a_greedy_one() -> None:
-    one = desk()
+    one = scheduler()
     for request in range(5):
         one.add("greedy", query(request, ANY), 0, "client/greedy")
     one.add("modest", query(10, ANY), 0, "client/modest")
@@ -53,7 +55,7 @@ def test_a_client_with_one_query_is_answered_before_the_second_of_a_greedy_one()
 
 
 def test_a_query_whose_time_limit_has_passed_in_the_queue_is_refused_and_not_answered() -> None:
-    one = desk()
+    one = scheduler()
     one.add("a", query(1, ANY, patience=2_000), 0)
     one.add("a", query(2, ANY, patience=3_000), 0)
     refused: list[Any] = []
@@ -66,7 +68,7 @@ def test_a_query_whose_time_limit_has_passed_in_the_queue_is_refused_and_not_ans
 
 
 def test_when_the_queue_is_full_a_query_is_answered_at_once_instead_of_being_pinned() -> None:
-    one = desk(capacity=2)
+    one = scheduler(capacity=2)
     for request in range(2):
         one.add("a", query(request, ANY, entry=9), 0)
     assert ready(one, 0) == []
@@ -76,7 +78,7 @@ def test_when_the_queue_is_full_a_query_is_answered_at_once_instead_of_being_pin
 
 
 def with_busy_model() -> QueryScheduler:
-    """Returns a desk with a simulated ranking model that needs 100 microseconds for each query."""
+    """Returns a scheduler with a simulated ranking model that needs 100 microseconds for each query."""
     return QueryScheduler(64, PACE, FRESH, 0, Settings(model=100))
 
 
@@ -136,9 +138,9 @@ def test_a_query_for_which_there_is_no_cheaper_one_stays_in_the_queue() -> None:
     assert taken(one, 6_000) == 2
 
 
-def taken(desk: QueryScheduler, now: int) -> int:
+def taken(scheduler: QueryScheduler, now: int) -> int:
     """Take the next query to answer. Returns its request number."""
-    item = desk.take(0, now, [])
+    item = scheduler.take(0, now, [])
     assert item is not None
     return item.query.request
 
@@ -152,7 +154,7 @@ def test_answered_queries_do_not_stay_in_memory_until_half_of_their_time_limit()
 
 
 def test_a_client_that_gives_way_loses_its_own_query_and_not_a_newer_one_of_another_client() -> None:
-    one = desk(capacity=4)
+    one = scheduler(capacity=4)
     for request, owner in enumerate(["greedy", "greedy", "greedy", "modest"]):
         one.add(owner, query(request, LINEARIZABLE), 0, owner)
     refused = one.add("late", query(4, LINEARIZABLE), 0, "late")
@@ -173,10 +175,99 @@ def test_a_query_without_a_cheaper_one_is_refused_after_its_time_limit_unless_th
 
 
 def test_a_new_query_is_refused_if_all_queries_of_the_client_with_the_most_are_pinned() -> None:
-    one = desk(capacity=3)
+    one = scheduler(capacity=3)
     for request in range(3):
         one.add("greedy", query(request, ANY, entry=9), 0, "greedy")
     assert ready(one, 0) == []
     refused = one.add("modest", query(3, LINEARIZABLE), 0, "modest")
     assert refused is not None
     assert (refused[0], refused[1].code, len(one.pinned)) == ("modest", Code.BUSY, 3)
+
+
+def modelled(capacity: int = 8, *, cheaper: bool = True, refuse_late: bool = True) -> QueryScheduler:
+    """Returns a scheduler with a simulated model. It watches the time limit of every answerable query."""
+    return QueryScheduler(capacity, PACE, FRESH, 0, Settings(model=MODEL, cheaper=cheaper, refuse_late=refuse_late))
+
+
+def overdue(one: QueryScheduler, now: int) -> tuple[list[int], list[int]]:
+    """Returns the requests that get a cheaper answer now, and those that are refused."""
+    refused: Refusals = []
+    cheaper = [item.query.request for item, _ in one.take_overdue(now, lambda _: b"cheap", refused)]
+    return cheaper, [message.request for _, message in refused]
+
+
+def test_only_queries_that_the_next_turn_cannot_answer_get_a_cheaper_answer() -> None:
+    one = scheduler(capacity=2 * QUERIES_A_TURN)
+    for request in range(1, QUERIES_A_TURN + 2):
+        one.add("a", query(request, ANY, patience=1000), 0)
+    assert overdue(one, 500) == ([QUERIES_A_TURN + 1], [])
+
+
+@pytest.mark.parametrize(("consistency", "cheaper"), [(BOUNDED, True), (ANY, False)])
+def test_a_query_that_may_not_get_a_cheaper_answer_stays_until_its_time_limit(consistency: int, cheaper: bool) -> None:
+    one = confirm(modelled(cheaper=cheaper), 0)
+    one.add("a", query(1, consistency, max_age=FRESH, patience=1000), 0)
+    assert one.deadline() == 1001
+    assert overdue(one, 1000) == ([], [])
+    assert overdue(one, 1001) == ([], [1])
+
+
+def test_with_refusals_switched_off_a_late_bounded_query_still_gets_its_full_answer() -> None:
+    one = confirm(modelled(refuse_late=False), 0)
+    one.add("a", query(1, BOUNDED, max_age=FRESH, patience=1000), 0)
+    assert overdue(one, 2000) == ([], [])
+    assert ready(one, 2000) == [1]
+
+
+def test_the_time_limits_of_answered_queries_do_not_pile_up() -> None:
+    one = modelled(capacity=2, cheaper=False)
+    for request in range(6):  # barriers can make more queries answerable than twice the capacity
+        one.add("a", query(request, LINEARIZABLE, patience=1000), 0)
+        confirm(one, 0)
+    assert len(ready(one, 0)) == 6
+    one.add("a", query(6, ANY, patience=2000), 0)
+    assert ready(one, 0) == [6]
+    assert one.deadline() > 1001
+
+
+def test_the_time_limit_of_a_waiting_query_holds_however_many_others_come_and_go() -> None:
+    one = modelled(capacity=2, cheaper=False)
+    one.add("a", query(1, ANY, patience=1000), 0, "ann")
+    for request in range(2, 12):
+        one.add(request, query(request, ANY), 500, "bob")
+        one.forget(lambda connection: connection != "a")
+    assert overdue(one, 1001) == ([], [1])
+
+
+@pytest.mark.parametrize(("now", "busy"), [(999, COLD * MODEL), (1000, MODEL)])
+def test_the_simulated_model_is_busy_after_a_query_and_for_longer_until_it_is_warm(now: int, busy: int) -> None:
+    one = confirm(modelled(), 0)
+    one.warm_at = 1000
+    one.add("a", query(1, ANY), now)
+    assert ready(one, now) == [1]
+    assert not one.can_answer(now + busy)
+    assert one.deadline() == PACE, "no query waits for the model"
+    one.add("a", query(2, ANY), now)
+    assert one.deadline() == now + busy
+    assert not one.can_answer(now + busy - 1)
+    assert one.can_answer(now + busy)
+
+
+def test_without_a_simulated_model_answering_a_query_sets_no_deadline() -> None:
+    one = confirm(scheduler(), 0)
+    one.add("a", query(1, ANY), 5)
+    assert ready(one, 5) == [1]
+    one.add("a", query(2, ANY), 6)
+    assert one.deadline() == PACE
+
+
+def test_the_scheduler_does_not_wait_for_the_simulated_model_after_it_has_refused_the_last_query() -> None:
+    one = QueryScheduler(1, PACE, FRESH, 0, Settings(model=100))
+    one.add("a", query(1, LINEARIZABLE), 0)
+    one.wants_barrier(0)
+    one.add("a", query(2, ANY), 0)
+    ready(one, 0)
+    one.add("a", query(3, ANY, min_index=5), 0)
+    assert one.deadline() == 100
+    assert ready(one, 100) == []
+    assert one.deadline() > 100

@@ -14,7 +14,7 @@ from node.disk import JOURNAL, SNAPSHOT, Create
 from node.kv import KvMachine, append, get, put
 from node.protocol import Chunk, ChunkRequest, DigestReport
 from node.replica.backlog import BUSY_COMMANDS, MAX_SKIPPED, QUIET_ROUNDS, Backlog
-from node.replica.digests import KEPT, ByzantineDigestWatch
+from node.replica.digests import KEPT, ByzantineDigestWatch, DigestWatch
 from node.replica.repair import FILE
 from node.replica.replica import Settings
 from node.state.blocks import PLACES
@@ -389,3 +389,26 @@ def test_a_replica_reports_no_digest_at_a_mark_that_it_skips() -> None:
     for _ in range(2):
         mark(bench, EntryKind.DIGEST)
     assert [heard for heard in bench.core.heard if heard[0] == "applied"] == [("applied", 3)]
+
+
+def new_backlog() -> Backlog:
+    return Backlog(ReplicatedState(KvMachine()), [], DigestWatch("n1", MEMBERS), 9)
+
+
+@pytest.mark.parametrize("kind", list(EntryKind))
+def test_only_a_digest_mark_can_be_skipped_for_a_later_one(kind: EntryKind) -> None:
+    backlog = new_backlog()
+    backlog.entries.append(encode_entry(2, 1, EntryKind.DIGEST, b""))
+    assert backlog.can_skip_mark(encode_entry(1, 1, kind, b"")) is (kind is EntryKind.DIGEST)
+
+
+@pytest.mark.parametrize("delivered", [1, 2, 3])
+def test_a_snapshot_replaces_the_entries_that_it_covers_and_tells_whether_its_last_one_was_delivered(delivered: int) -> None:
+    log = [encode_entry(index, 1, EntryKind.NOOP, b"") for index in (1, 2, 3)]
+    peer, backlog = ReplicatedState(KvMachine()), new_backlog()
+    for entry in log[:2]:
+        peer.apply(entry)
+    backlog.entries.extend(log[:delivered])
+    backlog.last_index = delivered
+    assert backlog.restore(2, peer.snapshot(), peer.chain) is (delivered >= 2)
+    assert (list(backlog.entries), backlog.last_index) == (log[2:delivered], max(2, delivered))

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from replica_bench import Bench
 from replica_requests import SESSION, ask, commit_proposed, leading, said, submit
+from signers import Ring
 
 from consensus.core import NEVER, EntryKind, Refusal, RefusalCode, encode_entry
 from consensus.raft.membership import VOTER, Member, read_member
@@ -20,6 +21,7 @@ from node.protocol import (
     Missed,
     OpenSession,
     Outcome,
+    Pong,
     Query,
     QueryRefused,
     Refused,
@@ -31,6 +33,10 @@ from node.replica.clients import MAX_MISSED
 from node.replica.replica import APPLY_BYTES_A_TURN, Settings
 from node.requests.writes import BLOCK_BYTES, OPENINGS_A_CLIENT
 from node.state.blocks import MAX_GROUPS, PLACES, WINDOW, commands_group, decode_block, expire_group, open_group
+from node.state.signed_requests import RequestCheck
+
+RING = Ring()
+ANN = RING.signer("ann")
 
 
 def test_an_outcome_tells_where_its_commands_are_in_the_log_and_goes_to_the_connection_that_last_used_the_session() -> None:
@@ -384,3 +390,31 @@ def test_a_request_to_change_the_members_needs_the_certificate_of_the_operator(o
     (answer,) = said(bench)
     assert answer.request == 7
     assert ("only the operator" in answer.reason) is not operator
+
+
+def new_check() -> RequestCheck:
+    return RequestCheck("bench", RING.verify, KvMachine().check)
+
+
+def test_a_closed_connection_loses_its_unsent_replies_and_the_others_keep_theirs() -> None:
+    bench = Bench()
+    bench.replica.client_connected("a")
+    bench.replica.client_connected("b")
+    bench.replica.client_gone("a")
+    assert [connection for connection, _ in bench.turn().clients] == ["b"]
+
+
+def test_a_refusal_names_the_leader_only_if_that_is_another_node() -> None:
+    bench = Bench()
+    bench.follow("n2")
+    assert [reply.leader for reply in ask(bench, ANN.open(1))] == ["n2"]
+    bench.lead()
+    assert [reply.leader for reply in ask(bench, ANN.open(1))] == [None]
+
+
+def test_a_cluster_without_signed_requests_says_so_when_it_refuses_one() -> None:
+    assert [reply.reason for reply in ask(Bench(), ANN.open(1))] == ["this cluster takes no signed requests"]
+
+
+def test_a_message_that_is_no_request_is_ignored() -> None:
+    assert ask(Bench(requests=new_check()), Pong(1)) == []

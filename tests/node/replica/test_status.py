@@ -1,0 +1,53 @@
+"""Tests of the status that a replica reports."""
+
+from __future__ import annotations
+
+import pytest
+from replica_bench import MEMBERS, Bench
+from replica_requests import ask
+
+from consensus.core import EntryKind
+from node.protocol import Missed
+from node.replica.status import MISSED_US, SILENT_US
+
+
+def test_the_status_shows_the_newest_own_digest() -> None:
+    bench = Bench()
+    status = bench.replica.status(bench.now)
+    assert (status["digest"], status["digest_index"]) == (None, None)
+    bench.commit(kind=EntryKind.DIGEST)
+    status = bench.replica.status(bench.now)
+    assert (status["digest"], status["digest_index"]) == (bench.state.digest().hex(), 1)
+
+
+def test_a_member_is_silent_only_after_the_limit_and_is_then_not_also_shown_as_missed() -> None:
+    bench = Bench()
+    bench.core.view.heard = {"n2": bench.now - SILENT_US, "n3": bench.now - SILENT_US - 1}
+    ask(bench, Missed(["n2", "n3"]))
+    status = bench.replica.status(bench.now)
+    assert (status["silent"], status["missed"]) == (["n3"], ["n2"])
+
+
+@pytest.mark.parametrize(("age", "missed"), [(MISSED_US - 1, ["n2"]), (MISSED_US, [])])
+def test_a_member_is_shown_as_missed_until_the_clients_report_expires(age: int, missed: list[str]) -> None:
+    bench = Bench()
+    ask(bench, Missed(["n2"]))
+    now = bench.now + age
+    bench.core.view.heard = {"n2": now, "n3": now}
+    assert bench.replica.status(now)["missed"] == missed
+
+
+def test_the_status_shows_the_members_in_text_form_if_the_core_has_one() -> None:
+    bench = Bench()
+    assert bench.replica.status(bench.now)["members"] == list(MEMBERS)
+    bench.core.view.membership = ("n1 voter", "n2 voter", "n3 learner")
+    assert bench.replica.status(bench.now)["members"] == ["n1 voter", "n2 voter", "n3 learner"]
+
+
+def test_only_a_leader_shows_how_many_voters_may_still_fail() -> None:
+    bench = Bench()
+    assert bench.replica.status(bench.now)["spare"] is None
+    bench.core.view.match_index = {"n2": 0, "n3": 0}
+    assert bench.replica.status(bench.now)["spare"] == 1
+    bench.core.view.quorums = (("n1", "n2"),)
+    assert bench.replica.status(bench.now)["spare"] == 0
