@@ -12,7 +12,7 @@ from typing import Final
 
 from consensus.hashing import BLAKE3, SHA256
 from consensus.quorum import most_witnesses
-from node.io.schema import suggest
+from sim.faults.catalogue import not_in_plans
 from sim.faults.fault import Fault, FaultError, Topology
 from sim.faults.themes import THEMES, Themes
 from sim.virtual import subjects
@@ -87,7 +87,7 @@ def draw(seed: int, options: Options = Options(), mixed_share: float = MIXED_SHA
     used."""
     for kind in (*options.kinds, *options.without):
         if kind not in KINDS:
-            raise FaultError(f"no fault {kind!r}; {suggest(kind, KINDS)}")
+            raise FaultError(not_in_plans(kind, KINDS))
     rng = Streams(seed).fresh("plan")
     subject = subjects.protocol(options.protocol)
     nodes = options.nodes or subject.nodes(Streams(seed).fresh("nodes"))

@@ -1,5 +1,5 @@
-"""Faults of simulated runs as data: partition shapes, kinds of faults, and schedules (which fault happens when).
+"""Faults as data: the catalogue of all kinds, partition shapes, and schedules (which fault happens when).
 
-Start with `fault.py`. How each fault acts on a simulated cluster is defined in `sim.virtual.faults`. This package may not import
-any other package of `sim`.
+Start with `catalogue.py`, which also says how to add a kind. The simulator carries faults out in `sim.virtual.faults`, and a
+drill in `sim.drill.faults`. This package may not import any other package of `sim`.
 """

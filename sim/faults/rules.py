@@ -27,6 +27,8 @@ class Rule:
     wrong: Callable[[Any, Params, Topology | None], str]
     needed: bool = True
     fitted: Callable[[Any, int], Any] | None = None
+    meaning: str = ""
+    """What the parameter says, for the reference page. Empty if its name says enough."""
 
 
 Rules = Mapping[str, Rule]
@@ -37,9 +39,14 @@ def plain(check: Check) -> Rule:
     return Rule(lambda value, params, topology: check(value))
 
 
-def optional(rule: Rule) -> Rule:
+def required(rule: Rule, meaning: str) -> Rule:
+    """Returns the same rule for a parameter with this meaning."""
+    return replace(rule, meaning=meaning)
+
+
+def optional(rule: Rule, meaning: str = "") -> Rule:
     """Returns the same rule for a parameter that may be omitted."""
-    return replace(rule, needed=False)
+    return replace(rule, needed=False, meaning=meaning)
 
 
 SHARE: Final = plain(schema.SHARE)

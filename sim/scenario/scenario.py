@@ -21,9 +21,9 @@ from node.io.config import config, plugins
 from node.io.config.config import MachineName, ProtocolName
 from node.io.config.plugins import PluginError, ProtocolDescription
 from node.io.documents import read_text, read_toml
-from node.io.schema import Keys, Number, Reader, Share, Whole, bounds, shown, suggest, text_of_form
+from node.io.schema import Keys, Number, Parsed, Reader, Share, Whole, bounds, shown, suggest, text_of_form
 from sim.check.verdict import Requirements
-from sim.faults import shapes
+from sim.faults import catalogue, shapes
 from sim.faults.byzantine import naming
 from sim.faults.byzantine.naming import LiarsError
 from sim.faults.shapes import Setting
@@ -42,17 +42,14 @@ ALL: Final = "all"
 ANY_LOAD: Final = 1.0
 """Writes per second that suffice to measure how long a power cut stops them."""
 
-ON_LINKS: Final = ("partition", "delay", "rate")
-"""Faults of links, which are the network connections between nodes."""
-ON_DISKS: Final = ("hang", "damage", "erase")
-"""Faults of a node's disk."""
-ON_NODES: Final = ("pause", "kill", "throttle", "upgrade", *ON_DISKS)
-"""Faults of one node: of its process or of its disk."""
-BY_CLIENTS: Final = ("hostile", "busy")
+ON_LINKS: Final = catalogue.scenario_kinds("links")
+ON_DISKS: Final = catalogue.scenario_kinds("disk")
+ON_NODES: Final = catalogue.scenario_kinds("process", "disk")
+BY_CLIENTS: Final = catalogue.scenario_kinds("clients")
 """Additional load from another program. The nodes and the network work as usual."""
 MEMBERS: Final = "members"
 """Not a fault: an operator changes the members of the cluster."""
-KINDS: Final = (*ON_LINKS, *ON_NODES, *BY_CLIENTS, MEMBERS)
+KINDS: Final = tuple(catalogue.IN_SCENARIOS)
 OUTSIDE: Final = "outside"
 """In a direction such as `outside>n3`: every process that is not a node of the cluster, such as a client."""
 
@@ -228,12 +225,8 @@ class FaultPlan:
     """When the fault begins, in seconds after the load began."""
     for_s: Annotated[float, Number(0.01, HOUR)]
     """How long it lasts, in seconds."""
-    kind: str
-    """Faults of links: `partition`, `delay`, `rate`. Faults of a process: `pause`, `kill`, `throttle`, `upgrade` (an orderly
-    restart, perhaps with another version). Faults of a disk: `hang` (no write becomes durable), `damage` (a byte of the journal
-    changes while the node is down), `erase` (all files are deleted, and the node never returns). `hostile`: an additional client
-    with a valid TLS certificate attacks the cluster. `busy`: a program uses as much CPU time as that client did, for
-    comparison. `members`: an operator changes the members of the cluster."""
+    kind: Annotated[str, Parsed(catalogue.scenario_kind)]
+    """A name in `sim.faults.catalogue.IN_SCENARIOS`, which says what each kind does and which of the keys below it has."""
     shape: str = ""
     """Faults of links only: a rule that selects links, such as `bridge`, optionally with a direction, as in `bridge:out`.
     `sim.faults.shapes` has all rules. Without `shape` and `pairs`, the fault affects all links between nodes; a partition needs
@@ -583,19 +576,6 @@ def _check_plugin_machine(machine: str, where: str) -> None:
         raise ScenarioError(f"{where}: [workload] {error}") from None
 
 
-_KINDS_WITH: Final = {
-    "shape": ON_LINKS,
-    "pairs": ON_LINKS,
-    "node": ON_NODES,
-    "delay_ms": ("delay",),
-    "jitter_ms": ("delay",),
-    "kbytes_per_s": ("rate",),
-    "share": ("throttle",),
-    "members": (MEMBERS,),
-}
-"""Optional key -> the kinds of fault that may have it."""
-
-
 def _check_faults(scenario: Scenario, where: str) -> None:
     """Check all faults of a scenario. Raises ScenarioError."""
     for place, fault in enumerate(scenario.faults, 1):
@@ -608,8 +588,9 @@ def _check_fault(fault: FaultPlan, scenario: Scenario, where: str) -> None:
     """Check that the keys of a fault fit together, and that it names only nodes of the scenario. Raises ScenarioError."""
     if fault.kind not in KINDS:
         raise ScenarioError(f"{where}: unknown kind {shown(fault.kind)}; {suggest(fault.kind, KINDS)}")
-    for key, kinds in _KINDS_WITH.items():
-        if getattr(fault, key) and fault.kind not in kinds:
+    for key in (item.name for item in dataclasses.fields(fault)):
+        kinds = catalogue.scenario_kinds_with(key)
+        if kinds and getattr(fault, key) and fault.kind not in kinds:
             raise ScenarioError(f"{where}: {key} is only for {', '.join(kinds)}, not for {fault.kind}")
     if fault.kind == "throttle" and fault.share < 0.01:
         raise ScenarioError(f"{where}: throttle needs a share from 0.01 to 0.95")
@@ -623,7 +604,7 @@ def _check_fault(fault: FaultPlan, scenario: Scenario, where: str) -> None:
         known = ["leader", *(["follower"] if len(nodes) > 1 else []), "any", *nodes]
         if fault.node not in known:
             raise ScenarioError(f"{where}: node must be one of {', '.join(known)}, not {shown(fault.node)}")
-        if fault.kind in ("damage", "erase") and scenario.cluster.protocol != "raft":
+        if catalogue.IN_SCENARIOS[fault.kind].damages and scenario.cluster.protocol != "raft":
             raise ScenarioError(
                 f"{where}: {fault.kind} needs the protocol raft; with others, a node that has lost data cannot start again"
             )

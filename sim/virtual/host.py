@@ -3,7 +3,7 @@
 
 The replica works in *turns*, as on a real node: it handles all messages that have arrived, then writes and sends what follows
 from them. Messages that arrive while the CPU is busy or paused wait for the next turn. A fault can end the process before,
-between and after these steps (`TRAPS`).
+between and after these steps (`sim.faults.catalogue.TRAPS`).
 """
 
 from __future__ import annotations
@@ -52,12 +52,6 @@ _CLIENT: Final = 1  # connection, message
 _DONE: Final = 2  # queue of the disk, number of the job that is done
 Input = tuple[int, Any, Any]
 _BAD_PIECE: Final = "a snapshot's piece was not what had been announced"
-AMID_THE_START: Final = "amid the start"
-TRAPS: Final = (
-    "before the sync", "after the sync", "before the messages", "amid the messages", AMID_THE_START,
-)  # fmt: skip
-"""Moments at which a fault can end a process: before and after a sync of the journal, before a turn writes and sends, after it
-has sent its first message, and while a starting process reads and repairs its disk."""
 
 BY_ITSELF: Final = "of its own accord"
 """Key in `Lies.counts` for messages that replace no message of the replica."""

@@ -5,12 +5,8 @@ from __future__ import annotations
 import json
 import re
 from pathlib import Path
-from random import Random
 
-import pytest
-
-from sim.explore.strategies.draws import topology
-from sim.faults import shapes
+from sim.faults import reference, shapes
 from sim.faults.fault import decode
 from sim.virtual.faults.catalogue import KINDS
 
@@ -27,13 +23,8 @@ def test_the_page_lists_exactly_the_kinds_with_their_title_and_whether_they_dama
     assert rows == [(kind.name, kind.title, kind.damages) for kind in KINDS.values()]
 
 
-@pytest.mark.parametrize("name", KINDS)
-def test_the_row_of_a_kind_lists_exactly_the_parameters_that_are_drawn(name: str) -> None:
-    (row,) = [row for row in ROWS if len(row) == 4 and row[0] == f"`{name}`"]
-    keys = {key for seed in range(300) for key in KINDS[name].draw(Random(seed), topology())}
-    keys |= {"learners"} if name == "members" else set()  # `sim.explore.swarm` adds it to a drawn fault
-    said = set(names(row[2])) - {"power", "kill"}  # these two are values of a parameter
-    assert said == keys, f"docs/reference/faults.md, row of {name!r}"
+def test_the_tables_of_kinds_are_those_of_the_catalogue() -> None:
+    assert reference.page() == PAGE, "run `python -m sim.faults.reference`"
 
 
 def test_every_variant_is_listed() -> None:

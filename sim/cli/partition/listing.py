@@ -10,6 +10,7 @@ import click
 
 from sim.explore import coverage
 from sim.faults import shapes
+from sim.faults.catalogue import IN_PLANS
 from sim.scenario import scenario
 from sim.virtual import subjects
 from sim.virtual.faults import catalogue
@@ -22,6 +23,8 @@ def _faults() -> dict[str, str]:
     for name, kind in catalogue.KINDS.items():
         variants = f" ({', '.join(kind.variants)})" if kind.variants else ""
         found[name] = kind.title + variants + ("; may destroy the data on a node's disk" if kind.damages else "")
+        if name in IN_PLANS and IN_PLANS[name].other_name:
+            found[name] += f"; in scenarios: {IN_PLANS[name].other_name}"
     return found
 
 

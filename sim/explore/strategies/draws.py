@@ -10,8 +10,8 @@ from typing import Final
 
 from hypothesis import strategies as st
 
-from node.io.schema import suggest
 from sim.explore.swarm import budget
+from sim.faults.catalogue import not_in_plans
 from sim.faults.fault import Fault, FaultError, Params, Topology
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.faults.kind import Kind
@@ -39,7 +39,7 @@ def _possible(kinds: Sequence[str], where: Topology) -> list[Kind]:
     """Returns those of `kinds` (if empty, of all kinds) that this cluster allows. Raises FaultError for an unknown name."""
     unknown = [name for name in kinds if name not in KINDS]
     if unknown:
-        raise FaultError(f"no fault {unknown[0]!r}; {suggest(unknown[0], KINDS)}")
+        raise FaultError(not_in_plans(unknown[0], KINDS))
     chosen = [KINDS[name] for name in kinds] or list(KINDS.values())
     return [
         kind for kind in chosen if (where.damageable or not kind.damages) and (where.liars or kind.name in kinds or not kind.lies)

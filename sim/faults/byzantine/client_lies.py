@@ -16,9 +16,8 @@ from consensus.bft.signing import checkpoint_statement
 from consensus.core import NodeId
 from node.protocol import Answer, Chunk, Code, DigestReport, Outcome, QueryRefused, Refused, SessionOpened
 from node.storage.snapshot import SnapshotError, decode_manifest
-from sim.faults.byzantine.strategies import ORDERING, Whimsical
+from sim.faults.byzantine.strategies import ORDERING, ForgeTimeouts, Whimsical
 from sim.faults.byzantine.strategy import Own, Send, Strategy
-from sim.faults.byzantine.timeout_lies import ForgeTimeouts
 
 _STATES: Final = 64
 """How many snapshot transfers are remembered."""

@@ -1,6 +1,4 @@
-"""All kinds of faults of a simulated cluster.
+"""How the simulator carries out the faults of `sim.faults.catalogue`.
 
-Start with `catalogue.py`, which collects them by name, and `links.py` as an example. Most faults are generator functions, called
-*courses* (`running.Course`): they inject the fault, yield how many microseconds to wait, and undo everything at the
-end.
+Start with `kind.py`, and `links.py` as an example. Each module ends with its `KINDS`, which `catalogue.py` collects.
 """

@@ -7,10 +7,9 @@ from typing import Final
 
 from sim.faults.byzantine.client_lies import STRATEGIES
 from sim.faults.fault import FaultError, Params, Topology
-from sim.faults.rules import NAME, one_of
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.environment import Course, Running
-from sim.virtual.faults.kind import UNTIL_THE_END, Kind
+from sim.virtual.faults.kind import UNTIL_THE_END, built_in
 
 
 def _byzantine(world: BaseWorld, running: Running) -> Course:
@@ -39,9 +38,4 @@ def _draw(rng: Random, topology: Topology) -> Params:
     return {"node": rng.choice(topology.liars or topology.damageable), "variant": rng.choice(list(STRATEGIES))}
 
 
-KINDS: Final = (
-    Kind(
-        "byzantine", "a node is Byzantine", _byzantine, _draw, variants=tuple(STRATEGIES), lies=True,
-        params={"node": NAME, "variant": one_of(*STRATEGIES)},
-    ),
-)  # fmt: skip
+KINDS: Final = (built_in("byzantine", _byzantine, _draw),)

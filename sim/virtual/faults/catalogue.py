@@ -1,4 +1,4 @@
-"""All kinds of faults, by name. To add a kind, append it to `KINDS` in one of the modules that are imported here."""
+"""The kinds of faults that the simulator can carry out: those of `sim.faults.catalogue`, and those of plugins."""
 
 from __future__ import annotations
 
@@ -6,17 +6,16 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from node.io.schema import shown, suggest
+from sim.faults.catalogue import IN_PLANS, not_in_plans
 from sim.faults.fault import Fault, FaultError, Topology
 from sim.faults.rules import objection
-from sim.virtual.faults import byzantine, clocks, configuration, disks, hostile, links, load, members, older_disk, power
+from sim.virtual.faults import byzantine, clocks, disks, links, load, members, older_disk, power
 from sim.virtual.faults.kind import Kind
 
-KINDS: Final[dict[str, Kind]] = {
-    kind.name: kind
-    for module in (links, power, disks, clocks, load, hostile, configuration, byzantine, members, older_disk)
-    for kind in module.KINDS
+_BUILT_IN: Final = {
+    kind.name: kind for module in (byzantine, clocks, disks, links, load, members, older_disk, power) for kind in module.KINDS
 }
+KINDS: Final[dict[str, Kind]] = {name: _BUILT_IN[name] for name in IN_PLANS}
 SHIPPED: Final = frozenset(KINDS)
 """Names of the built-in kinds."""
 
@@ -33,7 +32,7 @@ def check(schedule: Sequence[Fault], topology: Topology | None = None) -> None:
     `topology`: the cluster; if it is None, the names of nodes and of places in the power supply are not checked."""
     for place, fault in enumerate(schedule):
         if fault.kind not in KINDS:
-            raise FaultError(f"schedule[{place}].kind: no fault {shown(fault.kind)}; {suggest(fault.kind, KINDS)}")
+            raise FaultError(f"schedule[{place}].kind: {not_in_plans(fault.kind, KINDS)}")
         rules = KINDS[fault.kind].params
         wrong = "" if rules is None else objection(rules, fault.params, topology)
         if wrong:

@@ -6,10 +6,9 @@ from random import Random
 from typing import Final
 
 from sim.faults.fault import Params, Topology
-from sim.faults.rules import NUMBER, PACE_OR_ZERO, RATES_OF_CLOCKS, WAIT
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.environment import Course, Running
-from sim.virtual.faults.kind import UNTIL_THE_END, Kind
+from sim.virtual.faults.kind import UNTIL_THE_END, built_in
 
 
 def _drift(world: BaseWorld, running: Running) -> Course:
@@ -61,10 +60,4 @@ def _draw_jump(rng: Random, topology: Topology) -> Params:
     }
 
 
-KINDS: Final = (
-    Kind("drift", "clocks run too fast or too slow", _drift, _draw_drift, params={"ppm": RATES_OF_CLOCKS}),
-    Kind(
-        "jump", "a clock jumps ahead, once or repeatedly", _jump, _draw_jump,
-        params={"node": NUMBER, "ahead": WAIT, "every": PACE_OR_ZERO},
-    ),
-)  # fmt: skip
+KINDS: Final = (built_in("drift", _drift, _draw_drift), built_in("jump", _jump, _draw_jump))

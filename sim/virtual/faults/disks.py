@@ -7,14 +7,14 @@ from functools import partial
 from random import Random
 from typing import Final
 
+from sim.faults.catalogue import FULL, ROTTING
 from sim.faults.fault import Params, Topology
-from sim.faults.rules import FLAG, NODE, PACE, SHARE, WAIT, one_of, optional, whole
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.disk.faults import DiskFault, FullDisk, MisdirectedWrite, ReadError, SyncError, WriteError, overwrite
 from sim.virtual.disk.memory_disk import UNLIMITED_SPACE
-from sim.virtual.disk.rot import PARTS, in_window, places
+from sim.virtual.disk.rot import in_window, places
 from sim.virtual.environment import Course, Running
-from sim.virtual.faults.kind import UNTIL_THE_END, Kind
+from sim.virtual.faults.kind import UNTIL_THE_END, built_in
 from sim.virtual.faults.power import draw_node, victim
 from sim.virtual.host import Host
 
@@ -93,10 +93,6 @@ def _draw_error(rng: Random, topology: Topology) -> Params:
 
 def _draw_read_error(rng: Random, topology: Topology) -> Params:
     return {"node": draw_node(rng, topology), "rate": rng.choice((0.05, 0.3, 1.0)), "restart": True}
-
-
-FULL: Final = ("one", "majority", "all")
-"""How many disks are full at the same time."""
 
 
 def _full(world: BaseWorld, running: Running) -> Course:
@@ -202,11 +198,12 @@ def _rot(world: BaseWorld, running: Running) -> Course:
         running.took_effect("healed")
 
 
-ROTTING: Final = tuple(part for part in PARTS if part != "archived segment")
-
-
 def _draw_rot(rng: Random, topology: Topology) -> Params:
     return {"node": rng.choice(topology.damageable), "variant": rng.choice(ROTTING)}
+
+
+def _errors(kind: type[WriteError | SyncError | ReadError]) -> Callable[[BaseWorld, Running], Course]:
+    return _lay(lambda running, host: kind(running.rng, running.fault.params["rate"], by=running.took_effect))
 
 
 def _misdirected(running: Running, host: Host) -> DiskFault:
@@ -255,39 +252,14 @@ def _draw_memory(rng: Random, topology: Topology) -> Params:
     return {"node": rng.choice(topology.damageable), "rest": rest, "leader": rng.random() < 0.3}
 
 
-_ERROR: Final = {"node": NODE, "rate": SHARE, "restart": optional(FLAG)}
-_LOSING: Final = {**_ERROR, "reboot": optional(FLAG)}
-
 KINDS: Final = (
-    Kind("disk stall", "no sync returns", _stall, _draw_stall, params={"node": NODE, "journal": optional(FLAG)}),
-    Kind("disk slow", "every sync takes long", _slow, _draw_slow, params={
-        "node": NODE, "times": whole(1, 1_000_000),
-    }),
-    Kind(
-        "write error", "writes fail with EIO",
-        _lay(lambda run, host: WriteError(run.rng, run.fault.params["rate"], by=run.took_effect)), _draw_error, params=_LOSING,
-    ),
-    Kind(
-        "sync error", "an fsync fails, and the unsynced data is lost",
-        _lay(lambda run, host: SyncError(run.rng, run.fault.params["rate"], by=run.took_effect)), _draw_error, params=_LOSING,
-    ),
-    Kind(
-        "read error", "reads fail with EIO when a node starts",
-        _lay(lambda run, host: ReadError(run.rng, run.fault.params["rate"], by=run.took_effect)), _draw_read_error,
-        params=_ERROR,
-    ),
-    Kind("full disk", "disks are full for some time", _full, _draw_full, params={
-        "node": NODE, "room": whole(0, 1 << 40), "disks": optional(one_of(*FULL)), "greedy": optional(FLAG),
-        "restart": optional(FLAG), "rest": optional(PACE), "stays": optional(FLAG),
-    }),
-    Kind("rot", "a bit flips in synced data", _rot, _draw_rot, variants=ROTTING, damages=True, params={
-        "node": NODE, "variant": one_of(*ROTTING),
-    }),
-    Kind("memory", "the state of a node diverges from the log", _memory, _draw_memory, damages=True, params={
-        "node": NODE, "rest": WAIT, "leader": optional(FLAG),
-    }),
-    Kind(
-        "misdirected write", "a part of a snapshot is written to a wrong place", _lay(_misdirected), _draw_misdirected,
-        damages=True, params={"node": NODE, "rate": SHARE},
-    ),
-)  # fmt: skip
+    built_in("disk stall", _stall, _draw_stall),
+    built_in("disk slow", _slow, _draw_slow),
+    built_in("write error", _errors(WriteError), _draw_error),
+    built_in("sync error", _errors(SyncError), _draw_error),
+    built_in("read error", _errors(ReadError), _draw_read_error),
+    built_in("full disk", _full, _draw_full),
+    built_in("rot", _rot, _draw_rot),
+    built_in("memory", _memory, _draw_memory),
+    built_in("misdirected write", _lay(_misdirected), _draw_misdirected),
+)

@@ -5,10 +5,6 @@ fault. The function injects the fault, yields how many microseconds to wait befo
 `finally` block when its time is over. Each time the fault has a real effect, it calls `running.took_effect(what)`. If no fault of
 a run has any effect, the run proves nothing.
 
-To add a kind, append it to `KINDS` in a module of `sim/virtual/faults`. `catalogue.py` there collects the kinds of all modules.
-The faults of drill scenarios (scripted outages of a cluster under load) are in `sim/scenario/scenario.py` and
-`sim/drill/faults.py`.
-
 Parameters are plain JSON values. `draw` chooses them in advance, so that a schedule can be saved and edited. For random choices
 while the fault runs, use `running.rng`, the fault's own random number generator.
 """
@@ -21,6 +17,7 @@ from random import Random
 from typing import Any, Final
 
 from consensus.core import NEVER
+from sim.faults.catalogue import IN_PLANS
 from sim.faults.fault import Params, Topology
 from sim.faults.rules import Rules
 from sim.virtual.environment import Course, Running
@@ -31,10 +28,8 @@ UNTIL_THE_END: Final = NEVER
 
 @dataclass(slots=True, frozen=True)
 class Kind:
-    """A kind of fault. `title`: what happens, for lists and reports. `course`, `draw`: see the module docstring. `variants`:
-    values of the parameter `variant` or `shape`; effects are counted separately for each. `damages`: the fault may destroy a
-    node's disk or state permanently. `lies`: it makes a node Byzantine. `params`: the rules for its parameters, by name; None if
-    they are not checked."""
+    """A kind of fault in the simulator. `course`, `draw`: see the module docstring. The other fields are those of
+    `sim.faults.catalogue.Entry`, but if `params` is None, the parameters are not checked."""
 
     name: str
     title: str
@@ -45,3 +40,9 @@ class Kind:
     damages: bool = False
     lies: bool = False
     params: Rules | None = None
+
+
+def built_in(name: str, course: Callable[[Any, Running], Course], draw: Callable[[Random, Topology], Params]) -> Kind:
+    """Returns the kind for an entry of `sim.faults.catalogue`."""
+    entry = IN_PLANS[name]
+    return Kind(name, entry.title, course, draw, entry.variants, entry.damages, entry.lies, entry.params)

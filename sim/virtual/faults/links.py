@@ -10,11 +10,10 @@ from typing import Final
 
 from sim.faults import shapes
 from sim.faults.fault import Params, Topology
-from sim.faults.rules import LINKS, LOW, NUMBER, PACE, PACE_OR_ZERO, SHAPE, SHARE, WAIT, optional
 from sim.faults.shapes import Setting
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.environment import Course, Running
-from sim.virtual.faults.kind import UNTIL_THE_END, Kind
+from sim.virtual.faults.kind import UNTIL_THE_END, built_in
 from sim.virtual.network import OUTSIDE, Condition, Link
 
 
@@ -187,33 +186,15 @@ def _draw_jam(rng: Random, topology: Topology) -> Params:
     return {"node": rng.randrange(len(topology.nodes)), "on": on, "off": rng.randrange(5_000, 150_000)}
 
 
-_SHARE: Final = {"links": optional(LINKS), "rate": optional(SHARE)}
-_LATE: Final = {**_SHARE, "low": optional(LOW), "high": optional(WAIT)}
-
 KINDS: Final = (
-    Kind(
-        "partition", "links between nodes are cut, in one of the shapes", _partition, _draw_partition,
-        variants=tuple(shapes.common()), params={"shape": SHAPE, "deaf": optional(NUMBER), "again": optional(PACE_OR_ZERO)},
-    ),
-    Kind("loss", "messages are lost", _condition("loss"), _rates(0.02, 0.4), params=_SHARE),
-    Kind("delay", "messages are late", _condition("delay"), _draw_delay, params=_LATE),
-    Kind("duplicate", "messages arrive twice, the second time late", _condition("duplicate"), _draw_duplicate, params=_LATE),
-    Kind("reorder", "messages overtake each other", _condition("reorder"), _draw_reorder, params=_LATE),
-    Kind("corrupt", "bits of messages flip", _condition("corrupt"), _rates(0.01, 0.2), params=_SHARE),
-    Kind(
-        "capacity", "links have a low capacity, and drop messages that do not fit into their queues", _condition("capacity"),
-        _draw_capacity, params={"links": optional(LINKS), "low": optional(WAIT), "high": optional(WAIT)},
-    ),
-    Kind(
-        "clog", "links delay all messages until the fault ends", _condition("clog"),
-        lambda rng, topology: {"links": _draw_links(rng)}, params={"links": optional(LINKS)},
-    ),
-    Kind(
-        "swizzle", "half the nodes are clogged one by one, and unclogged in another order", _swizzle, _draw_swizzle,
-        params={"step": WAIT},
-    ),
-    Kind(
-        "jam", "the messages of a node are delayed repeatedly, so they arrive in bursts", _jam, _draw_jam,
-        params={"node": NUMBER, "on": PACE, "off": PACE},
-    ),
-)  # fmt: skip
+    built_in("partition", _partition, _draw_partition),
+    built_in("loss", _condition("loss"), _rates(0.02, 0.4)),
+    built_in("delay", _condition("delay"), _draw_delay),
+    built_in("duplicate", _condition("duplicate"), _draw_duplicate),
+    built_in("reorder", _condition("reorder"), _draw_reorder),
+    built_in("corrupt", _condition("corrupt"), _rates(0.01, 0.2)),
+    built_in("capacity", _condition("capacity"), _draw_capacity),
+    built_in("clog", _condition("clog"), lambda rng, topology: {"links": _draw_links(rng)}),
+    built_in("swizzle", _swizzle, _draw_swizzle),
+    built_in("jam", _jam, _draw_jam),
+)

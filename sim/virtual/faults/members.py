@@ -7,14 +7,12 @@ from random import Random
 from typing import Any, Final
 
 from consensus.quorum import most_witnesses
-from node.io.schema import texts
 from node.protocol import ChangeMembers, MembersAnswer
 from node.replica.replica import Replica
 from sim.faults.fault import Params, Topology
-from sim.faults.rules import PACE, SHARE, optional, plain
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.environment import Course, Running
-from sim.virtual.faults.kind import Kind
+from sim.virtual.faults.kind import built_in
 from sim.virtual.host import Host
 from sim.virtual.oracles.raft_quorums import can_work, names_of, voters_of
 from sim.virtual.plan import Plan
@@ -91,9 +89,4 @@ def _draw(rng: Random, topology: Topology) -> Params:
     return {"pace": rng.choice((30_000, 150_000, 500_000)), "damaged": list(topology.damageable)}
 
 
-KINDS: Final = (
-    Kind(
-        MEMBERS, "the members of the cluster change (Raft only)", _members, _draw,
-        params={"pace": PACE, "damaged": plain(texts), "learners": optional(SHARE)},
-    ),
-)  # fmt: skip
+KINDS: Final = (built_in(MEMBERS, _members, _draw),)

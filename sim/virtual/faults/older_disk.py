@@ -22,11 +22,10 @@ from consensus.raft import RaftCore
 from consensus.raft.messages import AppendEntries, Confirmed, InstallSnapshot
 from consensus.raft.records import Position
 from sim.faults.fault import Params, Topology
-from sim.faults.rules import NAME, WAIT
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.disk.memory_disk import Image
 from sim.virtual.environment import Course, Running
-from sim.virtual.faults.kind import Kind
+from sim.virtual.faults.kind import built_in
 from sim.virtual.host import Host
 from sim.virtual.oracles.raft_quorums import is_quorum, voters_of
 
@@ -132,9 +131,4 @@ def _draw(rng: Random, topology: Topology) -> Params:
     return {"node": rng.choice(topology.damageable), "age": age, "rest": rest}
 
 
-KINDS: Final = (
-    Kind(
-        OLDER_DISK, "a follower restarts on an older copy of its disk (Raft only)", _older_disk, _draw, damages=True,
-        params={"node": NAME, "age": WAIT, "rest": WAIT},
-    ),
-)  # fmt: skip
+KINDS: Final = (built_in(OLDER_DISK, _older_disk, _draw),)

@@ -6,19 +6,20 @@ place loses power, so does everything below it.
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Sequence
 from random import Random
 from typing import Any, Final
 
 from node.disk import Append, Create, Remove, Rename, Reserve, Sync, SyncDirectory, Truncate
+from sim.faults.catalogue import AMID_THE_START, TRAPS
 from sim.faults.fault import Params, Topology
-from sim.faults.rules import FLAG, NAME, NUMBER_OR_LEADER, PACE, PLACE, WAIT, one_of, optional, whole
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.disk.faults import DiskFault
 from sim.virtual.disk.memory_disk import Handler, MemoryDisk
 from sim.virtual.environment import Course, Running
-from sim.virtual.faults.kind import UNTIL_THE_END, Kind
-from sim.virtual.host import AMID_THE_START, TRAPS, Host
+from sim.virtual.faults.kind import UNTIL_THE_END, built_in
+from sim.virtual.host import Host
 
 
 def _cut(world: BaseWorld, place: str, running: Running) -> None:
@@ -368,37 +369,42 @@ def _gone(world: BaseWorld, running: Running) -> Course:
     running.took_effect("gone")
 
 
-_NODE: Final = {"node": NUMBER_OR_LEADER}
+def _other_limits(world: BaseWorld, running: Running) -> Course:
+    """A node is restarted with a configuration that has other limits for the replicated state. The node must ignore these limits:
+    all nodes must refuse the same commands, so the limits that apply are part of the replicated state. `sessions`: maximum number
+    of client sessions. `bytes`: maximum size of the results that all sessions together remember."""
+    params = running.fault.params
+    host = victim(world, running)
+    changed = dataclasses.replace(host.settings, max_sessions=params["sessions"], max_result_bytes=params["bytes"])
+    host.settings = world.overrides.begin(("settings", host.name), running, changed, host.settings)
+    try:
+        host.kill()
+        yield 20_000
+        host.boot()
+        running.took_effect("started with other limits")
+        yield UNTIL_THE_END
+    finally:
+        host.settings = world.overrides.end(("settings", host.name), running)
+        host.kill()
+        host.boot()
+
+
+def _draw_limits(rng: Random, topology: Topology) -> Params:
+    return {"node": rng.randrange(len(topology.nodes)), "sessions": rng.choice((1, 3)), "bytes": 5_000}
+
 
 KINDS: Final = (
-    Kind("outage", "a place in the power tree loses power", _outage, _draw_outage, params={
-        "place": PLACE, "wait": optional(WAIT), "stagger": optional(WAIT), "reverse": optional(FLAG),
-    }),
-    Kind("flap", "a place loses power repeatedly", _flap, _draw_flap, params={
-        "place": PLACE, "off": PACE, "on": PACE,
-    }),
-    Kind("rolling", "one place after the other loses power", _rolling, _draw_rolling, params={
-        "level": whole(0, 31), "dark": WAIT, "gap": WAIT,
-    }),
-    Kind(
-        "blackout", "all nodes lose power at once", _blackout,
-        lambda rng, topology: {"stagger": rng.choice((0, 30_000, 250_000))}, params={"stagger": WAIT},
-    ),
-    Kind("kill", "a process is killed and restarted", _kill, _draw_kill, params={
-        **_NODE, "times": whole(1, 1_000), "rest": WAIT,
-    }),
-    Kind(
-        "trap", "a process ends at a critical moment, such as between a write and its sync", _trap, _draw_trap, variants=TRAPS,
-        params={**_NODE, "variant": one_of(*TRAPS), "how": one_of("power", "kill"), "rest": WAIT, "again": FLAG},
-    ),
-    Kind("leave", "a node is shut down in an orderly way and restarted", _leave, _draw_leave, params={
-        **_NODE, "linger": WAIT, "rest": WAIT,
-    }),
-    Kind("pause", "a process is paused repeatedly", _pause, _draw_pause, params={**_NODE, "on": PACE, "off": WAIT}),
-    Kind("battery", "a node runs on battery power repeatedly", _battery, _draw_battery, params={
-        **_NODE, "on": PACE, "off": PACE,
-    }),
-    Kind("slow", "a CPU is slow", _slow, _draw_slow, params={**_NODE, "cost": whole(1, 10_000_000)}),
-    Kind("wipe", "a node restarts with an empty disk", _wipe, _draw_wipe, damages=True, params={"node": NAME}),
-    Kind("gone", "a node never returns", _gone, _draw_wipe, damages=True, params={"node": NAME}),
-)  # fmt: skip
+    built_in("outage", _outage, _draw_outage),
+    built_in("flap", _flap, _draw_flap),
+    built_in("rolling", _rolling, _draw_rolling),
+    built_in("blackout", _blackout, lambda rng, topology: {"stagger": rng.choice((0, 30_000, 250_000))}),
+    built_in("kill", _kill, _draw_kill),
+    built_in("trap", _trap, _draw_trap),
+    built_in("leave", _leave, _draw_leave),
+    built_in("pause", _pause, _draw_pause),
+    built_in("battery", _battery, _draw_battery),
+    built_in("slow", _slow, _draw_slow),
+    built_in("wipe", _wipe, _draw_wipe),
+    built_in("gone", _gone, _draw_wipe),
+    built_in("other limits", _other_limits, _draw_limits),
+)

@@ -90,7 +90,7 @@ def test_a_scenario_can_be_changed_to_another_machine_if_the_machine_has_a_workl
     assert 0 < changed.require.min_writes_per_s <= 1
     with pytest.raises(ScenarioError, match="choose a scenario with a ranking model"):
         with_machine(changed, "ranking")
-    with pytest.raises(ScenarioError, match="must be one of ranking, kv or module:Class"):
+    with pytest.raises(ScenarioError, match="it must be 'ranking' or 'kv' or 'module:Class'"):
         with_machine(plan, "bank")
     with pytest.raises(ScenarioError, match="a machine needs `workload"):
         with_machine(plan, "node.kv:KvMachine")

@@ -112,7 +112,7 @@ def test_no_more_nodes_become_byzantine_than_the_protocol_tolerates() -> None:
 
 
 def test_unknown_strategies_and_protocols_that_tolerate_no_byzantine_node_are_refused() -> None:
-    with pytest.raises(FaultError, match=r"schedule\[0\]\.params\.variant: 'charm' is not one of silent"):
+    with pytest.raises(FaultError, match=r"schedule\[0\]\.params\.variant: 'charm' is not known; it must be 'silent'"):
         run(lying("charm"))
     world = observed(QUICK)
     assert world.protocol.liar is not None

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from sim.faults.catalogue import ATTACKS
 from sim.faults.fault import Fault
-from sim.virtual.faults.hostile import ATTACKS
 from sim.virtual.plan import Plan
 from sim.virtual.world import World, observed
 

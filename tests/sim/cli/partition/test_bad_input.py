@@ -58,7 +58,7 @@ def fault(kind: str, **params: Any) -> str:
         ("[" * 100_000, "more than 24 deep"),
         (fault("kill", node=[[]]).replace("[[]]", "[" * 900 + "]" * 900), "more than 24 deep"),
         (EMPTY.replace("1}", "9" * 5000 + "}"), "digits"),
-        ('{"format": 1, "seed": 1, "clients": 0}', "clients: 0 is not an integer from 1 to 64"),
+        ('{"format": 1, "seed": 1, "clients": 0}', "clients: is 0; it must be from 1 to 64"),
         ('{"format": 1, "seed": 1, "protocol": "..:x"}', "'..' is not the name of a module"),
         ('{"format": 1, "seed": 1, "protocol": "bft", "nodes": 1}', "bft needs at least 2 nodes"),
         ('{"format": 1, "seed": 1, "protocol": "bft", "committee": [3, 3]}', "committee: "),
@@ -88,7 +88,7 @@ def test_an_argument_that_is_neither_a_seed_nor_a_plan_is_refused_even_if_it_is_
 def test_a_file_that_is_too_large_is_not_read() -> None:
     with Path("large.json").open("wb") as file:
         file.truncate(1 << 40)
-    assert "larger than 16 MiB" in run("replay", "large.json").stderr
+    assert "more than 16,777,216 bytes" in run("replay", "large.json").stderr
 
 
 def hang(self: World) -> None:

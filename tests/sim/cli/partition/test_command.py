@@ -179,7 +179,7 @@ def test_mistakes_in_an_edited_plan_are_reported(tmp_path: Path, cli: Callable[.
     plan.write_text('{"format": 1, "seed": 4, "shedule": []}')
     done = cli("replay", str(plan))
     assert done.exit_code == 2
-    assert "unknown key 'shedule'" in done.stderr
+    assert "shedule: is not a known key; did you mean 'schedule'" in done.stderr
 
 
 def test_list_knows_every_topic(cli: Callable[..., Result]) -> None:

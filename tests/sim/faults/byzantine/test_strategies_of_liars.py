@@ -20,9 +20,8 @@ from node.protocol import Answer, Chunk, DigestReport, Outcome, Refused, Session
 from sim.faults.byzantine import forging
 from sim.faults.byzantine.client_lies import STRATEGIES
 from sim.faults.byzantine.committee import committee, notary
-from sim.faults.byzantine.strategies import Equivocate, Silent
+from sim.faults.byzantine.strategies import Equivocate, ForgeTimeouts, Silent
 from sim.faults.byzantine.strategy import Knowledge, Own, Strategy
-from sim.faults.byzantine.timeout_lies import ForgeTimeouts
 
 NAMES = ("n1", "n2", "n3", "n4")
 HERE = committee(NAMES)

@@ -9,9 +9,11 @@ from typing import Any
 
 import pytest
 
+from sim.faults.catalogue import ENTRIES, not_in_plans
 from sim.faults.fault import Fault, FaultError, Topology, decode, encode, label
+from sim.virtual.disk.rot import PARTS
 from sim.virtual.environment import Running
-from sim.virtual.faults import catalogue
+from sim.virtual.faults import catalogue, load
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.faults.kind import Kind
 from sim.virtual.plan import Load, Plan
@@ -126,3 +128,19 @@ def test_a_plugin_kind_can_be_entered_unless_another_kind_has_its_name(monkeypat
 def test_an_unknown_kind_is_refused_with_the_nearest_name() -> None:
     with pytest.raises(FaultError, match="no fault 'partiton'; did you mean 'partition'"):
         observed(Plan(1, schedule=(Fault(0, "partiton", 1, 2),)))
+
+
+def test_the_simulator_carries_out_exactly_the_variants_of_the_catalogue() -> None:
+    assert tuple(load._ATTACKS) == KINDS["hostile client"].variants
+    assert tuple(part for part in PARTS if part != "archived segment") == KINDS["rot"].variants
+
+
+def test_no_two_entries_share_a_name_and_each_is_available_somewhere() -> None:
+    names = [name for entry in ENTRIES for name in (entry.name, entry.other_name) if name]
+    assert len(names) == len(set(names))
+    assert all(entry.params is not None or entry.scenario for entry in ENTRIES)
+
+
+def test_a_name_from_scenarios_is_explained_in_a_plan() -> None:
+    assert not_in_plans("hang", KINDS) == "no fault 'hang'; plans call it 'disk stall'"
+    assert not_in_plans("throttle", KINDS) == "no fault 'throttle'; only scenarios can have it"

@@ -60,7 +60,9 @@ def test_the_default_scenario_cuts_the_power_of_every_domain_and_compares_the_ra
         ('[workload]\nread = 1.5', "read: is 1.5; it must be from 0 to 1"),
         ('[workload]\nmachine = "kv"\nkeys = 0', "keys: is 0; it must be from 1 to 10000"),
         ("[[faults]]\nat_s = 1", "faults[1].for_s: is missing; faults[1].kind: is missing"),
-        (fault('kind = "partiton"'), "number 1: unknown kind 'partiton'; did you mean 'partition'?"),
+        (fault('kind = "partiton"'), "faults[1].kind: unknown kind 'partiton'; did you mean 'partition'?"),
+        (fault('kind = "loss"'), "only plans of the simulator can have 'loss'; scenarios have partition, delay"),
+        (fault('kind = "outage"'), "write 'outage' as a table [[cuts]]"),
         (fault('kind = "partition"'), "a partition needs a shape (one, leader, "),
         (fault('kind = "partition"\nshape = "brigde"'), "no partition shape 'brigde'; did you mean 'bridge'?"),
         (fault('kind = "partition"\nshape = "bridge:up"'), "a direction is 'out' or 'in'"),
@@ -186,6 +188,21 @@ def written(tmp_path: Path, text: str) -> scenario.Scenario:
     path = tmp_path / "s.toml"
     path.write_text(text, encoding="utf-8")
     return scenario.load(str(path))
+
+
+@pytest.mark.parametrize(
+    ("name", "other_name", "keys"),
+    [
+        ("disk stall", "hang", 'node = "n1"'),
+        ("rot", "damage", 'node = "n1"'),
+        ("capacity", "rate", "kbytes_per_s = 5"),
+        ("hostile client", "hostile", ""),
+    ],
+)
+def test_both_names_of_a_fault_mean_the_same(tmp_path: Path, name: str, other_name: str, keys: str) -> None:
+    one, other = (written(tmp_path, fault(f'kind = "{kind}"\n{keys}')) for kind in (name, other_name))
+    assert one == other
+    assert one.faults[0].kind == other_name
 
 
 def test_faults_of_different_kinds_may_overlap_and_short_ones_may_be_excused(tmp_path: Path) -> None:

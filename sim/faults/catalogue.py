@@ -1,0 +1,399 @@
+"""The catalogue of faults: every built-in kind, what it does, its parameters, and the files that can ask for it.
+
+A *plan* describes a run of the simulator, and a *scenario* a drill, on simulated nodes or real processes. Both name entries of
+`ENTRIES`. Error messages, `ridethrough partition list faults` and docs/reference/faults.md are made from them.
+
+To add a kind of fault:
+
+1. Add its `Entry` here. The order matters: a seed draws from the kinds of plans in this order.
+2. For plans, write its course in `sim/virtual/faults`, and add it to `KINDS` there. For scenarios, carry it out in
+   `sim/drill/faults.py`; a new key is a field of `sim.scenario.scenario.FaultPlan`.
+3. Run `python -m sim.faults.reference`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import Final, Literal
+
+from node.io.schema import shown, suggest, texts
+from sim.faults import shapes
+from sim.faults.byzantine.client_lies import STRATEGIES
+from sim.faults.fault import FaultError
+from sim.faults.rules import (
+    FLAG,
+    LINKS,
+    LOW,
+    NAME,
+    NODE,
+    NUMBER,
+    NUMBER_OR_LEADER,
+    PACE,
+    PACE_OR_ZERO,
+    PLACE,
+    RATES_OF_CLOCKS,
+    SHAPE,
+    SHARE,
+    WAIT,
+    Rules,
+    one_of,
+    optional,
+    plain,
+    required,
+    whole,
+)  # fmt: skip
+
+Target = Literal["links", "power", "process", "disk", "clock", "clients", "members"]
+
+
+@dataclass(slots=True, frozen=True)
+class InScenarios:
+    """How a scenario asks for a kind of fault."""
+
+    name: str
+    """Its `kind` in [[faults]] and in the records of a run. A file may also use the name of the entry."""
+    text: str
+    """What a drill does."""
+    keys: tuple[str, ...] = ()
+    """The keys of [[faults]] that it may have, besides those that every fault has."""
+    table: str = "faults"
+    """Some faults have tables of their own, which have no `kind`."""
+
+
+@dataclass(slots=True, frozen=True)
+class Entry:
+    """One kind of fault."""
+
+    name: str
+    target: Target
+    title: str
+    """What happens, for lists and reports."""
+    params: Rules | None = None
+    """Its parameters in a plan. None: plans cannot have this fault."""
+    scenario: InScenarios | None = None
+    """None: scenarios cannot have this fault."""
+    variants: tuple[str, ...] = ()
+    """Values of the parameter `variant` or `shape`. Effects are counted separately for each."""
+    damages: bool = False
+    """Whether it may destroy a node's disk or state permanently."""
+    lies: bool = False
+    """Whether it makes a node Byzantine."""
+    note: str = ""
+    """What else a user should know about it in plans."""
+
+    @property
+    def other_name(self) -> str:
+        """The name that scenarios have for it, if that is another one."""
+        return self.scenario.name if self.scenario and self.scenario.name != self.name else ""
+
+
+AMID_THE_START: Final = "amid the start"
+TRAPS: Final = ("before the sync", "after the sync", "before the messages", "amid the messages", AMID_THE_START)
+"""Moments at which a fault can end a process: before and after a sync of the journal, before a turn writes and sends, after it
+has sent its first message, and while a starting process reads and repairs its disk."""
+FULL: Final = ("one", "majority", "all")
+"""How many disks are full at the same time."""
+ROTTING: Final = (
+    "segment header", "segment state", "batch header", "batch records", "older segment", "snapshot head", "manifest",
+    "chunk length", "chunk", "older snapshot",
+)  # fmt: skip
+"""The parts of `sim.virtual.disk.rot.PARTS` that a starting node reads."""
+STORMS: Final = ("burst", "retry", "hang-up", "huge", "empty", "queries", "nonsense")
+ATTACKS: Final = ("greedy", "never reads", "guessing", "flooding", "bulky")
+
+_SOME: Final = {"links": optional(LINKS), "rate": optional(SHARE)}
+_LATE: Final = {**_SOME, "low": optional(LOW, "shortest delay"), "high": optional(WAIT, "longest delay")}
+_ERRORS: Final = {
+    "node": NODE,
+    "rate": SHARE,
+    "restart": optional(FLAG, "the node loses power first, so that the errors occur while it starts"),
+}
+_LOSING: Final = {
+    **_ERRORS,
+    "reboot": optional(FLAG, "if false, only the process is restarted after an error, and the kernel keeps its cache"),
+}
+_NO_REBOOT: Final = 'Campaigns set "reboot" to false in 60 % of these faults'
+_UNTIL_STARTED: Final = required(WAIT, "time until it is started")
+
+# fmt: off
+ENTRIES: Final = (
+    # -------------------------------------------------------------------------------------------------------------- links
+    Entry(
+        "partition", "links", "links between nodes are cut, in one of the shapes",
+        {
+            "shape": SHAPE,
+            "deaf": optional(NUMBER, "number of a node that clients cannot reach either"),
+            "again": optional(PACE_OR_ZERO, "time after which the cut links are drawn again"),
+        },
+        InScenarios("partition", "nothing gets through", ("shape", "pairs")),
+        variants=tuple(shapes.common()),
+    ),
+    Entry("loss", "links", "messages are lost", _SOME),
+    Entry(
+        "delay", "links", "messages are late", _LATE,
+        InScenarios("delay", "all data is late, and stays in order", ("shape", "pairs", "delay_ms", "jitter_ms")),
+    ),
+    Entry("duplicate", "links", "messages arrive twice, the second time late", _LATE),
+    Entry("reorder", "links", "messages overtake each other", _LATE),
+    Entry(
+        "corrupt", "links", "bits of messages flip", _SOME,
+        note="The receiver must reject every changed message. Pieces of snapshots get past TLS, and must fail their own hashes",
+    ),
+    Entry(
+        "capacity", "links", "links have a low capacity, and drop messages that do not fit into their queues",
+        {
+            "links": optional(LINKS),
+            "low": optional(WAIT, "time that a message takes"),
+            "high": optional(WAIT, "the longest time in the queue"),
+        },
+        InScenarios(
+            "rate", "the limit is in bytes a second, not in messages, and data waits instead of being dropped",
+            ("shape", "pairs", "kbytes_per_s"),
+        ),
+    ),
+    Entry("clog", "links", "links delay all messages until the fault ends", {"links": optional(LINKS)}),
+    Entry(
+        "swizzle", "links", "half the nodes are clogged one by one, and unclogged in another order",
+        {"step": required(WAIT, "time from one node to the next")},
+    ),
+    Entry(
+        "jam", "links", "the messages of a node are delayed repeatedly, so they arrive in bursts",
+        {"node": NUMBER, "on": required(PACE, "how long its messages are held"), "off": required(PACE, "how long they pass")},
+    ),
+    # ------------------------------------------------------------------------------------------------ power and processes
+    Entry(
+        "outage", "power", "a place in the power tree loses power",
+        {
+            "place": PLACE,
+            "wait": optional(WAIT, "longest wait for a moment at which a disk has unsynced bytes"),
+            "stagger": optional(WAIT, "time between two nodes that restart"),
+            "reverse": optional(FLAG, "restart them in reverse order"),
+        },
+        InScenarios("cut", "a power domain loses power, or all of them do; it may run on battery first", table="cuts"),
+    ),
+    Entry(
+        "flap", "power", "a place loses power repeatedly",
+        {"place": PLACE, "off": required(PACE, "how long the power is off"), "on": required(PACE, "how long it is on")},
+    ),
+    Entry(
+        "rolling", "power", "one place after the other loses power",
+        {
+            "level": required(whole(0, 31), "level of the power tree (1: below the root)"),
+            "dark": required(WAIT, "time without power"),
+            "gap": required(WAIT, "time until the next cut"),
+        },
+    ),
+    Entry(
+        "blackout", "power", "all nodes lose power at once",
+        {"stagger": required(WAIT, "time between two nodes that restart, in random order")},
+    ),
+    Entry(
+        "kill", "process", "a process is killed and restarted",
+        {
+            "node": NUMBER_OR_LEADER,
+            "times": required(whole(1, 1_000), "how often"),
+            "rest": required(WAIT, "time until it is started, and until it is killed again"),
+        },
+        InScenarios("kill", "the process is killed once (SIGKILL), and its kernel closes its connections", ("node",)),
+    ),
+    Entry(
+        "trap", "process", "a process ends at a critical moment, such as between a write and its sync",
+        {
+            "node": NUMBER_OR_LEADER,
+            "variant": required(one_of(*TRAPS), "the moment"),
+            "how": required(one_of("power", "kill"), '"power" or "kill"'),
+            "rest": _UNTIL_STARTED,
+            "again": required(FLAG, "repeat it"),
+        },
+        variants=TRAPS,
+    ),
+    Entry(
+        "leave", "process", "a node is shut down in an orderly way and restarted",
+        {
+            "node": NUMBER_OR_LEADER,
+            "linger": required(WAIT, "interval between checks whether it has finished"),
+            "rest": _UNTIL_STARTED,
+        },
+    ),
+    Entry(
+        "pause", "process", "a process is paused repeatedly",
+        {
+            "node": NUMBER_OR_LEADER,
+            "on": required(PACE, "how long it stands still"),
+            "off": required(WAIT, "how long it runs in between"),
+        },
+        InScenarios("pause", "the process is paused once (SIGSTOP, SIGCONT)", ("node",)),
+    ),
+    Entry(
+        "battery", "power", "a node runs on battery power repeatedly",
+        {
+            "node": NUMBER_OR_LEADER,
+            "on": required(PACE, "how long it runs on battery"),
+            "off": required(PACE, "how long it then runs normally"),
+        },
+        note="A Raft leader on battery hands over leadership",
+    ),
+    Entry(
+        "slow", "process", "a CPU is slow",
+        {"node": NUMBER_OR_LEADER, "cost": required(whole(1, 10_000_000), "how long each turn of its main loop takes")},
+    ),
+    Entry(
+        "throttle", "process", "a process loses a share of its CPU time",
+        scenario=InScenarios(
+            "throttle", "it is paused for at most 40 ms at a time. Unlike with `slow`, it runs at full speed in between",
+            ("node", "share"),
+        ),
+    ),
+    Entry(
+        "upgrade", "process", "a node is shut down in an orderly way, and starts again in a new version",
+        scenario=InScenarios("upgrade", "the version changes only with `--before`; `leave` never changes it", ("node",)),
+    ),
+    # -------------------------------------------------------------------------------------------------------------- disks
+    Entry(
+        "wipe", "disk", "a node restarts with an empty disk", {"node": NAME},
+        damages=True, note="It must refuse to start, and counts as lost",
+    ),
+    Entry("gone", "power", "a node never returns", {"node": NAME}, damages=True),
+    Entry(
+        "disk stall", "disk", "no sync returns",
+        {"node": NODE, "journal": optional(FLAG, "only syncs of the journal hang")},
+        InScenarios("hang", "no write becomes durable", ("node",)),
+    ),
+    Entry(
+        "disk slow", "disk", "every sync takes long",
+        {"node": NODE, "times": required(whole(1, 1_000_000), "how many times as long as usual")},
+    ),
+    Entry("write error", "disk", "writes fail with EIO", _LOSING, note=_NO_REBOOT),
+    Entry("sync error", "disk", "an fsync fails, and the unsynced data is lost", _LOSING, note=_NO_REBOOT),
+    Entry("read error", "disk", "reads fail with EIO when a node starts", _ERRORS),
+    Entry(
+        "full disk", "disk", "disks are full for some time",
+        {
+            "node": required(NODE, "the first one affected"),
+            "room": required(whole(0, 1 << 40), "bytes that are left"),
+            "disks": optional(one_of(*FULL), "how many fill up (one, majority or all)"),
+            "greedy": optional(FLAG, "space that nodes free is taken, too"),
+            "restart": optional(FLAG, "the nodes lose power meanwhile"),
+            "rest": optional(PACE, "time after which the space is free again, then full again, and so on"),
+            "stays": optional(FLAG, "the disks stay full until the run ends (only in plans written by hand)"),
+        },
+    ),
+    Entry(
+        "rot", "disk", "a bit flips in synced data",
+        {"node": NODE, "variant": required(one_of(*ROTTING), "the damaged part of the files")},
+        InScenarios(
+            "damage", "only in the records of the newest journal file, while the node is killed. It must repair them", ("node",)
+        ),
+        variants=ROTTING, damages=True,
+    ),
+    Entry(
+        "erase", "disk", "a node is killed, and all its files are deleted",
+        scenario=InScenarios(
+            "erase", "another node must take its place. Unlike with `wipe`, it is not started again; `gone` leaves the files",
+            ("node",),
+        ),
+        damages=True,
+    ),
+    Entry(
+        "memory", "process", "the state of a node diverges from the log",
+        {"node": NODE, "rest": required(WAIT, "time between two changes"), "leader": optional(FLAG, "also while it leads")},
+        damages=True, note="The comparison of digests must detect it",
+    ),
+    Entry(
+        "misdirected write", "disk", "a part of a snapshot is written to a wrong place", {"node": NODE, "rate": SHARE},
+        damages=True,
+    ),
+    # ------------------------------------------------------------------------------------------------------------- clocks
+    Entry(
+        "drift", "clock", "clocks run too fast or too slow",
+        {"ppm": required(RATES_OF_CLOCKS, "a list with the error of each node's clock, in parts per million")},
+    ),
+    Entry(
+        "jump", "clock", "a clock jumps ahead, once or repeatedly",
+        {
+            "node": NUMBER,
+            "ahead": required(WAIT, "by how much"),
+            "every": required(PACE_OR_ZERO, "interval between jumps, 0 for a single one"),
+        },
+    ),
+    # ------------------------------------------------------------------------------------------------------------ clients
+    Entry(
+        "storm", "clients", "clients overload the nodes or send invalid requests", {"variant": one_of(*STORMS)},
+        variants=STORMS,
+    ),
+    Entry("deaf client", "clients", "a client receives nothing for a while", {"client": required(whole(0, 63), "its number")}),
+    Entry(
+        "hostile client", "clients", "an additional client with a valid certificate attacks the nodes",
+        {"variant": one_of(*ATTACKS)},
+        InScenarios("hostile", "it has no variants, but mixes its attacks"),
+        variants=ATTACKS,
+    ),
+    Entry(
+        "busy", "clients", "another program uses CPU time",
+        scenario=InScenarios("busy", "as much as the hostile client before it, for comparison"),
+    ),
+    # ------------------------------------------------------------------------------------------------------------- others
+    Entry(
+        "other limits", "process", "a node is configured with other limits for the replicated state",
+        {"node": NODE, "sessions": whole(1, 1_000_000), "bytes": required(whole(1, 1 << 40), "memory for results")},
+        note="The limits in the log must still apply",
+    ),
+    Entry(
+        "byzantine", "process", "a node is Byzantine",
+        {"node": NAME, "variant": required(one_of(*STRATEGIES), "its strategy")},
+        InScenarios("liar", "for the whole run", table="liars"),
+        variants=tuple(STRATEGIES), lies=True, note="Only with protocols that tolerate Byzantine nodes",
+    ),
+    Entry(
+        "members", "members", "the members of the cluster change (Raft only)",
+        {
+            "pace": required(PACE, "time between two requests of an operator"),
+            "damaged": required(plain(texts), "nodes that other faults may damage, of which only a minority becomes members"),
+            "learners": optional(SHARE, "share of the other nodes that become or stay learners"),
+        },
+        InScenarios("members", "once, to the given nodes", ("members",)),
+        note="At most half of the voters are witnesses. Drawn besides other faults in 14 % of the runs; an option adds it to all",
+    ),
+    Entry(
+        "older disk", "disk", "a follower restarts on an older copy of its disk (Raft only)",
+        {"node": NAME, "age": required(WAIT, "the least age of the copy"), "rest": _UNTIL_STARTED},
+        damages=True, note="See [below](#an-older-disk). Drawn besides other faults in 8 % of the runs",
+    ),
+)
+# fmt: on
+
+IN_PLANS: Final = {entry.name: entry for entry in ENTRIES if entry.params is not None}
+IN_SCENARIOS: Final = {entry.scenario.name: entry for entry in ENTRIES if entry.scenario and entry.scenario.table == "faults"}
+"""The kinds of [[faults]], by their names in scenarios."""
+_BY_NAME: Final = {name: entry for entry in ENTRIES for name in (entry.name, entry.other_name) if name}
+
+
+def scenario_kinds(*targets: Target) -> tuple[str, ...]:
+    """Returns the kinds of [[faults]] that have one of these targets."""
+    return tuple(name for name, entry in IN_SCENARIOS.items() if entry.target in targets)
+
+
+def scenario_kinds_with(key: str) -> tuple[str, ...]:
+    """Returns the kinds of [[faults]] that may have an optional key."""
+    return tuple(name for name, entry in IN_SCENARIOS.items() if entry.scenario and key in entry.scenario.keys)
+
+
+def scenario_kind(name: str) -> str:
+    """Returns the name in `IN_SCENARIOS` for any name of a fault. Raises FaultError if [[faults]] cannot have it."""
+    entry = _BY_NAME.get(name)
+    if entry is None:
+        raise FaultError(f"unknown kind {shown(name)}; {suggest(name, IN_SCENARIOS)}")
+    if entry.scenario is None:
+        raise FaultError(f"only plans of the simulator can have {name!r}; scenarios have {', '.join(IN_SCENARIOS)}")
+    if entry.scenario.table != "faults":
+        raise FaultError(f"write {name!r} as a table [[{entry.scenario.table}]]")
+    return entry.scenario.name
+
+
+def not_in_plans(name: str, known: Collection[str]) -> str:
+    """Returns the error text for a name that is none of the kinds of plans, `known`, which may include those of plugins."""
+    entry = _BY_NAME.get(name)
+    if entry is None:
+        return f"no fault {shown(name)}; {suggest(name, known)}"
+    return f"no fault {name!r}; " + (f"plans call it {entry.name!r}" if entry.name in known else "only scenarios can have it")

@@ -1,0 +1,54 @@
+"""Writes the tables of kinds in docs/reference/faults.md from the catalogue: `python -m sim.faults.reference`."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Final
+
+from sim.faults.catalogue import ENTRIES, IN_PLANS, Entry
+
+PAGE: Final = Path(__file__).parents[2] / "docs/reference/faults.md"
+
+
+def _parameters(entry: Entry) -> str:
+    words = "; ".join(
+        f"{'' if rule.needed else 'optional '}`{name}`" + (f": {rule.meaning}" if rule.meaning else "")
+        for name, rule in (entry.params or {}).items()
+    )
+    return f"{words}. {entry.note}" if entry.note else words
+
+
+def _tables() -> dict[tuple[str, ...], list[tuple[str, ...]]]:
+    """Returns the headings of each table, and its rows."""
+    scenarios: list[tuple[str, ...]] = []
+    for entry in ENTRIES:
+        if use := entry.scenario:
+            written = f'`kind = "{use.name}"`' if use.table == "faults" else f"`[[{use.table}]]`"
+            keys = ", ".join(f"`{key}`" for key in use.keys)
+            text = use.text if entry.name in IN_PLANS else f"{entry.title}: {use.text}"
+            scenarios.append((f"`{entry.name}`", written, text, keys, "yes" if entry.name in IN_PLANS else ""))
+    return {
+        ("kind", "what happens", "parameters", "damages"): [
+            (f"`{entry.name}`", entry.title, _parameters(entry), "yes" if entry.damages else "") for entry in IN_PLANS.values()
+        ],
+        ("kind", "written as", "in a drill", "keys", "also in plans"): scenarios,
+    }
+
+
+def _row(cells: tuple[str, ...]) -> str:
+    return "|" + "".join(f" {cell} |" if cell else " |" for cell in cells) + "\n"
+
+
+def page() -> str:
+    """Returns the text of `PAGE`, with the rows that the catalogue has."""
+    text = PAGE.read_text(encoding="utf-8")
+    for headings, rows in _tables().items():
+        head = _row(headings) + "|---" * len(headings) + "|\n"
+        before, after = text.split(head)
+        text = before + head + "".join(map(_row, rows)) + re.sub(r"\A(\|.*\n)*", "", after)
+    return text
+
+
+if __name__ == "__main__":
+    PAGE.write_text(page(), encoding="utf-8")
