@@ -248,7 +248,7 @@ def test_an_exception_in_the_tested_code_is_reported_as_a_crash_with_its_place()
     result = run(replace(SHORT, machine="brought:Brittle"))
     assert (result.outcome, result.oracle) == (CRASH, "crash")
     assert "ZeroDivisionError: out of luck" in result.text
-    assert "(test_virtual_world.py:" in result.text
+    assert "(test_world.py:" in result.text
 
 
 class NoSecondLeader(Oracle):
