@@ -1,18 +1,20 @@
-"""Formats results as text: rows of tables, and the page docs/reference/benchmarks.md. A *target* is a bound that the project
-wants a figure to meet (`sim.bench.targets`)."""
+"""Presents results: rows of tables, plots of throughput and latency, and the page docs/reference/benchmarks.md."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from math import isfinite
+from pathlib import Path
 from statistics import fmean
+from textwrap import fill
 from typing import Any, Final
 
 from sim.bench.compare import Change
 from sim.bench.loads import LATENCY
-from sim.bench.results import Run, figures
+from sim.bench.results import SHARES, Figure, Run, figures
 from sim.bench.statistics import Interval
 from sim.bench.targets import TARGETS
+from sim.report import plots
 
 COLUMNS: Final = ("system", "load", "operations/s", "p50 ms", "p99 ms", "p99.9 ms", "gap ms", "failed")
 SPARE: Final = ("gap ms", "p99.9 ms", "failed")
@@ -21,7 +23,7 @@ FIGURES: Final = ("per_s", "p50_ms", "p99_ms", "p999_ms", "longest_gap_ms")
 TARGET_COLUMNS: Final = ("target", "measured", "wanted", "result")
 CHANGE_COLUMNS: Final = ("system", "load", "figure", "change", "95 % interval", "")
 NOISE: Final = 0.1
-"""The page contains a warning if other programs used more processor cores than this."""
+"""The page contains a warning if other programs used more CPU cores than this."""
 
 
 def shown(interval: Interval) -> str:
@@ -61,20 +63,10 @@ def summary(runs: Sequence[Run]) -> list[dict[str, Any]]:
         {
             **dict(zip(("system", "nodes", "value_bytes", "load"), figure.runs[0].group, strict=True)),
             "repetitions": len(figure.runs),
-            **{name: _finite(figure.interval(name)) for name in FIGURES},
+            **{name: figure.interval(name).as_json() for name in FIGURES},
         }
         for figure in figures(runs)
     ]
-
-
-def _finite(interval: Interval) -> dict[str, float | None]:
-    """Returns a mean and its confidence interval, which is null after a single repetition."""
-    known = isfinite(interval.high)
-    return {
-        "mean": round(interval.middle, 4),
-        "low": round(interval.low, 4) if known else None,
-        "high": round(interval.high, 4) if known else None,
-    }
 
 
 def change_rows(changes: Sequence[Change]) -> list[tuple[str, ...]]:
@@ -146,3 +138,52 @@ def render(result: dict[str, Any], runs: Sequence[Run], images: Sequence[str]) -
     if notes:
         parts += ["## Notes", "\n".join(f"- {note}" for note in notes)]
     return "\n\n".join(parts) + "\n"
+
+
+_TAILS: Final = {name: share for name, share in SHARES.items() if share < 1}
+"""The percentiles that are drawn: all except the maximum."""
+
+
+def plot(runs: Sequence[Run], path: Path, caption: str) -> None:
+    """Draw one column for each load. The upper chart shows the throughput of each system, the lower one its latency percentiles.
+    Raises OSError, and ValueError if there are no valid runs or the file's type is unknown."""
+    found = figures(runs)
+    if not found:
+        raise ValueError("there are no valid runs to draw")
+    loads = list(dict.fromkeys(figure.runs[0].load for figure in found))
+    names = list(dict.fromkeys(figure.name for figure in found))
+    with plots.plotting(path, 1.6 * len(loads) + 1.2, 3.0 + 0.2 * len(names), caption) as canvas:
+        ratios = (0.2 * len(names) + 0.2, 2.0)
+        axes = canvas.subplots(2, len(loads), sharey="row", squeeze=False, height_ratios=ratios)
+        for column, load in enumerate(loads):
+            shown = [figure for figure in found if figure.runs[0].load == load]
+            _draw_throughput(axes[0][column], shown, names)
+            _draw_latency(axes[1][column], shown, names)
+            axes[0][column].set_title(fill(load, 24))
+        axes[1][0].set_ylabel("latency, ms")
+
+
+def _draw_throughput(axes: Any, shown: Sequence[Figure], names: Sequence[str]) -> None:
+    """Draw a bar for each system, with its confidence interval."""
+    for figure in shown:
+        interval, place = figure.interval("per_s"), names.index(figure.name)
+        plots.bar(axes, place, interval.middle, interval.high, height=0.7, color=plots.colour(place))
+    axes.set_yticks(range(len(names)), names)
+    axes.set_ylim(len(names) - 0.5, -0.5)
+    axes.set_xlim(left=0)
+    axes.locator_params(axis="x", nbins=3)
+    axes.xaxis.set_major_formatter("{x:,.0f}")
+    axes.set_xlabel("operations/s")
+
+
+def _draw_latency(axes: Any, shown: Sequence[Figure], names: Sequence[str]) -> None:
+    """Draw the percentiles of each system. The axis is stretched towards 100 %, where the tails are."""
+    places = range(len(_TAILS))
+    for figure in shown:
+        values = [figure.interval(name).middle for name in _TAILS]
+        axes.plot(places, values, color=plots.colour(names.index(figure.name)), marker="o", markersize=2)
+    axes.set_yscale("log")
+    axes.yaxis.set_major_formatter("{x:g}")
+    axes.set_xticks(places, [f"{share * 100:g}" for share in _TAILS.values()], fontsize=6)
+    axes.set_xlabel("percentile")
+    axes.grid(axis="y")

@@ -1,5 +1,5 @@
-"""A soak test: a cluster under full load for a long time, with regular power cuts of one domain (nodes with a common power
-supply). Memory, open files and disk use must not keep growing, and the cluster must keep working.
+"""A soak test: a cluster under full load for a long time, with regular power cuts of one domain.
+Memory, open files and disk use must not keep growing, and the cluster must keep working.
 
 A power cut ends a process, and with it every leak. So the first domain never loses power. When it is its turn, it loses its
 network instead."""
@@ -22,13 +22,13 @@ from node.io.client.types import ClientError, Settings
 from node.kv import put
 from sim.bench.cluster import drive
 from sim.bench.loads import Load, Recorder
-from sim.bench.plots import COLOURS, STYLE, save
 from sim.bench.systems import START_S, BenchError, key, keys_for
 from sim.exception_groups import first
 from sim.local.folder import layout
 from sim.local.process import ended
 from sim.local.supervisor import control
 from sim.local.supervisor.control import Control
+from sim.report import plots
 
 FULL_LOAD: Final = 1000
 """Updates in flight."""
@@ -36,9 +36,9 @@ VALUE_BYTES: Final = 256
 DARK_S: Final = 2.0
 """How long a domain has no power."""
 SAMPLE_S: Final = 1.0
-MOST_SAMPLES: Final = 3600
+MAX_SAMPLES: Final = 3600
 """For each process. A longer test takes them less often, because they would make its own memory grow."""
-MOST_GROWTH: Final = 1.2
+MAX_GROWTH: Final = 1.2
 """Limit for a value in the last quarter of the test, as a multiple of that in the second quarter. The first quarter is ignored,
 because caches and journals fill up then."""
 LONGEST_GAP_S: Final = 5.0
@@ -115,9 +115,7 @@ class Soak:
     def problems(self) -> list[str]:
         """Returns what kept growing. A cluster that stands still would not grow either, so its failures are problems, too."""
         found = [
-            f"{one.what}: grew from {one.second:,} to {one.last:,}"
-            for one in self.growth()
-            if one.last > MOST_GROWTH * one.second
+            f"{one.what}: grew from {one.second:,} to {one.last:,}" for one in self.growth() if one.last > MAX_GROWTH * one.second
         ]
         found += [f"{count:,} updates failed: {error}" for error, count in self.errors.items()]
         if self.longest_gap_s > LONGEST_GAP_S:
@@ -219,7 +217,7 @@ async def _sample(made: layout.Cluster, supervisor: Control, recorder: Recorder,
                 raise BenchError(f"after {at_s:.0f} s, node {node} {ended(state['last_exit'])}")
         if at_s < due_s:
             continue
-        due_s = at_s + soak.seconds / MOST_SAMPLES - SAMPLE_S / 2
+        due_s = at_s + soak.seconds / MAX_SAMPLES - SAMPLE_S / 2
         for node, pid in [(CLIENT, os.getpid()), *((node, state["pid"]) for node, state in nodes.items())]:
             if pid is not None and (used := _used(pid, folders.get(node))) is not None:
                 soak.samples.append(Sample(round(at_s, 1), node, *used))
@@ -245,20 +243,15 @@ def _used(pid: int, data: Path | None) -> tuple[int, int, int] | None:
 
 def plot(soak: Soak, path: Path, caption: str) -> None:
     """Draw the highest value of each figure and process in each hundredth of the test. Raises OSError."""
-    import matplotlib
-    from matplotlib.figure import Figure as Canvas
-
     step = max(SAMPLE_S, soak.seconds / 100)
-    with matplotlib.rc_context(rc=STYLE):
-        canvas = Canvas(figsize=(6.5, 2.6), layout="constrained")
+    with plots.plotting(path, 6.5, 2.6, caption) as canvas:
         for axes, figure in zip(canvas.subplots(1, len(FIGURES)), FIGURES, strict=True):
             unit = 1 << 20 if figure.endswith("_bytes") else 1
             highest: dict[str, dict[float, float]] = {}
             for sample in soak.samples:
                 line, minute = highest.setdefault(sample.node, {}), sample.at_s // step * step / 60
                 line[minute] = max(line.get(minute, 0.0), getattr(sample, figure) / unit)
-            for colour, (name, line) in zip(COLOURS, sorted(highest.items()), strict=False):
-                axes.plot(list(line), list(line.values()), color=colour, linewidth=0.8, label=name)
+            for name, line in sorted(highest.items()):
+                axes.plot(list(line), list(line.values()), label=name)
             axes.set(xlabel="minutes", ylabel=figure.replace("_bytes", ", MiB").replace("_", " "), ylim=(0, None))
-        canvas.legend(*axes.get_legend_handles_labels(), loc="outside upper center", ncols=len(highest), frameon=False)
-        save(canvas, path, caption)
+        plots.legend(canvas, axes, len(highest))

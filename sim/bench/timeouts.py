@@ -11,8 +11,8 @@ from typing import Any, Final
 from node.io.config.config import RAFT, Timing
 from sim.bench import cluster
 from sim.bench.loads import Load
-from sim.bench.plots import STYLE, save
 from sim.bench.statistics import percentile
+from sim.report import plots
 
 HEARTBEATS: Final = Timing().election_ms / Timing().heartbeat_ms
 """How many heartbeats a leader sends during one time-out. The same for all measured time-outs."""
@@ -26,7 +26,7 @@ HOUR_S: Final = 3600
 
 
 @dataclass(frozen=True, slots=True)
-class Result:
+class TimeoutEffects:
     """The effects of one election time-out, in all repetitions together."""
 
     election_ms: int
@@ -56,7 +56,7 @@ COLUMNS: Final = ("time-out ms", "false elections/h", "seen", "outage p50 ms", "
 
 def measure(
     timeouts: Sequence[int], seconds: float, repeat: int, folder: Path | None, say: Callable[[str], None]
-) -> list[Result]:
+) -> list[TimeoutEffects]:
     """Measure each time-out (in ms) `repeat` times: put three nodes under full load for `seconds`, count the new terms, and then
     kill the leader. `say` receives progress messages. Raises BenchError, ClientError."""
     elections = dict.fromkeys(timeouts, 0)
@@ -78,17 +78,15 @@ def measure(
                 if killed.recorder.gap_is_open:
                     say(f"the outage had not ended after {gap:.1f} s, when the load ended; it counts as that long")
                 outages[election].append(gap * 1000)
-    return [Result(election, seconds * repeat, elections[election], tuple(sorted(outages[election]))) for election in timeouts]
+    return [
+        TimeoutEffects(election, seconds * repeat, elections[election], tuple(sorted(outages[election]))) for election in timeouts
+    ]
 
 
-def plot(results: Sequence[Result], path: Path, caption: str) -> None:
+def plot(results: Sequence[TimeoutEffects], path: Path, caption: str) -> None:
     """Draw the 99th percentile of the outages against the false elections. Raises OSError, and ValueError if the type of
     the file is unknown."""
-    import matplotlib
-    from matplotlib.figure import Figure as Canvas
-
-    with matplotlib.rc_context(rc=STYLE):
-        canvas = Canvas(figsize=(4.5, 3.6), layout="constrained")
+    with plots.plotting(path, 4.5, 3.6, caption) as canvas:
         axes = canvas.subplots()
         for seen, marker, label in ((True, "o", "measured"), (False, "v", "none seen: at most")):
             shown = [result for result in results if bool(result.false_elections) == seen]
@@ -102,5 +100,4 @@ def plot(results: Sequence[Result], path: Path, caption: str) -> None:
         axes.set_ylim(bottom=0)
         axes.set_xlabel("false elections per hour of full load")
         axes.set_ylabel("write outage after the leader's death, p99 in ms")
-        axes.legend(fontsize=7, frameon=False)
-        save(canvas, path, caption)
+        plots.legend(canvas, axes, 2)

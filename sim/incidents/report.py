@@ -13,7 +13,7 @@ from markdown_it import MarkdownIt
 
 from sim.incidents.compare import Outcome
 from sim.incidents.incident import NODE_RANK_PER_S, NODES, ONE_FEED, PATIENCE_MS, RANK_PER_S, RETRIES, SEPARATE, Incident
-from sim.report.svg import Scale, line, path, rect, text, ticks
+from sim.report.svg import Scale, line, path, picture, rect, text, ticks
 
 PAGE: Final = "comparison.html"
 POST_MORTEM: Final = "post-mortem.md"
@@ -117,8 +117,7 @@ def _chart(outcome: Outcome) -> str:
         text(LEFT - 8, y(0), "0 %", anchor="end"),
         *(text(x(at), HEIGHT - 5, f"{at:g} s", anchor="middle") for at in ticks(0, len(seconds), 10)),
     ]
-    words = f"share of requests answered in time, {outcome.name}"
-    return f'<svg viewBox="0 0 {WIDTH} {HEIGHT}" role="img" aria-label="{escape(words)}">{"".join(parts)}</svg>'
+    return picture(parts, WIDTH, HEIGHT, f"share of requests answered in time, {outcome.name}")
 
 
 def write_post_mortem(folder: Path, incident: Incident, outcomes: Sequence[Outcome], command: str) -> Path:

@@ -25,6 +25,7 @@ from sim.check.general.operations import (
     same,
     show,
 )
+from sim.report import svg
 
 ROWS: Final = 24
 """Maximum number of operations in the terminal's timeline."""
@@ -152,6 +153,7 @@ h1{font-size:20px;margin:0 0 4px}p{margin:4px 0;max-width:100ch}.bad{color:var(-
 svg text{font:11px system-ui,sans-serif;fill:var(--ink)}svg .name{fill:var(--quiet)}
 .read{fill:var(--read)}.change{fill:var(--change)}.cas{fill:var(--cas)}.illegal{fill:var(--bad)}
 .open{opacity:.55}.point{fill:var(--ink)}.grid{stroke:var(--grid)}svg .white{fill:#fff}
+svg .order{font-size:8px}
 code{font:12px ui-monospace,monospace}
 """
 
@@ -224,33 +226,29 @@ def drawing(ops: Sequence[Op], cell: CellVerdict) -> str:
         lanes[lane] = (end, bar.op.process)
         place_of.append(lane)
     width, height = _LEFT + (last + 1) * _STEP + 20, len(lanes) * _LANE + 20
-    parts = [f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" role="img">']
+    parts = []
     named: set[int] = set()
     for bar, lane in zip(shown, place_of, strict=True):
         y = 10 + lane * _LANE
         if lane not in named:
             named.add(lane)
-            parts.append(f'<text class="name" x="6" y="{y + 14}">{escape(client(bar.op)[:16])}</text>')
-            parts.append(f'<line class="grid" x1="{_LEFT}" x2="{width}" y1="{y + 22}" y2="{y + 22}"/>')
+            parts += [svg.text(6, y + 14, client(bar.op)[:16], "name"), svg.line(_LEFT, y + 22, width, y + 22, "grid")]
         x = _LEFT + bar.start * _STEP
         x2 = _LEFT + (last if bar.end is None else bar.end) * _STEP
         kind = "illegal" if bar.illegal else {READ: "read", CAS: "cas"}.get(bar.op.kind, "change")
         fading = " open" if bar.end is None else ""
         line = f", line {bar.op.line}" if bar.op.line is not None else ""
         order = f"; number {bar.order} in the order" if bar.order is not None else ""
-        title = f"{client(bar.op)}: {describe(bar.op)}{line}{order}"
-        parts.append(
-            f'<g><title>{escape(title)}</title><rect class="{kind}{fading}" x="{x}" y="{y}" '
-            f'width="{max(x2 - x, 8)}" height="20" rx="3"/>'
-        )
-        text = _label(bar.op, max(x2 - x, 8))
-        parts.append(f'<text x="{x + 5}" y="{y + 14}"{" class=white" if bar.illegal else ""}>{escape(text)}</text>')
+        length = max(x2 - x, 8)
+        drawn = [
+            svg.rect(x, y, length, 20, kind + fading, radius=3),
+            svg.text(x + 5, y + 14, _label(bar.op, length), "white" if bar.illegal else ""),
+        ]
         if bar.point is not None:
             px = _LEFT + round(bar.point * _STEP)
-            parts.append(f'<circle class="point" cx="{px}" cy="{y + 20}" r="3.5"/>')
-            parts.append(f'<text class="name" x="{px + 5}" y="{y + 24}" style="font-size:8px">{bar.order}</text>')
-        parts.append("</g>")
-    return "".join(parts) + "</svg>"
+            drawn += [svg.circle(px, y + 20, 3.5, "point"), svg.text(px + 5, y + 24, str(bar.order), "name order")]
+        parts.append(svg.group(drawn, title=f"{client(bar.op)}: {describe(bar.op)}{line}{order}"))
+    return svg.picture(parts, width, height, "The operations of each process", sized=True)
 
 
 def _label(op: Op, width: int) -> str:

@@ -13,7 +13,7 @@ from typing import Final
 from sim.check.history import OUTCOMES, Operation
 from sim.report.facts import RunFacts, clean, natural
 from sim.report.story import Span, Story
-from sim.report.svg import HATCH, Scale, duration, line, path, rect, text, ticks
+from sim.report.svg import HATCH, Scale, duration, line, path, picture, rect, text, ticks
 
 WIDTH: Final = 1180
 LEFT: Final = 150
@@ -43,10 +43,7 @@ def overview(story: Story, history: Sequence[Operation], facts: RunFacts) -> str
         axis.append(line(at, 4, at, top, "violation-line"))
         label = f"✕ {clean(story.violation.oracle, 60)}"
         axis.append(text(at + (-5 if left else 5), 11, label, "violation-text", "end" if left else "start"))
-    return (
-        f'<svg xmlns="http://www.w3.org/2000/svg" class="timeline" viewBox="0 0 {WIDTH} {top + 26:.0f}" role="img" '
-        f'aria-label="Overview of the run">{HATCH}{"".join(parts)}{"".join(axis)}</svg>'
-    )
+    return picture([HATCH, *parts, *axis], WIDTH, top + 26, "Overview of the run", "timeline")
 
 
 def _thin(spans: Iterable[tuple[int, int, str, str]], x: Scale) -> Iterable[tuple[float, float, str, str]]:

@@ -1,4 +1,5 @@
-"""Basic SVG elements for charts: scales, axes, shapes. Colours are CSS classes, so that one drawing supports two themes."""
+"""Builds the SVG elements of all timelines: scales, axes, shapes. Colours are CSS classes, so that one drawing supports two
+themes."""
 
 from __future__ import annotations
 
@@ -71,6 +72,30 @@ def duration(us: float) -> str:
     return f"{us:.0f} µs"
 
 
+def picture(
+    parts: Iterable[str], width: float, height: float, label: str, classes: str = "", sized: bool = False, **data: int
+) -> str:
+    """Return a whole drawing. `label` describes it to those who cannot see it. Unless it is `sized`, it is as wide as the page
+    allows. `data`: attributes `data-NAME` for scripts."""
+    named = f' class="{classes}"' if classes else ""
+    size = f' width="{number(width)}" height="{number(height)}"' if sized else ""
+    values = "".join(f' data-{name}="{value}"' for name, value in data.items())
+    return (
+        f'<svg xmlns="http://www.w3.org/2000/svg"{named} viewBox="0 0 {number(width)} {number(height)}"{size} role="img" '
+        f'aria-label="{escape(label)}"{values}>{"".join(parts)}</svg>'
+    )
+
+
+def group(parts: Iterable[str], classes: str = "", title: str = "") -> str:
+    """Return elements with a common class or tooltip."""
+    named = f' class="{classes}"' if classes else ""
+    return f"<g{named}>{_tooltip(title)}{''.join(parts)}</g>"
+
+
+def _tooltip(title: str) -> str:
+    return f"<title>{escape(title)}</title>" if title else ""
+
+
 def text(x: float, y: float, content: str, classes: str = "", anchor: str = "start") -> str:
     """Return one line of text."""
     named = f' class="{classes}"' if classes else ""
@@ -80,16 +105,19 @@ def text(x: float, y: float, content: str, classes: str = "", anchor: str = "sta
 
 def rect(x: float, y: float, width: float, height: float, classes: str, title: str = "", radius: float = 0) -> str:
     """Return a rectangle. `title` is its tooltip."""
-    body = f"<title>{escape(title)}</title>" if title else ""
     rounded = f' rx="{number(radius)}"' if radius else ""
     return (
         f'<rect x="{number(x)}" y="{number(y)}" width="{number(max(width, 0.5))}" height="{number(height)}"{rounded} '
-        f'class="{classes}">{body}</rect>'
+        f'class="{classes}">{_tooltip(title)}</rect>'
     )
 
 
 def line(x1: float, y1: float, x2: float, y2: float, classes: str) -> str:
     return f'<line x1="{number(x1)}" y1="{number(y1)}" x2="{number(x2)}" y2="{number(y2)}" class="{classes}"/>'
+
+
+def circle(x: float, y: float, radius: float, classes: str) -> str:
+    return f'<circle cx="{number(x)}" cy="{number(y)}" r="{number(radius)}" class="{classes}"/>'
 
 
 def path(points: Sequence[tuple[float, float]], classes: str, title: str = "", close_at: float | None = None) -> str:
@@ -99,8 +127,7 @@ def path(points: Sequence[tuple[float, float]], classes: str, title: str = "", c
     steps = "L".join(f"{number(x)} {number(y)}" for x, y in points)
     if close_at is not None:
         steps = f"{number(points[0][0])} {number(close_at)}L{steps}L{number(points[-1][0])} {number(close_at)}Z"
-    body = f"<title>{escape(title)}</title>" if title else ""
-    return f'<path d="M{steps}" class="{classes}">{body}</path>'
+    return f'<path d="M{steps}" class="{classes}">{_tooltip(title)}</path>'
 
 
 def dots(points: Iterable[tuple[float, float]], classes: str, title: str = "") -> str:
@@ -110,8 +137,7 @@ def dots(points: Iterable[tuple[float, float]], classes: str, title: str = "") -
     if not seen:
         return ""
     steps = "".join(f"M{number(x)} {number(y)}h0" for x, y in seen)
-    body = f"<title>{escape(title)}</title>" if title else ""
-    return f'<path d="{steps}" class="{classes}">{body}</path>'
+    return f'<path d="{steps}" class="{classes}">{_tooltip(title)}</path>'
 
 
 def crosses(points: Iterable[tuple[float, float, str]], classes: str, size: float = 3.5) -> str:

@@ -1,5 +1,5 @@
-"""Draws the main timeline in the report of a drill (a run with planned power cuts and faults). It has one time axis and several
-panels, one above the other: power, faults, roles, log, writes, rank requests and staleness.
+"""Draws the main timeline in the report of a drill. It has one time axis and several panels, one above the other: power,
+faults, roles, log, writes, rank requests and staleness.
 
 A rank request is a query for a ranking of items. Staleness is the age of a node's state: the time since the node requested its
 last successful read barrier, from which it learns how far the log is committed."""
@@ -13,7 +13,7 @@ from typing import Any, Final
 from sim.check.history import Operation
 from sim.check.run.availability import RANK_LIMIT_US, failure, rates
 from sim.report.data import Run, Samples
-from sim.report.svg import HATCH, Scale, compact, crosses, decades, dots, duration, line, number, path, rect, text, ticks
+from sim.report.svg import HATCH, Scale, compact, crosses, decades, dots, duration, group, line, path, picture, rect, text, ticks
 
 LEFT: Final = 150
 RIGHT: Final = 18
@@ -76,15 +76,11 @@ def timeline(
     for name in panels:
         drawn, height = _PANELS[name](Frame(run, x, top, width, origin, panels is not PANELS))
         if drawn:
-            body.append(f'<g class="panel {name}">{drawn}</g>')
+            body.append(group([drawn], f"panel {name}"))
         top += height
-    height = top + 30
-    return (
-        f'<svg xmlns="http://www.w3.org/2000/svg" class="timeline" viewBox="0 0 {width} {number(height)}" '
-        f'width="{width}" height="{number(height)}" role="img" aria-label="{label}" data-begin="{begin}" '
-        f'data-end="{max(end, begin + 1)}" data-left="{LEFT}" data-right="{width - RIGHT}" data-origin="{origin}">'
-        f"{HATCH}{_cut_lines(run, x, top - 8)}{''.join(body)}{_axis(x, origin, top)}</svg>"
-    )
+    parts = [HATCH, _cut_lines(run, x, top - 8), *body, _axis(x, origin, top)]
+    data = {"begin": begin, "end": max(end, begin + 1), "left": LEFT, "right": width - RIGHT, "origin": origin}
+    return picture(parts, width, top + 30, label, "timeline", sized=True, **data)
 
 
 def _axis(x: Scale, origin: int, bottom: float) -> str:

@@ -12,6 +12,7 @@ import random
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from io import StringIO
 from statistics import fmean, median
 from typing import Any, Final
 
@@ -21,6 +22,7 @@ from consensus.raft.messages import AppendEntries, RequestVoteReply
 from sim.bench.reproduce.comparison import Comparison, Tolerance, near
 from sim.bench.reproduce.plain_raft import intercept
 from sim.cores import Cluster
+from sim.report import plots
 
 NAME: Final = "elections"
 CRASHED: Final = "n5"
@@ -81,8 +83,7 @@ tolerance is wider."""
 
 
 class NarrowRandom(random.Random):
-    """With this generator, a core (the protocol state machine of a node) draws its timeouts from [t, t + share * t) instead of
-    [t, 2t)."""
+    """With this generator, a core draws its timeouts from [t, t + share * t) instead of [t, 2t)."""
 
     getrandbits = random.Random.getrandbits  # keeps `randrange` unchanged, which the core uses for retries
 
@@ -177,3 +178,34 @@ def compare(
         )
         return row, replace(with_pre_votes, reason=reason)
     return row, with_pre_votes
+
+
+def draw(curves: Mapping[str, Sequence[float]], limit: float) -> str:
+    """Returns an SVG picture like figure 16 of the paper. `curves`: label -> times in milliseconds, sorted. A time of `limit` or
+    more means that the trial ended without a leader. Every second curve is dashed and has the colour of the curve before it.
+    Raises ValueError if there are no curves."""
+    if not curves:
+        raise ValueError("there are no curves to draw")
+    picture, least = StringIO(), max(1, min(times[0] for times in curves.values()))
+    with plots.plotting(picture, 6.5, 3.6) as canvas:
+        axes = canvas.subplots()
+        for place, (label, times) in enumerate(curves.items()):
+            style = "--" if place % 2 else "-"
+            axes.plot(*distribution(times, least, limit), style, color=plots.colour(place // 2), label=label)
+        axes.set(xscale="log", xlabel="time without a leader, ms", ylabel="trials with a new leader")
+        axes.xaxis.set_major_formatter("{x:,g}")
+        axes.yaxis.set_major_formatter("{x:.0%}")
+        axes.grid()
+        handles, labels = axes.get_legend_handles_labels()
+        canvas.legend(handles[::2] + handles[1::2], labels[::2] + labels[1::2], loc="outside upper center", ncols=2)
+    return picture.getvalue()
+
+
+def distribution(times: Sequence[float], least: float, limit: float) -> tuple[list[float], list[float]]:
+    """Returns the points of a cumulative distribution: times, and the share of the trials that had a leader by then. If
+    none had one, the curve begins at `least`."""
+    ended = [time for time in times if time < limit]
+    points = [(ended[0] if ended else least, 0.0), *((time, count / len(times)) for count, time in enumerate(ended, 1))]
+    if len(ended) < len(times):
+        points.append((limit, points[-1][1]))
+    return [time for time, _ in points], [share for _, share in points]

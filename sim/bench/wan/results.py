@@ -6,18 +6,17 @@ import os
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from importlib import metadata
-from math import isfinite
 from pathlib import Path
 from time import strftime
 from typing import Any, Final
 
 from sim.bench.apply import environment
 from sim.bench.page import shown
-from sim.bench.plots import COLOURS, STYLE, save
 from sim.bench.statistics import Interval, mean_interval, percentile
 from sim.bench.systems import BenchError
 from sim.bench.wan.simulation import Setup, Simulation
 from sim.bench.workers import machine_name
+from sim.report import plots
 
 SHARES: Final = {"p50_ms": 0.5, "p90_ms": 0.9, "p99_ms": 0.99, "max_ms": 1.0}
 """Field of `WanRun` -> the percentile of the latencies that it contains, as a share."""
@@ -110,30 +109,20 @@ class Figures:
 
     def plot(self, path: Path, caption: str) -> None:
         """Draw the median and the 99th percentile with their confidence intervals, as SVG or PDF. Raises OSError."""
-        import matplotlib
-        from matplotlib.figure import Figure as Canvas
-
-        with matplotlib.rc_context(rc=STYLE):
-            canvas = Canvas(figsize=(6.5, 1.6 + 0.2 * len(self._groups)), layout="constrained")
+        with plots.plotting(path, 6.5, 1.6 + 0.2 * len(self._groups), caption) as canvas:
             charts = canvas.subplots(1, len(SHOWN), sharex=True, sharey=True, squeeze=False)[0]
             for axes, name in zip(charts, SHOWN, strict=True):
                 self._draw_bars(axes, name)
             charts[0].set_yticks(range(len(self._clients)), self._clients)
             charts[0].set_ylabel("client's region")
             charts[0].invert_yaxis()
-            canvas.legend(*charts[0].get_legend_handles_labels(), loc="outside upper center", ncols=2, frameon=False)
-            save(canvas, path, caption)
+            plots.legend(canvas, charts[0], 2)
 
     def _draw_bars(self, axes: Any, name: str) -> None:
         height = 0.8 / len(self._protocols)
-        for number, protocol in enumerate(self._protocols):
-            clients = [client for client in self._clients if (protocol, client) in self._groups]
-            intervals = [self._interval(protocol, client, name) for client in clients]
-            axes.barh(
-                [self._clients.index(client) - 0.4 + (number + 0.5) * height for client in clients],
-                [interval.middle for interval in intervals], height=height, color=COLOURS[number], label=protocol,
-                xerr=[one.high - one.middle if isfinite(one.high) else 0 for one in intervals],
-                error_kw={"linewidth": 0.8, "capsize": 2},
-            )  # fmt: skip
+        for protocol, client in self._groups:
+            number, interval = self._protocols.index(protocol), self._interval(protocol, client, name)
+            place = self._clients.index(client) - 0.4 + (number + 0.5) * height
+            plots.bar(axes, place, interval.middle, interval.high, height=height, color=plots.colour(number), label=protocol)
         axes.set_xlim(left=0, auto=None)
         axes.set_xlabel(f"latency, {name.replace('_', ', ')}")

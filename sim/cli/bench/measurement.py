@@ -15,7 +15,7 @@ import click
 from node.admin.table_files import FORMATS, TableError, check_formats, write_table
 from sim.bench import page, workers
 from sim.bench.loads import LATENCY
-from sim.bench.plots import plot
+from sim.bench.page import plot
 from sim.bench.results import FORMAT, Run
 from sim.bench.systems import BenchError
 from sim.bench.throughput import Contender, Results, measure_all, measure_repetition

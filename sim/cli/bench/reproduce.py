@@ -10,7 +10,7 @@ from typing import Final
 
 import click
 
-from sim.bench.reproduce import curves, elections, geography, partitions, regions
+from sim.bench.reproduce import elections, geography, partitions, regions
 from sim.bench.reproduce.comparison import Comparison
 from sim.cli.bench.output import console, fail, show_table
 
@@ -58,7 +58,7 @@ def run(chosen: Sequence[str], seed: int, latency: geography.Latency, picture: P
     def run_elections() -> list[Comparison]:
         rows, times = elections.reproduce(seed)
         if picture is not None:
-            picture.write_text(curves.draw(times, elections.LIMIT_US / 1000), encoding="utf-8")
+            picture.write_text(elections.draw(times, elections.LIMIT_US / 1000), encoding="utf-8")
         return rows
 
     steps: dict[str, Callable[[], list[Comparison]]] = {

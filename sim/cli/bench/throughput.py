@@ -16,7 +16,7 @@ from node.io.config.config import BFT, PROTOCOLS, RAFT
 from sim.bench import page
 from sim.bench.compare import compare
 from sim.bench.loads import MANY, READ, WRITE, Load
-from sim.bench.plots import plot
+from sim.bench.page import plot
 from sim.bench.results import FORMAT, Run, parse_runs
 from sim.bench.scale import measure_scale
 from sim.bench.systems import BenchError

@@ -10,7 +10,7 @@ from statistics import fmean
 import pytest
 from click.testing import CliRunner
 
-from sim.bench.reproduce import curves, elections, geography, partitions, regions
+from sim.bench.reproduce import elections, geography, partitions, regions
 from sim.bench.reproduce.comparison import Comparison, Tolerance, near
 from sim.bench.reproduce.elections import Published, Setup, run_trial, run_trials
 from sim.bench.reproduce.regions import Spread
@@ -82,12 +82,13 @@ def test_latencies_are_computed_from_cable_routes_or_read_from_a_file(tmp_path: 
 
 
 def test_the_curves_do_not_count_trials_without_a_leader_as_elections() -> None:
-    picture = curves.draw({"one": [100.0, 1000.0], "other": [1000.0, 1000.0]}, limit=1000)
-    assert picture.count("<path") == 2
-    assert "<title>one</title>" in picture
-    assert "L" + f"{curves.WIDTH - 16} 158" in picture  # half of the first curve's trials, up to the limit
+    picture = elections.draw({"one": [100.0, 1000.0], "other": [1000.0, 1000.0]}, limit=1000)
+    assert ">one</text>" in picture
+    assert ">other</text>" in picture
+    assert elections.distribution([100.0, 1000.0], 10, limit=1000) == ([100, 100, 1000], [0, 0.5, 0.5])
+    assert elections.distribution([1000.0, 1000.0], 10, limit=1000) == ([10, 1000], [0, 0])
     with pytest.raises(ValueError, match="no curves"):
-        curves.draw({}, limit=1000)
+        elections.draw({}, limit=1000)
 
 
 def test_the_exit_code_is_one_only_if_a_difference_has_no_explanation(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -16,7 +16,7 @@ from node.admin.table_files import write_table
 from sim.bench import page
 from sim.bench.compare import compare
 from sim.bench.loads import Load, Recorder, Usage
-from sim.bench.plots import plot
+from sim.bench.page import plot
 from sim.bench.results import Run, Setting, figures, parse_runs, summarise
 from sim.bench.statistics import mean_interval, paired_ratio, percentile, ratio
 from sim.bench.systems import BenchError, Measured

@@ -18,7 +18,7 @@ def test_every_bar_is_in_a_lane_of_the_process_that_did_the_operation() -> None:
     ]
     verdict = check_history(ops, 10)
     svg = drawing(ops, verdict.cells[0])
-    lanes = {int(y) - 14: name for y, name in re.findall(r'x="6" y="(\d+)">process (\w)<', svg)}
+    lanes = {int(y) - 14: name for y, name in re.findall(r'x="6" y="(\d+)" class="name">process (\w)<', svg)}
     bars = re.findall(r'<title>process (\w).*?<rect [^>]* y="(\d+)"', svg)
     assert [process for process, _ in bars] == ["a", "b", "a", "a", "b"]
     assert [lanes[int(y)] for _, y in bars] == ["a", "b", "a", "a", "b"]
