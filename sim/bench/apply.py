@@ -1,18 +1,17 @@
-"""Benchmark: how fast one processor core trains the ranking model, ranks items, and computes digests (hashes of the model's
-state). Measures only the state machine, without log or network. An interaction says that a user took an item; the model learns
-from it."""
+"""Benchmark: how fast one core trains the ranking model, ranks items and computes digests, and how fast it updates the key-value
+store. Measures only the state machines, without log or network."""
 
 from __future__ import annotations
 
-import platform
 import statistics
 from dataclasses import asdict, dataclass
-from importlib import metadata
-from pathlib import Path
 from time import perf_counter_ns
-from typing import Any, Final
+from typing import Any, Final, TypedDict
 
+from node.kv import KvMachine, put
 from node.ranking import RankingMachine, RankingSettings, commands, queries
+from sim.bench.machine import Environment, environment
+from sim.bench.systems.system import key, keys_for
 from sim.workload.stream import Stream
 from sim.workload.synthetic import synthetic
 
@@ -131,27 +130,23 @@ def _digest_ms(machine: RankingMachine, encoded: list[bytes], batch: int) -> flo
     return statistics.median(times)
 
 
-def run(interactions: int = 100_000, batches: tuple[int, ...] = (4, 16, 64, 256), seed: int = 1) -> dict[str, Any]:
+class ApplyResult(TypedDict):
+    environment: Environment
+    apply: list[dict[str, Any]]
+    """The fields of an `ApplyFigures` for each batch size."""
+
+
+def run(interactions: int = 100_000, batches: tuple[int, ...] = (4, 16, 64, 256), seed: int = 1) -> ApplyResult:
     """Returns the results for each batch size (interactions per command), and the environment."""
     return {"environment": environment(), "apply": [asdict(measure_apply(interactions, batch, seed)) for batch in batches]}
 
 
-def environment() -> dict[str, Any]:
-    """Returns the processor, the operating system, and the versions of Python and of the libraries."""
-    return {
-        "cpu": _cpu(),
-        "system": platform.platform(),
-        "python": platform.python_version(),
-        **{name: metadata.version(name) for name in ("numpy", "numba", "llvmlite", "msgpack")},
-    }
-
-
-def _cpu() -> str:
-    try:
-        lines = Path("/proc/cpuinfo").read_text().splitlines()
-    except OSError:
-        lines = []
-    for line in lines:
-        if line.startswith("model name"):
-            return line.split(":", 1)[1].strip()
-    return platform.processor() or platform.machine()
+def apply_cost_us(size: int) -> float:
+    """Returns the median time in microseconds that the key-value store needs for an update of `size` bytes."""
+    machine, keys, times = KvMachine(), keys_for(size), []
+    for first in range(0, 20_000, 500):
+        commands = [put(key(number % keys), bytes(size)) for number in range(first, first + 500)]
+        began = perf_counter_ns()
+        machine.apply(commands)
+        times.append((perf_counter_ns() - began) / 1e3 / len(commands))
+    return round(statistics.median(times), 3)

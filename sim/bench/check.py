@@ -18,14 +18,14 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass, replace
 from random import Random
-from typing import Any, Final
+from typing import Any, Final, TypedDict
 
 from consensus.core import EntryKind, encode_entry
 from node import kv
 from node.kv import KvMachine
 from node.state.blocks import commands_group, encode_block, open_group
 from sim import native
-from sim.bench.apply import environment
+from sim.bench.machine import Environment, environment
 from sim.check.formats import convert
 from sim.check.general import Outcome, check_history
 from sim.check.general.simulate import KV, Shape, mutate, simulate
@@ -204,7 +204,46 @@ Corruption = Callable[[Made, Random], dict[int, Operation]]
 CORRUPTIONS: Final[tuple[Corruption, ...]] = (stale_read, wrong_value, swapped_places, lost_write, late_invocation, forked_chain)
 
 
-def measure_by_index(operations: int, seed: int, say: Callable[[str], None] = _silent) -> dict[str, Any]:
+class Detection(TypedDict):
+    """Whether a corruption was found, and by which checks."""
+
+    corruption: str
+    found: bool
+    by: list[str]
+    example: str
+
+
+class ByIndex(TypedDict):
+    operations: int
+    entries: int
+    generate_s: float
+    check_s: float
+    check_cpu_s: float
+    operations_per_second: int
+    peak_rss_bytes: int
+    passed: bool
+    checks: list[dict[str, Any]]
+    """The fields of each `Finding`."""
+    corruptions: list[Detection]
+
+
+class Agreement(TypedDict):
+    operations: int
+    by_index_s: float
+    general_s: float
+    agree: bool
+
+
+class CheckResult(TypedDict):
+    environment: Environment
+    seed: int
+    by_index: ByIndex
+    general: list[dict[str, Any]]
+    """The fields of each `GeneralFigures`."""
+    agreement: Agreement
+
+
+def measure_by_index(operations: int, seed: int, say: Callable[[str], None] = _silent) -> ByIndex:
     """Generate a history, check it, then corrupt it in several ways and check it each time. Returns the results of all checks,
     how long the first two steps took, and the largest memory of this process until then. `say` receives progress messages."""
     say(f"making a history of {operations:,} operations, seed {seed}")
@@ -216,7 +255,7 @@ def measure_by_index(operations: int, seed: int, say: Callable[[str], None] = _s
     findings = check_by_index(made)
     checked, checked_cpu = time.perf_counter() - began, time.process_time() - began_cpu
     peak = peak_bytes()
-    found = []
+    found: list[Detection] = []
     for place, corrupt in enumerate(CORRUPTIONS):
         say(f"checking it with a corruption: {corrupt.__name__.replace('_', ' ')}")
         changed = corrupt(made, Random(seed + place))
@@ -305,7 +344,7 @@ def measure_general(seed: int, budget_s: float) -> list[GeneralFigures]:
     return rows
 
 
-def agreement(seed: int, operations: int = 2_000) -> dict[str, Any]:
+def agreement(seed: int, operations: int = 2_000) -> Agreement:
     """Check a short history by log index and by the general search. Returns the seconds of each, and whether they agree."""
     made = make_history(operations, seed, sessions=16, keys=40)
     began = time.perf_counter()
@@ -321,9 +360,7 @@ def agreement(seed: int, operations: int = 2_000) -> dict[str, Any]:
     }
 
 
-def run(
-    operations: int = 1_000_000, seed: int = 1, budget_s: float = 10.0, say: Callable[[str], None] = _silent
-) -> dict[str, Any]:
+def run(operations: int = 1_000_000, seed: int = 1, budget_s: float = 10.0, say: Callable[[str], None] = _silent) -> CheckResult:
     """Run all measurements. Returns the results and the environment. `say` receives progress messages."""
     by_index = measure_by_index(operations, seed, say)
     gc.collect()
@@ -337,7 +374,7 @@ def run(
     }
 
 
-def failures(result: dict[str, Any]) -> Sequence[str]:
+def failures(result: CheckResult) -> Sequence[str]:
     """Returns a description of each wrong result: a valid history rejected, a corruption not detected, or two checkers that
     disagree."""
     problems = []

@@ -46,7 +46,7 @@ class Load:
         return text + (", leader killed" if self.failover else "")
 
 
-class Recorder:
+class LoadRecorder:
     """Tells a client when to start operations, and records their latencies. All times are in seconds, from any one clock."""
 
     def __init__(self, load: Load, began: float, warm_up: float, seconds: float) -> None:
@@ -136,7 +136,7 @@ class Recorder:
 
 @dataclass(slots=True)
 class Usage:
-    """Processor time used during a load, in cores (1.0 is one core all the time)."""
+    """CPU time used during a load, in cores (1.0 is one core all the time)."""
 
     client: float
     servers: tuple[float, ...]

@@ -15,12 +15,11 @@ import msgpack
 import trio
 
 from node.io.client.client import Client, Consistency, Pending, QueryFailed, Settings
-from node.io.config.config import BFT
 from node.kv import get, put
-from sim.bench import cluster
 from sim.bench.loads import Load
-from sim.bench.systems import Missing
-from sim.bench.throughput import OWN, PEERS
+from sim.bench.systems import cluster
+from sim.bench.systems.system import Missing
+from sim.bench.throughput import OWN, PEERS, nodes_of
 
 FILLED_S: Final = 2.0
 """How long a cluster gets updates before its nodes are killed."""
@@ -41,7 +40,7 @@ def measure_recovery(
             say(f"{repetition} of {repeat}: {system}")
             with tempfile.TemporaryDirectory(prefix="ridethrough-bench-", dir=folder) as home:
                 try:
-                    with (OWN | PEERS)[system](Path(home), nodes or (4 if system == BFT else 3), 256) as running:
+                    with (OWN | PEERS)[system](Path(home), nodes_of(system, nodes), 256) as running:
                         running.measure(Load(100), 0.0, FILLED_S)
                         running.servers.kill()
                         began = time.perf_counter()

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from math import isfinite
 from pathlib import Path
 from statistics import fmean
 from textwrap import fill
 from typing import Any, Final
 
-from sim.bench.compare import Change
 from sim.bench.loads import LATENCY
-from sim.bench.results import SHARES, Figure, Run, figures
+from sim.bench.machine import Environment
+from sim.bench.results import SHARES, BenchResult, Change, Figure, Run, figures
 from sim.bench.statistics import Interval
 from sim.bench.targets import TARGETS
 from sim.report import plots
@@ -82,8 +82,8 @@ def change_rows(changes: Sequence[Change]) -> list[tuple[str, ...]]:
     ]  # fmt: skip
 
 
-def limits(runs: Sequence[Run], machine: dict[str, Any]) -> list[str]:
-    """Returns one line for each missed target: what limits the figure. `machine`: see `throughput.describe_machine`."""
+def limits(runs: Sequence[Run], machine: Environment) -> list[str]:
+    """Returns one line for each missed target: what limits the figure. `machine`: see `sim.bench.machine.describe_machine`."""
     cores, verify_us = machine["cores"], machine.get("verify_us", 0.0)
     return [f"{target.text}: {limit}" for target in TARGETS if (limit := target.limit(runs, cores, verify_us))]
 
@@ -93,12 +93,12 @@ def target_rows(runs: Sequence[Run]) -> list[tuple[str, ...]]:
     return [(target.text, *target.verdict(runs)) for target in TARGETS]
 
 
-def settings_text(settings: dict[str, Any]) -> str:
+def settings_text(settings: Mapping[str, object]) -> str:
     """Returns settings as text: names and values, separated by commas."""
     return ", ".join(f"{name.replace('_', ' ')} {value}" for name, value in settings.items())
 
 
-def caption(result: dict[str, Any], runs: Sequence[Run]) -> str:
+def caption(result: BenchResult, runs: Sequence[Run]) -> str:
     """Returns the text below a plot of `runs`: what is needed to cite it without the page."""
     return (
         f"Means; error bars are 95 % confidence intervals. Systems: {_versions(runs)}. "
@@ -116,7 +116,7 @@ def _table(columns: Sequence[str], body: Sequence[Sequence[str]]) -> str:
     return "\n".join(f"| {' | '.join(line)} |" for line in lines)
 
 
-def render(result: dict[str, Any], runs: Sequence[Run], images: Sequence[str]) -> str:
+def render(result: BenchResult, runs: Sequence[Run], images: Sequence[str]) -> str:
     """Returns the page. `images`: paths of the plots, relative to the page."""
     missed = limits(runs, result["environment"])
     notes = [*result["missing"].values(), *result["problems"], *warnings(runs)]

@@ -1,14 +1,16 @@
-"""Results of loads: one `Run` for each load, system and repetition; figures with confidence intervals."""
+"""Results of loads: one `Run` for each load, system and repetition; figures with confidence intervals, and how they
+differ between two results."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, fields
-from typing import Any, Final
+from typing import Any, Final, NotRequired, TypedDict
 
 from sim.bench.loads import Load, why_void
-from sim.bench.statistics import Interval, mean_interval, percentile
-from sim.bench.systems import BenchError, Measured
+from sim.bench.machine import Environment
+from sim.bench.statistics import Interval, mean_interval, percentile, ratio
+from sim.bench.systems.system import BenchError, Measured
 
 FORMAT: Final = 1
 """Version of a result in JSON, under the key `format`. A result without it has version 1."""
@@ -58,7 +60,7 @@ class Run:
     """Why the figures say nothing about the system; empty if they are valid."""
     client_cores: float
     server_cores: float
-    """Processor cores that all servers together used."""
+    """CPU cores that all servers together used."""
     other_cores: float
     """Cores that other programs of this machine used."""
     journal_bytes_per_update: float = 0.0
@@ -73,13 +75,33 @@ class Run:
 
     @property
     def cores_used(self) -> float:
-        """Processor cores that the client and all servers used together."""
+        """CPU cores that the client and all servers used together."""
         return self.client_cores + self.server_cores
 
     @property
     def group(self) -> tuple[str, int, int, str]:
         """What repetitions have in common: system, nodes, size of the values, load."""
         return (self.system, self.nodes, self.value_bytes, self.load)
+
+
+class BenchResult(TypedDict):
+    """What a command that measures clusters prints as JSON."""
+
+    format: int
+    latency: str
+    """The definition of latency."""
+    environment: Environment
+    """The first of `machines`."""
+    machines: dict[str, Environment]
+    settings: dict[str, object]
+    runs: list[dict[str, Any]]
+    """The fields of each `Run`."""
+    figures: list[dict[str, Any]]
+    missing: dict[str, str]
+    problems: list[str]
+    simulated: NotRequired[list[dict[str, Any]]]
+    """From `scale`: the fields of each `sim.bench.scale.Scale`."""
+    targets: NotRequired[list[dict[str, str]]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +113,7 @@ class Setting:
     nodes: int
     value_bytes: int
     cores: int
-    """Processor cores of the machine."""
+    """CPU cores of the machine."""
     cores_per_server: int
     """How many of them one server process can use."""
     machine: str = ""
@@ -163,3 +185,36 @@ def parse_runs(rows: Any) -> list[Run]:
     if not isinstance(rows, list) or not all(isinstance(row, dict) and {*row, "machine"} == names for row in rows):
         raise ValueError("it has no list `runs` with the fields of this version")
     return [Run(**row) for row in rows]
+
+
+HIGHER_IS_BETTER: Final = {"per_s": True, "p50_ms": False, "p99_ms": False}
+"""The compared figures (fields of `Run`) -> whether a higher value is better."""
+
+
+@dataclass(slots=True)
+class Change:
+    """How much a figure has changed."""
+
+    system: str
+    load: str
+    figure: str
+    ratio: Interval
+    """New value divided by old value."""
+    slower: bool
+    """Whether it is worse by more than the threshold, even at the better end of the confidence interval."""
+
+
+def compare(old: Sequence[Run], new: Sequence[Run], threshold: float) -> list[Change]:
+    """Returns the changes of all figures that both results have. `threshold`: the relative loss that is still accepted, such as
+    0.05."""
+    before = {figure.runs[0].group: figure for figure in figures(old)}
+    changes = []
+    for figure in figures(new):
+        group = figure.runs[0].group
+        if group not in before:
+            continue
+        for name, higher in HIGHER_IS_BETTER.items():
+            change = ratio([getattr(run, name) for run in figure.runs], [getattr(run, name) for run in before[group].runs])
+            slower = change.high < 1 - threshold if higher else change.low > 1 + threshold
+            changes.append(Change(figure.name, figure.runs[0].load, name, change, slower))
+    return changes

@@ -20,9 +20,9 @@ import trio
 from node.io.client.client import Client, open_client
 from node.io.client.types import ClientError, Settings
 from node.kv import put
-from sim.bench.cluster import drive
-from sim.bench.loads import Load, Recorder
-from sim.bench.systems import START_S, BenchError, key, keys_for
+from sim.bench.loads import Load, LoadRecorder
+from sim.bench.systems.cluster import drive
+from sim.bench.systems.system import START_S, BenchError, key, keys_for
 from sim.exception_groups import first
 from sim.local.folder import layout
 from sim.local.process import ended
@@ -151,7 +151,7 @@ async def _soak(made: layout.Cluster, supervisor: Control, seconds: float, every
         trio.open_nursery() as nursery,
     ):
         await client.wait_connected(leader=True, timeout_s=START_S)
-        recorder = Recorder(Load(FULL_LOAD), time.perf_counter(), 0.0, seconds)
+        recorder = LoadRecorder(Load(FULL_LOAD), time.perf_counter(), 0.0, seconds)
         nursery.start_soon(_cut, supervisor, [place.domain for place in made.nodes], every_s, seconds, soak)
         nursery.start_soon(_sample, made, supervisor, recorder, soak, say)
         await drive(client, recorder, commands, client.leader or made.nodes[0].id)
@@ -202,7 +202,9 @@ async def _compare_nodes(client: Client, nodes: Sequence[str]) -> str:
     return f"the nodes did not agree {SETTLE_S:g} s after the load: {difference}"
 
 
-async def _sample(made: layout.Cluster, supervisor: Control, recorder: Recorder, soak: Soak, say: Callable[[str], None]) -> None:
+async def _sample(
+    made: layout.Cluster, supervisor: Control, recorder: LoadRecorder, soak: Soak, say: Callable[[str], None]
+) -> None:
     """Record what the processes use, and report progress every minute. Raises BenchError if a node has ended by itself."""
     began = trio.current_time()
     folders = made.data_folders()

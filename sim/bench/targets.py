@@ -74,19 +74,19 @@ class Target:
         return (value + self.unit, wanted, "met" if met else f"missed by {abs(found.middle / self.bound - 1):.0%}")
 
     def limit(self, runs: Sequence[Run], cores: int, verify_us: float = 0.0) -> str:
-        """Returns what limits the measured value if the target was missed: the processor time that an operation needs. Otherwise
+        """Returns what limits the measured value if the target was missed: the CPU time that an operation needs. Otherwise
         returns an empty string. `verify_us`: how long this machine takes to verify a signature; 0 if not known."""
         if not self.verdict(runs)[2].startswith("missed"):
             return ""
-        own = self._processor_us(runs, self.system, self.load)
-        text = f"an operation takes {own:,.0f} us of processor time in all processes together; {cores} cores "
+        own = self._cpu_us(runs, self.system, self.load)
+        text = f"an operation takes {own:,.0f} us of CPU time in all processes together; {cores} cores "
         if self.field == "per_s":
             text += f"allow at most {cores * 1e6 / own:,.0f}/s"
         else:
             count = self.load.in_flight
             text += f"need at least {count * own / cores / 1000:,.2f} ms for {count:,} in flight"
         if self.beside is not None and self.beside[0] != self.system:
-            text += f". {self.beside[0]} takes {self._processor_us(runs, *self.beside):,.0f} us"
+            text += f". {self.beside[0]} takes {self._cpu_us(runs, *self.beside):,.0f} us"
         if self.beside is None:
             allowed = cores * (1e6 / self.bound if self.field == "per_s" else 1000 * self.bound / self.load.in_flight)
             text += f". The target allows at most {allowed:,.0f} us"
@@ -95,8 +95,8 @@ class Target:
             text += f". Verifying signatures alone takes {product}"
         return text
 
-    def _processor_us(self, runs: Sequence[Run], system: str, load: Load) -> float:
-        """Returns the mean processor time of an operation in microseconds, for the client and all nodes together."""
+    def _cpu_us(self, runs: Sequence[Run], system: str, load: Load) -> float:
+        """Returns the mean CPU time of an operation in microseconds, for the client and all nodes together."""
         used, operations = (self._values(runs, system, load, field) for field in ("cores_used", "per_s"))
         return fmean(1e6 * used[repetition] / operations[repetition] for repetition in used)
 

@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from node.io.config.config import RAFT, Timing
-from sim.bench import cluster
 from sim.bench.loads import Load
 from sim.bench.statistics import percentile
+from sim.bench.systems import cluster
 from sim.report import plots
 
 HEARTBEATS: Final = Timing().election_ms / Timing().heartbeat_ms

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from sim import engine
-from sim.bench.systems import BenchError
+from sim.bench.systems.system import BenchError
 from sim.installation import ROOT
 from sim.local.process import tie_to_this_process
 

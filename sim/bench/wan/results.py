@@ -10,10 +10,10 @@ from pathlib import Path
 from time import strftime
 from typing import Any, Final
 
-from sim.bench.apply import environment
+from sim.bench.machine import Environment, environment
 from sim.bench.page import shown
 from sim.bench.statistics import Interval, mean_interval, percentile
-from sim.bench.systems import BenchError
+from sim.bench.systems.system import BenchError
 from sim.bench.wan.simulation import Setup, Simulation
 from sim.bench.workers import machine_name
 from sim.report import plots
@@ -48,15 +48,15 @@ class Repetition:
     """The results of one seed, with the name and the description of the machine that simulated it."""
 
     machine: str
-    environment: dict[str, Any]
+    environment: Environment
     runs: list[WanRun] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
 
 
 def simulate(setup: Setup, protocols: Sequence[str], clients: Sequence[str], first_seed: int, repetition: int) -> Repetition:
     """Simulate each protocol with a client in each of the regions `clients`. Repetition 1 has the seed `first_seed`."""
-    versions = {**environment(), "ridethrough": metadata.version("ridethrough")}
-    found = Repetition(machine_name(), {**versions, "cores": os.cpu_count(), "date": strftime("%Y-%m-%d")})
+    version, date = metadata.version("ridethrough"), strftime("%Y-%m-%d")
+    found = Repetition(machine_name(), {**environment(), "ridethrough": version, "cores": os.cpu_count() or 1, "date": date})
     seed = first_seed + repetition - 1
     for client in clients:
         for protocol in protocols:

@@ -21,7 +21,7 @@ from consensus.raft.core import RaftCore
 from consensus.raft.messages import PreVote
 from consensus.raft.timing import Timing as RaftTiming
 from node.io.config.config import RAFT
-from sim.bench.systems import BenchError
+from sim.bench.systems.system import BenchError
 from sim.bench.wan.network import Conditions, Network
 from sim.cores import Cluster
 from sim.faults.byzantine.keys import Notary
@@ -30,7 +30,7 @@ from sim.virtual.timeline import Timeline
 CLIENT: Final = "client"
 WARM_UP_US: Final = 2_000_000
 """Updates that start in this first part of the load are not measured."""
-PATIENCE: Final = 30
+MAX_TIMEOUTS: Final = 30
 """How many time-outs to wait for the first leader, and for the last acknowledgements."""
 RESEND_AFTER: Final = 3
 """After how many time-outs without an acknowledgement the client sends an update again."""
@@ -105,7 +105,7 @@ class Simulation:
         """Send updates at fixed times. Returns the latencies of the measured updates in microseconds, and how many of them were
         never acknowledged. Raises BenchError if no leader is elected."""
         setup, timeline = self._setup, self._timeline
-        if self._electing and not timeline.run_until(PATIENCE * setup.timeout_us, lambda: self._leader() is not None):
+        if self._electing and not timeline.run_until(MAX_TIMEOUTS * setup.timeout_us, lambda: self._leader() is not None):
             raise BenchError("no leader was elected")
         self._electing = False
         interval = 1_000_000 / setup.rate
@@ -116,7 +116,7 @@ class Simulation:
         for number, start in enumerate(starts):
             self._replies[number] = set()
             timeline.at(start, self._send, number)
-        timeline.run_until(starts[-1] + PATIENCE * setup.timeout_us, lambda: not self._replies)
+        timeline.run_until(starts[-1] + MAX_TIMEOUTS * setup.timeout_us, lambda: not self._replies)
         latencies = [at - starts[number] for number, at in self._acknowledged.items() if number >= unmeasured]
         return latencies, count - unmeasured - len(latencies)
 

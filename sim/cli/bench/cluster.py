@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-import statistics
 import sys
-import time
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
@@ -14,13 +12,13 @@ from typing import Any
 import click
 
 from node.io.config.config import BFT, PROTOCOLS, RAFT, Timing
-from node.kv import KvMachine, put
 from sim.bench import page, workers
+from sim.bench.apply import apply_cost_us
 from sim.bench.loads import Load
 from sim.bench.results import Run
-from sim.bench.systems import BenchError, key, keys_for
-from sim.bench.throughput import Contender, Results, check_bytes, measure_all
-from sim.cli.bench.measurement import json_option
+from sim.bench.systems.system import BenchError, keys_for
+from sim.bench.throughput import Contender, Results, check_bytes, measure_all, nodes_of
+from sim.cli.bench.measurement import folder_option, json_option
 from sim.cli.bench.output import console, fail, say, show_machines, show_table
 from sim.cli.command_line import Finite
 from sim.local.folder.ports import NoPorts
@@ -32,11 +30,7 @@ from sim.local.folder.ports import NoPorts
 @click.option("--size", default=256, type=click.IntRange(1, 60_000), show_default=True, help="bytes of a value")
 @click.option("--seconds", default=8.0, type=Finite(0.5, 120), show_default=True, help="length of each load")
 @click.option("--in-flight", multiple=True, type=click.IntRange(1, 4096), help="default: 1 and 1000; repeatable")
-@click.option(
-    "--folder",
-    type=click.Path(path_type=Path, exists=True, file_okay=False, writable=True),
-    help="folder for the nodes' data (default: the temp folder)",
-)
+@folder_option
 @json_option
 def cluster(
     protocol: str, nodes: int | None, size: int, seconds: float, in_flight: tuple[int, ...], folder: Path | None, as_json: bool
@@ -46,7 +40,7 @@ def cluster(
     With bft, also with a stopped node and with a signature for each update, and beside a Raft cluster that tolerates as many
     stopped nodes. `throughput` has more loads, competitors and repetitions."""
     in_flight = in_flight or (1, 1000)
-    contenders = plan(protocol, nodes or (4 if protocol == BFT else 3), size, in_flight)
+    contenders = plan(protocol, nodes_of(protocol, nodes), size, in_flight)
     try:
         check_bytes(max(in_flight), size)
     except BenchError as error:
@@ -121,14 +115,3 @@ def _row(run: Run, load: Load, stopped: str) -> dict[str, Any]:
         "bundle": load.bundle if run.system == BFT else 0,
         **{name: getattr(run, name) for name in same},
     }
-
-
-def apply_cost_us(size: int) -> float:
-    """Returns the median time in microseconds that the key-value store needs for an update of `size` bytes."""
-    machine, keys, times = KvMachine(), keys_for(size), []
-    for first in range(0, 20_000, 500):
-        commands = [put(key(number % keys), bytes(size)) for number in range(first, first + 500)]
-        began = time.perf_counter()
-        machine.apply(commands)
-        times.append((time.perf_counter() - began) * 1e6 / len(commands))
-    return round(statistics.median(times), 3)

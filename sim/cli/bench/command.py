@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import sys
-from typing import Any
 
 import click
 from rich.console import Console
@@ -89,12 +88,12 @@ def check(operations: int, seed: int, budget: float, as_json: bool) -> None:
     sys.exit(1 if problems else 0)
 
 
-def show_check(result: dict[str, Any]) -> None:
+def show_check(result: check_bench.CheckResult) -> None:
     show_environment(result["environment"])
     long = result["by_index"]
     console.print(
         f"checked by log index: {long['operations']:,} operations in {long['entries']:,} entries in {long['check_s']:.2f} s "
-        f"({long['check_cpu_s']:.2f} s of processor time; {long['operations_per_second']:,.0f} operations per second), "
+        f"({long['check_cpu_s']:.2f} s of CPU time; {long['operations_per_second']:,.0f} operations per second), "
         f"peak memory {long['peak_rss_bytes'] / 1e6:,.0f} MB; "
         f"the history was generated in {long['generate_s']:.2f} s",
         soft_wrap=True,

@@ -8,21 +8,22 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 from functools import partial, wraps
 from pathlib import Path
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, TypeVar
 
 import click
 
 from node.admin.table_files import FORMATS, TableError, check_formats, write_table
 from sim.bench import page, workers
 from sim.bench.loads import LATENCY
-from sim.bench.page import plot
-from sim.bench.results import FORMAT, Run
-from sim.bench.systems import BenchError
+from sim.bench.results import FORMAT, BenchResult, Run
+from sim.bench.systems.system import BenchError
 from sim.bench.throughput import Contender, Results, measure_all, measure_repetition
 from sim.cli.bench.output import check_output, console, fail, say, show_machines, show_table
 from sim.cli.command_line import Finite
 from sim.engine import EngineError
 from sim.local.folder.ports import NoPorts
+
+Row = TypeVar("Row")
 
 TABLES: Final = tuple(f".{kind}" for kind in FORMATS)
 PLOTS: Final = (".svg", ".pdf")
@@ -34,6 +35,11 @@ out_option = click.option(
     "--out", "files", multiple=True, type=click.Path(path_type=Path),
     help="also write the results here, by the ending: .json, .csv, .parquet, .svg or .pdf; repeatable",
 )  # fmt: skip
+folder_option = click.option(
+    "--folder",
+    type=click.Path(path_type=Path, exists=True, file_okay=False, writable=True),
+    help="folder for the nodes' data (default: the temp folder)",
+)
 json_option = click.option("--json", "as_json", is_flag=True, help="print JSON instead of text")
 
 
@@ -47,6 +53,19 @@ def check_files(files: Sequence[Path], as_json: bool) -> None:
             check_formats([path.suffix.removeprefix(".")])
         except TableError as error:
             fail(2, str(error), as_json)
+
+
+def write_files(
+    files: Sequence[Path], text: str, kind: type[Row], runs: Sequence[Row], draw: Callable[[Path], None] | None
+) -> None:
+    """Write the files of `--out`, each by its ending: the JSON `text`, a table of the `runs`, or a plot unless `draw` is None."""
+    for path in files:
+        if path.suffix == ".json":
+            path.write_text(text + "\n", encoding="utf-8")
+        elif path.suffix in TABLES:
+            write_table(kind, runs, path)
+        elif draw is not None:
+            draw(path)
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +83,7 @@ class Measurement:
     engine: str | None = None
     """Address of the dask scheduler whose workers measure; None: this machine measures."""
 
-    def run(self, contenders: Sequence[Contender]) -> tuple[dict[str, Any], list[Run]]:
+    def run(self, contenders: Sequence[Contender]) -> tuple[BenchResult, list[Run]]:
         """Measure each system in `contenders` under its loads. Returns the result as it is printed in JSON, and the runs. Checks
         first whether the results can be written to `files`, and exits with 2 if not. Exits with 2 also if the engine cannot be
         used, and with 1 if the measurement is not possible."""
@@ -76,7 +95,7 @@ class Measurement:
         except (BenchError, NoPorts, OSError) as error:
             fail(1, str(error), self.as_json)
         names = "; ".join(f"{name} ({one['cpu']}, {one['cores']} cores)" for name, one in results.machines.items())
-        found = {
+        found: BenchResult = {
             "format": FORMAT,
             "latency": LATENCY,
             "environment": next(iter(results.machines.values())),
@@ -107,18 +126,13 @@ class Measurement:
             results.add(repetition)
         return results
 
-    def finish(self, result: dict[str, Any], runs: Sequence[Run]) -> NoReturn:
+    def finish(self, result: BenchResult, runs: Sequence[Run]) -> NoReturn:
         """Write the files, print the result, and exit: with 1 if a load failed or all runs are void (`Run.void`), otherwise with
         0. A competitor that is not installed does not count as a failure."""
         text = json.dumps(result, indent=2)
         valid = any(not run.void for run in runs)
-        for path in self.files:
-            if path.suffix == ".json":
-                path.write_text(text + "\n", encoding="utf-8")
-            elif path.suffix in TABLES:
-                write_table(Run, runs, path)
-            elif valid:
-                plot(runs, path, page.caption(result, runs))
+        draw = partial(page.plot, runs, caption=page.caption(result, runs)) if valid else None
+        write_files(self.files, text, Run, runs, draw)
         if self.as_json:
             click.echo(text)
         else:
@@ -144,11 +158,7 @@ def measurement_options(command: Callable[..., None]) -> Callable[..., None]:
     options = (
         click.option("--seconds", default=8.0, type=Finite(0.5, 600), show_default=True, help="length of each load"),
         click.option("--repeat", default=3, type=click.IntRange(1, 100), show_default=True, help="repetitions"),
-        click.option(
-            "--folder",
-            type=click.Path(path_type=Path, exists=True, file_okay=False, writable=True),
-            help="folder for the nodes' data (default: the temp folder)",
-        ),
+        folder_option,
         engine_option,
         out_option,
         json_option,

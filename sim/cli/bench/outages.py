@@ -5,25 +5,23 @@ from __future__ import annotations
 import json
 import sys
 from dataclasses import asdict
-from functools import partial
 from pathlib import Path
 from typing import Final
 
 import click
-from rich.console import Console
 
 from node.admin.errors import ClusterError
 from node.io.client.types import ClientError
-from node.io.config.config import BFT
 from sim.bench import soak, timeouts
 from sim.bench.loads import Load
+from sim.bench.machine import describe_machine
 from sim.bench.outages import measure_recovery, measure_staleness
 from sim.bench.page import settings_text, shown
 from sim.bench.statistics import mean_interval, percentile
-from sim.bench.systems import BenchError
-from sim.bench.throughput import Contender, describe_machine
-from sim.cli.bench.measurement import PLOTS, Measurement, json_option, measurement_options
-from sim.cli.bench.output import check_output, console, fail, show_environment, show_table
+from sim.bench.systems.system import BenchError
+from sim.bench.throughput import Contender, nodes_of
+from sim.cli.bench.measurement import PLOTS, Measurement, folder_option, json_option, measurement_options
+from sim.cli.bench.output import check_output, console, fail, say, show_environment, show_table
 from sim.cli.bench.throughput import protocol_option
 from sim.cli.command_line import Finite, Names
 
@@ -35,11 +33,6 @@ commands kill."""
 peer_option = click.option("--peer", "peers", default="", type=Names(PEERS), help="competitors: etcd")
 plot_option = click.option("--plot", "image", type=click.Path(path_type=Path), help="draw the result into this .svg or .pdf file")
 nodes_option = click.option("--nodes", type=click.IntRange(3, 10), help="default: 3, with bft 4")
-folder_option = click.option(
-    "--folder",
-    type=click.Path(path_type=Path, exists=True, file_okay=False, writable=True),
-    help="folder for the nodes' data (default: the temp folder)",
-)
 
 
 @click.command()
@@ -53,7 +46,7 @@ def failover(
 ) -> None:
     """Kill the leader under load. The column `gap ms` says how long no update was acknowledged."""
     loads = (Load(rate=rate, failover=True),)
-    contenders = [Contender(one, nodes or (4 if one == BFT else 3), 256, loads) for one in (*protocols, *peers)]
+    contenders = [Contender(one, nodes_of(one, nodes), 256, loads) for one in (*protocols, *peers)]
     measurement.finish(*measurement.run(contenders))
 
 
@@ -81,7 +74,6 @@ def timeouts_(
     Three nodes under full load. A time-out is good if a shorter one would cause many more elections, and a longer one only longer
     outages."""
     _check_image(image, as_json)
-    say = partial(Console(stderr=True).print, highlight=False)
     try:
         environment = describe_machine(folder)
         found = timeouts.measure(elections or ELECTIONS, seconds, repeat, folder, say)
@@ -113,7 +105,6 @@ def soak_(minutes: float, every_s: float, image: Path | None, folder: Path | Non
     _check_image(image, as_json)
     if every_s + 2 * soak.DARK_S >= 60 * minutes:
         fail(2, f"a test of {60 * minutes:g} s would end before its first power cut; lower --cut-every", as_json)
-    say = partial(Console(stderr=True).print, highlight=False)
     try:
         environment = describe_machine(folder)
         result = soak.run(60 * minutes, every_s, folder, say)
@@ -149,7 +140,6 @@ def recovery(
     protocols: tuple[str, ...], peers: tuple[str, ...], nodes: int | None, repeat: int, folder: Path | None, as_json: bool
 ) -> None:
     """Measure the time from the start of all nodes after a crash until the first acknowledged update."""
-    say = partial(Console(stderr=True).print, highlight=False)
     try:
         environment = describe_machine(folder)
         found = measure_recovery((*protocols, *peers), nodes, repeat, folder, say)

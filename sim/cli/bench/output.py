@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, NoReturn
+from typing import Final, NoReturn
 
 import click
 from rich.console import Console
@@ -36,13 +36,13 @@ def check_output(path: Path, as_json: bool) -> None:
         fail(2, f"{path} cannot be written", as_json)
 
 
-def show_environment(environment: dict[str, Any]) -> None:
+def show_environment(environment: Mapping[str, object]) -> None:
     """Print the environment of the measurements (machine, versions) in one line."""
     words = ", ".join(f"{name} {value}" for name, value in environment.items())
     console.print(words, style="dim", soft_wrap=True)
 
 
-def show_machines(machines: dict[str, dict[str, Any]]) -> None:
+def show_machines(machines: Mapping[str, Mapping[str, object]]) -> None:
     """Print one line for each machine. `machines`: its name -> its environment."""
     for name, environment in machines.items():
         show_environment({"machine": name, **environment})

@@ -7,21 +7,20 @@ import sys
 from collections.abc import Sequence
 from dataclasses import asdict, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import click
 
 from node.formats import NewerFormat, check_version
 from node.io.config.config import BFT, PROTOCOLS, RAFT
 from sim.bench import page
-from sim.bench.compare import compare
 from sim.bench.loads import MANY, READ, WRITE, Load
 from sim.bench.page import plot
-from sim.bench.results import FORMAT, Run, parse_runs
+from sim.bench.results import FORMAT, BenchResult, Run, compare, parse_runs
 from sim.bench.scale import measure_scale
-from sim.bench.systems import BenchError
+from sim.bench.systems.system import BenchError
 from sim.bench.targets import SHARED, SIGNED
-from sim.bench.throughput import OWN, PEERS, Contender, check_bytes
+from sim.bench.throughput import OWN, PEERS, Contender, check_bytes, nodes_of
 from sim.cli.bench.measurement import Measurement, measurement_options
 from sim.cli.bench.output import check_output, console, fail, show_table
 from sim.cli.command_line import Finite, Names
@@ -100,7 +99,7 @@ def contender(
     """Returns a system with those loads that make sense for it. `per_signature`: how many updates to sign together; used for BFT
     only. With `dark`, the loads are repeated with one node stopped, but only in our own clusters, and only if they have at
     least four nodes."""
-    count = nodes or (4 if system == BFT else 3)
+    count = nodes_of(system, nodes)
     if system == BFT:
         loads = [
             replace(load, bundle=bundle) for load in loads for bundle in (per_signature if load.operation == WRITE else (MANY,))
@@ -183,7 +182,7 @@ def images_of(page: Path) -> list[Path]:
     return [folder / "benchmarks.svg", folder / "benchmarks-bft.svg"]
 
 
-def write_page(path: Path, result: dict[str, Any], runs: Sequence[Run]) -> None:
+def write_page(path: Path, result: BenchResult, runs: Sequence[Run]) -> None:
     """Write the page, with one plot for BFT (4 nodes) and one for the other systems (3 nodes, values of 256 bytes)."""
     images = []
     shared = [run for run in runs if (run.nodes, run.value_bytes) == (3, 256)]

@@ -13,17 +13,15 @@ from typing import Any, Final, NoReturn
 import click
 
 from consensus.bft.committee import MAX_MEMBERS
-from node.admin.table_files import write_table
 from node.io.config.config import PROTOCOLS
 from sim.bench.loads import LATENCY
 from sim.bench.page import settings_text
 from sim.bench.reproduce import geography
-from sim.bench.wan import round_trips
-from sim.bench.wan.network import Conditions
+from sim.bench.wan import network
 from sim.bench.wan.results import Figures, Repetition, WanRun, simulate
 from sim.bench.wan.simulation import Setup
 from sim.bench.workers import on_workers
-from sim.cli.bench.measurement import TABLES, check_files, engine_option, json_option, out_option
+from sim.cli.bench.measurement import check_files, engine_option, json_option, out_option, write_files
 from sim.cli.bench.output import console, fail, say, show_machines, show_table
 from sim.cli.command_line import Finite, Names
 from sim.engine import EngineError
@@ -39,7 +37,7 @@ _option = partial(click.option, show_default=True)
 @_option(
     "--latencies",
     type=click.Path(path_type=Path, exists=True, dir_okay=False),
-    help=f"measured round trips, as JSON (default: {round_trips.SOURCE})",
+    help=f"measured round trips, as JSON (default: {network.SOURCE})",
 )
 @_option("--jitter", default=2.0, type=Finite(0, 100), help="mean additional delay of a message, in percent")
 @_option("--asymmetry", default=0.0, type=Finite(0, 90), help="percent by which one direction is slower and the other faster")
@@ -68,9 +66,9 @@ def wan(
     if not protocols:
         fail(2, f"--protocol must name at least one of {', '.join(PROTOCOLS)}", as_json)
     clients = tuple(dict.fromkeys(clients or members))
-    source = str(latencies or round_trips.SOURCE)
+    source = str(latencies or network.SOURCE)
     try:
-        table = geography.read_table(latencies) if latencies else round_trips.ROUND_TRIPS_MS
+        table = geography.read_table(latencies) if latencies else network.ROUND_TRIPS_MS
         times = geography.round_trips_between(table, {*members, *clients}, source if latencies else "the built-in table")
     except (OSError, geography.LatencyError) as error:
         fail(2, str(error), as_json)
@@ -87,7 +85,7 @@ def wan(
 
 def _setup(members: tuple[str, ...], times: geography.RoundTrips, numbers: dict[str, Any]) -> Setup:
     """Returns the setup that the options describe. `numbers`: the numeric options, in the units of the command line."""
-    conditions = Conditions(
+    conditions = network.Conditions(
         times,
         jitter=numbers["jitter"] / 100,
         asymmetry=numbers["asymmetry"] / 100,
@@ -135,13 +133,8 @@ def _finish(
     }  # fmt: skip
     text = json.dumps(result, indent=2)
     caption = f"{settings_text(settings)}. {LATENCY} Means with 95 % confidence intervals."
-    for path in files:
-        if path.suffix == ".json":
-            path.write_text(text + "\n", encoding="utf-8")
-        elif path.suffix in TABLES:
-            write_table(WanRun, runs, path)
-        elif runs:
-            figures.plot(path, " ".join([caption, *dict.fromkeys(f"{settings_text(one)}." for one in machines.values())]))
+    cited = " ".join([caption, *dict.fromkeys(f"{settings_text(one)}." for one in machines.values())])
+    write_files(files, text, WanRun, runs, partial(figures.plot, caption=cited) if runs else None)
     if as_json:
         click.echo(text)
     elif runs:

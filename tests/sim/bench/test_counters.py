@@ -25,8 +25,8 @@ from node.io.server.recovery import recover
 from node.kv import get, put
 from node.protocol import Answer, Consistency, OpenSession, Outcome, Query, SessionOpened, SignedOpen, SignedSubmit, Submit
 from node.state.signed_requests import open_statement, submit_statement
-from sim.bench import cluster
 from sim.bench.loads import Load
+from sim.bench.systems import cluster
 
 UPDATE = put(b"key-0000000001", bytes(256))
 

@@ -12,15 +12,15 @@ from typing import Any
 import pytest
 
 from sim.bench import timeouts
-from sim.bench.loads import Load, Recorder
-from sim.bench.systems import killed
+from sim.bench.loads import Load, LoadRecorder
+from sim.bench.systems.system import killed
 
 
 def test_the_process_that_leads_at_the_moment_of_the_kill_is_killed() -> None:
     done = threading.Event()
     leader = SimpleNamespace(signal_group=lambda number: done.set())
     answers: list[Any] = [None, None, leader]  # at first, an election is under way
-    recorder = Recorder(Load(1, failover=True), time.perf_counter() - 60, 0.0, 100.0)  # its middle is over
+    recorder = LoadRecorder(Load(1, failover=True), time.perf_counter() - 60, 0.0, 100.0)  # its middle is over
     with killed(lambda: answers.pop(0), recorder):
         assert done.wait(10)
     assert answers == []
@@ -31,7 +31,7 @@ def test_outages_of_several_time_outs_are_measured(
     outage_s: float, ends: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def measure(load: Load, warm_up: float, seconds: float) -> SimpleNamespace:
-        recorder = Recorder(load, 0.0, warm_up, seconds)
+        recorder = LoadRecorder(load, 0.0, warm_up, seconds)
         middle = (recorder.measure_from + recorder.end) / 2
         if load.failover:
             for tenth in range(int(recorder.end * 10)):

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from sim.bench.loads import READ, Load, Recorder, Usage, why_void
+from sim.bench.loads import READ, Load, LoadRecorder, Usage, why_void
 
 
 def test_a_closed_loop_starts_the_next_operation_when_one_is_acknowledged() -> None:
-    recorder = Recorder(Load(2), 0.0, 1.0, 10.0)
+    recorder = LoadRecorder(Load(2), 0.0, 1.0, 10.0)
     assert recorder.due(0.0) == [0.0, 0.0]
     assert recorder.finish(0.0, 0.5)  # this operation began in the warm-up, so it is not counted
     assert recorder.finish(1.5, 2.0)
@@ -20,7 +20,7 @@ def test_a_closed_loop_starts_the_next_operation_when_one_is_acknowledged() -> N
 
 
 def test_in_an_open_loop_latency_counts_from_the_scheduled_time() -> None:
-    recorder = Recorder(Load(rate=10), 0.0, 0.0, 1.0)
+    recorder = LoadRecorder(Load(rate=10), 0.0, 0.0, 1.0)
     assert recorder.due(0.0) == [0.0]
     assert recorder.next_at == pytest.approx(0.1)
     late = recorder.due(0.35)  # the client slept too long
@@ -34,7 +34,7 @@ def test_in_an_open_loop_latency_counts_from_the_scheduled_time() -> None:
 
 
 def test_errors_have_no_latency_but_are_counted() -> None:
-    recorder = Recorder(Load(1), 0.0, 0.0, 1.0)
+    recorder = LoadRecorder(Load(1), 0.0, 0.0, 1.0)
     recorder.due(0.0)
     assert recorder.finish(0.0, 0.5, "timed out")
     recorder.refuse("overloaded")

@@ -14,12 +14,11 @@ from pyarrow import parquet
 
 from node.admin.table_files import write_table
 from sim.bench import page
-from sim.bench.compare import compare
-from sim.bench.loads import Load, Recorder, Usage
+from sim.bench.loads import Load, LoadRecorder, Usage
 from sim.bench.page import plot
-from sim.bench.results import Run, Setting, figures, parse_runs, summarise
+from sim.bench.results import Run, Setting, compare, figures, parse_runs, summarise
 from sim.bench.statistics import mean_interval, paired_ratio, percentile, ratio
-from sim.bench.systems import BenchError, Measured
+from sim.bench.systems.system import BenchError, Measured
 from sim.bench.targets import ALONE, MANY_UPDATES, TARGETS, Target
 from sim.cli.bench import command
 
@@ -28,7 +27,7 @@ USAGE = Usage(0.2, (0.5, 0.3, 0.3), 0.6)
 
 
 def make_run(system: str = "raft", load: Load = MANY_UPDATES, repetition: int = 1, per_s: float = 50_000.0) -> Run:
-    recorder = Recorder(load, 0.0, 0.0, 1.0)
+    recorder = LoadRecorder(load, 0.0, 0.0, 1.0)
     recorder.due(0.0)
     for number in range(100):
         recorder.finish(0.0, (number + 1) / 1000)
@@ -53,7 +52,7 @@ def test_intervals_match_known_values() -> None:
 
 
 def test_a_run_without_an_acknowledgement_is_an_error_with_the_reason() -> None:
-    recorder = Recorder(Load(1), 0.0, 0.0, 1.0)
+    recorder = LoadRecorder(Load(1), 0.0, 0.0, 1.0)
     recorder.finish(0.0, 0.5, "no leader")
     with pytest.raises(BenchError, match="within 1 s; 1 times: no leader"):
         summarise(SETTING, Load(1), 1, 1.0, Measured(recorder, USAGE))
@@ -88,7 +87,7 @@ def test_for_a_missed_target_the_limit_from_processor_time_is_reported() -> None
     for run in runs:
         run.client_cores, run.server_cores, run.per_s = 0.5, 1.5, 10_000.0
     missed = Target("", "per_s", "raft", ALONE, 20_000, "/s", at_least=True)
-    assert missed.limit(runs, 4).startswith("an operation takes 200 us of processor time")
+    assert missed.limit(runs, 4).startswith("an operation takes 200 us of CPU time")
     assert "4 cores allow at most 20,000/s" in missed.limit(runs, 4)
     assert Target("", "per_s", "raft", ALONE, 9_000, "/s", at_least=True).limit(runs, 4) == ""
     assert "2 cores need at least 0.10 ms for 1 in flight" in Target("", "p50_ms", "raft", ALONE, 8.0, " ms").limit(runs, 2)

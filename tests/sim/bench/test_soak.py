@@ -13,8 +13,8 @@ import trio.testing
 
 from node.io.client.client import ClientError
 from sim.bench import soak
-from sim.bench.loads import Load, Recorder
-from sim.bench.systems import BenchError
+from sim.bench.loads import Load, LoadRecorder
+from sim.bench.systems.system import BenchError
 
 
 def hour(change: Callable[[soak.Sample], soak.Sample] = lambda sample: sample) -> soak.Soak:
@@ -90,7 +90,7 @@ async def test_the_client_forgets_the_latencies_of_a_long_test(autojump_clock: t
         recorder.latencies.extend([0.1] * 1000)
         return {"nodes": {}}
 
-    recorder = Recorder(Load(1), 0.0, 0.0, 3600.0)
+    recorder = LoadRecorder(Load(1), 0.0, 0.0, 3600.0)
     with trio.move_on_after(100):
         await soak._sample(
             SimpleNamespace(data_folders=dict),  # type: ignore[arg-type]
@@ -109,10 +109,10 @@ async def test_a_long_test_takes_fewer_samples_and_notices_at_once_that_a_node_h
         phase = "running" if trio.current_time() < 995 else "exited"
         return {"nodes": {"n2": {"pid": None, "phase": phase, "last_exit": {"code": 1, "tail": ["out of memory"]}}}}
 
-    result = soak.Soak(100.0 * soak.MOST_SAMPLES)
+    result = soak.Soak(100.0 * soak.MAX_SAMPLES)
     cluster: Any = SimpleNamespace(data_folders=dict, acall=status)
     with pytest.raises(BenchError, match=r"(?s)after 995 s, node n2 .*out of memory"):
-        await soak._sample(cluster, cluster, Recorder(Load(1), 0.0, 0.0, 1.0), result, lambda _: None)
+        await soak._sample(cluster, cluster, LoadRecorder(Load(1), 0.0, 0.0, 1.0), result, lambda _: None)
     assert len(result.samples) == 10
 
 

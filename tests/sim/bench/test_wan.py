@@ -13,8 +13,7 @@ import pytest
 from click.testing import CliRunner
 
 from sim.bench.reproduce import geography, regions
-from sim.bench.wan.network import Conditions, Network
-from sim.bench.wan.round_trips import ROUND_TRIPS_MS
+from sim.bench.wan.network import ROUND_TRIPS_MS, Conditions, Network
 from sim.bench.wan.simulation import Setup, Simulation
 from sim.cli.bench import command
 

@@ -17,8 +17,8 @@ from typing import Any
 
 import pytest
 
-from sim.bench import cluster
 from sim.bench.loads import Load
+from sim.bench.systems import cluster
 from sim.installation import ROOT
 from sim.native.build import CannotCompile, build, missing
 from sim.native.modules import LEVEL_VARIABLE, home, key

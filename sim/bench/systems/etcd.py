@@ -1,4 +1,4 @@
-"""etcd as a competitor: three or more nodes with their default settings, and a load client that needs little processor time.
+"""etcd as a competitor: three or more nodes with their default settings, and a load client that needs little CPU time.
 
 The client connects to the leader only, so that no request is forwarded. If the leader will be killed, the client connects to the
 other nodes instead.
@@ -18,16 +18,15 @@ from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Final
 
-from sim.bench.grpc import Calls
-from sim.bench.loads import READ, Load, Recorder
-from sim.bench.processor import Meter, timer
-from sim.bench.protobuf import field, parse
-from sim.bench.systems import (
+from sim.bench.loads import READ, Load, LoadRecorder
+from sim.bench.systems.grpc import Calls, field, parse
+from sim.bench.systems.system import (
     DRAIN_S,
     READ_KEYS,
     START_S,
     BenchError,
     Measured,
+    Meter,
     Missing,
     Servers,
     addresses,
@@ -35,6 +34,7 @@ from sim.bench.systems import (
     key,
     keys_for,
     killed,
+    timer,
 )
 from sim.local.folder.ports import HOST, find_row
 
@@ -100,8 +100,8 @@ def call(port: int, path: str, body: bytes) -> bytes:
         return connection.calls.last_message
 
 
-def drive(connections: Sequence[Connection], recorder: Recorder, request: Callable[[int], bytes]) -> None:
-    """Run a load. The operations that `Recorder.due` returns are spread over the connections in turn. In a closed loop, each
+def drive(connections: Sequence[Connection], recorder: LoadRecorder, request: Callable[[int], bytes]) -> None:
+    """Run a load. The operations that `LoadRecorder.due` returns are spread over the connections in turn. In a closed loop, each
     answer starts the next operation on the same connection. `request` returns the n-th encoded request."""
     clock = time.perf_counter
     by_descriptor = {connection.socket.fileno(): connection for connection in connections}
@@ -183,13 +183,13 @@ class Etcd:
                 raise BenchError(f"the keys to read could not be written: {dict(filling.errors)}")
             self._filled = True
         meter = Meter(os.getpid(), self.servers.pids)
-        recorder = Recorder(load, time.perf_counter(), warm_up, seconds)
+        recorder = LoadRecorder(load, time.perf_counter(), warm_up, seconds)
         process = list(self.servers.processes.values())[self._ports.index(leader)]
         with killed(lambda: process, recorder) if load.failover else nullcontext():
             self._run(ports, RANGE if load.operation == READ else PUT, recorder)
         return Measured(recorder, meter.read())
 
-    def _run(self, ports: Sequence[int], path: str, recorder: Recorder) -> None:
+    def _run(self, ports: Sequence[int], path: str, recorder: LoadRecorder) -> None:
         """Connect to the nodes at these ports, and run the load of `recorder`. `path`: the gRPC method to call."""
         writes = path == PUT
         known = self._keys if writes else min(READ_KEYS, self._keys)

@@ -7,10 +7,11 @@ one session. With the BFT protocol it signs its updates, many under one signatur
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import signal
 import time
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, nullcontext
 from importlib import metadata
 from itertools import cycle
@@ -19,6 +20,7 @@ from typing import Any, Final
 
 import trio
 
+from consensus import wire
 from consensus.hashing import BLAKE3
 from node.admin.folder import LOOPBACK, SIGNING_KEY, ClusterFolder, member_tables, with_hash
 from node.io.client.bft_writes import BftWrites
@@ -27,19 +29,34 @@ from node.io.client.commands import Pending
 from node.io.client.types import ClientError, Settings, Signing
 from node.io.config import config
 from node.io.config.config import BFT
-from node.io.net.reactor import run_hosted
+from node.io.net import reactor
+from node.io.net.frames import FrameError, FrameStream, HandshakeError, connect
+from node.io.net.listen import listen
+from node.io.net.outbox import Outbox
 from node.io.security import certificates
+from node.io.security.credentials import Credentials
 from node.kv import get, put
-from node.protocol import Consistency
-from sim.bench.loads import READ, Load, Recorder
-from sim.bench.processor import Meter, timer
-from sim.bench.reads import drive_reads
-from sim.bench.systems import DRAIN_S, READ_KEYS, START_S, BenchError, Measured, Servers, key, keys_for, killed
+from node.protocol import Answer, Consistency, Hello, Ping, Pong, Query, QueryRefused
+from sim.bench.loads import READ, Load, LoadRecorder
+from sim.bench.systems.system import (
+    DRAIN_S,
+    READ_KEYS,
+    START_S,
+    BenchError,
+    Measured,
+    Meter,
+    Servers,
+    key,
+    keys_for,
+    killed,
+    timer,
+)
+from sim.exception_groups import first
 from sim.local.folder.ports import HOST, find_row
 from sim.local.process import NodeProcess
 from sim.native import node_program
 
-PATIENCE_MS: Final = 10_000
+READ_TIMEOUT_MS: Final = 10_000
 """How long a read may take. Reads that time out are not part of the latencies, so a short limit would hide slow reads."""
 _DEADLINE_S: Final = 30.0
 """How long an update may take."""
@@ -115,7 +132,7 @@ class OwnCluster:
     def measure(self, load: Load, warm_up: float, seconds: float) -> Measured:
         """Put a load on the cluster. The first `warm_up` seconds are not measured, the next `seconds` are. Raises BenchError."""
         try:
-            measured: Measured = run_hosted(self._measure, load, warm_up, seconds)
+            measured: Measured = reactor.run_hosted(self._measure, load, warm_up, seconds)
             return measured
         except ClientError as error:
             raise BenchError(str(error)) from error
@@ -169,7 +186,7 @@ class OwnCluster:
     async def _run(self, client: Client, asked: str, load: Load, warm_up: float, seconds: float) -> Measured:
         """Put a load on the cluster, with the client that suits it. `asked`: the node that the client talks to."""
         meter = Meter(os.getpid(), self.servers.pids)
-        recorder = Recorder(load, time.perf_counter(), warm_up, seconds)
+        recorder = LoadRecorder(load, time.perf_counter(), warm_up, seconds)
 
         def leader_process() -> NodeProcess | None:
             # Under full load, the leader may have changed since the load began.
@@ -208,7 +225,7 @@ class OwnCluster:
             os.kill(pid, signal.SIGCONT)
 
 
-async def drive(client: Client, recorder: Recorder, commands: list[bytes], leader: str) -> None:
+async def drive(client: Client, recorder: LoadRecorder, commands: list[bytes], leader: str) -> None:
     """Put a load on a cluster. `commands` are used in turn. For a load of reads they are queries, and `leader` is asked first."""
     clock = time.perf_counter
     following = cycle(commands).__next__
@@ -236,7 +253,9 @@ async def drive(client: Client, recorder: Recorder, commands: list[bytes], leade
         while more:
             error = ""
             try:
-                await client.query(following(), Consistency.LINEARIZABLE, prefer=leader, patience_ms=PATIENCE_MS, hedge_ms=None)
+                await client.query(
+                    following(), Consistency.LINEARIZABLE, prefer=leader, patience_ms=READ_TIMEOUT_MS, hedge_ms=None
+                )
             except ClientError as caught:
                 error = str(caught)
             now = clock()
@@ -255,7 +274,7 @@ async def drive(client: Client, recorder: Recorder, commands: list[bytes], leade
         nursery.cancel_scope.cancel()
 
 
-async def _start_all(recorder: Recorder, begin: Callable[[float], None]) -> None:
+async def _start_all(recorder: LoadRecorder, begin: Callable[[float], None]) -> None:
     """Start the operations of a load: for a closed loop only the first ones, for an open loop each at its planned time.
     `begin(at)` starts one that was meant to start at the time `at`."""
     for at in recorder.due(time.perf_counter()):
@@ -281,3 +300,68 @@ def running(folder: Path, nodes: int, size: int, protocol: str, timing: dict[str
     commands = {member.id: [*program, "--config", str(folder / member.id / "config.toml")] for member in members}
     with Servers(folder, commands) as servers:
         yield OwnCluster(folder, protocol, members, servers, size)
+
+
+_DRAIN_US: Final = int(DRAIN_S * 1e6)
+_LINEARIZABLE: Final = int(Consistency.LINEARIZABLE)
+_OVER: Final = "the load is over"
+
+
+async def drive_reads(
+    leader: config.Member, tls: config.TlsFiles, cluster: str, recorder: LoadRecorder, queries: Sequence[bytes]
+) -> None:
+    """Put a closed loop of reads on the leader: each answer starts the next read. `queries` are used in turn. Must run within
+    `node.io.net.reactor.run_hosted`. Raises BenchError if the connection is lost.
+
+    `Client.query` runs a task for each read. It chooses a node, retries, and asks a second node if the answer is late. Under full
+    load this takes twice the CPU time that the leader needs for the answer, and the benchmark would measure the client. Here the
+    leader is asked over one connection, without retries. etcd's load client works in the same way."""
+    failure = None
+    try:
+        frames = await connect(leader.address.host, leader.address.port, Credentials(tls), cluster=cluster, expect_node=leader.id)
+        try:
+            with trio.move_on_at(trio.current_time() + recorder.end - time.perf_counter() + DRAIN_S):
+                await frames.send([wire.encode(Hello(wire.VERSION, cluster, "client"))])
+                await _exchange_reads(frames, recorder, queries)
+        finally:
+            await frames.aclose()
+    except* (HandshakeError, FrameError, trio.BrokenResourceError) as errors:
+        failure = first(errors)  # not raised here: Python before 3.11.4 would wrap it in a group
+    if failure is not None:
+        raise BenchError(f"the connection to the leader failed: {failure}") from failure
+    recorder.give_up()
+
+
+async def _exchange_reads(frames: FrameStream, recorder: LoadRecorder, queries: Sequence[bytes]) -> None:
+    """Send reads and receive answers until the load is over."""
+    clock = time.perf_counter
+    intended: dict[int, float] = {}
+    outbox = Outbox(frames, flush_soon=lambda outbox: None)
+    number = 0
+
+    def begin(at: float) -> None:
+        nonlocal number
+        number += 1
+        intended[number] = at
+        outbox.put(wire.encode(Query(number, _LINEARIZABLE, 0, _DRAIN_US, queries[number % len(queries)])))
+
+    def handle(messages: list[Any]) -> str | None:
+        now = clock()
+        for message in messages:
+            kind = type(message)
+            if kind is Answer or kind is QueryRefused:
+                if recorder.finish(intended.pop(message.request), now, "" if kind is Answer else message.reason):
+                    begin(now)
+            elif kind is Ping:
+                outbox.put(wire.encode(Pong(message.stamp)))
+        outbox.flush()
+        return None if recorder.open else _OVER
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(outbox.run)
+        for at in recorder.due(clock()):
+            begin(at)
+        over = await listen(frames, reactor.HOST.get(), handle, math.inf) == _OVER
+        nursery.cancel_scope.cancel()
+    if not over:
+        raise BenchError(f"the connection to the leader was lost: {frames.ended}")

@@ -1,8 +1,10 @@
-"""What the benchmarks measure: a running cluster with a load client (`System`). `cluster`, `etcd` and `pysyncobj` implement
-it."""
+"""The interface of a system under test (`System`), and what all of them use: their processes, the keys of the loads, a meter of
+CPU time, and a timer that is exact to some microseconds. Linux only."""
 
 from __future__ import annotations
 
+import ctypes
+import os
 import signal
 import threading
 import time
@@ -12,7 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Protocol
 
-from sim.bench.loads import Load, Recorder, Usage
+from sim.bench.loads import Load, LoadRecorder, Usage
 from sim.local.process import NodeProcess
 
 DRAIN_S: Final = 10.0
@@ -23,7 +25,7 @@ KEYS: Final = 10_000
 """Updates write this many different keys, or fewer if the values are large (`keys_for`)."""
 READ_KEYS: Final = 1_000
 """Number of keys that reads use. These are the first keys, and they are written before the load begins."""
-MOST_READY: Final = 64 << 20
+MAX_READY: Final = 64 << 20
 """Highest total size of the values under all keys, in bytes. The client prepares them in advance, and every node keeps them in
 memory."""
 
@@ -40,7 +42,7 @@ class Missing(BenchError):
 class Measured:
     """The raw results of one load."""
 
-    recorder: Recorder
+    recorder: LoadRecorder
     usage: Usage
     more: dict[str, float] = field(default_factory=dict)
     """Figures that only this system has, such as `updates_per_signature`."""
@@ -96,7 +98,7 @@ class System(Protocol):
     servers: Servers
     version: str
     cores_per_server: int
-    """How many processor cores one server process can use."""
+    """How many CPU cores one server process can use."""
 
     def measure(self, load: Load, warm_up: float, seconds: float) -> Measured:
         """Put a load on the cluster. The first `warm_up` seconds are not measured, the next `seconds` are. Raises BenchError."""
@@ -108,7 +110,7 @@ class System(Protocol):
 
 
 @contextmanager
-def killed(find: Callable[[], NodeProcess | None], recorder: Recorder) -> Iterator[None]:
+def killed(find: Callable[[], NodeProcess | None], recorder: LoadRecorder) -> Iterator[None]:
     """Kill a process in the middle of the measured time, while the load of the `with` block runs. `find` returns the process. It
     is called at that moment, from another thread, and again while it returns None."""
 
@@ -128,21 +130,86 @@ def killed(find: Callable[[], NodeProcess | None], recorder: Recorder) -> Iterat
 
 
 def keys_for(size: int) -> int:
-    """Returns how many keys are written: `KEYS`, or fewer if all values together would exceed `MOST_READY`. `size`: bytes of a
+    """Returns how many keys are written: `KEYS`, or fewer if all values together would exceed `MAX_READY`. `size`: bytes of a
     value."""
-    return min(KEYS, MOST_READY // size)
+    return min(KEYS, MAX_READY // size)
 
 
 def key(number: int) -> bytes:
     return b"key-%010d" % number
 
 
-def fill(in_flight: int = READ_KEYS) -> Recorder:
+def fill(in_flight: int = READ_KEYS) -> LoadRecorder:
     """Returns a recorder for the load that writes the keys before they are read. This load starts `in_flight` writes together,
-    each to a different key. (A recorder tells the client when to start operations.)"""
-    return Recorder(Load(in_flight), time.perf_counter(), 0, 0)
+    each to a different key."""
+    return LoadRecorder(Load(in_flight), time.perf_counter(), 0, 0)
 
 
 def addresses(host: str, ports: Sequence[int]) -> list[str]:
     """Returns one URL for each port."""
     return [f"http://{host}:{port}" for port in ports]
+
+
+_TICKS: Final = os.sysconf("SC_CLK_TCK")
+_MONOTONIC: Final = 1
+_ABSOLUTE: Final = 1
+_libc: Final = ctypes.CDLL(None, use_errno=True)
+
+
+def _used(pid: int) -> float:
+    """Returns the CPU seconds of a process with all its threads; 0 if it has ended."""
+    try:
+        fields = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace").rpartition(")")[2].split()
+    except OSError:
+        return 0.0
+    return (int(fields[11]) + int(fields[12])) / _TICKS
+
+
+def _idle() -> float:
+    """Returns the seconds since the start of this machine in which a core had nothing to do or waited for a disk, summed over all
+    cores."""
+    fields = Path("/proc/stat").read_text(encoding="ascii").split(maxsplit=6)
+    return (int(fields[4]) + int(fields[5])) / _TICKS
+
+
+class Meter:
+    """Measures the use of processors between two moments."""
+
+    def __init__(self, client: int, servers: Sequence[int]) -> None:
+        """Begin to measure. `client` and `servers` are process ids."""
+        self._pids = (client, *servers)
+        self._before = (time.perf_counter(), _idle(), [_used(pid) for pid in self._pids])
+
+    def read(self) -> Usage:
+        """Returns the use of processors since this object was created."""
+        began, idle, used = self._before
+        seconds = max(time.perf_counter() - began, 1e-3)
+        now = [max(0.0, _used(pid) - before) / seconds for pid, before in zip(self._pids, used, strict=True)]
+        return Usage(now[0], tuple(now[1:]), (_idle() - idle) / seconds)
+
+
+class Timer:
+    """A file descriptor that becomes readable at a given time. epoll's own time-outs are whole milliseconds, too coarse to start
+    operations at planned times."""
+
+    def __init__(self, descriptor: int) -> None:
+        self.descriptor = descriptor
+
+    def set(self, at: float) -> None:
+        """Make the descriptor readable at the time `at` (`time.perf_counter`)."""
+        nanoseconds = max(1, int(at * 1e9))
+        spec = (ctypes.c_long * 4)(0, 0, *divmod(nanoseconds, 10**9))
+        if _libc.timerfd_settime(self.descriptor, _ABSOLUTE, ctypes.byref(spec), None):
+            raise OSError(ctypes.get_errno(), "timerfd_settime")
+
+
+@contextmanager
+def timer() -> Iterator[Timer]:
+    """Provide a timer for the duration of a `with` block."""
+    descriptor = _libc.timerfd_create(_MONOTONIC, os.O_NONBLOCK | os.O_CLOEXEC)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), "timerfd_create")
+    try:
+        yield Timer(descriptor)
+    finally:
+        os.close(descriptor)

@@ -5,7 +5,7 @@ process. The library never syncs its journal, a memory-mapped file. Here it is s
 acknowledged update is on the disks of a majority. The library's reads are not linearizable; here they go through the log. Log
 compaction is off, because it removes entries whose snapshot is only in memory.
 
-Run as a module, this file is one node: `python -m sim.bench.pysyncobj SOCKET JOURNAL OWN_ADDRESS OTHER_ADDRESS...`.
+Run as a module, this file is one node: `python -m sim.bench.systems.pysyncobj SOCKET JOURNAL OWN_ADDRESS OTHER_ADDRESS...`.
 """
 
 from __future__ import annotations
@@ -22,9 +22,20 @@ from multiprocessing.connection import Client, Connection, Listener
 from pathlib import Path
 from typing import Any, Final
 
-from sim.bench.loads import READ, Load, Recorder
-from sim.bench.processor import Meter
-from sim.bench.systems import DRAIN_S, READ_KEYS, START_S, BenchError, Measured, Missing, Servers, fill, key, keys_for
+from sim.bench.loads import READ, Load, LoadRecorder
+from sim.bench.systems.system import (
+    DRAIN_S,
+    READ_KEYS,
+    START_S,
+    BenchError,
+    Measured,
+    Meter,
+    Missing,
+    Servers,
+    fill,
+    key,
+    keys_for,
+)
 from sim.installation import module_command
 from sim.local.folder.ports import HOST, find_row
 from sim.local.process import NodeProcess
@@ -73,7 +84,7 @@ class PySyncObj:
             _ask(leader, (fill(min(READ_KEYS, keys_for(self._size))), self._size), START_S)
             self._filled = True
         meter = Meter(os.getpid(), self.servers.pids)
-        recorder = Recorder(load, time.perf_counter(), warm_up, seconds)
+        recorder = LoadRecorder(load, time.perf_counter(), warm_up, seconds)
         recorder = _ask(leader, (recorder, self._size), warm_up + seconds + 2 * DRAIN_S)
         del recorder.late[:]  # these delays would be blamed on a slow client, but here a server causes them
         return Measured(recorder, meter.read())
@@ -103,7 +114,7 @@ def running(folder: Path, nodes: int, size: int) -> Iterator[PySyncObj]:
     addresses = [f"{HOST}:{port}" for port in range(base, base + nodes)]
     commands = {
         f"n{number}": [
-            *module_command("sim.bench.pysyncobj"), str(folder / f"n{number}.sock"), str(folder / f"n{number}.journal"),
+            *module_command("sim.bench.systems.pysyncobj"), str(folder / f"n{number}.sock"), str(folder / f"n{number}.journal"),
             address, *(other for other in addresses if other != address),
         ]
         for number, address in enumerate(addresses, 1)
@@ -175,7 +186,7 @@ def _open_node(journal: str, address: str, others: tuple[str, ...]) -> tuple[Any
     return library.SyncObj(address, others, settings, consumers=[store], transportClass=durable), store
 
 
-def drive(tick: Callable[[float], None], store: Any, recorder: Recorder, size: int) -> None:
+def drive(tick: Callable[[float], None], store: Any, recorder: LoadRecorder, size: int) -> None:
     """Run a load on the replicated dictionary, from the thread that runs the node. `tick(s)` lets the node wait for messages for
     at most `s` seconds, and handle them. `size`: bytes of a value."""
     clock = time.perf_counter

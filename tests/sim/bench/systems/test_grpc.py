@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from sim.bench.etcd import linearizable_range, put
-from sim.bench.grpc import (
+from sim.bench.systems.etcd import linearizable_range, put
+from sim.bench.systems.grpc import (
     ACK,
     DATA,
     END_HEADERS,
@@ -19,11 +19,13 @@ from sim.bench.grpc import (
     WINDOW_UPDATE,
     Calls,
     Finished,
+    field,
     frame,
     message,
+    parse,
     request_headers,
+    varint,
 )
-from sim.bench.protobuf import field, parse, varint
 
 RESPONSE = frame(HEADERS, END_HEADERS, 1, b"\x88") + frame(DATA, 0, 1, message(b"\x0a\x00"))
 TRAILERS = frame(HEADERS, END_HEADERS | END_STREAM, 1, b"\xbf")

@@ -1,0 +1,110 @@
+"""Describes the machine and the versions that a result was measured with."""
+
+from __future__ import annotations
+
+import os
+import platform
+import statistics
+import sys
+import sysconfig
+import tempfile
+import time
+import timeit
+from importlib import metadata
+from pathlib import Path
+from typing import NotRequired, TypedDict
+
+from node.io.security import keys
+from sim.native import node_program
+
+
+class Environment(TypedDict):
+    """A machine, as results describe it in JSON. Each benchmark adds the keys that matter for its figures."""
+
+    cpu: str
+    system: str
+    python: str
+    numpy: str
+    numba: str
+    llvmlite: str
+    msgpack: str
+    ridethrough: NotRequired[str]
+    python_build: NotRequired[str]
+    trio: NotRequired[str]
+    nodes: NotRequired[str]
+    """Whether the nodes are `compiled` or `interpreted`."""
+    modules: NotRequired[str]
+    """Whether the modules of this process are `native` or `interpreted`."""
+    cores: NotRequired[int]
+    load_average: NotRequired[float]
+    fdatasync_us: NotRequired[float]
+    verify_us: NotRequired[float]
+    date: NotRequired[str]
+
+
+def environment() -> Environment:
+    """Returns the processor, the operating system, and the versions of Python and of the libraries."""
+    return {
+        "cpu": _cpu(),
+        "system": platform.platform(),
+        "python": platform.python_version(),
+        "numpy": metadata.version("numpy"),
+        "numba": metadata.version("numba"),
+        "llvmlite": metadata.version("llvmlite"),
+        "msgpack": metadata.version("msgpack"),
+    }
+
+
+def _cpu() -> str:
+    try:
+        lines = Path("/proc/cpuinfo").read_text().splitlines()
+    except OSError:
+        lines = []
+    for line in lines:
+        if line.startswith("model name"):
+            return line.split(":", 1)[1].strip()
+    return platform.processor() or platform.machine()
+
+
+def describe_machine(folder: Path | None) -> Environment:
+    """Returns the machine, the versions, the processor load before the measurement, and how long a write to disk takes in
+    `folder` (None: the temp folder)."""
+    return {
+        **environment(),
+        "python_build": _python_build(),
+        "trio": metadata.version("trio"),
+        "nodes": "compiled" if "sim.native.node" in node_program() else "interpreted",
+        "cores": os.cpu_count() or 1,
+        "load_average": round(os.getloadavg()[0], 2),
+        "fdatasync_us": sync_cost_us(folder),
+        "verify_us": _verify_cost_us(),
+        "date": time.strftime("%Y-%m-%d"),
+    }
+
+
+def _python_build() -> str:
+    """Returns how this Python was built. Without optimisation, nodes are slower (`scripts/fastest_python.py`)."""
+    if "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or ""):
+        return "optimised"
+    return "by the distribution" if sys.base_prefix == "/usr" else "not optimised"
+
+
+def _verify_cost_us() -> float:
+    """Returns the median time in microseconds that a node needs to verify a signature."""
+    key = keys.SigningKey()
+    signature = key.sign(b"")
+    times = timeit.repeat(lambda: keys.verify(key.public, b"", signature), number=1, repeat=100)
+    return round(1e6 * statistics.median(times))
+
+
+def sync_cost_us(folder: Path | None, count: int = 50) -> float:
+    """Returns the median time in microseconds of `count` writes of 4 KiB, each with fdatasync, in the folder of the nodes'
+    data."""
+    times = []
+    with tempfile.TemporaryFile(dir=folder) as file:
+        for _ in range(count):
+            began = time.perf_counter()
+            os.write(file.fileno(), bytes(4096))
+            os.fdatasync(file.fileno())
+            times.append((time.perf_counter() - began) * 1e6)
+    return round(statistics.median(times), 1)
