@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypedDict
 
 import trio
 
@@ -45,6 +45,17 @@ Progress = Callable[[str], None]
 Wanted = Callable[[Sequence[Member]], Sequence[Member]]
 """Returns the members after a change, given the present ones."""
 Connection = AbstractAsyncContextManager[Client]
+
+
+class Invitation(TypedDict):
+    """The result of `invite`."""
+
+    node: str
+    folder: str
+    """The new node's files."""
+    copy: str
+    """The command that copies them to the other machine."""
+    replaces_witness: bool
 
 
 def show(folder: Path) -> dict[str, Any]:
@@ -105,13 +116,11 @@ def promote(folder: Path, name: str, wait: float, progress: Progress) -> dict[st
         return result
 
 
-def invite(folder: Path, host: str, replaced: str | None, learner: bool = False, votes: int = 1) -> dict[str, Any]:
+def invite(folder: Path, host: str, replaced: str | None, learner: bool = False, votes: int = 1) -> Invitation:
     """Prepare a new node that will run on another machine: write its files here, and begin to add it to the members. The change
     goes on by itself once the node runs. `host`: ADDRESS=DOMAIN. `replaced`: the member whose place and votes the node takes.
 
-    Returns `node` (its name), `folder` (its files), `copy` (the command that copies them to the other machine), and
-    `replaces_witness` (whether the old member is a witness). Raises ClusterError. Nothing has changed then, unless the message
-    says that the change may have begun."""
+    Raises ClusterError. Nothing has changed then, unless the message says that the change may have begun."""
     deployed = deployment.load(folder)
     if deployed is None:
         raise ClusterError(f"{folder}: --host is only for clusters that `deploy` has made; without it, the new node runs here")

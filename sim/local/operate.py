@@ -192,7 +192,7 @@ async def _await_leader(cluster: Cluster, seconds: float) -> tuple[dict[str, str
 
 
 def status(folder: Path, links: bool = False) -> dict[str, Any]:
-    """Return the status of the supervisor (the process that runs the nodes), and for each node its own status.
+    """Return the status of the supervisor, and for each node its own status.
 
     A node's `status` is what it answered. If it did not answer, `status` is None and `error` says why; if it is not running, both
     are None. `lag` is the number of entries between the highest known commit index and the node's applied index. For a Byzantine

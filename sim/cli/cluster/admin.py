@@ -109,7 +109,7 @@ def certificates(folder: Path) -> dict[str, Any] | None:
 @click.option("--namespace", help="Kubernetes: add the names that the pods have in this namespace.")
 @click.option("--cluster-domain", help="Kubernetes: add the names that the pods have in this DNS domain.")
 @common
-def renew(names: tuple[str, ...], namespace: str | None, cluster_domain: str | None, folder: Path) -> dict[str, Any]:
+def renew(names: tuple[str, ...], namespace: str | None, cluster_domain: str | None, folder: Path) -> renewing.Renewal:
     """Renew certificates, by default all. Names and keys stay, so the sessions of clients continue; a revoked node or client gets
     a new key.
 
@@ -125,7 +125,7 @@ def renew(names: tuple[str, ...], namespace: str | None, cluster_domain: str | N
 @certificates.command()
 @click.argument("name", metavar="NODE|CLIENT")
 @common
-def revoke(name: str, folder: Path) -> dict[str, Any]:
+def revoke(name: str, folder: Path) -> renewing.Revocation:
     """Revoke all certificates of a node or client, and close its connections."""
     result = renewing.revoke(folder, name)
     say(f"{result['name']} is revoked; `certificates renew {result['name']}` gives it a new key and certificate")
@@ -133,7 +133,7 @@ def revoke(name: str, folder: Path) -> dict[str, Any]:
     return result
 
 
-def _certificate_table(found: list[dict[str, Any]]) -> Grid:
+def _certificate_table(found: list[renewing.CertificateEntry]) -> Grid:
     """Return a table of the certificates and when they expire."""
     rows = [
         (
@@ -147,7 +147,7 @@ def _certificate_table(found: list[dict[str, Any]]) -> Grid:
     return Grid("certificates", ("name", "days left", "ends", ""), rows, right=frozenset({"days left"}))
 
 
-def _remind(result: dict[str, Any]) -> None:
+def _remind(result: renewing.Renewal | renewing.Revocation) -> None:
     if result["elsewhere"]:
         say("The nodes of this cluster run on other machines. Copy the changed files to them, as README.txt in the folder says.")
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 import click
 
@@ -49,7 +48,7 @@ def members(folder: Path) -> results.Members:
 @common
 def add(
     folder: Path, domain: str | None, learner: bool, witness: bool, votes: int, host: str | None, wait: float
-) -> results.MemberAdded | dict[str, Any]:
+) -> results.MemberAdded | changes.Invitation:
     """Add a new node to the running cluster. It votes once it has caught up."""
     if host is not None:
         if witness:
@@ -80,7 +79,7 @@ def remove(folder: Path, node: str, wait: float) -> results.MemberRemoved:
 @common
 def replace(
     folder: Path, node: str, domain: str | None, host: str | None, wait: float
-) -> results.MemberReplaced | dict[str, Any]:
+) -> results.MemberReplaced | changes.Invitation:
     """Replace NODE, whose disk or machine is lost, by a new node with another name."""
     if host is not None:
         return _invite(folder, host, node)
@@ -107,7 +106,7 @@ def _warn(folder: Path) -> None:
         warn(layout.warnings(layout.load(folder)))
 
 
-def _invite(folder: Path, host: str, replaced: str | None, learner: bool = False, votes: int = 1) -> dict[str, Any]:
+def _invite(folder: Path, host: str, replaced: str | None, learner: bool = False, votes: int = 1) -> changes.Invitation:
     result = changes.invite(folder, host, replaced, learner, votes)
     say(f"{result['node']} joins as soon as it runs. Copy its folder to its host, and start it there as its README.txt says:")
     say(f"  cd {folder} && {result['copy']}")

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Any
+from typing import TypedDict
 
 from node.admin import deployment, kubernetes
 from node.admin.errors import FAILED, ClusterError
@@ -23,6 +23,40 @@ from node.io.security.certificates import AUTHORITY, BACKDATED, CERTIFICATE, KEY
 from node.io.security.credentials import WARN_DAYS
 from node.io.security.revocation import REVOKED, read_revoked, write_revoked
 from sim.local.folder import layout
+
+
+class CertificateEntry(TypedDict):
+    """A certificate of the cluster."""
+
+    name: str
+    """`role/name` or `authority`."""
+    days_left: int
+    """Whole days; negative after it has expired."""
+    not_before: str
+    not_after: str
+    revoked: bool
+    path: str
+
+
+class Renewal(TypedDict):
+    """The result of `renew`."""
+
+    renewed: list[CertificateEntry]
+    authority: bool
+    """Whether the authority's certificate was renewed."""
+    elsewhere: bool
+    """Whether the nodes run on other machines, to which the files must be copied."""
+
+
+class Revocation(TypedDict):
+    """The result of `revoke`."""
+
+    name: str
+    revoked_until: int
+    """Certificates whose validity begins up to this time are revoked."""
+    list: str
+    """The file with the revocations."""
+    elsewhere: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,12 +86,8 @@ def _distribute(cluster: _Cluster) -> None:
             kubernetes.write_secrets(cluster.folder, cluster.nodes)
 
 
-def certificates_of(folder: Path) -> list[dict[str, Any]]:
-    """Return the certificates of the authority and of all nodes and clients.
-
-    Each has `name` (`role/name` or `authority`), `days_left` (whole days, negative after it expired), `not_before`, `not_after`,
-    `revoked` and `path`.
-    """
+def certificates_of(folder: Path) -> list[CertificateEntry]:
+    """Return the certificates of the authority and of all nodes and clients."""
     cluster = _load(folder)
     try:
         revoked = _revoked(cluster)
@@ -70,7 +100,7 @@ def certificates_of(folder: Path) -> list[dict[str, Any]]:
 def first_end(folder: Path) -> str:
     """Return a sentence about the certificate that expires first, or the error if the certificates cannot be read."""
     try:
-        first = min(certificates_of(folder), key=lambda entry: int(entry["days_left"]))
+        first = min(certificates_of(folder), key=lambda entry: entry["days_left"])
     except ClusterError as error:
         return str(error)
     days = first["days_left"]
@@ -79,13 +109,9 @@ def first_end(folder: Path) -> str:
     return f"first certificate to expire: {first['name']}, {when}{advice}"
 
 
-def renew(folder: Path, names: Sequence[str] = (), namespace: str | None = None, domain: str | None = None) -> dict[str, Any]:
+def renew(folder: Path, names: Sequence[str] = (), namespace: str | None = None, domain: str | None = None) -> Renewal:
     """Renew the certificates of nodes and clients (default: all). Also renews the authority's if it could expire before them.
-    Pods in Kubernetes get the names that they lack; for `namespace` and `domain`, see `kubernetes.dns_names`.
-
-    Returns `renewed` (entries as in `certificates_of`), `authority` (whether the authority's certificate was renewed), and
-    `elsewhere` (whether the nodes run on other machines, to which the files must be copied).
-    """
+    Pods in Kubernetes get the names that they lack; for `namespace` and `domain`, see `kubernetes.dns_names`."""
     cluster = _load(folder)
     holders = _holders(cluster)
     wanted = [_find(name, holders) for name in names] or list(holders)
@@ -116,9 +142,8 @@ def renew(folder: Path, names: Sequence[str] = (), namespace: str | None = None,
     return {"renewed": renewed, "authority": authority_renewed, "elsewhere": cluster.elsewhere}
 
 
-def revoke(folder: Path, name: str) -> dict[str, Any]:
-    """Revoke all certificates that a node or client has had so far. Returns `name`, `revoked_until` (certificates whose validity
-    begins up to that time are revoked), `list` (the file with the revocations) and `elsewhere`, as `renew` does."""
+def revoke(folder: Path, name: str) -> Revocation:
+    """Revoke all certificates that a node or client has had so far."""
     cluster = _load(folder, with_removed=True)
     holders = _holders(cluster)
     holder = _find(name, holders)
@@ -165,7 +190,7 @@ def _find(name: str, holders: dict[str, Path]) -> str:
     raise ClusterError(f"there is no node or client {name!r}; there are: {', '.join(holders)}")
 
 
-def _entry(name: str, path: Path, revoked: dict[str, int]) -> dict[str, Any]:
+def _entry(name: str, path: Path, revoked: dict[str, int]) -> CertificateEntry:
     begins, ends = certificates.life_of(path)
     left = (ends - datetime.now(UTC).timestamp()) / 86_400
     return {

@@ -290,7 +290,7 @@ class Supervisor:
     def _set_hanging(self, node: str, on: bool, time_key: str) -> dict[str, Any]:
         state = self._node(node)
         state.running()
-        self._disks.hang(self._platter(state), on)
+        self._disks.hang(self._durability_record(state), on)
         at = now_us()
         self._emit("hang" if on else "unhang", at, node=node, domain=state.place.domain)
         return {"node": node, time_key: at}
@@ -307,7 +307,7 @@ class Supervisor:
 
     async def erase(self, node: str, seed: int = 0) -> dict[str, Any]:
         """Delete all files in the data folder of a stopped node, which can then never start again. `seed` is ignored."""
-        erase_disk(self._stopped(node), self._platter(self._node(node)))
+        erase_disk(self._stopped(node), self._durability_record(self._node(node)))
         self._emit("erase", node=node)
         return {"node": node}
 
@@ -373,21 +373,21 @@ class Supervisor:
     async def _await_trap(self, nodes: Sequence[Node]) -> None:
         """Wait until a node is between a write and its fsync, for at most `TRAP_SECONDS`."""
         for node in nodes:
-            self._disks.arm_trap(self._platter(node))
+            self._disks.arm_trap(self._durability_record(node))
         with trio.move_on_after(TRAP_SECONDS):
             while not self._held(nodes):
                 await trio.sleep(_TRAP_POLL_SECONDS)
 
     def _held(self, nodes: Sequence[Node]) -> list[str]:
-        return [node.place.id for node in nodes if self._disks.is_held(self._platter(node))]
+        return [node.place.id for node in nodes if self._disks.is_held(self._durability_record(node))]
 
-    def _platter(self, node: Node) -> Path:
+    def _durability_record(self, node: Node) -> Path:
         return self.cluster.node_folder(node.place.id) / "platter"
 
     async def _lose_power(self, node: Node, seed: int, sure: bool) -> dict[str, Any]:
         data = self.cluster.node_folder(node.place.id) / "data"
         rng = random.Random(f"{seed}/{node.place.id}/{node.cuts}")
-        return await trio.to_thread.run_sync(self._disks.cut_power, data, self._platter(node), rng, sure)
+        return await trio.to_thread.run_sync(self._disks.cut_power, data, self._durability_record(node), rng, sure)
 
     async def restore(self, domain: str, wait: float = 0.0) -> dict[str, Any]:
         """Restore the power of one domain, or, with `ALL`, of all domains without power, and start their nodes.
