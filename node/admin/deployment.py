@@ -242,13 +242,19 @@ def copy_program(target: Path) -> None:
     for name in ("consensus", "node"):
         source = import_module(name).__file__
         assert source is not None
-        shutil.copytree(Path(source).parent, target / name, ignore=_all_but_sources)
+        shutil.copytree(Path(source).parent, target / name, ignore=_not_for_a_node)
     lines = [f"{name}=={metadata.version(name)}\n" for name in PACKAGES]
     (target / "requirements.txt").write_text("".join(lines), encoding="utf-8")
 
 
-def _all_but_sources(folder: str, names: list[str]) -> list[str]:
-    return [name for name in names if name == "__pycache__" or not (name.endswith(".py") or (Path(folder) / name).is_dir())]
+def _not_for_a_node(folder: str, names: list[str]) -> list[str]:
+    """Return the names that are no sources, and this package, which imports libraries that a node does not have."""
+    paths = [Path(folder) / name for name in names]
+    return [
+        path.name
+        for path in paths
+        if path.name == "__pycache__" or path == Path(__file__).parent or not (path.suffix == ".py" or path.is_dir())
+    ]
 
 
 def fill(template: str, **values: Any) -> str:
