@@ -50,7 +50,7 @@ WEIGHTS: Final = {"partition": 5, "outage": 2, "trap": 2, "kill": 2, "rot": 2, "
 
 @dataclass(slots=True, frozen=True)
 class Options:
-    """The options of a campaign (simulated runs of many seeds). Everything else is drawn from each seed."""
+    """The options of a campaign. Everything else is drawn from each seed."""
 
     protocol: str = "raft"
     machine: str = "kv"

@@ -1,7 +1,7 @@
 """Decides whether a command uses the native build: some of the project's modules, compiled to machine code.
 
-The decision depends on the command's arguments. If they name a saved plan (the description of one simulated run), it depends on
-the plan, too. It must be made before any of these modules is imported.
+The decision depends on the command's arguments, and on a saved plan that they name. It must be made before any of these modules
+is imported.
 
 Some options need the modules as normal, interpreted Python. Plugin code (a custom protocol, state machine, fault or check) may
 inherit from their classes or replace them. A mutant is a deliberate change of their source. With `--engine`, the runs happen in

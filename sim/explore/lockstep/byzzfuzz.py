@@ -46,8 +46,8 @@ class Lie:
 
 
 class Fuzz(Strategy):
-    """Changes the messages that the core (protocol state machine) of the Byzantine node sends. `round`: the highest round in the
-    core's messages so far."""
+    """Changes the messages that the core of the Byzantine node sends. `round`: the highest round in the core's messages so
+    far."""
 
     name = "byzzfuzz"
 
@@ -363,8 +363,7 @@ class Shape:
 
 
 class Player:
-    """Runs seeds with the same parameters. `make`: creates the cores (protocol state machines); some tests pass a function that
-    creates faulty ones."""
+    """Runs seeds with the same parameters. `make`: creates the cores; some tests pass a function that creates faulty ones."""
 
     def __init__(self, shape: Shape, make: Build = build) -> None:
         self.shape = shape

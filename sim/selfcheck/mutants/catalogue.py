@@ -13,7 +13,7 @@ The catalogue `sim/selfcheck/mutants/tables/PROTOCOL/*.toml` consists of tables 
   of the simulator (`explore`).
 - `check`, `label`, `witness`: only for mutants of the test harness itself (`sim/selfcheck/mutants/tables/harness/PROTOCOL`).
   `check` says what such a mutant breaks. `bite`: the simulated fault `label` has no effect any more. `caught`: the normal mutant
-  `witness` is no longer caught. `by`: the oracle `label` (a check that watches the run) no longer reports the witness.
+  `witness` is no longer caught. `by`: the oracle `label` no longer reports the witness.
 - `probe`: only for mutants that run as real processes (`sim/selfcheck/mutants/tables/local`): the test that must detect them
   (`sim.selfcheck.probes`).
 - `protocol`: only in a file of the user's own (`read_own`), whose folder does not tell it. Default: `raft`.

@@ -1,5 +1,5 @@
-"""Tests of campaigns (runs of many seeds): the summary does not depend on how the batches are run, and the verdict and the exit
-code follow from the seeds' results."""
+"""Tests of campaigns: the summary does not depend on how the batches are run, and the verdict and the exit code follow from the
+seeds' results."""
 
 from __future__ import annotations
 

@@ -157,7 +157,7 @@ def test_changes_of_a_plan_leave_the_time_of_lasting_damage_and_of_changed_membe
 
 @pytest.mark.parametrize(
     ("text", "words"),
-    [("{", "the JSON cannot be read"), (dumps(Plan(1, nodes=5)).replace('"nodes": 5', '"nodes": 99'), "nodes: 99")],
+    [("{", "the JSON cannot be read"), (dumps(Plan(1, nodes=5)).replace('"nodes": 5', '"nodes": 99'), "nodes: is 99")],
 )
 def test_an_invalid_file_in_a_corpus_is_named(tmp_path: Path, text: str, words: str) -> None:
     (tmp_path / "odd.json").write_text(text)
