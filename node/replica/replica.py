@@ -49,7 +49,7 @@ from node.replica.clients import Clients
 from node.replica.digests import PORTION_PAUSE, ByzantineDigestWatch, DigestWatch, MarkSchedule
 from node.replica.repair import Repair
 from node.replica.snapshots import SnapshotSchedule, SnapshotSearch
-from node.replica.status import MISSED_US, SILENT_US
+from node.replica.status import MISSED_US, SILENT_US, OptionalFields, StatusFields
 from node.requests.queries import QueryScheduler
 from node.requests.signed import SignedWrites
 from node.requests.writes import CODES, IdleWatch, WriteBatcher
@@ -104,7 +104,7 @@ class Replica:
         self.stopping, self.started_at = False, 0
         self.on_battery = False
         """Whether this node runs on battery power."""
-        self.process_status: dict[str, Any] = {}
+        self.process_status: OptionalFields = {}
         """Fields that the surrounding process adds to `status`."""
         self._effects = Effects()
         self._returned = Effects()  # what the last turn returned; cleared and reused after the next one
@@ -211,7 +211,7 @@ class Replica:
             self._clients.receive(connection, message, now, owner, self._effects)
         elif connection not in self._clients.dropped:
             if kind is StatusRequest:
-                answer: Status | MembersAnswer = Status(message.request, self.status(now))
+                answer: Status | MembersAnswer = Status(message.request, dict(self.status(now)))
             else:
                 answer = self._change_members(message, owner, now)
                 self._carry_out(now)
@@ -397,13 +397,13 @@ class Replica:
 
     # ----------------------------------------------------------------------------------------------- status
 
-    def status(self, now: int) -> dict[str, Any]:
-        """Return the status for operators (`node.replica.status`)."""
+    def status(self, now: int) -> StatusFields:
+        """Return the status for operators."""
         core, state, queries, digests = self.core.observe(), self.state, self.queries, self.digests
         own = digests.own
         silent = [peer for peer, heard in core.heard.items() if now - heard > SILENT_US]
         missed = [peer for peer in core.heard if peer not in silent and now - self.missed.get(peer, -MISSED_US) < MISSED_US]
-        fields = {
+        fields: StatusFields = {
             "node": self.node,
             "role": core.role,
             "term": core.term,

@@ -1,27 +1,87 @@
-"""The status of a replica. Fields `..._index` are indexes of log entries; fields `..._us` are microseconds. Fields
-that need an explanation:
-
-- `lost_up_to_index`: a damaged disk has lost entries up to there, which the leader sends again. 0 if nothing is missing.
-- `commands_refused`: reason -> how many commands this node has refused instead of proposing them.
-- `rolled_back_from_index`, `conflict_index`: signs of an older copy of a disk, see `CoreView`. 0 if there is none.
-- `age_us`, `tier`: how old the state is, and whether it counts as `fresh` or `stale`.
-- `witness`: whether this node votes and stores the log, but does not apply it. `applied_index` is then the last entry that is
-  committed and on its disk.
-- `silent`: members that should send regularly and do not.
-- `missed`: members that clients cannot reach although this node hears them.
-- `members`: with Raft in the text form of `consensus.raft.membership`, which shows how far a change of the members is.
-- `members_settled`: whether no change of the members is under way.
-- `spare`: on a leader, how many more members may fail before writes stop.
-- `digest_agreed_index`: the newest index at which a majority, including this node, had the same hash of the state.
-- `facts`: fields that only exist for the protocol in use (Raft or BFT).
-"""
+"""The status that a node reports about itself, to operators and their programs."""
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final, TypedDict
 
 SILENT_US: Final = 200_000
 """A member counts as silent if it has sent nothing for this many microseconds, although it should send regularly. (Four
 heartbeats.)"""
 MISSED_US: Final = 3_000_000
 """A client's report that it cannot reach a member is valid for this many microseconds. Clients repeat it once a second."""
+
+
+class OptionalFields(TypedDict, total=False):
+    """The fields that a status may lack. The first two come from a real node's process, so a simulated node has neither."""
+
+    certificates: dict[str, int]
+    """Certificate -> whole days until it expires."""
+    not_a_member: str | None
+    """Why this node knows that it is not a member of the cluster; None if it is one. Raft only."""
+    facts: dict[str, Any]
+    """Fields that only exist for the protocol in use."""
+
+
+class StatusFields(OptionalFields):
+    """The status of a replica. Fields `..._index` are indexes of log entries; fields `..._us` are microseconds. A node of an
+    earlier release may lack some fields."""
+
+    node: str
+    role: str
+    term: int
+    leader: str | None
+    commit_index: int
+    applied_index: int
+    durable_index: int
+    first_index: int
+    last_index: int
+    lost_up_to_index: int
+    """A damaged disk has lost entries up to there, which the leader sends again. 0 if nothing is missing."""
+    rolled_back_from_index: int
+    conflict_index: int
+    """This field and the one before are signs of an older copy of a disk, see `CoreView`. 0 if there is none."""
+    chain: str
+    digest: str | None
+    digest_index: int | None
+    digest_agreed_index: int
+    """The newest index at which a majority, including this node, had the same hash of the state."""
+    age_us: int | None
+    """How old the state is; None if that is not known."""
+    tier: str
+    """Whether the state counts as `fresh` or `stale`."""
+    quarantined: str | None
+    witness: bool
+    """Whether this node votes and stores the log, but does not apply it. `applied_index` is then the last entry that is committed
+    and on its disk."""
+    sessions: int
+    result_bytes: int
+    limits: dict[str, int]
+    commands_applied: int
+    commands_refused: dict[str, int]
+    """Reason -> how many commands this node has refused instead of proposing them."""
+    snapshot_index: int
+    journal_bytes: int
+    queries_waiting: int
+    queries_answered: int
+    match_index: dict[str, int]
+    silent: list[str]
+    """Members that should send regularly and do not."""
+    missed: list[str]
+    """Members that clients cannot reach although this node hears them."""
+    members: list[str]
+    """With Raft in the text form of `consensus.raft.membership`, which shows how far a change of the members is."""
+    members_settled: bool
+    """Whether no change of the members is under way."""
+    spare: int | None
+    """On a leader, how many more members may fail before writes stop."""
+    storage_stalled: bool
+    disk_free_bytes: int
+    disk_reserved_bytes: int
+    disk_full: bool
+    disk_scarce: bool
+    full_members: list[str]
+    writes_refused_for_space: bool
+    """This field and the one before are known to a leader only."""
+    uptime_us: int
+    stopping: bool
+    on_battery: bool

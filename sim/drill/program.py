@@ -299,7 +299,7 @@ class Drill:
             began = trio.current_time()
             status = None
             with contextlib.suppress(NodeUnavailable):
-                status = await client.status(member.id, timeout_s=SAMPLE_S)
+                status = dict(await client.status(member.id, timeout_s=SAMPLE_S))
             self._record_alarms(member, status, write_row)
             if status is None or rounds % POLLS_PER_SAMPLE == 0:
                 self._record_sample(member, status, write_row)
@@ -348,7 +348,7 @@ class Drill:
                 if member.lies or self.live.is_gone(member.id):
                     continue
                 try:
-                    statuses[member.id] = await client.status(member.id, timeout_s=1)
+                    statuses[member.id] = dict(await client.status(member.id, timeout_s=1))
                     self._remember_status(member.id, statuses[member.id])
                 except NodeUnavailable as error:
                     statuses[member.id] = {"error": str(error)}

@@ -23,6 +23,7 @@ from node.io.client.types import ClientError, NodeUnavailable
 from node.io.config import file as config_file
 from node.io.config.addresses import contact
 from node.io.config.config import RAFT
+from node.replica.status import StatusFields
 from sim.local import blocking, operate
 from sim.local.folder import layout, renewing
 from sim.local.folder.layout import RELAY, Cluster
@@ -298,10 +299,10 @@ async def _show(connection: Connection) -> dict[str, Any]:
                     found.append(await client.status(node))
             if not found:
                 raise
-            return _described(max(found, key=lambda status: int(status["last_index"]))) | {"leader": None, "spare": None}
+            return _described(max(found, key=lambda status: status["last_index"])) | {"leader": None, "spare": None}
 
 
-def _described(status: dict[str, Any]) -> dict[str, Any]:
+def _described(status: StatusFields) -> dict[str, Any]:
     alone = status["role"] == "leader" and len(status["members"]) == 1  # a leader without followers reports no `spare`
     return {"leader": status["leader"], "members": status["members"], "spare": 0 if alone else status["spare"]}
 

@@ -34,6 +34,7 @@ from node.ranking.batches import observe_batches
 from node.ranking.ids import LARGEST_ID, Id
 from node.replica import finality
 from node.replica.finality import Proven
+from node.replica.status import StatusFields
 from node.storage.journal import JournalVersion
 from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
 from sim.local import blocking, process
@@ -204,7 +205,7 @@ def status(folder: Path, links: bool = False) -> dict[str, Any]:
     # The supervisor may still be stopping a node that was removed from the cluster, and from its folder.
     members = {place.id for place in cluster.nodes}
     result["nodes"] = {name: node for name, node in result["nodes"].items() if name in members}
-    answers: dict[str, dict[str, Any] | str] = {}
+    answers: dict[str, StatusFields | str] = {}
 
     async def ask(client: Client, name: str) -> None:
         try:

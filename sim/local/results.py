@@ -256,7 +256,7 @@ class MemberReplaced(MemberAdded):
 
 @dataclass(frozen=True)
 class ReplicaStatus(JsonResult):
-    """What a node says about itself. `node.replica.status` explains the fields."""
+    """What a node says about itself. `node.replica.status.StatusFields` explains the fields."""
 
     role: str
     term: int

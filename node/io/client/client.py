@@ -18,7 +18,7 @@ import random
 import ssl
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import trio
 
@@ -66,6 +66,7 @@ from node.protocol import (
     Status,
     StatusRequest,
 )
+from node.replica.status import StatusFields
 
 __all__ = [
     "BadCommand",
@@ -216,11 +217,11 @@ class Client:
         options = QueryOptions(query, consistency, max_age_ms, patience_ms, hedge_ms, fallback, fallback_after_ms, min_index)
         return await self.queries.query(options, prefer)
 
-    async def status(self, node: str, *, timeout_s: float = 1.0) -> dict[str, Any]:
+    async def status(self, node: str, *, timeout_s: float = 1.0) -> StatusFields:
         """Returns the status that a node reports about itself. Raises NodeUnavailable if it does not answer, or is not a member
         (any more)."""
         answer: Status = await self._request(node, StatusRequest, timeout_s)
-        return answer.status
+        return cast(StatusFields, answer.status)
 
     async def change_members(self, members: Sequence[str], seen: Sequence[str], *, timeout_s: float = 5.0) -> None:
         """Begin to change the members of a Raft cluster; the status of the leader shows how far the change is. `members`: the

@@ -7,7 +7,7 @@ import ssl
 import threading
 from collections.abc import Awaitable, Callable, Sequence
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Self, TypeVar
 
 import trio
 
@@ -15,6 +15,7 @@ from node.io.client.client import Client, open_client
 from node.io.client.types import ClientError, EventHook, QueryResult, Result, Settings, Signing
 from node.io.config.config import Member, TlsFiles
 from node.protocol import Consistency
+from node.replica.status import StatusFields
 
 T = TypeVar("T")
 
@@ -114,7 +115,7 @@ class SyncClient:
             )
         )  # fmt: skip
 
-    def status(self, node: str, *, timeout_s: float = 1.0) -> dict[str, Any]:
+    def status(self, node: str, *, timeout_s: float = 1.0) -> StatusFields:
         """See `Client.status`."""
         return self.run(lambda client: client.status(node, timeout_s=timeout_s))
 

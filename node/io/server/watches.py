@@ -20,6 +20,7 @@ from node.io.security.credentials import POLL_S, Credentials, ExpiryWatch, revok
 from node.io.server.peers import Peers
 from node.protocol import Goodbye, Hello, Status, StatusRequest
 from node.replica.replica import Replica
+from node.replica.status import OptionalFields
 
 BATTERY_S: Final = 0.1
 """Interval between checks whether the node runs on battery."""
@@ -39,7 +40,7 @@ SILENT_US: Final = 1_000_000
 log = structlog.get_logger()
 
 
-async def watch_certificates(status: dict[str, Any], node: Credentials, http: Credentials | None) -> None:
+async def watch_certificates(status: OptionalFields, node: Credentials, http: Credentials | None) -> None:
     """Update the field `certificates` of `status`: certificate -> whole days until it expires. `node`: the credentials for
     connections to peers and clients. `http`: those of the HTTP server. Runs until cancelled."""
     watch = ExpiryWatch()
@@ -94,7 +95,7 @@ class RemovalWatch:
     it only reports that it is not ready, until it hears a leader again."""
 
     def __init__(
-        self, config: NodeConfig, core: RaftCore, status: dict[str, Any], find: Callable[[str], Member | None],
+        self, config: NodeConfig, core: RaftCore, status: OptionalFields, find: Callable[[str], Member | None],
         dial: Callable[[Member], Awaitable[FrameStream]], now_us: Callable[[], int],
     ) -> None:  # fmt: skip
         """`find` returns the address of a member, and `dial` connects to it. `now_us`: the replica's clock."""
