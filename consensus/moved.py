@@ -332,6 +332,7 @@ MOVED: Final = {
     "sim.faults.running": "sim.virtual.environment",
     "sim.finite": "sim.cli.command_line",
     "sim.import_export": "node.admin",
+    "sim.import_export.table_reader": "node.admin.tables.readers",
     "sim.import_export.commands": "sim.cli.cluster.import_export",
     "sim.incidents.command": "sim.cli.drill.incidents",
     "sim.incidents.served": "sim.incidents.compare",

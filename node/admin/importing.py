@@ -12,7 +12,7 @@ import contextlib
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 import msgpack
 import trio
@@ -21,9 +21,9 @@ from node.admin.interactions import Interaction
 from node.io.client.client import Client
 from node.io.client.commands import Pending
 from node.io.client.feed import Declined, Feed
-from node.io.client.types import BadCommand, BadQuery, ClientError, QueryFailed
+from node.io.client.types import BadCommand, BadQuery, ClientError, QueryFailed, QueryResult
 from node.protocol import Consistency
-from node.ranking import commands, queries
+from node.ranking import RankingSettings, commands, queries
 from node.ranking.batches import batches
 from node.ranking.ids import Id
 
@@ -39,6 +39,40 @@ PAUSE_S: Final = 0.2
 
 class ImportStopped(Exception):
     """The import cannot continue now. It can be repeated later, and then continues where it stopped."""
+
+
+class NoRoom(Exception):
+    """The model cannot take so many users or items."""
+
+
+async def model_stats(client: Client) -> dict[str, Any]:
+    """Return the numbers of users, items and interactions in the model. Raises QueryFailed."""
+    return queries.decode_stats((await _query(client, queries.stats())).result)
+
+
+async def check_room(client: Client, users: set[Id], items: set[Id]) -> None:
+    """Raise NoRoom if the model would pass a limit with these ids. Raises QueryFailed."""
+    stats, limits = await model_stats(client), RankingSettings()
+    for table, ids, limit in (("users", users, limits.max_users), ("items", items, limits.max_items)):
+        new, seen = len(ids), 0
+        # Ids that the model has already need no room.
+        while stats[table] + new > limit and seen < stats[table]:
+            from node.ranking.rows import decode_rows  # imports numpy, which most imports do not need
+
+            page = decode_rows((await _query(client, queries.rows(table, commands.LIVE, seen))).result).ids
+            new -= len(ids.intersection(page))
+            seen += len(page) or stats[table]
+        if stats[table] + new > limit:
+            raise NoRoom(
+                f"the model has {stats[table]:,} {table}, and the file has {new:,} others; the limit is {limit:,}. "
+                "Nothing was imported. Import a part of the file, or into a new cluster"
+            )
+
+
+async def _query(client: Client, query: bytes) -> QueryResult:
+    return await client.query(
+        query, Consistency.LINEARIZABLE, fallback=Consistency.ANY, fallback_after_ms=1000, patience_ms=10_000
+    )
 
 
 @dataclass(slots=True)

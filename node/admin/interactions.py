@@ -1,46 +1,62 @@
-"""Finds the interactions in a table: which columns hold user, item, value and title, and which rows can be imported."""
+"""Reads interactions from a table, for `import` and for the training data of drills."""
 
 from __future__ import annotations
 
 import hashlib
-import math
-from collections.abc import Callable, Iterator
+import heapq
+import tempfile
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import islice
+from operator import itemgetter
 from pathlib import Path
-from typing import Any, Final
+from typing import IO, Any, Final
 
 import msgpack
 
-from node.admin.table_reader import Table, UnreadableTable, fingerprint, open_table
+from node.admin.columns import Chosen, find_columns, knows_header, missing
+from node.admin.tables.cells import BadCell, Ids, Numbers, Times
+from node.admin.tables.readers import Format, open_table
+from node.admin.tables.source import UnreadableTable, listed
+from node.ranking import RankingSettings
 from node.ranking.commands import MAX_TITLE, MAX_VALUE
-from node.ranking.ids import EXPECTED, Id, stored
+from node.ranking.ids import Id
 
 Interaction = tuple[Id, Id, int]
 """User, item, value."""
+Watch = Callable[[float], None]
+"""Called from time to time with the share of a step that is done, from 0 to 1."""
+Step = Callable[[str], AbstractContextManager[Watch]]
+"""Shows the progress of the step with this name."""
 
 CHUNK: Final = 4096
 """Maximum number of interactions in a chunk."""
-NAMES: Final[dict[str, tuple[str, ...]]] = {
-    "user": ("user", "userid", "username", "customer", "customerid", "visitorid", "uid"),
-    "item": ("item", "itemid", "movieid", "filmid", "trackid", "bookid", "productid", "product", "articleid", "isbn", "title"),
-    "value": ("value", "count", "plays", "quantity"),
-    "title": ("title", "name", "itemname", "itemtitle"),
-}
-"""Names by which columns are recognised, the best first. Case, spaces, `_` and `-` do not matter. Ratings are not in the list,
-because a low rating means dislike, not few interactions."""
+SORTED_RUN: Final = 200_000
+"""Number of rows that are sorted in memory."""
 EXAMPLES: Final = 3
 """How many line numbers are shown for each reason to skip rows."""
 
 
-@dataclass(frozen=True, slots=True)
-class Columns:
-    """The names of the columns. Without a column for the value, each row counts 1."""
+def _unwatched(what: str) -> AbstractContextManager[Watch]:
+    return nullcontext(lambda share: None)
 
-    user: str
-    item: str
-    value: str | None = None
-    title: str | None = None
+
+@dataclass(frozen=True, slots=True)
+class Reading:
+    """How the user wants a file to be read."""
+
+    columns: Chosen = field(default_factory=dict)
+    form: Format = field(default_factory=Format)
+    scale: int = 1
+    """Values are multiplied by this."""
+    least: float | None = None
+    """Rows with a lower value in the file are left out."""
+    min_rating: float | None = None
+    time_format: str | None = None
+    decimal: str | None = None
+    exact_ids: bool = False
 
 
 @dataclass(slots=True)
@@ -48,163 +64,267 @@ class Reason:
     """Why rows are skipped."""
 
     text: str
+    row: str
+    """The first such row."""
     count: int = 0
     first: list[int] = field(default_factory=list)
     """Numbers of the first such rows."""
 
 
-@dataclass(slots=True)
-class Survey:
-    """What a file contains."""
-
-    columns: Columns
-    rows: int = 0
-    """Number of rows that can be imported."""
-    low: int = 0
-    """Number of rows whose value is below the requested minimum."""
-    source: str = ""
-    """A hash of the rows that can be imported. An import continues only with the same rows, whatever the file is called and
-    however it is compressed."""
-    titles: dict[Id, str] = field(default_factory=dict)
-    skipped: dict[str, Reason] = field(default_factory=dict)
-    """Reason -> the rows that cannot be imported because of it."""
-
-    @property
-    def skipped_rows(self) -> int:
-        """Number of rows that cannot be imported."""
-        return sum(reason.count for reason in self.skipped.values())
-
-
 class InteractionFile:
-    """A file with one interaction in each row. Raises UnreadableTable if it is not a table, or if a column is not found."""
+    """A table with one interaction in each row. All methods raise UnreadableTable."""
 
-    def __init__(self, path: Path, chosen: dict[str, str | None], scale: int = 1, least: float | None = None) -> None:
-        """`chosen`: `user`, `item`, `value` or `title` -> the name of the column for it. If the name is None, the column is found
-        with `NAMES`. Values are multiplied by `scale`. Rows whose value in the file is below `least` are left out."""
-        self._path = path
-        self._table: Table = open_table(path)
-        self._fingerprint = fingerprint(path)
-        self._scale = scale
-        self._least = least
-        self.columns = _find_columns(path, self._table.columns, chosen)
-        if self.columns.value is None and (scale != 1 or least is not None):
-            raise UnreadableTable(f"{path}: which column holds the values? {_listed(self._table.columns)}; name it with --value")
+    def __init__(
+        self, path: Path, reading: Reading, stack: ExitStack, watch: Watch = lambda share: None, fallback: Chosen | None = None
+    ) -> None:
+        """`stack` closes the file. `fallback`: see `find_columns`."""
+        self.reading = reading
+        self.table = open_table(path, reading.form, partial(knows_header, reading.columns), stack, watch)
+        self.places = find_columns(self.table, reading.columns, fallback)
+        """Role -> position, of the columns that were chosen or recognised."""
+        self.skipped: dict[str, Reason] = {}
+        self._ids: list[Ids] = []
 
-    def survey(self, watch: Callable[[float], None]) -> Survey:
-        """Read the whole file. Calls `watch` from time to time with the share that was read, from 0 to 1. Raises
-        UnreadableTable."""
-        found = Survey(self.columns)
-        rows = self._interactions(found)
-        digest, pack = hashlib.sha256(), msgpack.Packer().pack
-        while chunk := list(islice(rows, CHUNK)):
-            found.rows += len(chunk)
-            digest.update(b"".join(map(pack, chunk)))
-            watch(self._table.share_read)
-        found.source = f"rows/{digest.hexdigest()}"
-        return found
+    def column(self, role: str) -> str:
+        """Return the name of a column for messages."""
+        name = self.table.columns[self.places[role]]
+        return name if name and self.table.has_header is not False else f"column {self.places[role] + 1}"
 
-    def chunks(self) -> Iterator[list[Interaction]]:
-        """Yield the interactions in order. Raises UnreadableTable, also if the file has changed since it was opened."""
-        rows = self._interactions(Survey(self.columns))
-        while chunk := list(islice(rows, CHUNK)):
-            if fingerprint(self._path) != self._fingerprint:
-                raise UnreadableTable(f"{self._path}: the file was changed during the import; the import has stopped")
-            yield chunk
+    def sample(self, role: str) -> list[Any]:
+        """Return the first cells of a column."""
+        return [row[1] for row in self.table.sample((self.places["user"], self.places[role]))]
 
-    def _interactions(self, found: Survey) -> Iterator[Interaction]:
-        """Yield the interactions. Add titles, skipped rows and low values to `found`."""
-        columns, titles = self.columns, found.titles
-        names = [columns.user, columns.item]
-        if columns.value is not None:
-            names.append(columns.value)
-        if columns.title is not None:
-            names.append(columns.title)
-        for number, values in self._table.rows(names):
-            if values is None:
-                self._skip(found, number, f"the row does not have {len(self._table.columns)} fields like the first line")
+    def reader(self, role: str) -> Callable[[Any], Any]:
+        """Return the function that understands the cells of a column. It raises BadCell."""
+        if role not in self.places:
+            raise missing(self.table, role)
+        where, sample = f"{self.table.name}, {self.column(role)}", self.sample(role)
+        if role in ("user", "item"):
+            self._ids.append(Ids(self.column(role), sample, self.reading.exact_ids))
+            return self._ids[-1]
+        if role == "time":
+            cells = (row[1] for _, row in self.table.rows((self.places["user"], self.places[role])) if not isinstance(row, str))
+            return Times(where, sample, self.reading.time_format, lambda: cells)
+        return _title if role == "title" else Numbers(where, sample, self.table.separator, self.reading.decimal)
+
+    def rows(self, readers: dict[str, Callable[[Any], Any]], step: Step = _unwatched) -> Iterator[list[Any]]:
+        """Yield what `readers` (role -> function) make of each row. Rows that they refuse go to `skipped`."""
+        with step("reading") as watch:
+            yield from self._rows(readers, watch)
+
+    def _rows(self, readers: dict[str, Callable[[Any], Any]], watch: Watch) -> Iterator[list[Any]]:
+        table, functions = self.table, list(readers.values())
+        for count, (number, cells) in enumerate(table.rows([self.places[role] for role in readers])):
+            if not count % CHUNK:
+                watch(table.share_read)
+            if isinstance(cells, str):
+                self._skip(number, table.malformed, "", cells)
                 continue
-            user, item = _identity(values[0]), _identity(values[1])
-            if user is None or item is None:
-                name, value = (columns.item, values[1]) if user is not None else (columns.user, values[0])
-                self._skip(found, number, f"{name} is not {EXPECTED}", _example(value))
-                continue
-            value = 1 if columns.value is None else self._value(values[2])
-            if isinstance(value, str):
-                self._skip(found, number, f"{columns.value} {value}", _example(values[2]))
-            elif value is None:
-                found.low += 1
+            row = []
+            try:
+                for read, cell in zip(functions, cells):  # noqa: B905 - the check would cost a tenth of the time
+                    row.append(read(cell))  # its length tells which cell was refused
+            except BadCell as error:
+                cell = cells[len(row)]
+                example = f" (the first one is {'missing' if cell is None or cell == '' else repr(cell)[:40]})"
+                self._skip(number, f"{self.column(list(readers)[len(row)])} {error}", example, ",".join(map(str, cells)))
             else:
-                if columns.title is not None and item not in titles and (title := _title(values[-1])):
-                    titles[item] = title
-                yield user, item, value
+                yield row
 
-    def _value(self, value: Any) -> int | str | None:
-        """Return the value as an integer, None if it is below the minimum, or what is wrong with it."""
-        try:
-            number = float(value)
-        except (TypeError, ValueError, OverflowError):
-            number = math.nan
-        if not math.isfinite(number):
-            return "is not a number"
-        if self._least is not None and number < self._least:
-            return None
-        scaled = number * self._scale
-        whole = round(scaled)
-        times = f"times {self._scale} " if self._scale != 1 else ""
-        if abs(scaled - whole) > 1e-6:
-            return f"{times}is not an integer; --scale 2 is for steps of 0.5, --scale 10 for one decimal place"
-        return whole if 1 <= whole <= MAX_VALUE else f"{times}is not from 1 to {MAX_VALUE:,}"
-
-    def _skip(self, found: Survey, number: int, why: str, example: str = "") -> None:
-        reason = found.skipped.setdefault(why, Reason(f"{why}{example}"))
+    def _skip(self, number: int, why: str, example: str, row: str) -> None:
+        reason = self.skipped.setdefault(why, Reason(why + (example or f" (the first one is {row[:60]!r})"), row[:80]))
         reason.count += 1
         if len(reason.first) < EXAMPLES:
             reason.first.append(number)
 
-    def explain(self, found: Survey) -> list[str]:
+    @property
+    def skipped_rows(self) -> int:
+        return sum(reason.count for reason in self.skipped.values())
+
+    def reasons(self) -> list[str]:
         """Return a text for each reason why rows were skipped."""
-        row = self._table.row_name
         lines = []
-        for reason in found.skipped.values():
+        for reason in self.skipped.values():
             more = ", ..." if reason.count > len(reason.first) else ""
-            where = f"{row}{'s' if reason.count > 1 else ''} {', '.join(map(str, reason.first))}{more}"
+            where = f"{self.table.row_name}{'s' if reason.count > 1 else ''} {', '.join(map(str, reason.first))}{more}"
             lines.append(f"{reason.count:,} skipped, {where}: {reason.text}")
         return lines
 
-
-def _identity(value: Any) -> Id | None:
-    """Return an id as the model stores it, or None if the value is not an id. In a Parquet file, a float such as 7.0 becomes an
-    integer: many programs write integers as floats if the column has missing values. In a CSV file, `7.0` is a text."""
-    return stored(int(value) if type(value) is float and value.is_integer() else value)
+    def notes(self) -> list[str]:
+        """Return what was assumed or corrected in the rows that were read."""
+        return [*self.table.notes, *(note for ids in self._ids for note in ids.notes.values())]
 
 
-def _example(value: Any) -> str:
-    """Show the first value that was rejected."""
-    return f" (the first one is {'missing' if value is None or value == '' else repr(value)[:40]})"
-
-
-def _title(value: Any) -> str:
+def _title(cell: Any) -> str:
     """Return a title that a command accepts: a text, cut off at the maximum length."""
-    text = "" if value is None else str(value).replace("\0", "")
-    return text.encode(errors="replace")[:MAX_TITLE].decode(errors="ignore")
+    if isinstance(cell, float):
+        cell = None if cell != cell else int(cell) if cell.is_integer() else cell
+    text = "" if cell is None else cell.decode(errors="replace") if isinstance(cell, bytes) else str(cell)
+    if text in ("NULL", "\\N", "NA", "NaN"):
+        return ""
+    return text.replace("\0", "").strip().encode(errors="replace")[:MAX_TITLE].decode(errors="ignore")
 
 
-def _find_columns(path: Path, existing: list[str], chosen: dict[str, str | None]) -> Columns:
-    plain = {name.casefold().translate({ord(sign): None for sign in " _-"}): name for name in reversed(existing)}
-    found: dict[str, str | None] = {}
-    for role, names in NAMES.items():
-        wanted = chosen.get(role)
-        if wanted is not None and wanted not in existing:
-            raise UnreadableTable(f"{path}: there is no column {wanted!r}; {_listed(existing)}")
-        taken = {*found.values(), *chosen.values()}
-        guesses = [plain[name] for name in names if name in plain and plain[name] not in taken]
-        found[role] = wanted or next(iter(guesses), None)
-    for role in ("user", "item"):
-        if found[role] is None:
-            raise UnreadableTable(f"{path}: which column holds the {role}s? {_listed(existing)}; name it with --{role}")
-    return Columns(str(found["user"]), str(found["item"]), found["value"], found["title"])
+class Rows:
+    """The interactions of an import, in a temporary file. So what is sent is what was checked, even if the user's file changes.
+
+    `source` is their hash. An import continues only with the same rows, whatever the file is called and how it is saved."""
+
+    def __init__(self, rows: Iterable[Sequence[Any]], stack: ExitStack) -> None:
+        self._file = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+        self.count = 0
+        digest, pack, rest = hashlib.sha256(), msgpack.Packer().pack, iter(rows)
+        while chunk := list(islice(rest, CHUNK)):
+            self.count += len(chunk)
+            digest.update(packed := b"".join(map(pack, chunk)))
+            self._file.write(packed)
+        self.source = f"rows/{digest.hexdigest()}"
+
+    def chunks(self) -> Iterator[list[Interaction]]:
+        """Yield the interactions in order."""
+        rows = _unpacked(self._file)
+        while chunk := list(islice(rows, CHUNK)):
+            yield chunk
 
 
-def _listed(existing: list[str]) -> str:
-    names = ", ".join(name[:40] for name in existing[:30])
-    return f"the first line has the columns {names or '(none)'}{', ...' if len(existing) > 30 else ''}"
+def _unpacked(file: IO[bytes]) -> Iterator[Any]:
+    file.seek(0)
+    return iter(msgpack.Unpacker(file, use_list=False, read_size=16 << 10))
+
+
+def _by_time(rows: Iterator[tuple[int, Interaction]], step: Step) -> Iterator[Interaction]:
+    """Sort by merging runs on disk. Rows with the same time keep their order."""
+    with ExitStack() as stack:
+        runs, total, pack = [], 0, msgpack.Packer().pack
+        while run := sorted(islice(rows, SORTED_RUN), key=itemgetter(0)):
+            runs.append(stack.enter_context(tempfile.TemporaryFile()))
+            runs[-1].writelines(map(pack, run))
+            total += len(run)
+        watch = stack.enter_context(step("sorting"))
+        for count, (_, interaction) in enumerate(heapq.merge(*map(_unpacked, runs), key=itemgetter(0))):
+            if not count % CHUNK:
+                watch(count / total)
+            yield interaction
+
+
+class Survey:
+    """What a file would add to the model. Reads the whole file. Raises UnreadableTable, and OSError if there is no room for
+    temporary files."""
+
+    def __init__(self, file: InteractionFile, stack: ExitStack, step: Step = _unwatched) -> None:
+        self.file = file
+        self.users: set[Id] = set()
+        self.items: set[Id] = set()
+        self.titles: dict[Id, str] = {}
+        self.below_least = 0
+        self.below_rating = 0
+        self.warnings: list[str] = []
+        wanted = file.reading
+        needed = {
+            "user": True,
+            "item": True,
+            "value": "value" in file.places or wanted.scale != 1 or wanted.least is not None,
+            "rating": wanted.min_rating is not None,
+            "time": wanted.columns.get("time") is not None or wanted.time_format is not None,
+            "title": "title" in file.places,
+        }
+        if wanted.min_rating is not None and "rating" not in file.places and wanted.columns.get("value"):
+            file.places["rating"] = file.places["value"]
+        self.roles = [role for role, used in needed.items() if used]
+        """The roles whose columns are used."""
+        readers = {role: file.reader(role) for role in self.roles}
+        self._advise()
+        rows = self._interactions(readers, step)
+        self.rows = Rows(_by_time(rows, step) if needed["time"] else map(itemgetter(1), rows), stack)
+        self.warnings[:0] = file.notes()
+
+    @property
+    def ignored(self) -> list[str]:
+        """The names of the columns that are not used."""
+        used = {self.file.places[role] for role in self.roles}
+        return [name or f"{place + 1} (no name)" for place, name in enumerate(self.file.table.columns) if place not in used]
+
+    def _advise(self) -> None:
+        """Warn of columns that say more than is learned from them."""
+        file = self.file
+        if "rating" in file.places and "rating" not in self.roles and file.reading.least is None:
+            self.warnings.append(
+                f"every row is learned as a like, however low its rating in {file.column('rating')}; "
+                "--min-rating leaves out low ones, for example --min-rating 3.5 of 5"
+            )
+        if "time" in file.places and "time" not in self.roles:
+            name = file.table.columns[file.places["time"]]
+            self.warnings.append(f"rows are learned in the order of the file, not of their times; --time {name!r} sorts them")
+
+    def _interactions(self, readers: dict[str, Callable[[Any], Any]], step: Step) -> Iterator[tuple[int, Interaction]]:
+        file, users, items, titles = self.file, self.users, self.items, self.titles
+        value, rating, time, title = (
+            self.roles.index(role) if role in readers else 0 for role in ("value", "rating", "time", "title")
+        )
+        if value:
+            readers["value"] = partial(self._value, readers["value"])
+        min_rating, limits = file.reading.min_rating, RankingSettings()
+        same_titles = other_titles = 0
+        for row in file.rows(readers, step):
+            user, item = row[0], row[1]
+            if value and row[value] is None:
+                self.below_least += 1
+            elif rating and row[rating] < min_rating:
+                self.below_rating += 1
+            else:
+                users.add(user)
+                items.add(item)
+                if len(users) > limits.max_users or len(items) > limits.max_items:
+                    role, limit = ("user", limits.max_users) if len(users) > limits.max_users else ("item", limits.max_items)
+                    raise UnreadableTable(
+                        f"{file.table.name}: {file.column(role)} has more than {limit:,} different {role}s, the model's limit. "
+                        f"Nothing was imported. Import a part of the file, or check --{role}"
+                    )
+                if title and row[title]:
+                    if item not in titles:
+                        titles[item] = row[title]
+                    elif titles[item] == row[title]:
+                        same_titles += 1
+                    else:
+                        other_titles += 1
+                yield row[time] if time else 0, (user, item, row[value] if value else 1)
+        if other_titles > same_titles + 2 and file.reading.columns.get("title") is None:
+            self.warnings.append(f"{file.column('title')} differs among the rows of an item, so it is not used; --title uses it")
+            self.roles.remove("title")
+            titles.clear()
+        elif other_titles:
+            self.warnings.append(f"{file.column('title')} differs among the rows of some items; each gets its first one")
+
+    def _value(self, number: Callable[[Any], float], cell: Any) -> int | None:
+        """Return the value as an integer, or None if it is below the minimum."""
+        scale, least = self.file.reading.scale, self.file.reading.least
+        value = number(cell)
+        if least is not None and value < least:
+            return None
+        scaled = min(max(value * scale, -1.0), MAX_VALUE + 1.0)
+        whole, times = round(scaled), f"times {scale} " if scale != 1 else ""
+        if abs(scaled - whole) > 1e-6:
+            raise BadCell(
+                f"{times}is not an integer; --scale 2 is for steps of 0.5, --scale 10 for one decimal place, "
+                "--decimal comma for points between thousands"
+            )
+        if not 1 <= whole <= MAX_VALUE:
+            raise BadCell(f"{times}is not from 1 to {MAX_VALUE:,}")
+        return whole
+
+    def describe(self) -> list[str]:
+        """Return lines that say which rows and columns are imported."""
+        file = self.file
+        used = [f"{role}: {file.column(role)}" for role in self.roles]
+        if "value" not in self.roles:
+            used.insert(2, "no value, so each row counts 1")
+        lines = [f"{file.table.name}: {self.rows.count:,} rows; {', '.join(used)}"]
+        if self.ignored:
+            lines.append(f"columns that are not used: {listed(self.ignored)}")
+        for count, role, limit in (
+            (self.below_least, "value", file.reading.least),
+            (self.below_rating, "rating", file.reading.min_rating),
+        ):
+            if count:
+                lines.append(f"{count:,} other rows are left out, because their {role} is below {limit:g}")
+        return lines + file.reasons()

@@ -35,7 +35,7 @@ from sim.scenario.targets import Undrawable
 from sim.virtual.cluster import VirtualCluster
 from sim.virtual.result import OK, VIOLATION
 from sim.workload import movielens
-from sim.workload.stream import Stream
+from sim.workload.stream import MIN_ITEMS, Stream
 from sim.workload.synthetic import synthetic
 
 LOCAL: Final = "local"
@@ -345,7 +345,10 @@ def _load_stream(name: str, scenario: Scenario, options: DrillOptions, seed: int
     if options.ratings is not None and options.synthetic:
         raise ScenarioError("give --ratings or --synthetic, not both")
     if scenario.workload.machine == "ranking":
-        return synthetic(seed=seed) if options.synthetic else movielens.load(options.ratings)
+        stream = synthetic(seed=seed) if options.synthetic else movielens.load(options.ratings)
+        if (items := len(stream.catalogue)) < MIN_ITEMS:
+            raise ScenarioError(f"{stream.report}; there are {items} items, and the check of ranking quality needs {MIN_ITEMS}")
+        return stream
     if options.ratings is not None or options.synthetic:
         raise ScenarioError(f"{name} has no ranking model in this run; --ratings and --synthetic are training data for one")
     return None

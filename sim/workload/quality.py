@@ -22,7 +22,7 @@ from node.machine import Machine
 from node.ranking import commands, queries
 from node.ranking.ids import Id
 from node.ranking.loops import mix
-from sim.workload.stream import DataError, Pair, Stream
+from sim.workload.stream import MIN_ITEMS, DataError, Pair, Stream
 
 DEPTH: Final = 10
 """The number 10 in HR@10 and NDCG@10."""
@@ -82,8 +82,9 @@ class Questions:
     """The questions for the newest interactions of a stream (`last`: how many). Each question is a list of items to rank: the
     item that the user really took, and others (`negatives`: how many)."""
 
-    def __init__(self, stream: Stream, *, last: int = 50_000, negatives: int = 99, seed: int = 7) -> None:
-        """Raises DataError if a user took so many items that fewer than `negatives` others are left."""
+    def __init__(self, stream: Stream, *, last: int = 50_000, negatives: int | None = None, seed: int = 7) -> None:
+        """Raises DataError if a user took so many items that fewer than `negatives` others are left. None: 99, or as many as
+        every user has left."""
         first = max(0, len(stream) - last)
         catalogue = np.array([item for item, _ in stream.catalogue], np.int64)
         users = np.array(stream.users, np.int64)
@@ -94,6 +95,8 @@ class Questions:
         taken = pairs % len(catalogue)
         bounds = np.searchsorted(pairs, np.arange(len(names) + 1, dtype=np.int64) * len(catalogue))
         most = int(np.diff(bounds).max(initial=0))
+        if negatives is None:
+            negatives = min(MIN_ITEMS - 1, len(catalogue) - most)
         if len(catalogue) - most < negatives:
             raise DataError(f"a user took {most} of {len(catalogue)} items: too few are left to draw {negatives} others from")
         self.events = len(stream) - first

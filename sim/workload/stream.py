@@ -5,11 +5,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import Final
 
 from node.ranking import commands
 
 Pair = tuple[int, int]
 """(user, item)."""
+MIN_ITEMS: Final = 100
+"""The quality of rankings is measured among this many items: the right one, and others that the user never took."""
 
 
 class DataError(ValueError):
@@ -35,13 +38,15 @@ class LoadReport:
     """Number of rows read, with invalid ones and without the header."""
     broken: int
     first_broken: BrokenRow | None
+    notes: tuple[str, ...] = ()
+    """How the file was understood."""
 
     def __str__(self) -> str:
         text = f"{self.source}: {self.rows} rows, {self.broken} broken"
         if self.first_broken is not None:
             row = self.first_broken
             text += f" (the first is line {row.line}, {row.text!r}: {row.reason})"
-        return text
+        return "; ".join((text, *self.notes))
 
 
 @dataclass(slots=True, frozen=True)

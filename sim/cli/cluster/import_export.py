@@ -2,20 +2,28 @@
 
 from __future__ import annotations
 
-import dataclasses
+import codecs
 import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import click
 import trio
 
 from node.admin import progress
+from node.admin.columns import NAMES
+from node.admin.earlier_imports import earlier_rows
 from node.admin.errors import FAILED, ClusterError
-from node.admin.importing import Importer, ImportStopped
-from node.admin.interactions import InteractionFile, Survey
+from node.admin.importing import Importer, ImportStopped, NoRoom, check_room, model_stats
+from node.admin.interactions import InteractionFile, Reading, Rows, Survey
 from node.admin.table_files import CSV, FORMATS, TableError, check_formats
-from node.admin.table_reader import UnreadableTable
+from node.admin.tables.cells import DAY_FIRST, MONTH_FIRST
+from node.admin.tables.delimited import SPACES
+from node.admin.tables.readers import Format
+from node.admin.tables.source import UnreadableTable
+from node.io.client.client import Client
 from node.ranking.commands import SERVING
 from sim.cli import command_line
 from sim.cli.cluster.options import common, say
@@ -23,39 +31,66 @@ from sim.cli.command_line import Finite
 from sim.local import operate
 from sim.local.folder.layout import Cluster
 
+SHOWN_ROWS: Final = 10
+_SEPARATORS: Final = {"tab": "\t", "\\t": "\t", "space": SPACES}
+
+
+def _separator(ctx: click.Context, param: click.Parameter, text: str | None) -> str | None:
+    if text is not None and (not text or set(text) & set("\"'\r\n")):
+        raise click.BadParameter("give characters other than quotation marks and line ends, or tab, or space")
+    return _SEPARATORS.get(text or "", text)
+
+
+def _encoding(ctx: click.Context, param: click.Parameter, name: str | None) -> str | None:
+    try:
+        b"\0\0\0\0".decode(name or "ascii", "ignore")
+    except (LookupError, ValueError):
+        raise click.BadParameter(f"{name!r} is no encoding of text; examples: utf-8, latin-1, cp1251, shift-jis") from None
+    return name and codecs.lookup(name).name
+
 
 @click.command("import")
-@click.argument("file", type=click.Path(path_type=Path))
-@click.option("--user", metavar="COLUMN", help="Column with the ids of users.")
+@click.argument("file", type=click.Path(path_type=Path, allow_dash=True))
+@click.option("--dry-run", is_flag=True, help="Check the file and show its first rows as understood; needs no cluster.")
+@click.option("--user", metavar="COLUMN", help="Column with the ids of users: its name, or its number from 1.")
 @click.option("--item", metavar="COLUMN", help="Column with the ids of items.")
-@click.option("--value", metavar="COLUMN", help="Column with integers, which are added to the popularity of items.")
 @click.option("--title", metavar="COLUMN", help="Column with the titles of items.")
+@click.option("--value", metavar="COLUMN", help="Column with integers, which are added to the popularity of items.")
 @click.option("--scale", type=click.IntRange(1, 1000), default=1, show_default=True, help="Multiply values by this.")
 @click.option("--least", type=Finite(0), help="Leave out rows with a lower value (before --scale).")
+@click.option("--min-rating", type=Finite(-1e9), help="Leave out rows with a lower rating.")
+@click.option("--rating", metavar="COLUMN", help="Column for --min-rating.")
+@click.option("--time", metavar="COLUMN", help="Learn in the order of the times in this column.")
+@click.option("--time-format", metavar="FORM", help=f"{DAY_FIRST}, {MONTH_FIRST}, or a pattern such as '%d/%m/%Y %H:%M'.")
 @click.option("--skip-invalid", is_flag=True, help="Import the other rows if some cannot be imported.")
+@click.option("--exact-ids", is_flag=True, help="Take ids as they are, also NULL, 401.0 and those with spaces around them.")
+@click.option("--header/--no-header", default=None, help="Whether the first row has the names of the columns.")
+@click.option("--separator", callback=_separator, help="What is between the fields, such as ';', tab or space.")
+@click.option("--encoding", callback=_encoding, help="Encoding of the text, such as cp1251.")
+@click.option("--decimal", type=click.Choice(["point", "comma"]), help="The decimal mark.")
+@click.option("--member", metavar="NAME", help="The file in an archive.")
+@click.option("--sheet", metavar="NAME", help="The sheet of a workbook.")
 @common
-def import_file(
-    file: Path, folder: Path, scale: int, least: float | None, skip_invalid: bool, **columns: str | None
-) -> dict[str, Any]:  # fmt: skip
-    """Import interactions of users with items from a CSV or Parquet file.
+def import_file(file: Path, folder: Path, dry_run: bool, skip_invalid: bool, **options: Any) -> dict[str, Any]:
+    """Import interactions of users with items from a table: CSV and similar text, JSON Lines, Parquet or xlsx, also compressed or
+    in an archive. FILE may be - for standard input.
 
     Each row is recorded exactly once, whatever happens meanwhile. If the import is interrupted, run the same command again.
-    Columns are recognised by usual names such as userId and item."""
-    cluster = operate.load_ranking(folder)
+    The format is recognised by the content, and columns by usual names such as userId and item."""
+    if options["rating"] is not None and options["min_rating"] is None:
+        raise click.UsageError("--rating only names the column for --min-rating; give that, too")
+    reading = Reading(
+        columns={role: options.pop(role) for role in NAMES},
+        form=Format(**{name: options.pop(name) for name in ("separator", "encoding", "header", "member", "sheet")}),
+        decimal={"point": ".", "comma": ","}.get(options.pop("decimal")),
+        **options,
+    )
+    cluster = None if dry_run else operate.load_ranking(folder)
     try:
-        source = InteractionFile(file, columns, scale, least)
-        with progress.shown("reading", 100, unit="%") as watch:
-            found = source.survey(lambda share: watch(round(100 * share), ""))
-        notes = source.explain(found)
-        if notes and not skip_invalid:
-            problems = "; ".join(notes)
-            raise ClusterError(f"{file}: {problems}. Nothing was imported. With --skip-invalid, the other rows are imported")
-        _describe(file, found, notes, least)
-        if not found.rows:
-            raise ClusterError(f"{file}: there is no row to import")
-        began = time.monotonic()
-        result = trio.run(_import, cluster, source, found)
-    except UnreadableTable as error:
+        with ExitStack() as stack:
+            job = _Import(file, reading, skip_invalid, stack)
+            return job.show() if cluster is None else trio.run(job.run, cluster)
+    except (UnreadableTable, NoRoom) as error:
         raise ClusterError(str(error)) from None
     except ImportStopped as error:
         raise ClusterError(f"{error}; the same command continues where this one stopped", FAILED) from None
@@ -63,43 +98,121 @@ def import_file(
         if command_line.interrupted(error):
             click.echo("interrupted; the same command continues where this one stopped", err=True)
         raise
-    seconds = time.monotonic() - began
-    before = f"; {result['before']:,} had been imported before" if result["before"] else ""
-    say(f"{result['imported']:,} rows imported in {seconds:.1f} s{before}; durable at index {result['index']}")
-    return {
-        "file": str(file),
-        "source": found.source,
-        "columns": dataclasses.asdict(found.columns),
-        "rows": found.rows,
-        **result,
-        "seconds": round(seconds, 3),
-        "below_least": found.low,
-        "skipped": found.skipped_rows,
-        "reasons": notes,
-    }
 
 
-def _describe(file: Path, found: Survey, notes: list[str], least: float | None) -> None:
-    """Say which rows and columns are imported."""
-    columns = found.columns
-    value = f"value: {columns.value}" if columns.value else "no value, so each row counts 1"
-    title = f", title: {columns.title}" if columns.title else ""
-    say(f"{file}: {found.rows:,} rows; user: {columns.user}, item: {columns.item}, {value}{title}")
-    if found.low:
-        say(f"{found.low:,} other rows are left out, because their value is below {least:g}")
-    for note in notes:
-        say(note)
+@contextmanager
+def _step(what: str) -> Iterator[Callable[[float], None]]:
+    with progress.shown(what, 100, unit="%") as watch:
+        yield lambda share: watch(round(100 * share), "")
 
 
-async def _import(cluster: Cluster, source: InteractionFile, found: Survey) -> dict[str, int]:
-    async with operate.connected(cluster) as client:
-        importer = Importer(client, found.source)
-        before = await importer.begin()
-        with progress.shown("importing", found.rows, before) as importer.watch:
-            if found.titles:
-                await importer.set_titles(found.titles)
-            await importer.add(source.chunks())
-    return {"before": before, "imported": importer.recorded - before, "index": importer.index}
+class _Import:
+    """Reads a file. If it is refused, that is said only after it is clear that no earlier release has begun to import it."""
+
+    def __init__(self, file: Path, reading: Reading, skip_invalid: bool, stack: ExitStack) -> None:
+        self._file, self._reading, self._stack = file, reading, stack
+        self._survey: Survey | None = None
+        self._refusal: UnreadableTable | None = None
+        try:
+            with _step("checking the encoding") as watch:
+                source = InteractionFile(file, reading, stack, watch)
+            self._survey = Survey(source, stack, _step)
+        except UnreadableTable as error:
+            self._refusal = error
+            return
+        except OSError as error:
+            raise ClusterError(f"{file}: cannot keep the rows in a temporary file ({error}); TMPDIR names their folder") from None
+        if source.skipped and not skip_invalid:
+            cause = f"{source.table.name}: {'; '.join(source.reasons())}. Nothing was imported"
+            self._refusal = UnreadableTable(f"{cause}. With --skip-invalid, the other rows are imported")
+        elif not self._survey.rows.count:
+            self._refusal = UnreadableTable("; ".join([*self._survey.describe(), "there is no row to import"]))
+
+    def show(self) -> dict[str, Any]:
+        """For --dry-run."""
+        survey = self._survey
+        if survey is None:
+            raise self._refusal or AssertionError
+        facts = self._describe(survey)
+        first = [
+            {"user": user, "item": item, "value": value, "title": survey.titles.get(item)}
+            for user, item, value in next(survey.rows.chunks(), [])[:SHOWN_ROWS]
+        ]
+        for row in first:
+            say("  " + ", ".join(f"{role} {cell!r}" for role, cell in row.items() if cell is not None))
+        if self._refusal is not None:
+            raise self._refusal
+        say(f"{len(survey.users):,} users, {len(survey.items):,} items; nothing was imported (--dry-run)")
+        return {**facts, "first_rows": first}
+
+    async def run(self, cluster: Cluster) -> dict[str, Any]:
+        survey, began = self._survey, time.monotonic()
+        if survey is None or self._refusal is not None:
+            rows = earlier_rows(self._file, self._reading, self._stack)
+            begun = False
+            if rows is not None:
+                with suppress(ClusterError), trio.move_on_after(10):
+                    async with operate.connected(cluster) as client:
+                        begun = await Importer(client, rows.source).begin() > 0
+            if rows is None or not begun:
+                raise self._refusal or AssertionError
+            async with operate.connected(cluster) as client:
+                return await self._finish_earlier(client, rows, began)
+        facts = self._describe(survey)
+        async with operate.connected(cluster) as client:
+            importer = Importer(client, survey.rows.source)
+            before = await importer.begin()
+            if not before and (await model_stats(client))["recorded"]:
+                rows = await trio.to_thread.run_sync(earlier_rows, self._file, self._reading, self._stack, abandon_on_cancel=True)
+                if rows is not None and await Importer(client, rows.source).begin():
+                    return await self._finish_earlier(client, rows, began)
+            if before < survey.rows.count:
+                await check_room(client, survey.users, survey.items)
+            if survey.titles:
+                await importer.set_titles(survey.titles)
+            return facts | await _send(importer, survey.rows, began)
+
+    async def _finish_earlier(self, client: Client, rows: Rows, began: float) -> dict[str, Any]:
+        warning = "an earlier release has begun this import, so its rows are taken as that release understood them"
+        click.echo(f"warning: {warning}", err=True)
+        importer = Importer(client, rows.source)
+        await importer.begin()
+        return self._facts(rows) | {"warnings": [warning]} | await _send(importer, rows, began)
+
+    def _describe(self, survey: Survey) -> dict[str, Any]:
+        for line in survey.describe():
+            say(line)
+        for warning in survey.warnings:  # also with --json, because programs' logs are read by people
+            click.echo(f"warning: {warning}", err=True)
+        return self._facts(survey.rows)
+
+    def _facts(self, rows: Rows) -> dict[str, Any]:
+        facts: dict[str, Any] = {"file": str(self._file), "source": rows.source, "rows": rows.count}
+        survey = self._survey
+        if survey is None:
+            return facts | {"columns": self._reading.columns, "below_least": 0, "skipped": 0, "reasons": []}
+        file = survey.file
+        return facts | {
+            "columns": {role: file.table.columns[file.places[role]] if role in survey.roles else None for role in NAMES},
+            "ignored_columns": survey.ignored,
+            "users": len(survey.users),
+            "items": len(survey.items),
+            "below_least": survey.below_least,
+            "below_min_rating": survey.below_rating,
+            "skipped": file.skipped_rows,
+            "reasons": file.reasons(),
+            "warnings": survey.warnings,
+        }
+
+
+async def _send(importer: Importer, rows: Rows, began: float) -> dict[str, Any]:
+    before = importer.recorded
+    with progress.shown("importing", rows.count, before) as importer.watch:
+        await importer.add(rows.chunks())
+    imported, seconds = importer.recorded - before, time.monotonic() - began
+    earlier = f"; {before:,} had been imported before" if before else ""
+    say(f"{imported:,} rows imported in {seconds:.1f} s{earlier}; durable at index {importer.index}")
+    return {"before": before, "imported": imported, "index": importer.index, "seconds": round(seconds, 3)}
 
 
 @click.command()

@@ -96,7 +96,7 @@ def list_(as_json: bool) -> None:
     help="a checkout of another version, which the nodes run until the scenario upgrades them; only with --world local",
 )
 @click.option("--out", type=click.Path(path_type=Path), help="folder for the results (default: runs/<time>-<scenario>-<seed>)")
-@click.option("--ratings", type=click.Path(path_type=Path), help="train with this ratings file, in a MovieLens format")
+@click.option("--ratings", type=click.Path(path_type=Path), help="train with this table of ratings or other interactions")
 @click.option("--synthetic", "use_synthetic", is_flag=True, help="train with random data instead of MovieLens")
 @click.option("--json", "as_json", is_flag=True, help="print the verdict as JSON on standard output")
 def run(

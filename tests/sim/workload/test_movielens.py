@@ -40,35 +40,48 @@ def test_every_format_gives_the_good_ratings_sorted_by_time_user_and_item(tmp_pa
     assert (stream.report.rows, stream.report.broken, stream.report.first_broken) == (5, 0, None)
 
 
-def test_broken_rows_are_counted_and_the_first_is_named() -> None:
-    broken = ["1,2,nan,5", "1,2", "x,2,4,5", "1,-2,4,5", "1,2,6,5", "1,2,4,soon", "1,2,inf,5", "1,2,4,-5", "1.5,2,4,5", "1,2,,5"]
-    stream = movielens.parse("1,10,4.0,50\n\n" + "\n".join(broken) + "\n2,10,4.5,49\n", "my.csv")
-    assert (stream.report.rows, stream.report.broken) == (12, 10)
-    assert str(stream.report) == (
-        "my.csv: 12 rows, 10 broken (the first is line 3, '1,2,nan,5': the rating is not between 0 and 5)"
-    )
+def load(folder, text):
+    (folder / "my.csv").write_text(text)
+    return movielens.load(folder / "my.csv")
+
+
+def test_broken_rows_are_counted_and_the_first_is_named(tmp_path):
+    broken = ["1,2,nan,5", "1,2", "NULL,2,4,5", "1,2,6,5", "1,2,4,soon", "1,2,inf,5", "1,2,,5"]
+    stream = load(tmp_path, "1,10,4.0,50\n\n" + "\n".join(broken) + "\n2,10,4.5,49\n")
+    assert "my.csv: 9 rows, 7 broken (the first is line 3, '1,2,nan,5': column 3 is not a number" in str(stream.report)
     assert stream.users == [2, 1]
+
+
+def test_columns_are_found_by_name_and_texts_get_numbers(tmp_path):
+    stream = load(tmp_path, "item_id;user_id;rating;date\nB1;Ann;4,5;14.02.2020\n0;7;5;13.02.2020\nA1;Ann;1;15.02.2020\n")
+    assert stream.catalogue == [(0, ""), (1, "A1"), (2, "B1")]
+    assert (stream.users, stream.items, stream.timestamps) == ([7, 0], [0, 2], [1581552000, 1581638400])
+
+
+def test_ratings_out_of_ten_and_rows_without_ratings_or_times_are_understood(tmp_path):
+    stream = load(tmp_path, "user,item,rating\n1,1,9\n1,2,6\n1,3,7\n1,4,0\n")
+    assert stream.items == [1, 3]
+    assert "ratings from 7 of 10 are likes" in str(stream.report)
+    assert load(tmp_path, "user,item\n2,5\n1,4\n").items == [5, 4]
 
 
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("", "none is usable"),
+        ("", "the file is empty"),
         ("userId,movieId,rating,timestamp\n", "none is usable"),
-        ("garbage\nmore\n", "the first is line 1, 'garbage'"),
-        ("userId,movieId,rating\n1,2,3\n", "lacks timestamp"),
+        ("garbage\nmore\n", "no columns were found in 'garbage'; save it as CSV"),
+        ("who,movieId,rating\n1,2,3\n", "which column holds the users"),
         ("1,2,3.0,5\n", "nothing to learn from"),
     ],
 )
-def test_a_file_with_nothing_usable_is_an_error_that_says_why(text: str, said: str) -> None:
-    with pytest.raises(DataError) as caught:
-        movielens.parse(text, "my.csv")
-    assert said in str(caught.value)
-    assert "my.csv" in str(caught.value)
+def test_a_file_with_nothing_usable_is_an_error_that_says_why(tmp_path, text, said):
+    with pytest.raises(DataError, match=f"my.csv.*{said}"):
+        load(tmp_path, text)
 
 
 def test_a_missing_file_is_named(tmp_path: Path) -> None:
-    with pytest.raises(DataError, match=r"cannot read ratings from .*absent\.csv: No such file"):
+    with pytest.raises(DataError, match=r"absent\.csv: no such file"):
         movielens.load(tmp_path / "absent.csv")
 
 

@@ -96,7 +96,8 @@ def test_a_model_that_learns_is_better_than_popularity_and_than_a_frozen_one() -
 
 def test_a_catalogue_too_small_for_the_questions_is_refused() -> None:
     with pytest.raises(DataError, match="too few are left to draw 99"):
-        quality.Questions(synthetic(10, 120, 300))
+        quality.Questions(synthetic(10, 120, 300), negatives=99)
+    assert quality.Questions(synthetic(10, 120, 300)).events, "without a number, fewer others are drawn"
 
 
 def test_a_refused_batch_is_an_error_and_not_a_silent_loss() -> None:

@@ -9,6 +9,7 @@ import json
 import random
 import re
 import shlex
+import subprocess
 import sys
 import urllib.request
 from collections import Counter
@@ -19,9 +20,11 @@ from typing import Any
 import pytest
 import trio
 
-from node.admin.interactions import CHUNK, Interaction, InteractionFile
+from node.admin import importing
+from node.admin.earlier_imports import earlier_rows
+from node.admin.interactions import CHUNK, Interaction, Reading, Rows
 from node.io.client.feed import Declined, Feed, SyncFeed, open_feed
-from node.ranking import RankingMachine, commands
+from node.ranking import RankingMachine, RankingSettings, commands
 from node.ranking.commands import Kind, Status
 from node.ranking.ids import stored
 from node.ranking.queries import MODEL, POPULARITY
@@ -155,6 +158,56 @@ def recorded(cluster: Cluster, source: str) -> Counter[tuple[Any, Any]]:
     return found
 
 
+def exported_users(cluster, folder):
+    run(cluster, "export", str(folder))
+    with (folder / "users.csv").open(encoding="utf-8") as file:
+        return {row["id"]: int(row["interactions"]) for row in csv.DictReader(file)}
+
+
+@pytest.mark.parametrize("second", ["9002.0", "NULL"], ids=["understood in another way", "refused"])
+def test_an_import_that_an_earlier_release_has_begun_is_finished_with_each_row_once(cluster, tmp_path, second):
+    path = tmp_path / "plays.csv"
+    path.write_text(f"user,item\n9001.0,1\n{second},1\n")
+    with contextlib.ExitStack() as stack:
+        source = earlier_rows(path, Reading(), stack).source
+
+    async def begin():
+        async with operate.connected(cluster) as client:
+            await importing.Importer(client, source).add(iter([[("9001.0", 1, 1)]]))
+
+    before = exported_users(cluster, tmp_path).get("9001.0", 0)
+    trio.run(begin)
+    assert [(result["before"], result["imported"]) for result in (run(cluster, "import", str(path)) for _ in "12")] == [
+        (1, 1),
+        (2, 0),
+    ]
+    users = exported_users(cluster, tmp_path)
+    assert (users["9001.0"], users[second], "9001" in users) == (before + 1, 1, False)
+
+
+def test_an_import_for_which_the_model_has_no_room_is_refused_before_its_first_row(cluster, tmp_path, monkeypatch):
+    path = tmp_path / "plays.csv"
+    path.write_text("user,item\nroom 1,1\n")
+    run(cluster, "import", str(path))
+    before = exported_users(cluster, tmp_path)
+    monkeypatch.setattr(importing, "RankingSettings", lambda: RankingSettings(max_users=len(before) + 1))
+    path.write_text("user,item\nroom 1,1\nroom 2,1\nroom 3,1\n")
+    with pytest.raises(AssertionError, match="the file has 2 others; the limit is"):
+        run(cluster, "import", str(path))
+    assert exported_users(cluster, tmp_path) == before
+    path.write_text("user,item\nroom 1,1\nroom 2,1\n")
+    assert run(cluster, "import", str(path))["imported"] == 2
+
+
+def test_a_dry_run_shows_the_rows_of_standard_input_without_a_cluster(tmp_path):
+    line = [sys.executable, "-m", "sim.cli", "cluster", "import", "-", "--dry-run", "--min-rating", "3", "--time", "4", "--json"]
+    done = subprocess.run(
+        line, input="1::2::5::978300760\n1::3::1::978300700\n1::4::3::978300000\n", cwd=tmp_path, text=True, capture_output=True
+    )
+    result = json.loads(done.stdout)
+    assert ([row["item"] for row in result["first_rows"]], result["below_min_rating"], done.stderr) == ([4, 2], 1, "")
+
+
 @pytest.mark.slow
 def test_an_import_records_each_row_once_while_domains_lose_their_power(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -162,9 +215,9 @@ def test_an_import_records_each_row_once_while_domains_lose_their_power(
     expected = write_ratings(tmp_path / "ratings.csv", 8 * CHUNK)
     supervisor = Control(cluster.folder)
     cut: list[str] = []
-    read_chunks = InteractionFile.chunks
+    read_chunks = Rows.chunks
 
-    def chunks_with_cuts(file: InteractionFile) -> Iterator[list[Interaction]]:
+    def chunks_with_cuts(file: Rows) -> Iterator[list[Interaction]]:
         """Cut the power of two domains while earlier rows are in flight: first that of the leader."""
         for number, chunk in enumerate(read_chunks(file)):
             if number in (2, 5):
@@ -176,7 +229,7 @@ def test_an_import_records_each_row_once_while_domains_lose_their_power(
                 supervisor.call("restore", 20, domain=cut[0], wait=10)
             yield chunk
 
-    monkeypatch.setattr(InteractionFile, "chunks", chunks_with_cuts)
+    monkeypatch.setattr(Rows, "chunks", chunks_with_cuts)
     result = run(cluster, "import", str(tmp_path / "ratings.csv"))
     assert result["rows"] == result["imported"] == expected.total()
     assert len(cut) == 2

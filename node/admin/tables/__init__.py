@@ -1,0 +1,5 @@
+"""Reads tables as people have them, row by row and in constant memory.
+
+Start with `readers.py`. A format is recognised by the content of a file, not by its name. `source.py` unpacks the bytes,
+`delimited.py` decodes and splits text, and `cells.py` understands ids, numbers and times.
+"""
