@@ -34,7 +34,7 @@ class Requests:
 
 @dataclass(slots=True)
 class Board:
-    """The latest known state of a cluster. `domains`: node -> its power domain (the nodes with a common power supply)."""
+    """The latest known state of a cluster. `domains`: node -> its power domain."""
 
     domains: Mapping[str, str]
     dark: set[str] = field(default_factory=set)

@@ -1,7 +1,7 @@
 """Follows the cluster in a folder through cuts, restarts and drills, and turns what it learns into frames.
 
-Normally the cluster is polled: its supervisor for power, processes and links, and each node for its own status. While a drill (a
-run with planned power cuts and faults) uses the cluster, its recording is read instead, so that the drill is not disturbed.
+Normally the cluster is polled: its supervisor for power, processes and links, and each node for its own status. While a drill
+uses the cluster, its recording is read instead, so that the drill is not disturbed.
 """
 
 from __future__ import annotations

@@ -245,7 +245,7 @@ def served_ndcg(operations: Sequence[Operation], stream: Stream, scenario: Scena
     for place, user in enumerate(stream.users):
         places.setdefault(user, []).append(place)
     written = sorted(o.invoke for o in operations if o.op == "write" and o.invoke >= begin_us)
-    patience_us = scenario.patience_us
+    timeout_us = scenario.patience_us
     asked, gain = 0, 0.0
     for operation in operations:
         if operation.op != "query" or operation.query is None or operation.invoke < begin_us:
@@ -259,7 +259,7 @@ def served_ndcg(operations: Sequence[Operation], stream: Stream, scenario: Scena
         if following == len(own):
             continue  # this user took no item later, so there is nothing to compare with
         asked += 1
-        in_time = operation.outcome == "ok" and (operation.returned or 0) - operation.invoke <= patience_us
+        in_time = operation.outcome == "ok" and (operation.returned or 0) - operation.invoke <= timeout_us
         if in_time and operation.result is not None:
             liked = {stream.items[place] for place in own[following:]}
             found = [item in liked for item in queries.decode_ranking(operation.result).items[:DEPTH]]

@@ -1,5 +1,4 @@
-"""Makes this project's Raft behave like that of the paper, by intercepting messages between the cores (the nodes' protocol state
-machines).
+"""Makes this project's Raft behave like that of the paper, by intercepting messages between the cores.
 
 The cores ask for pre-votes before a candidacy, and a candidate that is refused a vote tries again sooner. The paper has neither.
 """

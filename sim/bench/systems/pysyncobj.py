@@ -94,15 +94,15 @@ class PySyncObj:
         raise BenchError("recovery of pysyncobj is not measured")
 
 
-def _ask(control: Connection, question: Any, patience_s: float) -> Any:
+def _ask(control: Connection, question: Any, timeout_s: float) -> Any:
     """Send a question to a node and return its answer. Raises BenchError if there is none in time."""
     try:
         control.send(question)
-        if control.poll(patience_s):
+        if control.poll(timeout_s):
             return control.recv()
     except (OSError, EOFError) as error:
         raise BenchError(f"a node of pysyncobj has ended: {error!r}") from error
-    raise BenchError(f"a node of pysyncobj did not answer within {patience_s:g} s")
+    raise BenchError(f"a node of pysyncobj did not answer within {timeout_s:g} s")
 
 
 @contextmanager
