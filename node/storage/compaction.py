@@ -1,7 +1,7 @@
 """Writes, fetches and sends snapshots, and removes the older snapshots that they replace.
 
 At most one snapshot is written at a time. A crash at any moment is safe, because of the order of steps: a snapshot is durable
-before the core (the consensus protocol) is told of it, before a new file of the journal omits the entries that it covers, and
+before the core is told of it, before a new file of the journal omits the entries that it covers, and
 before older snapshots are removed. So after a power failure, the newest snapshot and the journal together always hold the whole
 state.
 

@@ -23,7 +23,7 @@ SCARCE: Final = 16
 
 
 class Gate:
-    """Writes the records of the core (the consensus protocol) to the journal. Sends each delayed message of the core once the
+    """Writes the records of the core to the journal. Sends each delayed message of the core once the
     records that it depends on are durable.
 
     The core numbers its records. These numbers are called tickets (`consensus.core.Out`). Records are written in disk jobs, which

@@ -90,7 +90,7 @@ class Manifest:
 
     @property
     def meta(self) -> SnapshotMeta:
-        """The snapshot's description for the core (the consensus protocol)."""
+        """The snapshot's description for the core."""
         return SnapshotMeta(self.index, self.term, self.chain, self.members, self.root, sum(self.sizes))
 
 

@@ -29,7 +29,7 @@ class Space:
         self.snapshot_at = snapshot_bytes
         """A snapshot is taken when the journal has this many bytes. While the disk is full, this is less than the setting."""
         self._snapshot_bytes = snapshot_bytes
-        self._room = UNLIMITED_SPACE  # the value that was last reported to the core, the consensus protocol
+        self._room = UNLIMITED_SPACE  # the value that was last reported to the core
         self._disk = disk
         self._gate = gate
         self._compaction = compaction

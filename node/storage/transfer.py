@@ -38,7 +38,7 @@ class Transfer:
 
     def __init__(self, disk: Disk, identity: Identity, distrust: bool = False) -> None:
         """`distrust`: peers may be Byzantine, and a quorum has signed the snapshot's root. After a bad reply of one peer, the
-        pieces received so far are kept, and the core (the consensus protocol) names another peer. Without `distrust`, a bad reply
+        pieces received so far are kept, and the core names another peer. Without `distrust`, a bad reply
         ends the transfer."""
         self._disk = disk
         self._distrust = distrust
