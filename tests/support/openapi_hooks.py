@@ -7,21 +7,25 @@ from typing import Any
 import schemathesis
 from schemathesis import Case, GenerationMode, HookContext
 
+from node.io.http.routes import test_model
 from node.io.http.routes.ranking import MAX_CELLS
 
 
 @schemathesis.hook
 def before_call(context: HookContext, case: Case, kwargs: dict[str, Any]) -> None:
-    """Let the shape of each tensor be the length of its data, and limit the number of items for all users together."""
+    """Let each tensor have rows of equal length and the shape of its data. Limit the number of items for all users together."""
     if case.meta is None or case.meta.generation.mode != GenerationMode.POSITIVE or not case.path.endswith("/infer"):
         return
-    if "simple" in case.path or type(case.body) is not dict:
+    if type(case.body) is not dict:
         return
     for tensor in case.body["inputs"]:
-        tensor["shape"] = [len(tensor["data"])]
-        if tensor["datatype"] == "BYTES":  # today, all ids are integers
-            tensor["data"] = [str(place) for place in range(len(tensor["data"]))]
-        parameters = case.body.get("parameters", {})
+        size = test_model.SIZE if "simple" in case.path else len(tensor["data"])
+        is_nested = type(tensor["data"][0]) is list
+        if is_nested or tensor["datatype"] == "BYTES":  # a schema limits characters, not bytes
+            ids = [str(place) if tensor["datatype"] == "BYTES" else place for place in range(size)]
+            tensor["data"] = [ids] if is_nested else ids
+        tensor["shape"] = [1, size] if is_nested else [size]
+        parameters = case.body.get("parameters") or {}
         parameters.pop("strict", None)  # refuses unknown users
-        if tensor["name"] == "user" and "k" in parameters:
-            parameters["k"] = min(parameters["k"], MAX_CELLS // len(tensor["data"]))
+        if tensor["name"] == "user" and parameters.get("k"):
+            parameters["k"] = min(parameters["k"], MAX_CELLS // size)

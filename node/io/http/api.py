@@ -189,7 +189,8 @@ class App:
         if cached is not None:
             return cached
         try:
-            parts = split_path(path)
+            # The OpenAPI document of the Open Inference Protocol has the path `/v2/`, so clients made from it send that.
+            parts = split_path("/v2" if path == "/v2/" else path)
         except UnicodeDecodeError:
             raise bad_request(f"the path {path:.200} is not UTF-8") from None
         allowed: list[str] = []

@@ -5,10 +5,11 @@ Each node has an HTTP server. The rest of the node, which answers queries and su
 
 from __future__ import annotations
 
+import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Literal, NamedTuple, Protocol
+from typing import Any, Final, Literal, NamedTuple, Protocol
 from urllib.parse import parse_qsl
 
 import trio
@@ -22,6 +23,9 @@ from node.io.monitoring.metrics import Metrics
 from node.protocol import Answer, Code, Consistency, QueryRefused
 from node.replica.finality import Proof
 from node.requests.queries import OWN
+
+UNMEASURED: Final = ("queue", "compute_input", "compute_infer", "compute_output", "cache_hit", "cache_miss")
+"""Durations in Triton's statistics that a node does not measure."""
 
 
 class Backend(Protocol):
@@ -98,9 +102,12 @@ class InferenceStatistics:
     succeeded_s: float = 0.0
     """Time of all successful requests together, in seconds."""
     failed_s: float = 0.0
+    last_ms: int = 0
+    """Time of the last request, in milliseconds since 1970."""
 
     def add(self, seconds: float, rows: int) -> None:
         """Count a request that took this time. `rows`: number of its users; 0 if it failed."""
+        self.last_ms = time.time_ns() // 1_000_000
         if rows:
             self.succeeded += 1
             self.succeeded_s += seconds
@@ -111,16 +118,21 @@ class InferenceStatistics:
 
     def to_json(self, name: str) -> dict[str, Any]:
         """Returns the statistics of model `name` as an element of `model_stats`. They count all versions together, so `version`
-        is empty."""
+        is empty. Clients expect all fields of the extension, so those that a node does not measure are zero or empty."""
         return {
             "name": name,
             "version": "",
+            "last_inference": self.last_ms,
             "inference_count": self.rows,
             "execution_count": self.succeeded,
             "inference_stats": {
                 "success": {"count": self.succeeded, "ns": int(self.succeeded_s * 1e9)},
                 "fail": {"count": self.failed, "ns": int(self.failed_s * 1e9)},
+                **{phase: {"count": 0, "ns": 0} for phase in UNMEASURED},
             },
+            "response_stats": {},
+            "batch_stats": [],
+            "memory_usage": [],
         }
 
 

@@ -307,6 +307,8 @@ class HttpServer:
             accepted.close()
             return
         accepted.setblocking(False)
+        # Otherwise a response that follows another one waits for the client's delayed acknowledgement, about 40 ms.
+        accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connection = Connection(accepted)
         self._open[connection] = self._unused[connection] = None
         self._state.connections = len(self._open)

@@ -12,11 +12,12 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from node.io.config.config import BFT
+from node.io.http.calls import UNMEASURED
 from node.io.http.parameters import CONSISTENCY, MAX_INDEX, SCHEMAS, integer_schema
 from node.io.http.routes import ranking, test_model
 from node.io.http.routes.models import MODELS
 from node.io.http.routes.status import own_version
-from node.io.http.tensors import HEADER_LENGTH, INTEGERS
+from node.io.http.tensors import FLOATS, HEADER_LENGTH, INTEGERS, MAX_DIMENSIONS
 from node.io.http.wire import BINARY, JSON, OPENAPI
 from node.io.monitoring.metrics import CONTENT_TYPE
 from node.ranking.commands import LIVE, MAX_BIAS, MAX_ROWS, MAX_TITLE, MAX_VALUE, SERVING
@@ -57,15 +58,36 @@ def nullable(schema: Schema) -> Schema:
 # ------------------------------------------------------------------------------------------------------ inference
 
 
+_PARAMETERS: Final = nullable(ANY_OBJECT)
+
+
+def _data(element: Schema, least: int, most: int) -> Schema:
+    """Returns the schema of a tensor's data: `least` to `most` elements, in a flat list or in nested ones."""
+    row = array(element, 1, most)
+    for _ in range(MAX_DIMENSIONS - 2):
+        row = array({"anyOf": [element, row]}, 1, most)
+    return {"anyOf": [array(element, least, most), array(row, 1, most) | {"description": "lists of equal length"}]}
+
+
+def _shape(most: int) -> Schema:
+    length = {"anyOf": [integer_schema(1, most), {"const": -1}]}
+    return array(length, 0, MAX_DIMENSIONS) | {"description": "`[n]`, the number of elements, or `[-1]`; other lengths must be 1"}
+
+
 def _input(name: str, most: int, *, distinct: bool = False) -> Schema:
     """Returns the schema of an input tensor with at most `most` ids. `distinct`: no id may occur twice."""
+    floats = [([datatype], integer_schema(0, inexact - 1)) for datatype, inexact in FLOATS.items()]
     kinds = []
-    for datatypes, element in ((list(INTEGERS), COUNT), (["BYTES"], _TEXT_ID)):
-        data = array(element, 1, most) | ({"uniqueItems": True} if distinct else {})
-        shape = array(integer_schema(1, most), 1, 4) | {"description": "`[n]`, the length of `data`"}
-        required = {"name": {"const": name}, "datatype": {"enum": datatypes}, "shape": shape, "data": data}
-        kinds.append(table(required, {"parameters": ANY_OBJECT}))
+    for datatypes, element in ((list(INTEGERS), COUNT), (["BYTES"], _TEXT_ID), *floats):
+        data = _data(element, 1, most) | ({"uniqueItems": True} if distinct else {})
+        required = {"name": {"const": name}, "datatype": {"enum": datatypes}, "shape": _shape(most), "data": data}
+        kinds.append(table(required, {"parameters": _PARAMETERS}, others=True))
     return {"anyOf": kinds}
+
+
+def _optional(parameters: Mapping[str, Schema]) -> Schema:
+    """Returns the schema of `parameters` in a request. Null stands for the default."""
+    return nullable(table({}, {name: {"anyOf": [schema, {"type": "null"}]} for name, schema in parameters.items()}, others=True))
 
 
 def _exactly(*items: Schema) -> Schema:
@@ -73,7 +95,7 @@ def _exactly(*items: Schema) -> Schema:
     return {"type": "array", "prefixItems": list(items), "items": False, "minItems": len(items), "maxItems": len(items)}
 
 
-IDENTITY: Final = {"type": ["string", "null"], "minLength": 1, "description": "repeated in the response"}
+IDENTITY: Final = {"type": ["string", "null"], "description": "repeated in the response"}
 _USER: Final = _input("user", ranking.MAX_USERS)
 _CANDIDATES: Final = _input("candidates", MAX_CANDIDATES, distinct=True)
 _BINARY_DATA: Final = BOOLEAN | {"description": "send the data as bytes after the JSON object"}
@@ -81,8 +103,9 @@ _BINARY_DATA: Final = BOOLEAN | {"description": "send the data as bytes after th
 
 def _outputs(names: Iterable[str]) -> Schema:
     """Returns the schema of `outputs` in a request."""
-    parameters = {"binary_data": _BINARY_DATA, "classification": False, "shared_memory_region": False}
-    output = table({"name": {"enum": list(names)}}, {"parameters": table({}, parameters, others=True)})
+    unsupported = {"enum": [0, False, "", [], {}], "description": "not supported"}
+    parameters = {"binary_data": _BINARY_DATA, "classification": unsupported, "shared_memory_region": unsupported}
+    output = table({"name": {"enum": list(names)}}, {"parameters": _optional(parameters)}, others=True)
     return nullable(array(output)) | {"description": "the outputs to send; without it, all"}
 
 
@@ -90,9 +113,11 @@ INFERENCE_REQUEST: Final = table(
     {"inputs": {"anyOf": [_exactly(_USER), _exactly(_USER, _CANDIDATES), _exactly(_CANDIDATES, _USER)]}},
     {
         "id": IDENTITY,
-        "parameters": table({}, SCHEMAS, others=True),
+        "parameters": _optional(SCHEMAS),
         "outputs": _outputs(ranking.OUTPUTS),
+        **dict.fromkeys(SCHEMAS, False),
     },
+    others=True,
 )  # fmt: skip
 
 _OUTPUT: Final = {
@@ -126,7 +151,7 @@ INFERENCE_RESPONSE: Final = table(
             },
             {
                 "age_ms": {"type": "number", "minimum": 0},
-                "ignored": TEXT | {"description": "names of the request's parameters that this node does not know"},
+                "ignored": TEXT | {"description": "names of the request's parameters and keys that have no effect"},
             },
         ),
         "outputs": array(_OUTPUT, 1),
@@ -140,17 +165,18 @@ _INT32: Final = integer_schema(-(1 << 31), (1 << 31) - 1)
 
 
 def _test_tensor(name: str) -> Schema:
-    fixed = {"name": {"const": name}, "datatype": {"const": "INT32"}, "shape": {"enum": [[1, _SIZE], [_SIZE]]}}
-    return table({**fixed, "data": array(_INT32, _SIZE, _SIZE)}, {"parameters": ANY_OBJECT})
+    fixed = {"name": {"const": name}, "datatype": {"const": "INT32"}, "shape": _shape(_SIZE)}
+    return table({**fixed, "data": _data(_INT32, _SIZE, _SIZE)}, {"parameters": _PARAMETERS}, others=True)
 
 
 TEST_REQUEST: Final = table(
-    {"inputs": _exactly(*map(_test_tensor, test_model.INPUTS))},
+    {"inputs": {"anyOf": [_exactly(*map(_test_tensor, names)) for names in (test_model.INPUTS, test_model.INPUTS[::-1])]}},
     {
         "id": IDENTITY,
-        "parameters": table({}, {"binary_data_output": SCHEMAS["binary_data_output"]}, others=True),
+        "parameters": _optional({"binary_data_output": SCHEMAS["binary_data_output"]}),
         "outputs": _outputs(test_model.OUTPUTS),
     },
+    others=True,
 )
 TEST_RESPONSE: Final = table(
     {"model_name": TEXT, "model_version": TEXT, "outputs": array({"anyOf": [*map(_test_tensor, test_model.OUTPUTS)]})},
@@ -194,9 +220,13 @@ STATISTICS: Final = table(
                 {
                     "name": MODEL_NAME,
                     "version": TEXT,
+                    "last_inference": COUNT | {"description": "in milliseconds since 1970; 0 before the first request"},
                     "inference_count": COUNT | {"description": "users for whom items were ranked"},
                     "execution_count": COUNT | {"description": "successful requests"},
-                    "inference_stats": table({"success": _DURATION, "fail": _DURATION}),
+                    "inference_stats": table(dict.fromkeys(("success", "fail", *UNMEASURED), _DURATION)),
+                    "response_stats": table({}),
+                    "batch_stats": array(ANY_OBJECT, 0, 0),
+                    "memory_usage": array(ANY_OBJECT, 0, 0),
                 }
             )
         )
@@ -246,7 +276,7 @@ SWITCHED: Final = written(changed=BOOLEAN)
 # --------------------------------------------------------------------------------------------------------- status
 
 _ROLE: Final = {"role": TEXT, "leader": nullable(TEXT), "applied_index": COUNT, "tier": TEXT}
-READY: Final = table({"ready": {"const": True}, "node": TEXT, "domain": TEXT, **_ROLE})
+READY: Final = table({"ready": {"const": True}, "live": {"const": True}, "node": TEXT, "domain": TEXT, **_ROLE})
 ALIVE: Final = table({"live": {"const": True}, "node": TEXT})
 STATUS: Final = table({"node": TEXT, "cluster": TEXT, "domain": TEXT, "machine": TEXT, "protocol": TEXT, **_ROLE}, others=True)
 
@@ -359,6 +389,7 @@ _OPERATIONS: Final = {
     "GET /v2/models/{name}/config": _MODEL_CONFIG,
     "GET /v2/models/{name}/versions/{version}/config": _MODEL_CONFIG,
     "GET /v2/models/{name}/stats": _Operation("Statistics of a model", STATISTICS, (404,)),
+    "GET /v2/models/{name}/versions/{version}/stats": _Operation("Statistics of all versions of a model", STATISTICS, (404,)),
     "GET /v2/models/stats": _Operation("Statistics of all models", STATISTICS),
     "POST /v2/repository/index": _Operation("All models and versions", INDEX),
     "GET /v1/kv/{key}": _Operation(

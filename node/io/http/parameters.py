@@ -24,6 +24,7 @@ _CONSISTENCY: Final = rf"^(any|linearizable|bounded(\(({_AGE_MS})\)|:({_AGE_MS})
 _BOUNDED: Final = re.compile(_CONSISTENCY)
 MAX_INDEX: Final = (1 << 63) - 1
 """Largest index of a log entry in a URL."""
+_UINT64: Final = (1 << 64) - 1
 
 T = TypeVar("T")
 
@@ -34,7 +35,7 @@ T = TypeVar("T")
 def read_json_object(body: bytes) -> dict[str, Any]:
     """Parse a body as a JSON object and return it. Raises HttpError 400 if it is something else, or if a key occurs twice."""
     try:
-        value = _DECODER.decode(body.decode())
+        value = _DECODER.decode(body.decode().removeprefix("\ufeff"))  # some programs on Windows write a byte order mark
     except RecursionError:
         raise bad_request("the body is nested too deeply") from None
     except ValueError as error:
@@ -65,9 +66,9 @@ def _reject_duplicate_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 def _read_number(text: str) -> float:
     """Returns the value of a JSON number with a fraction or an exponent: an int if it is whole, because some languages write the
-    integer 42 as 42.0."""
+    integer 42 as 42.0. A larger one than `LARGEST_ID` stays a float: it may have been rounded to another id."""
     value = float(text)
-    return int(value) if value.is_integer() else value
+    return int(value) if value.is_integer() and abs(value) <= LARGEST_ID else value
 
 
 _DECODER: Final = json.JSONDecoder(object_pairs_hook=_reject_duplicate_keys, parse_float=_read_number)
@@ -121,6 +122,15 @@ def check_text(value: Any, where: str) -> str:
     """Returns `value` if it is a non-empty string. Raises HttpError 400 otherwise."""
     if type(value) is not str or not value:
         raise bad_request(f"{where} must be a non-empty string, not {show(value)}")
+    return value
+
+
+def check_object(value: Any, where: str) -> dict[str, Any]:
+    """Returns `value` if it is an object, and an empty one for null. Raises HttpError 400 otherwise."""
+    if value is None:
+        return {}
+    if type(value) is not dict:
+        raise bad_request(f"{where} must be an object, not {show(value)}")
     return value
 
 
@@ -194,7 +204,7 @@ class RankParameters:
     k: int = _integer(10, 1, MAX_K, "items wanted for each user")
     consistency: tuple[Consistency, int] = _parameter((Consistency.ANY, 0), read_consistency, CONSISTENCY)
     patience_ms: int = _integer(500, 1, MAX_TIMEOUT_MS, "how long the request may wait before the node refuses it")
-    timeout: int = _integer(0, 0, LARGEST_ID, "like `patience_ms`, but in microseconds; the shorter time counts; 0: not given")
+    timeout: int = _integer(0, 0, _UINT64, "like `patience_ms`, but in microseconds; the shorter time counts; 0: not given")
     exclude_seen: bool = _boolean(False, "leave out the items of the user's last 64 interactions")
     strict: bool = _boolean(False, "refuse the request if a user is unknown, instead of ranking popular items")
     fallback: bool = _boolean(True, "accept popular items when the node has no time to rank")
@@ -225,16 +235,14 @@ SCHEMAS: Final[dict[str, dict[str, Any]]] = {known.name: known.metadata["schema"
 
 def read_rank_parameters(table: Any) -> tuple[RankParameters, tuple[str, ...]]:
     """Parse the `parameters` of a rank request. Returns them and the names of those that are unknown, which have no effect.
-    Raises HttpError 400 if one is invalid."""
-    if type(table) is not dict:
-        raise bad_request(f"parameters must be an object, not {show(table)}")
+    Null means the default. Raises HttpError 400 if one is invalid."""
     known: dict[str, Any] = {}
     unknown: list[str] = []
-    for name, value in table.items():
+    for name, value in check_object(table, "parameters").items():
         found = _READ.get(name)
         if found is None:
             unknown.append(name)
-        else:
+        elif value is not None:
             read, where = found
             known[name] = read(value, where)
     return RankParameters(**known), tuple(unknown)

@@ -6,18 +6,10 @@ With the extension, the header `Inference-Header-Content-Length` gives the lengt
 from __future__ import annotations
 
 import struct
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from node.io.http.parameters import (
-    check_boolean,
-    check_id,
-    check_integer,
-    check_text,
-    read_json_object,
-    reject_unknown_keys,
-    show,
-)
+from node.io.http.parameters import check_boolean, check_id, check_integer, check_object, read_json_object, show
 from node.io.http.wire import BINARY, Response, bad_request, json_response
 from node.ranking.ids import Id, are_small_integers
 
@@ -29,8 +21,17 @@ INTEGERS: Final = {
     "INT64": "q", "INT32": "i", "INT16": "h", "INT8": "b", "UINT64": "Q", "UINT32": "I", "UINT16": "H", "UINT8": "B"
 }  # fmt: skip
 """Datatypes of integer ids -> their format for the module `struct`. Binary tensors are little-endian."""
-_NONE: Final[dict[str, Any]] = {}
-"""The parameters of a tensor that has none."""
+FLOATS: Final = {"FP64": 1 << 53, "FP32": 1 << 24, "FP16": 1 << 11}
+"""Floating-point datatypes -> the first integer that a neighbour is rounded to. Only lower ones are certain to be the id that the
+client meant."""
+_FORMATS: Final = INTEGERS | {"FP64": "d", "FP32": "f", "FP16": "e"}
+MAX_DIMENSIONS: Final = 4
+_REQUEST_KEYS: Final = frozenset({"id", "parameters", "inputs", "outputs"})
+_TENSOR_KEYS: Final = (
+    ("inputs", frozenset({"name", "shape", "datatype", "data", "parameters"}), "binary_data_size"),
+    ("outputs", frozenset({"name", "parameters"}), "binary_data"),
+)
+"""(list in a request, keys of its tensors, their one parameter that has an effect)."""
 
 
 def split_body(headers: Mapping[str, str], body: bytes) -> tuple[dict[str, Any], BinaryData | None]:
@@ -47,11 +48,25 @@ def split_body(headers: Mapping[str, str], body: bytes) -> tuple[dict[str, Any],
 
 
 def read_identity(table: dict[str, Any]) -> str | None:
-    """Returns the `id` of an inference request, which the response repeats, or None. Raises HttpError 400 if the id is invalid or
-    the request has unknown keys."""
-    reject_unknown_keys(table, ("id", "parameters", "inputs", "outputs"))
+    """Returns the `id` of an inference request, which the response repeats, or None. Raises HttpError 400 if it is invalid."""
     identity = table.get("id")
-    return None if identity is None else check_text(identity, "id")
+    if identity is None or type(identity) is str:
+        return identity
+    raise bad_request(f"id must be a string, not {show(identity)}")
+
+
+def ignored_keys(table: dict[str, Any], model: str) -> Iterator[str]:
+    """Yields the keys of a valid request to `model`, and the keys and parameters of its tensors, that have no effect. The
+    protocol allows any, and clients send some of their own."""
+    for key, value in table.items():
+        if key not in _REQUEST_KEYS and (key, value) != ("model_name", model):
+            yield key
+    for kind, keys, parameter in _TENSOR_KEYS:
+        for place, tensor in enumerate(table.get(kind) or ()):
+            if not keys.issuperset(tensor):
+                yield from (f"{kind}[{place}].{key}" for key in tensor if key not in keys)
+            if parameters := tensor.get("parameters"):
+                yield from (f"{kind}[{place}].parameters.{key}" for key in parameters if key != parameter)
 
 
 class BinaryData:
@@ -74,25 +89,25 @@ class BinaryData:
 
 
 def read_data(tensor: Mapping[str, Any], where: str, most: int, binary: BinaryData | None) -> list[Any]:
-    """Returns the data of an input tensor: numbers, or texts if its datatype is BYTES. The elements of a JSON list are not
-    checked. Raises HttpError 400 if the tensor is invalid or has more than `most` elements. `where`: its name in error
+    """Returns the data of an input tensor as a flat list: numbers, or texts if its datatype is BYTES. The elements of a JSON list
+    are not checked. Raises HttpError 400 if the tensor is invalid or has more than `most` elements. `where`: its name in error
     messages."""
-    reject_unknown_keys(tensor, ("name", "shape", "datatype", "data", "parameters"), f"{where}.")
     datatype = tensor.get("datatype")
-    if datatype != "BYTES" and (type(datatype) is not str or datatype not in INTEGERS):
-        raise bad_request(f"{where}.datatype must be an integer type or BYTES, not {show(datatype)}")
-    data, parameters = tensor.get("data"), tensor.get("parameters", _NONE)
-    if type(parameters) is not dict:
-        raise bad_request(f"{where}.parameters must be an object, not {show(parameters)}")
-    if data is None and parameters:
+    if datatype != "BYTES" and (type(datatype) is not str or datatype not in _FORMATS):
+        raise bad_request(f"{where}.datatype must be BYTES or one of {', '.join(_FORMATS)}, not {show(datatype)}")
+    data, parameters = tensor.get("data"), check_object(tensor.get("parameters"), f"{where}.parameters")
+    if data is None or data == []:  # typed clients write a list that they do not use as an empty one
         if "shared_memory_region" in parameters:
             raise bad_request(f"{where} is in shared memory, which this node cannot read; send its data in the request")
-        if binary is None:
-            raise bad_request(f"{where} has binary data, but the request lacks the header {HEADER_LENGTH}")
-        data = _unpack(binary.take(parameters, where), datatype, most, where)
+        if "binary_data_size" in parameters:
+            if binary is None:
+                raise bad_request(f"{where} has binary data, but the request lacks the header {HEADER_LENGTH}")
+            data = _unpack(binary.take(parameters, where), datatype, most, where)
+    elif type(data) is list and type(data[0]) is list:
+        data = _flatten(data, where)
     if type(data) is not list or not 1 <= len(data) <= most:
         given = f"{len(data)} of them" if type(data) is list else show(data)
-        raise bad_request(f"{where}.data must be a flat list of 1 to {most} elements, not {given}")
+        raise bad_request(f"{where}.data must be a list of 1 to {most} elements, not {given}")
     shape = tensor.get("shape")
     if shape != [len(data)] or type(shape[0]) is not int:
         _check_shape(shape, len(data), where)
@@ -103,36 +118,51 @@ def read_ids(tensor: Mapping[str, Any], where: str, most: int, binary: BinaryDat
     """Returns the ids in an input tensor. The arguments are those of `read_data`. Raises HttpError 400 as `read_data` does, or if
     an id is invalid."""
     data = read_data(tensor, where, most, binary)
-    if are_small_integers(data) and tensor["datatype"] != "BYTES":
+    datatype = tensor["datatype"]
+    if datatype in INTEGERS and are_small_integers(data):
         return data
-    wanted, kind = (str, "a text") if tensor["datatype"] == "BYTES" else (int, "an integer")
+    wanted, kind = (str, "a text") if datatype == "BYTES" else (int, "an integer")
+    inexact = FLOATS.get(datatype)
     for place, value in enumerate(data):
+        if inexact is not None and type(value) in (int, float) and value >= inexact:
+            text = f"{where}.data[{place}] is {show(value)}, but {datatype} rounds ids from {inexact} on; send them as INT64"
+            raise bad_request(text)
         if type(value) is not wanted:
             raise bad_request(f"{where}.data[{place}] must be {kind}, not {show(value)}")
     return [check_id(value, f"{where}.data[{place}]") for place, value in enumerate(data)]
 
 
+def _flatten(data: list[Any], where: str) -> list[Any]:
+    """Returns the elements of nested lists. Raises HttpError 400 if they are not a tensor."""
+    for _ in range(MAX_DIMENSIONS - 1):
+        if not all(type(row) is list and len(row) == len(data[0]) for row in data):
+            raise bad_request(f"{where}.data must be a flat list, or nested lists of equal length")
+        data = [element for row in data for element in row]
+        if not data or type(data[0]) is not list:
+            return data
+    raise bad_request(f"{where}.data has more than {MAX_DIMENSIONS} dimensions")
+
+
 def _check_shape(shape: Any, size: int, where: str) -> None:
-    """Raises HttpError 400 unless the shape is `[size]`. Further dimensions of length 1 are accepted, because many models have a
-    first dimension for batches."""
-    if type(shape) is not list or not all(type(length) is int for length in shape) or len(shape) > 4:
-        fits = False
-    else:
-        fits = [length for length in shape if length != 1] == ([size] if size != 1 else []) and bool(shape)
-    if not fits:
+    """Raises HttpError 400 unless the shape is `[size]`, or `[-1]` as in the model's metadata. Further dimensions of length 1 are
+    accepted, because many models have a first dimension for batches. A single element may have the shape `[]`."""
+    is_shape = type(shape) is list and len(shape) <= MAX_DIMENSIONS and all(type(length) is int for length in shape)
+    if not is_shape or ([length for length in shape if length != 1] or [1]) not in ([size], [-1]):
         raise bad_request(f"{where}.shape must be [{size}], the length of the data, not {show(shape)}")
 
 
 def _unpack(data: bytes, datatype: str, most: int, where: str) -> list[Any]:
-    """Returns the elements of a binary tensor. Raises HttpError 400 if it is malformed or has more than `most` elements."""
+    """Returns the elements of a binary tensor; whole numbers as integers, as in JSON. Raises HttpError 400 if it is malformed or
+    has more than `most` elements."""
     too_many = f"{where} has more than {most} elements"
     if datatype != "BYTES":
-        size = struct.calcsize(f"<{INTEGERS[datatype]}")
+        size = struct.calcsize(f"<{_FORMATS[datatype]}")
         if len(data) % size:
             raise bad_request(f"{where} has {len(data)} bytes of data, but each {datatype} needs {size}")
         if len(data) > size * most:
             raise bad_request(too_many)
-        return list(struct.unpack(f"<{len(data) // size}{INTEGERS[datatype]}", data))
+        numbers = struct.unpack(f"<{len(data) // size}{_FORMATS[datatype]}", data)
+        return list(numbers) if datatype in INTEGERS else [int(number) if number.is_integer() else number for number in numbers]
     texts: list[str] = []
     place = 0
     while place < len(data):
@@ -167,15 +197,13 @@ def read_outputs(outputs: Any, names: tuple[str, ...], as_bytes: bool) -> Output
         if type(output) is not dict or type(name) is not str or name not in names:
             raise bad_request(f"outputs[{place}] names {show(name)}; the outputs are {', '.join(names)}")
         where = f"outputs[{place}]."
-        reject_unknown_keys(output, ("name", "parameters"), where)
-        parameters = output.get("parameters", {})
-        if type(parameters) is not dict:
-            raise bad_request(f"{where}parameters must be an object, not {show(parameters)}")
+        parameters = check_object(output.get("parameters"), f"{where}parameters")
         # Reject `classification` and `shared_memory_region`: if the node ignored them, the client would misread the response.
         for unsupported in ("classification", "shared_memory_region"):
-            if unsupported in parameters:
+            if parameters.get(unsupported):
                 raise bad_request(f"{where}parameters.{unsupported} is not supported; the data is sent in the response")
-        wanted[name] = check_boolean(parameters.get("binary_data", as_bytes), f"{where}parameters.binary_data")
+        binary = parameters.get("binary_data")
+        wanted[name] = as_bytes if binary is None else check_boolean(binary, f"{where}parameters.binary_data")
     return tuple(wanted), tuple(name for name in wanted if wanted[name])
 
 

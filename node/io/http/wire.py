@@ -23,7 +23,11 @@ MAX_CACHED_HEAD: Final = 1 << 10
 """Longest head in bytes whose parsed form is cached."""
 
 _TOKEN: Final = rb"[!#$%&'*+\-.^_`|~0-9A-Za-z]++"
-_HEAD: Final = re.compile(rb"(%b) (/[!-~]*+) HTTP/1\.([01])((?:\r\n%b:[\t -~\x80-\xff]*+)*+)" % (_TOKEN, _TOKEN))
+_AUTHORITY: Final = rb"(?:[-.\w~]++|\[[0-9A-Fa-f:.]++\])(?::[0-9]*+)?"
+"""Host and port. Without a user's name or percent-encoding, which could make a gateway see another host."""
+_FIRST_LINE: Final = rb"(%b) (?:(?i:https?)://(%b)(?=[/? ])|(?=/))([!-~]*+) HTTP/1\.([01])" % (_TOKEN, _AUTHORITY)
+"""The target is a path, or a whole URL (the absolute form of RFC 9112, section 3.2.2)."""
+_HEAD: Final = re.compile(rb"%b((?:\r\n%b:[\t -~\x80-\xff]*+)*+)" % (_FIRST_LINE, _TOKEN))
 _ONCE: Final = frozenset({"host", "content-length", "transfer-encoding", "origin", "sec-fetch-site"})
 """Headers that must not be repeated, because a gateway could use the first value and this node the second."""
 _REASONS: Final = {status.value: status.phrase for status in HTTPStatus}
@@ -50,7 +54,8 @@ class Head:
     """Still percent-encoded; see `split_path`."""
     query: str
     headers: Mapping[str, str]
-    """Names in lower case. The values of a repeated header are joined by commas."""
+    """Names in lower case. The values of a repeated header are joined by commas. If the target is a whole URL, `host` is that
+    of the URL."""
     length: int = 0
     """Length of the body in bytes; -1 if it is chunked."""
     keep_alive: bool = True
@@ -69,8 +74,9 @@ def _parse(data: bytes) -> Head:
     match = _HEAD.fullmatch(data)
     if match is None:
         raise _error_in(data)
+    method, authority, target, minor_version, lines = match.groups()
     headers: dict[str, str] = {}
-    for line in match[4].split(b"\r\n")[1:]:
+    for line in lines.split(b"\r\n")[1:]:
         key, _, value = line.partition(b":")
         name, text = key.decode("ascii").lower(), value.strip(b" \t").decode("latin-1")
         if name in headers:
@@ -78,12 +84,14 @@ def _parse(data: bytes) -> Head:
                 raise WireError(400, f"header {name} occurs twice", "bad_request")
             text = f"{headers[name]}, {text}"
         headers[name] = text
-    path, _, query = match[2].decode("ascii").partition("?")
-    is_http_1_1 = match[3] == b"1"
+    path, _, query = target.decode("ascii").partition("?")
+    is_http_1_1 = minor_version == b"1"
     if is_http_1_1 and "host" not in headers:
         raise WireError(400, "header host is missing", "bad_request")
+    if authority is not None:
+        headers["host"] = authority.decode("ascii")
     keep_alive = is_http_1_1 and "close" not in headers.get("connection", "").lower()
-    return Head(match[1].decode("ascii"), path, query, headers, _length(headers), keep_alive)
+    return Head(method.decode("ascii"), path or "/", query, headers, _length(headers), keep_alive)
 
 
 _parse_cached: Final = lru_cache(maxsize=512)(_parse)
@@ -109,7 +117,7 @@ def _error_in(data: bytes) -> WireError:
     first = data.partition(b"\r\n")[0]
     if re.search(rb" HTTP/(?!1\.)[0-9.]+$", first):
         return WireError(505, "this node supports only HTTP/1.0 and HTTP/1.1", "bad_version")
-    if not re.fullmatch(rb"%b /[!-~]* HTTP/1\.[01]" % _TOKEN, first):
+    if not re.fullmatch(_FIRST_LINE, first):
         text = f"the first line must have the form 'GET /livez HTTP/1.1', not {first.decode('latin-1')!r:.80}"
         return WireError(400, text, "bad_request")
     return WireError(400, "the headers are malformed; each must be a separate line 'name: value'", "bad_request")
@@ -201,7 +209,7 @@ def unpack_body(headers: Mapping[str, str], body: bytes, limit: int) -> bytes:
     if given is None:
         return body
     coding = given.lower()
-    if coding == "identity":
+    if coding in ("identity", ""):
         return body
     window_bits = _WINDOW_BITS.get(coding)
     if window_bits is None:

@@ -105,9 +105,12 @@ async def _config(call: Call) -> Response:
 
 
 async def _statistics(call: Call) -> Response:
-    """GET /v2/models/{name}/stats, and GET /v2/models/stats for all models."""
+    """GET /v2/models/{name}/stats, and GET /v2/models/stats for all models. A version in the path must exist, but the
+    statistics are those of all versions."""
     name = call.path.get("name")
-    if name is not None and name not in MODELS:
+    if "version" in call.path:
+        await _find(call)
+    elif name is not None and name not in MODELS:
         raise unknown_model(name)
     shown = MODELS if name is None else [name]
     counted = call.state.inferences
@@ -131,5 +134,6 @@ ROUTES: Final = (
     Route("GET", "/v2/models/{name}/versions/{version}", _model, "reads"),
     Route("GET", "/v2/models/{name}/versions/{version}/ready", _ready, "reads"),
     Route("GET", "/v2/models/{name}/versions/{version}/config", _config, "reads"),
+    Route("GET", "/v2/models/{name}/versions/{version}/stats", _statistics, "reads"),
     Route("POST", "/v2/repository/index", _index, "reads"),
 )

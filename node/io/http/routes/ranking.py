@@ -4,12 +4,14 @@ interactions, change items, publish or roll back versions, and freeze learning; 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from itertools import chain, islice
 from typing import Any, Final
 
 import trio
 
 from node.io.http.calls import Backend, Call, Handler, Route, ask, is_visible, submit
 from node.io.http.parameters import (
+    SCHEMAS,
     TEXT_IDS,
     RankParameters,
     check_id,
@@ -21,7 +23,16 @@ from node.io.http.parameters import (
     reject_unknown_keys,
     show,
 )
-from node.io.http.tensors import BinaryData, Outputs, inference_response, read_identity, read_ids, read_outputs, split_body
+from node.io.http.tensors import (
+    BinaryData,
+    Outputs,
+    ignored_keys,
+    inference_response,
+    read_identity,
+    read_ids,
+    read_outputs,
+    split_body,
+)
 from node.io.http.wire import HttpError, Response, bad_request, json_response
 from node.protocol import Answer, Consistency
 from node.ranking import commands, queries
@@ -38,6 +49,8 @@ USERS_AT_ONCE: Final = 4
 queue."""
 MAX_CELLS: Final = 10_000
 """Maximum number of items in one response: the number of users times `k`, the number of items for each."""
+MAX_IGNORED: Final = 64
+"""Maximum number of names in the parameter `ignored` of a response."""
 NO_ITEM: Final = -1
 """Fills the rest of a row in output `items` if there are fewer than k items. With text ids, an empty text is used instead."""
 NO_SCORE: Final = -(1 << 63)
@@ -78,7 +91,7 @@ class Inference:
     candidates: list[Id] | None
     parameters: RankParameters
     ignored: tuple[str, ...]
-    """Names of parameters that this node does not know."""
+    """Names of the parameters and keys that have no effect."""
     outputs: Outputs
 
 
@@ -88,7 +101,10 @@ class Inference:
 def read_inference(table: dict[str, Any], binary: BinaryData | None = None) -> Inference:
     """Parse and validate an inference request. `table`: its JSON object. `binary`: the data after it. Raises HttpError 400."""
     identity = read_identity(table)
-    parameters, ignored = read_rank_parameters(table.get("parameters", {}))
+    if misplaced := SCHEMAS.keys() & table.keys():
+        # Other keys are ignored, but these would get an answer with another consistency or other items than the client meant.
+        raise bad_request(f'{min(misplaced)} is a parameter; put it into the object "parameters"')
+    parameters, unknown = read_rank_parameters(table.get("parameters"))
     inputs = _read_inputs(table.get("inputs"), binary)
     if "user" not in inputs:
         raise bad_request("input user is missing: a tensor [n] of user ids, INT64 or BYTES")
@@ -102,6 +118,7 @@ def read_inference(table: dict[str, Any], binary: BinaryData | None = None) -> I
         text = f"{len(users)} users times k = {parameters.k} is more than {MAX_CELLS}; split it into several requests"
         raise bad_request(text)
     outputs = read_outputs(table.get("outputs"), _OUTPUT_NAMES, parameters.binary_data_output)
+    ignored = tuple(islice(chain(unknown, ignored_keys(table, NAME)), MAX_IGNORED))
     return Inference(identity, users, candidates, parameters, ignored, outputs)
 
 

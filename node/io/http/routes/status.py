@@ -56,7 +56,8 @@ def _reason_not_to_write(status: dict[str, Any]) -> str | None:
 
 
 def _readiness(call: Call, status: dict[str, Any], reason: str | None) -> Response:
-    body = {"ready": reason is None, "node": call.backend.node, "domain": call.backend.domain}
+    # The Open Inference Protocol names the answer `live`, and KServe's client reads `ready`.
+    body = {"ready": reason is None, "live": True, "node": call.backend.node, "domain": call.backend.domain}
     body |= {key: status.get(key) for key in ("role", "leader", "applied_index", "tier")}
     if reason is not None:
         return json_response({"error": reason, "code": "not_ready", **body}, 503, RETRY_AFTER)

@@ -10,7 +10,7 @@ from typing import Any, Final
 import trio
 
 from node.io.http.calls import Call, Route
-from node.io.http.parameters import check_boolean, check_integer, show
+from node.io.http.parameters import check_boolean, check_integer, check_object, show
 from node.io.http.tensors import inference_response, read_data, read_identity, read_outputs, split_body
 from node.io.http.wire import HttpError, Response, bad_request
 
@@ -64,10 +64,8 @@ def _add_and_subtract(call: Call) -> Response:
     body: dict[str, Any] = {"model_name": NAME, "model_version": VERSION}
     if identity is not None:
         body["id"] = identity
-    parameters = table.get("parameters", {})
-    if type(parameters) is not dict:
-        raise bad_request(f"parameters must be an object, not {show(parameters)}")
-    as_bytes = check_boolean(parameters.get("binary_data_output", False), "parameters.binary_data_output")
+    wanted = check_object(table.get("parameters"), "parameters").get("binary_data_output")
+    as_bytes = wanted is not None and check_boolean(wanted, "parameters.binary_data_output")
     return inference_response(body, results, read_outputs(table.get("outputs"), OUTPUTS, as_bytes))
 
 

@@ -92,7 +92,7 @@ async def test_binary_tensors_and_compressed_requests_get_popular_items_too() ->
         ask_for(1, candidates=[10]),
         ask_for(1, k=LIST_SIZE + 1),
         ask_for(*range(20), k=LIST_SIZE),
-        {**ask_for(1), "nonsense": 1},
+        {**ask_for(1), "id": 1},
         {"inputs": []},
     ],
 )

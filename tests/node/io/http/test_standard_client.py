@@ -149,6 +149,9 @@ async def test_its_questions_about_server_and_models_are_answered() -> None:
         assert (stats["inference_count"], stats["execution_count"]) == (2, 1)
         assert stats["inference_stats"]["success"]["ns"] > 0
         assert len(client.get_inference_statistics()["model_stats"]) == 2
+        assert client.get_inference_statistics("feed", "live")["model_stats"] == [stats]
+        with pytest.raises(InferenceServerException, match="no version 'v9'"):
+            client.get_inference_statistics("feed", "v9")
 
     await using(FakeNode(), work)
 

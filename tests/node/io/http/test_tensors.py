@@ -85,10 +85,61 @@ async def test_binary_outputs_follow_the_json_object_in_the_order_that_it_lists(
     assert reply.body[size:] == expected
 
 
-@pytest.mark.parametrize("shape", [[2], [2, 1], [1, 2]])
+@pytest.mark.parametrize("shape", [[2], [2, 1], [1, 2], [-1], [-1, 1]])
 async def test_a_dimension_of_length_one_changes_nothing(shape: list[int]) -> None:
     reply = await infer(TextNode(7), {**tensor("user", [1, 2], "INT32"), "shape": shape}, k=1)
     assert reply.json["outputs"][0]["shape"] == [2, 1]
+
+
+@pytest.mark.parametrize(
+    ("given", "binary"),
+    [
+        (tensor("user", [[42]], "INT64", shape=[1, 1]), None),
+        (tensor("user", [[[["42"]]]], shape=[1, 1, 1, 1]), None),
+        (tensor("user", [42], "UINT8", shape=[], parameters=None), None),
+        (tensor("user", [42.0], "FP32"), None),
+        (tensor("user", [], "FP16", parameters={"binary_data_size": 2}), struct.pack("<e", 42)),
+        ({**tensor("user", None, "FP64", parameters={"binary_data_size": 8}), "data": None}, struct.pack("<d", 42)),
+    ],
+)
+async def test_all_forms_of_a_tensor_mean_the_same(given: Any, binary: bytes | None) -> None:
+    node = TextNode(7)
+    assert (await infer(node, given, binary=binary)).status == 200
+    assert repr(node.queries[0][1]) == "42"
+
+
+async def test_nested_data_keeps_its_order() -> None:
+    node = TextNode(7)
+    await infer(node, tensor("user", ["a"]), tensor("candidates", [[3], [1], [2]], "INT64", shape=[3, 1]))
+    assert node.queries[0][3] == [3, 1, 2]
+
+
+_USER = tensor("user", [1], "INT64")
+
+
+@pytest.mark.parametrize(
+    ("more", "ignored"),
+    [
+        ({"id": "r1", "model_name": "feed"}, None),  # what KServe's client adds
+        ({"id": "", "parameters": None, "outputs": None}, None),
+        ({"id": None, "parameters": {"k": None, "timeout": (1 << 64) - 1}, "outputs": []}, None),
+        ({"outputs": [{"name": "items", "parameters": None}, {"name": "count", "parameters": {"binary_data": None}}]}, None),
+        ({"model_name": "other", "model_version": "v9", "parameters": {"a": 0.5}}, "a, model_name, model_version"),
+        (
+            {"inputs": [{**_USER, "unit": 1, "parameters": {"content_type": "np"}}], "outputs": [{"name": "items", "shape": []}]},
+            "inputs[0].unit, inputs[0].parameters.content_type, outputs[0].shape",
+        ),
+    ],
+)
+async def test_optional_fields_may_be_null_and_unknown_ones_are_named(more: dict[str, Any], ignored: str | None) -> None:
+    reply = await request(App(TextNode(7)), "POST", INFER, {"inputs": [_USER], **more})
+    assert reply.status == 200
+    assert (reply.json.get("id"), reply.json["parameters"].get("ignored")) == (more.get("id"), ignored)
+    assert reply.json["outputs"][0]["shape"] == [1, 10]
+
+
+async def test_a_body_may_begin_with_a_byte_order_mark() -> None:
+    assert (await request(App(TextNode(7)), "POST", INFER, json.dumps({"inputs": [_USER]}).encode("utf-8-sig"))).status == 200
 
 
 _ONE = {"binary_data_size": 8}
@@ -117,7 +168,16 @@ _ONE = {"binary_data_size": 8}
         (tensor("user", None, "INT64", parameters=_ONE), bytes(8), "1e1", "must be the length of the JSON object"),
         (tensor("user", None, "INT64", parameters=_ONE), bytes(8), "9999", "must be the length of the JSON object"),
         (tensor("user", [1, 2], "INT64", shape=[1, 1]), None, "", "shape must be [2]"),
-        (tensor("user", [1], "INT64", shape=[]), None, "", "shape must be [1]"),
+        (tensor("user", [1, 2], "INT64", shape=[]), None, "", "shape must be [2]"),
+        (tensor("user", [[1, 2], [3, 4]], "INT64", shape=[2, 2]), None, "", "shape must be [4]"),
+        (tensor("user", [[1, 2], [3]], "INT64", shape=[3]), None, "", "nested lists of equal length"),
+        (tensor("user", [[[[[1]]]]], "INT64"), None, "", "more than 4 dimensions"),
+        (tensor("user", [[]], "INT64"), None, "", "not 0 of them"),
+        (tensor("user", None, "INT64", parameters={"content_type": "np"}), None, "", "data must be a list"),
+        (tensor("user", [1.5], "FP32"), None, "", "must be an integer, not 1.5"),
+        (tensor("user", [1 << 24], "FP32"), None, "", "FP32 rounds ids from 16777216 on"),
+        (tensor("user", [float(1 << 53)], "INT64"), None, "", "must be an integer, not 9007199254740992.0"),
+        (tensor("user", None, "FP64", parameters=_ONE), b"\xff" * 8, "", "must be an integer, not nan"),
     ],
 )
 async def test_the_error_for_a_malformed_tensor_says_what_is_wrong(

@@ -11,6 +11,7 @@ import pytest
 from http_world import FakeNode, ask_for, request
 
 from node.io.http.api import App, Limits
+from node.io.http.calls import Request
 from node.io.http.wire import Response, WireError, parse_head, split_path, unpack_body
 
 
@@ -30,7 +31,14 @@ def test_a_head_contains_path_headers_body_length_and_whether_the_connection_sta
         (b"PRI * HTTP/2.0", 505),
         (b"GET /livez HTTP/1.2\r\nhost: a", 400),
         (b"GET /livez", 400),
-        (b"GET http://a/livez HTTP/1.1\r\nhost: a", 400),
+        (b"GET http://a/livez HTTP/1.1", 400),
+        (b"GET http:///livez HTTP/1.1\r\nhost: a", 400),
+        (b"GET http://a@b/livez HTTP/1.1\r\nhost: a", 400),
+        (b"GET http://a:1@b/livez HTTP/1.1\r\nhost: a", 400),
+        (b"GET http://a#b/livez HTTP/1.1\r\nhost: a", 400),
+        (b"GET http://a\\b/livez HTTP/1.1\r\nhost: a", 400),
+        (b"GET ftp://a/livez HTTP/1.1\r\nhost: a", 400),
+        (b"GET a:80 HTTP/1.1\r\nhost: a", 400),
         (b"GET  /livez HTTP/1.1\r\nhost: a", 400),
         (b"GET /liv\xc3\xa9z HTTP/1.1\r\nhost: a", 400),
         (b"GET /livez HTTP/1.1", 400),
@@ -51,6 +59,29 @@ def test_a_request_that_two_parsers_could_read_differently_is_refused(data: byte
     with pytest.raises(WireError) as caught:
         parse_head(data)
     assert caught.value.status == status
+
+
+@pytest.mark.parametrize(
+    ("target", "host", "path", "query"),
+    [(b"http://b:80/livez?x=1", "b:80", "/livez", "x=1"), (b"HTTPS://[::1]", "[::1]", "/", ""), (b"http://b?x", "b", "/", "x")],
+)
+def test_a_target_may_be_a_whole_url(target: bytes, host: str, path: str, query: str) -> None:
+    head = parse_head(b"GET %b HTTP/1.1\r\nhost: a" % target)
+    assert (head.headers["host"], head.path, head.query) == (host, path, query)
+
+
+@pytest.mark.parametrize(
+    ("host", "headers", "status"),
+    [
+        (b"localhost:1", b"host: other.example", 200),
+        (b"localhost:1", b"host: localhost:1\r\norigin: http://localhost:1", 200),
+        (b"other.example", b"host: localhost:1", 421),
+        (b"localhost:1", b"host: other.example\r\norigin: http://other.example", 403),
+    ],
+)
+async def test_the_host_of_a_whole_url_is_checked_in_place_of_the_header(host: bytes, headers: bytes, status: int) -> None:
+    head = parse_head(b"GET http://%b/livez HTTP/1.1\r\n%b" % (host, headers))
+    assert (await App(FakeNode()).answer(Request(head, b"", "", 0.0, lambda: False))).status == status
 
 
 def test_a_response_states_the_length_of_its_body_even_if_the_body_is_left_out() -> None:
