@@ -55,7 +55,7 @@ class Clients:
         """Connections that sent invalid data and are not closed yet. Their further messages are ignored."""
         self._node = node
         self._writes = writes
-        self._signed = signed
+        self._signed_writes = signed
         self._queries = queries
         self._repair = repair
         self._witness = witness
@@ -76,7 +76,7 @@ class Clients:
         self.dropped.pop(connection, None)
         effects.clients = [reply for reply in effects.clients if reply[0] != connection]
         self._writes.forget(connection)
-        self._signed.forget(connection)
+        self._signed_writes.forget(connection)
         self._queries.forget(lambda who: who == connection)
 
     def set_leader(self, view: CoreView, effects: Effects) -> None:
@@ -101,14 +101,14 @@ class Clients:
         if self.dropped and connection in self.dropped:
             return
         if kind is Submit or kind is SignedSubmit:
-            refusal = self._refusal((kind is SignedSubmit) is self._signed.required)
+            refusal = self._refusal((kind is SignedSubmit) is self._signed_writes.required)
             if refusal is not None:
                 refused = Refused(0, message.session, message.seqs, *refusal)
                 effects.clients.append((connection, refused))
             elif kind is Submit:
                 effects.clients += self._writes.submit(connection, message, owner)
             else:
-                effects.clients += self._signed.submit(connection, message)
+                effects.clients += self._signed_writes.submit(connection, message)
                 self._drop_forgers(effects)
         elif kind is Query:
             refusal = self._refusal() or (self._no_state() if self._witness else None)
@@ -119,27 +119,27 @@ class Clients:
             if reply is not None:
                 effects.clients.append(reply)
         elif kind is OpenSession or kind is SignedOpen:
-            refusal = self._refusal((kind is SignedOpen) is self._signed.required)
+            refusal = self._refusal((kind is SignedOpen) is self._signed_writes.required)
             if refusal is not None:
                 request = message.request if kind is OpenSession else message.nonce
                 effects.clients.append((connection, Refused(request, 0, [], *refusal)))
             elif kind is OpenSession:
                 effects.clients += self._writes.open(connection, message, owner)
             else:
-                effects.clients += self._signed.open(connection, message)
+                effects.clients += self._signed_writes.open(connection, message)
                 self._drop_forgers(effects)
         elif kind is Missed:
             # Ignore invented names. A client could fill the memory with them, or displace the reports of other clients.
             self.missed |= {member: now for member in message.members[:MAX_MISSED] if member in self._members}
         elif kind is Introduce and not self._repair.reason:
-            self._signed.introduce(connection, message)
+            self._signed_writes.introduce(connection, message)
 
     def _refusal(self, signed_as_required: bool = True) -> tuple[int, str, NodeId | None] | None:
         """Return (code, reason, leader) if a request must be refused, else None. `signed_as_required`: False for a signed request
         in a cluster without signed requests, and for an unsigned one where all must be signed."""
         if not signed_as_required:
             sometimes("a request is refused: it must be signed and is not, or the other way round")
-            wanted = "signed requests only" if self._signed.required else "no signed requests"
+            wanted = "signed requests only" if self._signed_writes.required else "no signed requests"
             return int(Code.BAD_COMMAND), f"this cluster takes {wanted}", self.other_leader
         if self.stopping:
             sometimes("a request is refused: this node is shutting down")
@@ -156,10 +156,10 @@ class Clients:
     def _drop_forgers(self, effects: Effects) -> None:
         """Close connections that sent a bad signature, and ignore their further messages. Otherwise a client could keep this node
         busy, because checking a signature costs more than sending a bad one."""
-        for connection, reason in self._signed.forgers:
+        for connection, reason in self._signed_writes.forgers:
             self.dropped[connection] = None
             effects.dropped = [*effects.dropped, (connection, reason)]
-        self._signed.forgers.clear()
+        self._signed_writes.forgers.clear()
 
     # ----------------------------------------------------------------------------------------------- replies
 
@@ -173,7 +173,7 @@ class Clients:
                 if connection is not None:
                     replies.append((connection, item))
             elif isinstance(item, SignedOutcome):
-                replies += self._signed.replies(item)
+                replies += self._signed_writes.replies(item)
             elif isinstance(item, Opened):
                 replies += writes.opened(item)
             else:
@@ -194,4 +194,4 @@ class Clients:
         """Drop the record of who waits for the outcomes of requests that are already proposed. Called when this node's state is
         wrong, because the outcomes may be wrong, too."""
         self._writes.forget_all()
-        self._signed.forget_all()
+        self._signed_writes.forget_all()

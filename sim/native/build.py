@@ -80,8 +80,10 @@ def build(root: Path = ROOT, watch: Callable[[int, int], None] = lambda done, al
         with log.open("wb") as output:
             code = _run(command, sources, env, output, lambda: watch(*_progress(sources)))
         if code:
-            last_lines = log.read_text(encoding="utf-8", errors="replace").splitlines()[-LINES:]
-            raise CompileError("\n".join(["the sources cannot be compiled:", *last_lines]))
+            lines = log.read_text(encoding="utf-8", errors="replace").splitlines()
+            # The C compiler's errors are followed by a long traceback of setuptools.
+            errors = [line for line in lines if ": error: " in line][:LINES]
+            raise CompileError("\n".join(["the sources cannot be compiled:", *(errors or lines[-LINES:])]))
         if not folder.is_dir():
             made.rename(folder)
     for old in builds.iterdir():
