@@ -22,7 +22,7 @@ from node.ranking import commands, queries
 from sim.faults.effects import AttackEffects
 from sim.installation import module_command
 from sim.local.folder.layout import Cluster, load
-from sim.workload.hostile import Attacker
+from sim.workload.hostile import KV_COMMAND, Attacker
 
 NAME: Final = "mallory"
 """Name of the hostile client in its certificate."""
@@ -83,7 +83,7 @@ async def _attack(cluster: Cluster, drill: int, seed: int, counts: dict[str, int
 
     ranks = cluster.machine == "ranking"
     query = queries.rank(1, 10) if ranks else kv.get(b"k1")
-    command = commands.observe([(1, 1)]) if ranks else kv.put(b"k1", b"stolen")
+    command = commands.observe([(1, 1)]) if ranks else KV_COMMAND
     attacker = Attacker(cluster.members(), dial, cluster.cluster, query, command, random.Random(seed))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(attacker.run)

@@ -49,7 +49,7 @@ from sim.virtual.scenario_plan import plan_of, seconds_of
 from sim.virtual.subjects import SubjectError
 from sim.virtual.trace import Trace
 from sim.virtual.world import World, oracles_of
-from sim.workload.hostile import Attacker
+from sim.workload.hostile import KV_COMMAND, Attacker
 
 SHORT_S: Final = 40.0
 """Events and messages are only recorded in runs of at most this many seconds. Reports cannot show more."""
@@ -406,9 +406,8 @@ class VirtualCluster:
         dialler = Dialler(world, name)
         dialler.clock = self._clock
         workload = world.machine.workload(name, world.streams.of(f"client/{name}"))
-        attacker = self._attacker = Attacker(
-            dialler.members(), dialler.dial, CLUSTER, workload.query(), workload.command(0, 0), Random(seed)
-        )
+        query, command = workload.query(), KV_COMMAND if world.plan.machine == "kv" else workload.command(0, 0)
+        attacker = self._attacker = Attacker(dialler.members(), dialler.dial, CLUSTER, query, command, Random(seed))
         self._under_way[ATTACK] = self._begin("hostile client", {"client": name})
         self._note("attack", client=name)
 

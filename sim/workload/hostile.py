@@ -11,6 +11,7 @@ from typing import Any, Final
 import trio
 
 from consensus import wire
+from node import kv
 from node.io.client.link import Dial
 from node.io.config.config import Member
 from node.io.net.frames import FrameError, Frames, HandshakeError
@@ -23,6 +24,9 @@ PATIENCE_US: Final = 5_000_000
 """How long the client claims to wait for the answer to a query."""
 EMPTY_MAPS: Final = 200_000
 """Number of empty maps in the invalid message of `Attacker.invalid_bytes`."""
+KV_COMMAND: Final = kv.put(b"hostile", b"stolen")
+"""The attacker may guess a session of its own, and then its write takes effect. No history has that write, so it must not change
+a key that other clients read."""
 
 
 class Attacker:

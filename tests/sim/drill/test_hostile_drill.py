@@ -8,6 +8,8 @@ from typing import Any
 
 import pytest
 
+from consensus import wire
+from node.protocol import OpenSession, Outcome, Refused, SessionOpened, Submit
 from node.requests.writes import WriteBatcher
 from node.state.sessions import Sessions
 from sim.check.history import Operation
@@ -16,6 +18,7 @@ from sim.check.verdict import FAILED, PASSED, exit_code
 from sim.drill import run as drill
 from sim.scenario import scenario
 from sim.scenario.scenario import ScenarioError
+from sim.workload import hostile
 from sim.workload.hostile import WAYS, idle_ways
 
 pytestmark = [pytest.mark.simulation, pytest.mark.usefixtures("without_trace")]
@@ -73,6 +76,25 @@ def test_the_drill_fails_if_the_hostile_client_can_write_in_the_sessions_of_othe
     monkeypatch.setattr(Sessions, "apply", apply_as_owner)
     monkeypatch.setattr(WriteBatcher, "_foreign", lambda *rest: None)
     assert exit_code(run(tmp_path)) == FAILED
+
+
+def test_a_write_of_the_hostile_client_in_its_own_session_is_no_violation(tmp_path, monkeypatch):
+    outcomes = []
+
+    async def writing(attacker, stream, name):
+        await stream.send([wire.encode(OpenSession(1))])
+        while messages := await stream.receive():
+            for message in messages:
+                if type(message) is SessionOpened:
+                    await stream.send([wire.encode(Submit(message.session, 0, [1], [attacker._command]))])
+                elif type(message) in (Outcome, Refused):
+                    outcomes.append(type(message))
+                    return
+
+    monkeypatch.setattr(hostile, "WAYS", (writing,))
+    verdict = run(tmp_path)
+    assert Outcome in outcomes
+    assert [check["name"] for check in verdict["checks"] if not check["passed"]] == []
 
 
 def operations(at: int, took: int) -> list[Operation]:
