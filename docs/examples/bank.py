@@ -6,7 +6,7 @@ from random import Random
 
 import msgpack
 
-from node.machine import QueryError
+from node import QueryError
 
 ACCOUNTS = 12
 EACH = 100  # initial balance of each account

@@ -9,7 +9,7 @@ from hypothesis.stateful import rule
 
 from docs.examples.bank import ACCOUNTS, EACH, TOTAL
 from sim.explore.strategies import WorldMachine, plans, run
-from sim.virtual.plan import Plan
+from sim.virtual import Plan
 
 BANK = Plan(
     0, machine="docs.examples.bank:Bank", oracles=("docs.examples.bank_total:BankTotal",), nodes=3, clients=3, operations=30

@@ -4,10 +4,10 @@ node is still the initial total."""
 from typing import TYPE_CHECKING
 
 from docs.examples.bank import ACCOUNTS, EACH, TOTAL
-from sim.virtual.oracles.oracle import Oracle
+from sim.virtual import Oracle
 
 if TYPE_CHECKING:
-    from sim.virtual.host import Host
+    from sim.virtual import Host
 
 
 class BankTotal(Oracle):

@@ -4,13 +4,11 @@ run slow. Some of the nodes restart when the voltage comes back."""
 from random import Random
 from typing import TYPE_CHECKING
 
-from sim.faults.fault import Params, Topology
-from sim.virtual.environment import Course, Running
-from sim.virtual.faults.kind import UNTIL_THE_END, Kind
-from sim.virtual.host import TURN
+from sim.faults import Params, Topology
+from sim.virtual import TURN, UNTIL_THE_END, Course, Kind, Running
 
 if TYPE_CHECKING:
-    from sim.virtual.world import World
+    from sim.virtual import World
 
 
 def brown_out(world: "World", running: Running) -> Course:

@@ -6,10 +6,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any
 
-from consensus import core
-from consensus.core import Out, Record, Refusal, RefusalCode, encode_entry
-from consensus.quorum import reached_by_majority
-from consensus.wire import register
+from consensus import Out, Record, Refusal, RefusalCode, core, encode_entry, reached_by_majority, register
 
 
 @register(120)

@@ -11,3 +11,22 @@ Start with `world.py`, then read `host.py`, a simulated machine with its node. E
 - `environment` is what the parts share: a `plan` with its `subjects`, the `timeline`, random `streams`, `power`, the `trace`, and
   the `observers`.
 """
+
+from typing import TYPE_CHECKING
+
+from consensus.lazy_exports import export_lazily
+
+if TYPE_CHECKING:
+    from sim.virtual.environment import Course, Running
+    from sim.virtual.faults.kind import UNTIL_THE_END, Kind
+    from sim.virtual.host import TURN, Host
+    from sim.virtual.oracles.oracle import Oracle
+    from sim.virtual.plan import Plan
+    from sim.virtual.subjects import MachineSubject, ProtocolSubject
+    from sim.virtual.world import World
+
+__all__ = [
+    "TURN", "UNTIL_THE_END", "Course", "Host", "Kind", "MachineSubject", "Oracle", "Plan", "ProtocolSubject", "Running", "World",
+]  # fmt: skip
+
+export_lazily(__name__)

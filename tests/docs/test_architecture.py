@@ -1,8 +1,9 @@
-"""Tests that the diagrams of the architecture page show the messages that nodes really send."""
+"""Tests that the architecture page shows the real tree, and the messages that nodes really send."""
 
 from __future__ import annotations
 
 import re
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -57,3 +58,16 @@ def test_a_diagram_shows_what_a_simulated_run_does(number: int, moments: list[Mo
     followers = {moment.node for moment in moments if moment.kind == "boot"} - {leader}
     assert any(shows(run, drawn, follower) for follower in followers), drawn
     assert not any(shows(run[:3], drawn, follower) for follower in followers)
+
+
+def test_the_tree_shows_every_package_in_the_order_of_the_import_contracts():
+    root, shown, above = PAGE.parents[2], {}, []
+    for indent, name in re.findall(r"^( *)(\w+)/ ", PAGE.read_text().split("```")[1], re.M):
+        above[len(indent) // 2 :] = [name]
+        shown.setdefault(".".join(above[:-1]), []).append(name)
+    contracts = tomllib.loads((root / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
+    layers = {one["containers"][0]: " | ".join(one["layers"]).split(" | ") for one in contracts if "containers" in one}
+    assert set(layers) == {"sim", "node", "node.io"}
+    for package, names in layers.items():
+        assert shown[package] == names
+        assert set(names) == {path.parent.name for path in (root / package.replace(".", "/")).glob("*/__init__.py")}

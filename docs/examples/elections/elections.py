@@ -2,12 +2,9 @@
 
 from random import Random
 
-from consensus.core import CoreView
-from sim.faults.fault import Topology
-from sim.faults.themes import Theme
-from sim.virtual.host import Host
-from sim.virtual.oracles.oracle import Oracle
-from sim.virtual.world import World
+from consensus import CoreView
+from sim.faults import Theme, Topology
+from sim.virtual import Host, Oracle, World
 
 MOST_TERMS = 5
 
