@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import codecs
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -17,59 +15,25 @@ from node.admin.columns import NAMES
 from node.admin.earlier_imports import earlier_rows
 from node.admin.errors import FAILED, ClusterError
 from node.admin.importing import Importer, ImportStopped, NoRoom, check_room, model_stats
-from node.admin.interactions import InteractionFile, Reading, Rows, Survey
+from node.admin.interactions import Reading, Rows, Survey
 from node.admin.table_files import CSV, FORMATS, TableError, check_formats
-from node.admin.tables.cells import DAY_FIRST, MONTH_FIRST
-from node.admin.tables.delimited import SPACES
-from node.admin.tables.readers import Format
 from node.admin.tables.source import UnreadableTable
 from node.io.client.client import Client
 from node.ranking.commands import SERVING
 from sim.cli import command_line
 from sim.cli.cluster.options import common, say
-from sim.cli.command_line import Finite
+from sim.cli.cluster.reading import read, reading_of, reading_options
 from sim.local import operate
 from sim.local.folder.layout import Cluster
 
 SHOWN_ROWS: Final = 10
-_SEPARATORS: Final = {"tab": "\t", "\\t": "\t", "space": SPACES}
-
-
-def _separator(ctx: click.Context, param: click.Parameter, text: str | None) -> str | None:
-    if text is not None and (not text or set(text) & set("\"'\r\n")):
-        raise click.BadParameter("give characters other than quotation marks and line ends, or tab, or space")
-    return _SEPARATORS.get(text or "", text)
-
-
-def _encoding(ctx: click.Context, param: click.Parameter, name: str | None) -> str | None:
-    try:
-        b"\0\0\0\0".decode(name or "ascii", "ignore")
-    except (LookupError, ValueError):
-        raise click.BadParameter(f"{name!r} is no encoding of text; examples: utf-8, latin-1, cp1251, shift-jis") from None
-    return name and codecs.lookup(name).name
 
 
 @click.command("import")
 @click.argument("file", type=click.Path(path_type=Path, allow_dash=True))
 @click.option("--dry-run", is_flag=True, help="Check the file and show its first rows as understood; needs no cluster.")
-@click.option("--user", metavar="COLUMN", help="Column with the ids of users: its name, or its number from 1.")
-@click.option("--item", metavar="COLUMN", help="Column with the ids of items.")
-@click.option("--title", metavar="COLUMN", help="Column with the titles of items.")
-@click.option("--value", metavar="COLUMN", help="Column with integers, which are added to the popularity of items.")
-@click.option("--scale", type=click.IntRange(1, 1000), default=1, show_default=True, help="Multiply values by this.")
-@click.option("--least", type=Finite(0), help="Leave out rows with a lower value (before --scale).")
-@click.option("--min-rating", type=Finite(-1e9), help="Leave out rows with a lower rating.")
-@click.option("--rating", metavar="COLUMN", help="Column for --min-rating.")
-@click.option("--time", metavar="COLUMN", help="Learn in the order of the times in this column.")
-@click.option("--time-format", metavar="FORM", help=f"{DAY_FIRST}, {MONTH_FIRST}, or a pattern such as '%d/%m/%Y %H:%M'.")
 @click.option("--skip-invalid", is_flag=True, help="Import the other rows if some cannot be imported.")
-@click.option("--exact-ids", is_flag=True, help="Take ids as they are, also NULL, 401.0 and those with spaces around them.")
-@click.option("--header/--no-header", default=None, help="Whether the first row has the names of the columns.")
-@click.option("--separator", callback=_separator, help="What is between the fields, such as ';', tab or space.")
-@click.option("--encoding", callback=_encoding, help="Encoding of the text, such as cp1251.")
-@click.option("--decimal", type=click.Choice(["point", "comma"]), help="The decimal mark.")
-@click.option("--member", metavar="NAME", help="The file in an archive.")
-@click.option("--sheet", metavar="NAME", help="The sheet of a workbook.")
+@reading_options
 @common
 def import_file(file: Path, folder: Path, dry_run: bool, skip_invalid: bool, **options: Any) -> dict[str, Any]:
     """Import interactions of users with items from a table: CSV and similar text, JSON Lines, Parquet or xlsx, also compressed or
@@ -77,14 +41,7 @@ def import_file(file: Path, folder: Path, dry_run: bool, skip_invalid: bool, **o
 
     Each row is recorded exactly once, whatever happens meanwhile. If the import is interrupted, run the same command again.
     The format is recognised by the content, and columns by usual names such as userId and item."""
-    if options["rating"] is not None and options["min_rating"] is None:
-        raise click.UsageError("--rating only names the column for --min-rating; give that, too")
-    reading = Reading(
-        columns={role: options.pop(role) for role in NAMES},
-        form=Format(**{name: options.pop(name) for name in ("separator", "encoding", "header", "member", "sheet")}),
-        decimal={"point": ".", "comma": ","}.get(options.pop("decimal")),
-        **options,
-    )
+    reading = reading_of(options)
     cluster = None if dry_run else operate.load_ranking(folder)
     try:
         with ExitStack() as stack:
@@ -100,12 +57,6 @@ def import_file(file: Path, folder: Path, dry_run: bool, skip_invalid: bool, **o
         raise
 
 
-@contextmanager
-def _step(what: str) -> Iterator[Callable[[float], None]]:
-    with progress.shown(what, 100, unit="%") as watch:
-        yield lambda share: watch(round(100 * share), "")
-
-
 class _Import:
     """Reads a file. If it is refused, that is said only after it is clear that no earlier release has begun to import it."""
 
@@ -114,14 +65,11 @@ class _Import:
         self._survey: Survey | None = None
         self._refusal: UnreadableTable | None = None
         try:
-            with _step("checking the encoding") as watch:
-                source = InteractionFile(file, reading, stack, watch)
-            self._survey = Survey(source, stack, _step)
+            self._survey = read(file, reading, stack)
         except UnreadableTable as error:
             self._refusal = error
             return
-        except OSError as error:
-            raise ClusterError(f"{file}: cannot keep the rows in a temporary file ({error}); TMPDIR names their folder") from None
+        source = self._survey.file
         if source.skipped and not skip_invalid:
             cause = f"{source.table.name}: {'; '.join(source.reasons())}. Nothing was imported"
             self._refusal = UnreadableTable(f"{cause}. With --skip-invalid, the other rows are imported")
