@@ -20,7 +20,7 @@ PUBLIC = {
         "SessionLost Settings Signing SyncClient SyncFeed open_client open_feed"
     ),
     "node.kv": "KvMachine append cas get put",
-    "node.ranking": "RankingMachine RankingSettings commands queries warm",
+    "node.ranking": "ModelSettings RankingMachine RankingSettings commands queries warm",
     "sim.check": "Operation audit_folders check_history load_history read_history",
     "sim.drill": "DrillResult ScenarioError run_drill",
     "sim.explore": "CampaignResult Failure run_campaign",

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING
 
 from consensus.lazy_exports import export_lazily
 from node.ranking import commands, queries
-from node.ranking.settings import RankingSettings
+from node.ranking.settings import ModelSettings, RankingSettings
 
 if TYPE_CHECKING:
     from node.ranking.machine import RankingMachine
 
-__all__ = ["RankingMachine", "RankingSettings", "commands", "queries", "warm"]
+__all__ = ["ModelSettings", "RankingMachine", "RankingSettings", "commands", "queries", "warm"]
 
 export_lazily(__name__)
 

@@ -1,8 +1,7 @@
 """Commands of the ranking machine and their results, as msgpack arrays [kind, *fields].
 
-The meaning of a valid command never changes, because old logs are replayed. Increase FORMAT whenever a new version of the code
-accepts commands that were malformed before: members of a cluster refuse to work with members of another FORMAT. Decoding does not
-depend on the state, so malformed commands can be refused before they enter the log.
+The meaning and the result of a command never change, because old logs are replayed. Members of a cluster refuse to work with
+members of another FORMAT. Malformed commands are refused before they enter the log.
 
 A *version* is a copy of the model's tables under a name. The version `live` is learning; published ones never change. One version
 *serves*: it answers the queries that name no version.
@@ -16,6 +15,16 @@ Ids of users and items are integers or texts (`node.ranking.ids`).
     FREEZE    [5]        UNFREEZE  [6]
     UPSERT    [7, [[item, bias | nil, title | nil], ...]]   1 .. 256 items
     IMPORT    [8, source, first row, users, items, values | nil]
+
+A machine runs model 1 until CONFIGURE switches it to model 2. Only model 2 carries out the later kinds. Model 1 answers them
+byte for byte like a node that does not know them, so they are harmless in a cluster of mixed releases. CONFIGURE is not: it must
+not enter the log while such a node is a member.
+
+    CONFIGURE [9, 2, names, values, expected revision | nil]     the model's number and all its settings
+    OBSERVE_SIGNED [10, ...]   IMPORT_SIGNED [11, ...]           like OBSERVE and IMPORT; values may be negative
+    HIDE      [12, items, hidden]       DELETE [13, items]       FORGET [14, users]       1 .. 256 ids
+    SET       [15, table, row ids, values, add]                  like DELTA, but rows may have any length
+    RESET     [16, version, expected | nil]
 
 A result is [status, *fields]. With a status other than OK there is one field, a text, and the command has changed nothing."""
 
@@ -31,15 +40,16 @@ import msgpack
 
 from consensus.wire import SMALL, unpack_arrays
 from node.ranking.ids import EXPECTED, Id, are_small_integers, large_as_text, stored
-from node.ranking.settings import RankingSettings
+from node.ranking.settings import MODEL, ModelSettings, RankingSettings
 
 FORMAT: Final = 2
 """Version of the command format. Version 2 added text ids and IMPORT."""
 MAX_ROWS: Final = 256
 """Maximum number of interactions, delta rows or items in one command."""
 MAX_VALUE: Final = 1_000_000
-"""Largest value of an interaction."""
+"""Largest value of an interaction. In model 2, values down to -MAX_VALUE are negative feedback. 0 is no value."""
 MAX_BIAS: Final = 1 << 24
+"""Largest absolute value of a bias or a factor: 256.0 in Q16."""
 MAX_SOURCE: Final = 256
 """Maximum bytes of the name of an import's source."""
 MAX_ROW_NUMBER: Final = 1 << 48
@@ -71,6 +81,21 @@ class Kind(IntEnum):
     """Like OBSERVE, for the rows of a file or another source, from row number `first row` on. The state counts the recorded rows
     of each source. If the rows of a command are not the next ones, the command records nothing. So each row is recorded exactly
     once, however often an import is interrupted and repeated."""
+    CONFIGURE = 9
+    """Switch to model 2, which keeps what model 1 has learned, or change its settings."""
+    OBSERVE_SIGNED = 10
+    IMPORT_SIGNED = 11
+    HIDE = 12
+    """Keep items out of all rankings of all versions, or let them in again. The model still learns about hidden items."""
+    DELETE = 13
+    """Remove items from all versions. If the id is used again, it is a new item."""
+    FORGET = 14
+    """Remove users, with their ids, histories and factors, from all versions. If the id is used again, it is a new user."""
+    SET = 15
+    """Replace rows of a table of the live version by factors that were trained elsewhere. Unknown users or items are created.
+    FREEZE does not prevent this."""
+    RESET = 16
+    """Like ROLLBACK, and also set all that the live version has learned, and popularity, back to that version."""
 
 
 class Status(IntEnum):
@@ -80,7 +105,7 @@ class Status(IntEnum):
     MALFORMED = 1
     """Not a valid command. `RankingMachine.check` refuses the same ones."""
     CONFLICT = 2
-    """The serving version is not the expected one."""
+    """The serving version or the revision of the settings is not the expected one, or the settings do not fit the state."""
     UNKNOWN = 3
     """A version, or the row of a delta, does not exist."""
     EXISTS = 4
@@ -92,7 +117,7 @@ class Status(IntEnum):
 
 
 class Table(IntEnum):
-    """Tables that a DELTA may change."""
+    """Tables that a DELTA or SET may change."""
 
     USER = 0
     ITEM = 1
@@ -114,11 +139,14 @@ class Result:
     - OBSERVE: number of interactions in the command, how many of them the model learned from, 1 if learning is frozen, number of
       all interactions recorded so far
     - PUBLISH: serving version, name of the old version that was dropped to make room, or None
-    - ROLLBACK: serving version
+    - ROLLBACK, RESET: serving version
     - FREEZE, UNFREEZE: 1 if that changed anything
     - DELTA: number of changed rows
     - UPSERT: number of new items
     - IMPORT: number of interactions that the command recorded, number of all rows recorded from this source so far
+    - CONFIGURE: the model's number before the command, the new revision of the settings (how often they were set)
+    - HIDE, DELETE, FORGET: number of ids for which that changed anything, number of unknown ids (they are no error)
+    - SET: number of rows, how many of them are new
     """
 
     status: Status
@@ -130,6 +158,11 @@ class Result:
         return self.status == Status.OK
 
     @property
+    def needs_switch(self) -> bool:
+        """Whether model 1 refused the command because only model 2 knows its kind. The status is then MALFORMED."""
+        return self.fields == (_HOW_TO_SWITCH,)
+
+    @property
     def text(self) -> str:
         """What went wrong. Empty if nothing did."""
         return "" if self.ok else str(self.fields[0])
@@ -137,6 +170,8 @@ class Result:
 
 def decode_result(data: bytes) -> Result:
     """Decode a result of `RankingMachine.apply`. Raises ValueError if it is malformed."""
+    if data == UNKNOWN_KIND:
+        return Result(Status.MALFORMED, (_HOW_TO_SWITCH,))
     fields = msgpack.unpackb(data)
     return Result(Status(fields[0]), tuple(fields[1:]))
 
@@ -144,6 +179,15 @@ def decode_result(data: bytes) -> Result:
 def encode_result(status: int, *fields: Any) -> bytes:
     data: bytes = msgpack.packb((int(status), *fields))
     return data
+
+
+UNKNOWN_KIND: Final = encode_result(Status.MALFORMED, "a ranking command is [kind, ...] with kind from 1 (OBSERVE) to 8 (IMPORT)")
+"""The result of model 1 for everything but its own kinds of commands. Results are part of the replicated state, so these bytes
+must stay. `decode_result` turns them into advice."""
+_HOW_TO_SWITCH: Final = (
+    "the model does not know this kind of command; nothing was changed. Negative values, hiding, deleting, forgetting, setting"
+    " factors and resetting need model 2: switch to it with `ridethrough cluster configure`, or send `commands.configure()`"
+)
 
 
 # ------------------------------------------------------------------------------------------------------- building
@@ -159,14 +203,24 @@ def observe(interactions: Sequence[tuple[Id, Id] | tuple[Id, Id, int]]) -> bytes
 
 
 def observe_columns(users: Sequence[Id], items: Sequence[Id], values: Sequence[int] | None = None) -> bytes:
-    """Return an OBSERVE command. Interaction i consists of `users[i]`, `items[i]` and `values[i]`."""
-    return _pack(Kind.OBSERVE, list(users), list(items), None if values is None else list(values))
+    """Return an OBSERVE command. Interaction i consists of `users[i]`, `items[i]` and `values[i]`. A value is a weight; a
+    negative one says that the user dislikes the item, and needs model 2."""
+    kind = Kind.OBSERVE_SIGNED if _has_negative(values) else Kind.OBSERVE
+    return _pack(kind, list(users), list(items), None if values is None else list(values))
 
 
 def import_rows(source: str, first: int, users: Sequence[Id], items: Sequence[Id], values: Sequence[int] | None = None) -> bytes:
     """Return an IMPORT command for the rows `first`, `first + 1`, ... of a source. `source`: a name of 1 to 256 bytes that always
     stands for the same rows in the same order, such as the hash of a file."""
-    return _pack(Kind.IMPORT, source, first, list(users), list(items), None if values is None else list(values))
+    kind = Kind.IMPORT_SIGNED if _has_negative(values) else Kind.IMPORT
+    return _pack(kind, source, first, list(users), list(items), None if values is None else list(values))
+
+
+def _has_negative(values: Sequence[int] | None) -> bool:
+    try:
+        return values is not None and min(values, default=0) < 0
+    except TypeError:  # `decode` says which value is no number
+        return False
 
 
 def delta(table: str, rows: Sequence[Id], deltas: Sequence[Sequence[int]]) -> bytes:
@@ -181,9 +235,10 @@ def publish(version: str, expected: str | None = None) -> bytes:
     return _pack(Kind.PUBLISH, version, expected)
 
 
-def rollback(version: str, expected: str | None = None) -> bytes:
-    """Return a ROLLBACK command. `version`: an existing version or `live`. `expected`: as for `publish`."""
-    return _pack(Kind.ROLLBACK, version, expected)
+def rollback(version: str, expected: str | None = None, *, reset: bool = False) -> bytes:
+    """Return a ROLLBACK command. `version`: an existing version or `live`. `expected`: as for `publish`. With `reset`, it is a
+    RESET command: the live version and popularity also go back to `version`, which must be published. That needs model 2."""
+    return _pack(Kind.RESET if reset else Kind.ROLLBACK, version, expected)
 
 
 def freeze() -> bytes:
@@ -204,6 +259,41 @@ def upsert_item(item: Id, bias: int | None = None, title: str | None = None) -> 
 def upsert_items(items: Sequence[tuple[Id, int | None, str | None]]) -> bytes:
     """Return an UPSERT command for 1 .. 256 items (item, bias, title)."""
     return _pack(Kind.UPSERT, [list(item) for item in items])
+
+
+def configure(settings: ModelSettings | None = None, expected: int | None = None) -> bytes:
+    """Return a CONFIGURE command with all `settings` (None: the defaults). `expected`: the command has no effect unless the
+    settings have this revision (`queries.stats`); that of model 1 is 0. None: any revision."""
+    table = (settings or ModelSettings()).to_table()
+    return _pack(Kind.CONFIGURE, MODEL, list(table), list(table.values()), expected)
+
+
+def hide(items: Sequence[Id]) -> bytes:
+    """Return a HIDE command for 1 .. 256 items."""
+    return _pack(Kind.HIDE, list(items), True)
+
+
+def unhide(items: Sequence[Id]) -> bytes:
+    """Return a HIDE command that lets 1 .. 256 items be ranked again."""
+    return _pack(Kind.HIDE, list(items), False)
+
+
+def delete_items(items: Sequence[Id]) -> bytes:
+    """Return a DELETE command for 1 .. 256 items."""
+    return _pack(Kind.DELETE, list(items))
+
+
+def forget_users(users: Sequence[Id]) -> bytes:
+    """Return a FORGET command for 1 .. 256 users."""
+    return _pack(Kind.FORGET, list(users))
+
+
+def set_factors(table: str, rows: Sequence[Id], values: Sequence[Sequence[int]], *, add: bool = False) -> bytes:
+    """Return a SET command: the row with id `rows[i]` of `table` (as for `delta`) becomes the Q16 integers `values[i]`. All rows
+    have the same length. If the model has more factors, the others become zero. With `add`, the values are added to the rows."""
+    if len(set(map(len, values))) > 1 or len(values) != len(rows):
+        raise CommandError("SET needs one row of values for each id, all of the same length")
+    return _pack(Kind.SET, table, list(rows), [value for row in values for value in row], add)
 
 
 def _pack(kind: Kind, *fields: Any) -> bytes:
@@ -239,37 +329,109 @@ _FIELDS: Final[dict[int, int]] = {
     Kind.UNFREEZE: 0,
     Kind.UPSERT: 1,
     Kind.IMPORT: 5,
+    Kind.CONFIGURE: 4,
+    Kind.OBSERVE_SIGNED: 3,
+    Kind.IMPORT_SIGNED: 5,
+    Kind.HIDE: 2,
+    Kind.DELETE: 1,
+    Kind.FORGET: 1,
+    Kind.SET: 4,
+    Kind.RESET: 2,
 }
+_OF_MODEL_1: Final = frozenset(range(Kind.OBSERVE, Kind.IMPORT + 1))
+
+
+class UnknownToModel1(CommandError):
+    """A malformed command that is of no kind of model 1. Model 1 answers it with UNKNOWN_KIND."""
 
 
 def decode(command: bytes, settings: RankingSettings) -> list[Any]:
     """Return [kind, *fields] of a command. The name of a table is replaced by its `Table`, and ids by the form in which they are
-    stored (`ids.stored`). Raises CommandError if the command is malformed."""
+    stored (`ids.stored`). CONFIGURE becomes [kind, ModelSettings, expected]. Raises CommandError if the command is malformed."""
+    fields = _unpack(command)
+    if type(fields) is not list or not fields or type(fields[0]) is not int or fields[0] not in _FIELDS:
+        raise UnknownToModel1(_HOW_TO_SWITCH)
     try:
-        fields = msgpack.unpackb(command) if len(command) <= SMALL else unpack_arrays(command, MAX_ROWS + 2)
+        _check(fields, settings)
+    except CommandError as error:
+        if fields[0] in _OF_MODEL_1:
+            raise
+        raise UnknownToModel1(str(error)) from None
+    return fields
+
+
+def _unpack(command: bytes) -> Any:
+    try:
+        return msgpack.unpackb(command) if len(command) <= SMALL else unpack_arrays(command, MAX_ROWS + 2)
     except MemoryError:
         raise  # other replicas may have enough memory (`node.machine.LOCAL_ERRORS`)
     except Exception as error:  # msgpack raises many types of exceptions
         raise CommandError("a ranking command must be one msgpack value; these bytes are not") from error
-    if type(fields) is not list or not fields or type(fields[0]) is not int or fields[0] not in _FIELDS:
-        raise CommandError("a ranking command is [kind, ...] with kind from 1 (OBSERVE) to 8 (IMPORT)")
+
+
+def _check(fields: list[Any], settings: RankingSettings) -> None:
     kind = fields[0]
     if len(fields) != 1 + _FIELDS[kind]:
         raise CommandError(f"{Kind(kind).name} has {_FIELDS[kind]} fields behind its kind, not {len(fields) - 1}")
-    if kind == Kind.OBSERVE:
+    if kind == Kind.OBSERVE or kind == Kind.OBSERVE_SIGNED:
         _check_interactions(fields, 1)
-    elif kind == Kind.IMPORT:
+    elif kind == Kind.IMPORT or kind == Kind.IMPORT_SIGNED:
         _check_source(fields)
         _check_interactions(fields, 3)
     elif kind == Kind.DELTA:
         _check_delta(fields, settings)
     elif kind == Kind.UPSERT:
         _check_upsert(fields)
-    elif kind in (Kind.PUBLISH, Kind.ROLLBACK):
+    elif kind in (Kind.PUBLISH, Kind.ROLLBACK, Kind.RESET):
         _check_version(fields[1], "version", kind == Kind.ROLLBACK)
         if fields[2] is not None:
             _check_version(fields[2], "expected version", True)
-    return fields
+    elif kind == Kind.CONFIGURE:
+        _check_configure(fields)
+    elif kind in (Kind.HIDE, Kind.DELETE, Kind.FORGET):
+        _check_ids(fields)
+    elif kind == Kind.SET:
+        _check_set(fields)
+
+
+def _check_configure(fields: list[Any]) -> None:
+    _, model, names, values, expected = fields
+    if type(model) is not int or model != MODEL:
+        raise CommandError(f"CONFIGURE: this release knows the settings of model {MODEL}, not of model {show(model)}")
+    defaults = ModelSettings().to_table()
+    if names != list(defaults) or type(values) is not list or len(values) != len(defaults):
+        raise CommandError(f"CONFIGURE needs these names, and a value for each: {', '.join(defaults)}")
+    _check_column(values, "value", 0, MAX_ROW_NUMBER, "setting")
+    if expected is not None and (type(expected) is not int or expected < 0):
+        raise CommandError(f"CONFIGURE: the expected revision must be an integer from 0, or nil; not {show(expected)}")
+    try:
+        fields[1:] = ModelSettings(*values), expected
+    except ValueError as error:
+        raise CommandError(str(error)) from None
+
+
+def _check_ids(fields: list[Any]) -> None:
+    what = "user" if fields[0] == Kind.FORGET else "item"
+    if type(fields[1]) is not list or not 1 <= len(fields[1]) <= MAX_ROWS:
+        raise CommandError(f"{Kind(fields[0]).name} needs a list of 1 to {MAX_ROWS} {what}s; send several commands for more")
+    fields[1] = _stored_ids(fields[1], "id", what)
+    if fields[0] == Kind.HIDE and type(fields[2]) is not bool:
+        raise CommandError(f"HIDE: hidden must be true or false, not {show(fields[2])}")
+
+
+def _check_set(fields: list[Any]) -> None:
+    _, table, rows, values, add = fields
+    if type(add) is not bool:
+        raise CommandError(f"SET: add must be true or false, not {show(add)}")
+    if type(table) is not str or table not in TABLE_NAMES:
+        raise CommandError(f"SET names table {show(table)}; there are: {', '.join(TABLE_NAMES)}")
+    if type(rows) is not list or not 1 <= len(rows) <= MAX_ROWS:
+        raise CommandError(f"SET needs a list of 1 to {MAX_ROWS} row ids")
+    if type(values) is not list or not values or len(values) % len(rows) or (table == "bias" and len(values) != len(rows)):
+        raise CommandError(f"SET of {len(rows)} rows needs the same number of integers for each row; a bias is one integer")
+    fields[2] = _stored_ids(rows, "id", "row")
+    _check_column(values, "a factor in Q16", -MAX_BIAS, MAX_BIAS, "number")
+    fields[1] = TABLE_NAMES[table]
 
 
 def _check_interactions(fields: list[Any], first: int) -> None:
@@ -288,7 +450,10 @@ def _check_interactions(fields: list[Any], first: int) -> None:
     if values is not None:
         if type(values) is not list or len(values) != count:
             raise CommandError(f"{name} needs as many values as interactions ({count}), or none at all")
-        _check_column(values, "value", 1, MAX_VALUE, "interaction")
+        signed = fields[0] not in _OF_MODEL_1
+        _check_column(values, "value", -MAX_VALUE if signed else 1, MAX_VALUE, "interaction")
+        if signed and 0 in values:
+            raise CommandError(f"interaction {values.index(0)}: value must not be 0; it is positive for a like, else negative")
 
 
 def _check_source(fields: list[Any]) -> None:

@@ -12,7 +12,19 @@ import numpy as np
 
 from node.machine import QueryError, apply_each
 from node.ranking import compiled, layout, snapshots
-from node.ranking.commands import LIVE, SERVING, CommandError, Kind, Status, Table, decode, encode_result, show
+from node.ranking.commands import (
+    LIVE,
+    SERVING,
+    UNKNOWN_KIND,
+    CommandError,
+    Kind,
+    Status,
+    Table,
+    UnknownToModel1,
+    decode,
+    encode_result,
+    show,
+)
 from node.ranking.ids import Id
 from node.ranking.layout import LEARNED, LIMIT, RECORDED, UNKNOWN_SCORE, Int32s, Int64s
 from node.ranking.queries import MODEL, POPULARITY, STATIC, Imported, Rank, Rows, decode_query, rank
@@ -87,8 +99,12 @@ class RankingMachine:
     def _apply_one(self, command: bytes) -> bytes:
         try:
             fields = decode(command, self.settings)
+        except UnknownToModel1:
+            return UNKNOWN_KIND
         except CommandError as error:
             return encode_result(Status.MALFORMED, str(error))
+        if fields[0] not in self._handlers:
+            return UNKNOWN_KIND
         if fields[0] not in (Kind.OBSERVE, Kind.IMPORT):
             self._flush()
         return self._handlers[fields[0]](fields)
@@ -302,7 +318,7 @@ class RankingMachine:
             rows: bytes = msgpack.packb(self._state.imports.get(wanted.source, 0))
             return rows
         if isinstance(wanted, Rows):
-            return encode_rows(self._state, self._version(wanted.version)[1], wanted.table, wanted.first)
+            return encode_rows(self._state, self._version(wanted.version)[1], wanted.table, wanted.first, wanted.details)
         return self._rank(wanted)
 
     def cheaper(self, query: bytes) -> bytes | None:
@@ -314,7 +330,7 @@ class RankingMachine:
             return None
         if not isinstance(wanted, Rank) or wanted.user is None or wanted.candidates is not None:
             return None
-        if wanted.strict or wanted.exclude_seen or not wanted.fallback:
+        if wanted.strict or wanted.exclude_seen or wanted.exclude or not wanted.fallback:
             return None
         return rank(None, wanted.k, version=wanted.version)
 
@@ -334,6 +350,10 @@ class RankingMachine:
                 "frozen": state.frozen,
                 "serving": state.serving,
                 "versions": list(state.versions),
+                "model": 1,
+                "revision": 0,
+                "settings": {name: value for name, value in self.settings.to_table().items() if name != "static"},
+                "hidden": 0,
             }
         )
         return data

@@ -2,9 +2,14 @@
 
 RANK   [1, user | nil, k, candidates | nil, exclude seen, version, strict] -> [source, version, items, scores]
        With an optional eighth field `false`, an overloaded node must not answer with popular items instead.
+       With ten fields, the last two are `exclude | nil` and `session | nil`.
 STATS  [2]                                                                 -> a map of counts
 IMPORTED  [3, source]                                                      -> how many rows of an import are recorded
-ROWS  [4, table, version, first row]                                       -> rows of the model (`node.ranking.rows`)"""
+ROWS  [4, table, version, first row]                                       -> rows of the model (`node.ranking.rows`)
+       With an optional fifth field `true`, the answer has more columns.
+SIMILAR  [5, item, k, candidates | nil, exclude | nil, version]            -> like RANK
+
+A query that uses no optional field is understood by every release."""
 
 from __future__ import annotations
 
@@ -23,6 +28,8 @@ from node.ranking.ids import EXPECTED, Id, are_small_integers, large_as_text, st
 
 MAX_K: Final = 1000
 MAX_CANDIDATES: Final = 10_000
+MAX_EXCLUDED: Final = 10_000
+MAX_SESSION: Final = 1000
 
 MODEL: Final = "model"
 """The answer comes from the learned tables and the user's history."""
@@ -39,6 +46,7 @@ class QueryKind(IntEnum):
     STATS = 2
     IMPORTED = 3
     ROWS = 4
+    SIMILAR = 5
 
 
 @dataclass(slots=True)
@@ -54,6 +62,10 @@ class Rank:
     fallback: bool = True
     has_text_candidates: bool = False
     """Whether some of the candidates have text ids."""
+    exclude: list[Id] | None = None
+    session: list[Id] | None = None
+    similar_to: Id | None = None
+    """The item of a SIMILAR query, which is decoded as a RANK query without a user."""
 
 
 @dataclass(slots=True)
@@ -70,6 +82,7 @@ class Rows:
     table: str
     version: str
     first: int
+    details: bool = False
 
 
 @dataclass(slots=True)
@@ -77,9 +90,9 @@ class Ranking:
     """The answer to RANK, the best items first.
 
     `source` is `model`, `popularity` or `static`. `version` is the name of the version that answered. Scores are integers. Their
-    meaning depends on the source: `model`: the score in Q32 (value x 2**32); `popularity`: the sum of the values of all
-    interactions with the item; `static`: the position, counted from the end of the list. A candidate that the version does not
-    know has the score -2**62 and comes last."""
+    meaning depends on the source: `model`: the score in Q32 (value x 2**32); `popularity`: in model 1 the sum of the
+    values of all interactions with the item, in model 2 its recent popularity in Q16; `static`: the position, counted from the
+    end of the list. A candidate that the version does not know has the score -2**62 and comes last."""
 
     source: str
     version: str
@@ -96,18 +109,42 @@ def rank(
     version: str = SERVING,
     strict: bool = False,
     fallback: bool = True,
+    exclude: Sequence[Id] | None = None,
+    session: Sequence[Id] | None = None,
 ) -> bytes:
     """Return a RANK query: which `k` items (1 .. 1000) fit a user best? `candidates`: the items to choose from; None: all items.
     If `user` is None, the answer contains the most popular items. Raises QueryError if a number is too low to be encoded.
 
     `exclude_seen` leaves out the items of the user's history, as far back as the settings keep it. `version` is `serving` (the
     version that serves at the moment), `live`, or a published name. `strict`: an unknown user is an error; otherwise such a user
-    gets popular items. `fallback`: an overloaded node may answer with popular items."""
-    chosen = None if candidates is None else large_as_text(list(candidates))
-    fields = (int(QueryKind.RANK), large_as_text(user), k, chosen, exclude_seen, version, strict)
+    gets popular items. `fallback`: an overloaded node may answer with popular items.
+
+    `exclude`: up to 10,000 items that must not be returned. `session`: up to 1,000 items that the visitor has just taken, the
+    latest last. They count as the end of the user's history, or as the whole history if `user` is None or unknown, also for
+    `exclude_seen`. Nothing is recorded. Unknown items in either list are ignored."""
+    fields = (int(QueryKind.RANK), large_as_text(user), k, _listed(candidates), exclude_seen, version, strict)
+    more = _listed(exclude) or None, _listed(session) or None
+    if any(more):
+        return _pack((*fields, fallback, *more))
+    return _pack(fields if fallback else (*fields, False))
+
+
+def similar(
+    item: Id, k: int = 10, candidates: Sequence[Id] | None = None, *, exclude: Sequence[Id] | None = None, version: str = SERVING
+) -> bytes:
+    """Return a SIMILAR query: which `k` other items are most like `item`, judged by who takes them? An unknown item is an error.
+    The other arguments and the answer are as for `rank`."""
+    return _pack((int(QueryKind.SIMILAR), large_as_text(item), k, _listed(candidates), _listed(exclude) or None, version))
+
+
+def _listed(ids: Sequence[Id] | None) -> Any:
+    return None if ids is None else large_as_text(list(ids))
+
+
+def _pack(fields: tuple[Any, ...]) -> bytes:
     try:
         # Ids are often numpy integers, so convert them.
-        data: bytes = msgpack.packb(fields if fallback else (*fields, False), default=operator.index)
+        data: bytes = msgpack.packb(fields, default=operator.index)
     except OverflowError:
         raise QueryError("an id or k is below -2**63") from None
     return data
@@ -115,7 +152,8 @@ def rank(
 
 def stats() -> bytes:
     """Return a STATS query: for the numbers of users, items and interactions, the versions, the serving version, and whether
-    learning is frozen."""
+    learning is frozen. Also `model` (1 or 2), `settings` (name -> value, with the limits `max_users` and `max_items`), `revision`
+    (how often CONFIGURE has set them) and `hidden` (the number of hidden items); nodes of earlier releases leave these out."""
     data: bytes = msgpack.packb((int(QueryKind.STATS),))
     return data
 
@@ -127,11 +165,13 @@ def imported(source: str) -> bytes:
     return data
 
 
-def rows(table: str, version: str = SERVING, first: int = 0) -> bytes:
+def rows(table: str, version: str = SERVING, first: int = 0, *, details: bool = False) -> bytes:
     """Return a ROWS query: the rows of the table `users` or `items` in a version of the model, from row number `first` on. An
-    answer has as many rows as fit; ask again for the others. `node.ranking.rows.decode_rows` decodes it."""
-    data: bytes = msgpack.packb((int(QueryKind.ROWS), table, version, first))
-    return data
+    answer has as many rows as fit; ask again for the others. `node.ranking.rows.decode_rows` decodes it.
+
+    `details` adds the columns `recent` and `hidden`, and `next`, which is the `first` of the following query. Nodes whose
+    statistics have no key `model` refuse that."""
+    return _pack((int(QueryKind.ROWS), table, version, first, *([True] if details else [])))
 
 
 def decode_ranking(answer: bytes) -> Ranking:
@@ -148,24 +188,31 @@ def decode_stats(answer: bytes) -> dict[str, Any]:
 def decode_query(query: bytes) -> Rank | Imported | Rows | None:
     """Return a decoded query, or None for STATS. Raises QueryError if the query is malformed."""
     try:
-        fields = unpack_arrays(query, 2)
+        fields = unpack_arrays(query, 4)
     except Exception as error:  # msgpack raises many types of exceptions
         raise QueryError("a ranking query must be one msgpack value; these bytes are not") from error
     if type(fields) is not list or not fields or type(fields[0]) is not int:
-        raise QueryError("a ranking query is [kind, ...] with kind from 1 (RANK) to 4 (ROWS)")
+        raise QueryError("a ranking query is [kind, ...] with kind from 1 (RANK) to 5 (SIMILAR)")
     if fields == [QueryKind.STATS]:
         return None
     if fields[0] == QueryKind.IMPORTED and len(fields) == 2 and type(fields[1]) is str:
         return Imported(fields[1])
-    if fields[0] == QueryKind.ROWS and list(map(type, fields[1:])) == [str, str, int]:
+    if fields[0] == QueryKind.ROWS and list(map(type, fields[1:])) in ([str, str, int], [str, str, int, bool]):
         return Rows(*fields[1:])
-    if fields[0] != QueryKind.RANK or len(fields) not in (7, 8):
+    similar_to = None
+    if fields[0] == QueryKind.SIMILAR and len(fields) == 6:
+        _, item, k, candidates, exclude, version = fields
+        similar_to = stored(item)
+        if similar_to is None:
+            raise QueryError(f"item must be {EXPECTED}, not {show(item)}")
+        fields = [QueryKind.RANK, None, k, candidates, False, version, False, False, exclude, None]
+    if fields[0] != QueryKind.RANK or len(fields) not in (7, 8, 10):
         raise QueryError(
             "a ranking query is [1, user, k, candidates, exclude seen, version, strict], [2],"
-            " [3, source] or [4, table, version, first row]"
+            " [3, source], [4, table, version, first row] or [5, item, k, candidates, exclude, version]"
         )
     _, user, k, candidates, exclude_seen, version, strict = fields[:7]
-    fallback = fields[7] if len(fields) == 8 else True
+    fallback = fields[7] if len(fields) > 7 else True
     if user is not None:
         given, user = user, stored(user)
         if user is None:
@@ -180,22 +227,36 @@ def decode_query(query: bytes) -> Rank | Imported | Rows | None:
         raise QueryError(f"version must be a text, not {show(version)}")
     if type(exclude_seen) is not bool or type(strict) is not bool or type(fallback) is not bool:
         raise QueryError("exclude seen, strict and the eighth field must be true or false")
-    return Rank(user, k, candidates, exclude_seen, version, strict, fallback, has_texts)
+    wanted = Rank(user, k, candidates, exclude_seen, version, strict, fallback, has_texts, similar_to=similar_to)
+    if len(fields) == 10:
+        wanted.exclude = _optional_ids(fields[8], "exclude", MAX_EXCLUDED)
+        wanted.session = _optional_ids(fields[9], "session", MAX_SESSION)
+    return wanted
+
+
+def _optional_ids(items: Any, name: str, most: int) -> list[Id] | None:
+    if items is not None and (type(items) is not list or len(items) > most):
+        raise QueryError(f"{name} must be a list of at most {most} item ids, or nil")
+    return _stored_ids(items, f"{name}: item") if items else None
+
+
+def _stored_ids(items: list[Any], what: str) -> list[Id]:
+    """Return items in the form in which ids are stored (`node.ranking.ids`). Raises QueryError if one is not an id."""
+    if are_small_integers(items):
+        return items
+    ids = []
+    for place, item in enumerate(items):
+        identity = stored(item)
+        if identity is None:
+            raise QueryError(f"{what} {place} must be {EXPECTED}, not {show(item)}")
+        ids.append(identity)
+    return ids
 
 
 def _stored_candidates(candidates: Any) -> list[Id]:
-    """Return the candidates in the form in which ids are stored (`node.ranking.ids`). Raises QueryError if one is not an id, or
-    occurs twice."""
     if type(candidates) is not list or not 1 <= len(candidates) <= MAX_CANDIDATES:
         raise QueryError(f"candidates must be a list of 1 to {MAX_CANDIDATES} item ids, or nil for all items")
-    ids: list[Id] = candidates
-    if not are_small_integers(candidates):
-        ids = []
-        for place, item in enumerate(candidates):
-            identity = stored(item)
-            if identity is None:
-                raise QueryError(f"candidate {place} must be {EXPECTED}, not {show(item)}")
-            ids.append(identity)
+    ids = _stored_ids(candidates, "candidate")
     if len(set(ids)) != len(ids):
         raise QueryError("the candidates contain an item twice; name each item once")
     return ids

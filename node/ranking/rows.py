@@ -38,9 +38,15 @@ class TableRows:
     history: Int32s | None
     """For each item, the factors that it adds to the vector of a user who has it in the history."""
     biases: Int32s | None
+    next: int | None = None
+    """The row to ask for next; the table ends if this is `total`. Deleted rows count in both, but are not returned. This and the
+    following fields are None unless the query asked for details, and the following ones also for users."""
+    recent: Int64s | None = None
+    """For each item, its recent popularity in this version, in Q16: decayed, and bounded for each user. Zero in model 1."""
+    hidden: list[bool] | None = None
 
 
-def encode_rows(state: State, version: Version, table: str, first: int) -> bytes:
+def encode_rows(state: State, version: Version, table: str, first: int, details: bool = False) -> bytes:
     """Return as many rows of a table as fit into an answer, from row `first` on. There are none if `first` is the number of rows.
     Raises QueryError if there is no such table, or if `first` is negative or greater than the number of rows."""
     if table not in TABLES:
@@ -58,13 +64,16 @@ def encode_rows(state: State, version: Version, table: str, first: int) -> bytes
     own: tuple[Any, ...] = ([], None, None)
     if not of_users:
         own = (state.titles[first:stop], _packed(version.history[first:stop]), _packed(version.biases[first:stop]))
+    if details:
+        own += (stop,) if of_users else (stop, _packed(np.zeros(len(ids), np.int64)), [False] * len(ids))
     answer: bytes = msgpack.packb((total, ids, _packed(vectors[first:stop]), _packed(counts), *own))
     return answer
 
 
 def decode_rows(answer: bytes) -> TableRows:
     """Decode the answer to a ROWS query."""
-    total, ids, vectors, counts, titles, history, biases = msgpack.unpackb(answer)
+    total, ids, vectors, counts, titles, history, biases, *details = msgpack.unpackb(answer)
+    following, recent, hidden = (*details, None, None, None)[:3]
     factors = (len(ids), -1) if ids else (0, 0)
     return TableRows(
         total,
@@ -74,6 +83,9 @@ def decode_rows(answer: bytes) -> TableRows:
         titles,
         None if history is None else np.frombuffer(history, "<i4").reshape(factors),
         None if biases is None else np.frombuffer(biases, "<i4"),
+        following,
+        None if recent is None else np.frombuffer(recent, "<i8"),
+        hidden,
     )
 
 

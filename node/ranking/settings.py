@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict, dataclass
+import reprlib
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, replace
 from typing import Any, Final
 
 from node.ranking.ids import EXPECTED, Id, stored
@@ -91,3 +93,53 @@ class RankingSettings:
         table = asdict(self)
         table["static"] = list(self.static)
         return table
+
+
+_MODEL_BOUNDS: Final[dict[str, tuple[int, int]]] = _BOUNDS | {"max_seen": (1, 1 << 16), "max_weight": (1, 64)}
+MODEL: Final = 2
+"""The number of the model that `ModelSettings` describe. A machine runs model 1 until it applies a CONFIGURE command."""
+FIXED: Final = ("factors", "history")
+"""The settings that give the tables their shape. They can be changed only while there are no users and no items."""
+
+
+@dataclass(slots=True, frozen=True)
+class ModelSettings:
+    """All settings of model 2. They stand in the log (`commands.configure`), so changing a default here changes no existing
+    cluster. Raises ValueError if a value is out of range. Those without a description are as in `RankingSettings`."""
+
+    factors: int = 16
+    history: int = 64
+    window: int = 16
+    negatives: int = 24
+    rate: int = 9830
+    history_rate: int = 13107
+    bias_rate: int = 1600
+    decay: int = 0
+    spread: int = 6554
+    seed: int = 1
+    max_users: int = 1_000_000
+    max_items: int = 200_000
+    max_versions: int = 4
+    max_seen: int = 10_000
+    """`exclude_seen` leaves out the items of at least this many of a user's latest interactions."""
+    max_weight: int = 4
+    """The most that one interaction counts, however large its value is."""
+
+    def __post_init__(self) -> None:
+        for name, (low, high) in _MODEL_BOUNDS.items():
+            value = getattr(self, name)
+            if type(value) is not int or not low <= value <= high:
+                raise ValueError(f"model setting {name} must be an integer from {low} to {high}, not {reprlib.repr(value)}")
+        if self.window > self.history:
+            raise ValueError(f"model setting window ({self.window}) must not exceed history ({self.history})")
+
+    def to_table(self) -> dict[str, int]:
+        """Return name -> value of all settings."""
+        return asdict(self)
+
+    def changed(self, changes: Mapping[str, Any]) -> ModelSettings:
+        """Return these settings with some other values. Raises ValueError if a name is unknown or a value is out of range."""
+        for name in changes:
+            if name not in _MODEL_BOUNDS:
+                raise ValueError(f"there is no model setting {reprlib.repr(name)}; there are: {', '.join(self.to_table())}")
+        return replace(self, **changes)

@@ -64,7 +64,7 @@ def test_builders_make_commands_that_check_accepts() -> None:
     [
         (b"", "not"),
         (b"\xc1", "not"),
-        (pack(9), "kind"),
+        (pack(99), "kind"),
         (pack(True, [1], [1], None), "kind"),
         (pack(1, [1], [2]), "OBSERVE has 3 fields behind its kind, not 2"),
         (pack(1, [], [], None), "1 to 256 interactions, not 0"),
