@@ -76,6 +76,23 @@ class HasCheaperQueries(Protocol):
         none, or if the query is malformed."""
 
 
+class HasFormats(Protocol):
+    """Optional addition to `Machine`, for a machine that has gained commands since an earlier release. Formats are numbered, and
+    each has all commands of the one before. `node.requests.formats` says how nodes use this."""
+
+    newest_format: int
+
+    @property
+    def format_in_use(self) -> int:
+        """The oldest format whose machines can have the present state."""
+
+    def format_of(self, command: bytes) -> int:
+        """Return the oldest format that has this well-formed command."""
+
+    def begins_with(self, command: bytes) -> bool:
+        """Return whether the state is still that of a new cluster, to which this well-formed first command is applied."""
+
+
 class MachineAbilities:
     """Which of the optional members a machine has. Each field is the machine itself, or None if it lacks that member."""
 
@@ -85,6 +102,7 @@ class MachineAbilities:
         self.freezing: LargeMachine | None = offering(machine, "freeze")
         self.gradual_digest: HasGradualDigest | None = offering(machine, "begin_digest")
         self.cheaper_queries: HasCheaperQueries | None = offering(machine, "cheaper")
+        self.formats: HasFormats | None = offering(machine, "format_of")
 
 
 class ApplyFailed(Exception):

@@ -110,14 +110,16 @@ class Goodbye:
     reason: str
 
 
-@register(44)
+@register(44, added={"newest_format": 6})
 @dataclass(slots=True)
 class Agreed:
     """Settings that must be equal on all members, as `key=value`. Members exchange them right after `Hello`. `contact`: where the
-    sender can be reached (`node.io.config.addresses.contact`)."""
+    sender can be reached (`node.io.config.addresses.contact`). `newest_format`: the newest format of commands that the sender
+    knows (`node.machine.HasFormats`); 0 if that is the one in `settings`."""
 
     settings: list[str]
     contact: str = ""
+    newest_format: int = 0
 
 
 # --------------------------------------------------------------------------------------------- replica to replica

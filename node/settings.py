@@ -39,6 +39,8 @@ class Settings:
     limits_revision: int = 1
     """Revision of `max_sessions`, `max_result_bytes` and `max_state_bytes`. The node proposes these limits to the log, where they
     replace limits of a lower revision (`node.limits`)."""
+    first_command: bytes = b""
+    """The command with which the log of a new cluster begins (`node.requests.formats`). Empty: none."""
     hash: str = SHA256
     """The hash function for the entries that this node proposes (`consensus.hashing`)."""
     priority: int = 1

@@ -23,7 +23,7 @@ from typing import Any, Final, Protocol
 
 from consensus.hashing import BLAKE3, SHA256
 from node.admin.errors import FAILED, ClusterError
-from node.admin.folder import CONFIG, DEFAULT_CLIENT, ClusterFolder, all_or_nothing, member_tables, require_empty
+from node.admin.folder import CONFIG, DEFAULT_CLIENT, ClusterFolder, all_or_nothing, member_tables, require_empty, with_model
 from node.io import documents
 from node.io.client import file as client_file
 from node.io.client.file import CLIENT_FILE
@@ -61,6 +61,8 @@ class Deployment(ClusterFolder):
     """Names of the members with which the cluster began."""
     hash: str = BLAKE3
     """The setting `storage.hash` of all nodes."""
+    ranking: Mapping[str, Any] | None = None
+    """The table `ranking` of all nodes: the model with which the cluster began."""
 
 
 class Platform(Protocol):
@@ -80,16 +82,25 @@ class Platform(Protocol):
 
 
 def create(
-    folder: Path, members: Sequence[Member], platform: Platform, *, machine: str, http_port: int
+    folder: Path,
+    members: Sequence[Member],
+    platform: Platform,
+    *,
+    machine: str,
+    http_port: int,
+    ranking: Mapping[str, Any] | None = None,
 ) -> tuple[Deployment, list[str]]:
     """Create the folder of a new cluster, completely or not at all. Returns the cluster, and warnings for the operator. Raises
-    ClusterError if the folder is not empty, or if a node would reject its configuration."""
+    ClusterError if the folder is not empty, or if a node would reject its configuration. `ranking`: settings of the model."""
     require_empty(folder)
+    ranking = with_model({"ranking": ranking or {}}, machine).get("ranking")
     names = tuple(member.id for member in members)
     warnings: list[str] = []
     try:
         with all_or_nothing(folder) as unfinished:
-            made = Deployment(unfinished, certificates.new_cluster_id(), tuple(members), machine, http_port, founders=names)
+            made = Deployment(
+                unfinished, certificates.new_cluster_id(), tuple(members), machine, http_port, names, ranking=ranking
+            )
             made.create_certificates({member.id: platform.hosts(member) for member in members}, _CLIENTS)
             write_revoked(made.authority / REVOKED, {})
             for member in members:
@@ -114,7 +125,14 @@ def load(folder: Path) -> Deployment | None:
         raise ClusterError(str(error)) from None
     assert config.http is not None
     return Deployment(
-        folder, where.cluster, where.members, config.machine, config.http.port, config.founders, config.storage.hash
+        folder,
+        where.cluster,
+        where.members,
+        config.machine,
+        config.http.port,
+        config.founders,
+        config.storage.hash,
+        config.ranking,
     )
 
 
@@ -187,6 +205,7 @@ def _node_config(made: Deployment, member: Member) -> dict[str, Any]:
         "http_tls": _TLS,
         "members": member_tables(made.members),
         **({} if made.hash == SHA256 else {"storage": {"hash": made.hash}}),  # older versions do not know the key
+        **({} if made.ranking is None else {"ranking": dict(made.ranking)}),
     }
 
 

@@ -28,6 +28,8 @@ from node.io.disk.file_disk import FileDisk
 from node.io.security import certificates, keys
 from node.io.security.certificates import LONGEST_DAYS
 from node.io.security.names import ClusterId
+from node.ranking.settings import MODEL
+from node.ranking.switching import MODEL_KEY, first_command
 from node.storage.journal import Journal
 from node.storage.segment import Identity
 
@@ -142,6 +144,21 @@ def with_hash(settings: Mapping[str, Mapping[str, Any]]) -> dict[str, Mapping[st
     if storage["hash"] == SHA256:
         del storage["hash"]
     return {**settings, "storage": storage}
+
+
+def with_model(settings: Mapping[str, Mapping[str, Any]], machine: str) -> dict[str, Mapping[str, Any]]:
+    """Return the settings of a new cluster. A ranking cluster gets the newest model, unless the table `ranking` names model 1.
+    That table is then left out, because older versions do not know it. Raises ClusterError if it is wrong."""
+    tables = dict(settings)
+    given = tables.pop("ranking", {})
+    if machine != "ranking":
+        if given:
+            raise ClusterError(f"only the state machine 'ranking' has settings of a model, and this cluster has {machine!r}")
+        return tables
+    try:
+        return {**tables, "ranking": {MODEL_KEY: MODEL, **given}} if first_command(given) else tables
+    except ValueError as error:
+        raise ClusterError(str(error)) from None
 
 
 def write_text(path: Path, text: str) -> None:

@@ -1,7 +1,7 @@
 """Commands of the ranking machine and their results, as msgpack arrays [kind, *fields].
 
-The meaning and the result of a command never change, because old logs are replayed. Members of a cluster refuse to work with
-members of another FORMAT. Malformed commands are refused before they enter the log.
+The meaning and the result of a command never change, because old logs are replayed. Malformed commands are refused before
+they enter the log. So are commands of a FORMAT that some member may not know (`node.requests.formats`).
 
 A *version* is a copy of the model's tables under a name. The version `live` is learning; published ones never change. One version
 *serves*: it answers the queries that name no version.
@@ -17,8 +17,7 @@ Ids of users and items are integers or texts (`node.ranking.ids`).
     IMPORT    [8, source, first row, users, items, values | nil]
 
 A machine runs model 1 until CONFIGURE switches it to model 2. Only model 2 carries out the later kinds. Model 1 answers them
-byte for byte like a node that does not know them, so they are harmless in a cluster of mixed releases. CONFIGURE is not: it must
-not enter the log while such a node is a member.
+byte for byte like a node that does not know them.
 
     CONFIGURE [9, 2, names, values, expected revision | nil]     the model's number and all its settings
     OBSERVE_SIGNED [10, ...]   IMPORT_SIGNED [11, ...]           like OBSERVE and IMPORT; values may be negative
@@ -42,8 +41,8 @@ from consensus.wire import SMALL, unpack_arrays
 from node.ranking.ids import EXPECTED, Id, are_small_integers, large_as_text, stored
 from node.ranking.settings import MODEL, ModelSettings, RankingSettings
 
-FORMAT: Final = 2
-"""Version of the command format. Version 2 added text ids and IMPORT."""
+FORMAT: Final = 3
+"""Version of the command format. Version 2 added text ids and IMPORT, and version 3 the kinds of model 2."""
 MAX_ROWS: Final = 256
 """Maximum number of interactions, delta rows or items in one command."""
 MAX_VALUE: Final = 1_000_000
@@ -186,7 +185,7 @@ UNKNOWN_KIND: Final = encode_result(Status.MALFORMED, "a ranking command is [kin
 must stay. `decode_result` turns them into advice."""
 _HOW_TO_SWITCH: Final = (
     "the model does not know this kind of command; nothing was changed. Negative values, hiding, deleting, forgetting, setting"
-    " factors and resetting need model 2: switch to it with `ridethrough cluster configure`, or send `commands.configure()`"
+    " factors and resetting need model 2: switch to it with `ridethrough cluster configure model=2`"
 )
 
 

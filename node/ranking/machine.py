@@ -11,8 +11,9 @@ import msgpack
 import numpy as np
 
 from node.machine import QueryError, apply_each
-from node.ranking import compiled, layout, snapshots
+from node.ranking import compiled, layout, snapshots, switching
 from node.ranking.commands import (
+    FORMAT,
     LIVE,
     SERVING,
     UNKNOWN_KIND,
@@ -438,6 +439,23 @@ class RankingMachine:
     def _seen(self, user: int) -> Int32s:
         """Return the slots of the items in the user's history, in no particular order."""
         return self._state.ring[user, : min(int(self._state.total[user]), self.settings.history)]
+
+    # ------------------------------------------------------------------------------ `node.machine.HasFormats`
+
+    newest_format = FORMAT
+
+    @property
+    def format_in_use(self) -> int:
+        """The oldest format of commands whose machines can have this state."""
+        return FORMAT if getattr(self._state, "model", 1) > 1 else switching.MODEL_1_FORMAT
+
+    def format_of(self, command: bytes) -> int:
+        """Return the oldest format that has this well-formed command."""
+        return switching.format_of(command)
+
+    def begins_with(self, command: bytes) -> bool:
+        """Return whether the command belongs to a later model than this one, which has neither users nor items yet."""
+        return self.format_in_use < self.format_of(command) and not (self._state.user_count or self._state.item_count)
 
     # ------------------------------------------------------------------------------------ digest and snapshot
 

@@ -130,7 +130,7 @@ class Replica:
         # Clients of a BFT cluster need equal answers from several nodes, so one node's cheaper answer would be useless.
         answering = replace(settings, cheaper=False) if signed else settings
         self.queries = QueryScheduler(settings.queries_in_queue, settings.barrier, settings.fresh, first, answering)
-        self.writes = WriteBatcher(node, state, settings.max_command_bytes, first)
+        self.writes = WriteBatcher(node, state, settings.max_command_bytes, first, settings.first_command)
         self.signed = SignedWrites(requests, self.writes, state)
         self.digests = digests = (ByzantineDigestWatch if signed else DigestWatch)(node, view.members)
         digests.set_members(view.members, view.quorums)
@@ -152,6 +152,7 @@ class Replica:
         self._marks = MarkSchedule(settings.digest)
         self._idle = IdleWatch(settings.session_ttl)
         self._limits = settings.proposed_limits()
+        self._tell_writes(view)
         self.set_battery(False)
 
     # ----------------------------------------------------------------------------------------------- inputs
@@ -167,6 +168,8 @@ class Replica:
         if self.abilities.promises is not None:
             self._out.records.append(self.abilities.promises.promise())  # so that the first turn writes a batch with it
         self._carry_out(now)
+        if self.abilities.member_changes is None:
+            self.writes.found()  # every member may propose
         self._compaction.start(self.view.certified_snapshot, self._effects)
         self._update_space(now)
 
@@ -522,11 +525,20 @@ class Replica:
             out.changed = False
             self._view_changed()
 
+    def _tell_writes(self, view: CoreView) -> None:
+        self.writes.leader = view.leader
+        self.writes.formats.members = view.members
+        if self.abilities.member_changes is not None:  # Raft
+            self.writes.formats.term = view.term if view.role == "leader" else -1
+
     def _view_changed(self) -> None:
         old, self.view = self.view, self.core.observe()
         new = self.view
         self._leads = new.role == "leader"
         self.writes.term = new.term
+        self._tell_writes(new)
+        if self._leads and old.role != "leader":
+            self.writes.found()
         if (old.leader, old.term, old.membership) != (new.leader, new.term, new.membership):
             self._clients.set_leader(new, self._effects)
         if old.membership != new.membership:

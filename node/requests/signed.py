@@ -66,6 +66,10 @@ class SignedWrites:
         if known:
             sometimes("a bundle that comes again is answered from the state")
         if not complete:
+            formats = self._writes.formats
+            refusal = formats.refusal(session, seqs, formats.newer(commands)) if formats.active else None
+            if refusal is not None:
+                return [(connection, Refused(0, session, seqs, int(refusal[0]), refusal[1], None))]
             size = sum(map(len, commands)) + _COMMAND_BYTES * len(commands) + _OVERHEAD
             self._writes.add_group(group, size, connection, 0, session, seqs)
         return [(connection, item) for item in known]

@@ -17,7 +17,9 @@ from node.effects import Connection
 from node.limits import Limits
 from node.machine import check_command
 from node.protocol import Code, OpenSession, Outcome, Refused, Submit
+from node.requests.formats import LEAD_IN_GROUPS, FormatGate
 from node.state import blocks
+from node.state.blocks import Group
 from node.state.state import Opened, ReplicatedState
 
 BLOCK_BYTES: Final = 512 << 10
@@ -63,9 +65,13 @@ class WriteBatcher:
     known for an outcome, the outcome is dropped. The client then retries, at any node, and is answered from the table of
     sessions, which remembers results."""
 
-    def __init__(self, node: NodeId, state: ReplicatedState, max_command_bytes: int, first_nonce: int) -> None:
+    def __init__(
+        self, node: NodeId, state: ReplicatedState, max_command_bytes: int, first_nonce: int, first_command: bytes = b""
+    ) -> None:
         """`state` is only read. `max_command_bytes`: longer commands are refused. `first_nonce`: openings of sessions are
-        numbered from here on. It must be higher than all numbers that this node used before its last restart."""
+        numbered from here on. It must be higher than all numbers that this node used before its last restart.
+        `first_command`: see `FormatGate`."""
+        self.formats = FormatGate(node, state, first_command)
         self._node = node
         self._state = state
         self._check = state.machine.check
@@ -75,6 +81,7 @@ class WriteBatcher:
         self._nonce = first_nonce
         self.term = 0
         """The current term of the protocol core."""
+        self.leader: NodeId | None = None
         self.unproposed: list[_Unproposed] = []
         """Groups that wait to be proposed."""
         self._bytes = 0  # total size of `unproposed`
@@ -133,6 +140,11 @@ class WriteBatcher:
         """Propose new limits of the replicated state."""
         self._add(_Unproposed(blocks.limits_group(limits), _GROUP_BYTES, None, 0, 0, []))
 
+    def found(self) -> None:
+        """In a new cluster, propose a block without waiting for a request, so that the log gets its first command."""
+        if self.formats.founding:
+            self._add(_Unproposed(blocks.needs_group(self.formats.needed()), _GROUP_BYTES, None, 0, 0, []))
+
     def submit(self, connection: Connection, message: Submit, owner: str) -> list[Reply]:
         """Accept commands of `owner`. Returns refusals to send now, if any."""
         session, seqs, commands = message.session, message.seqs, message.commands
@@ -145,6 +157,15 @@ class WriteBatcher:
         if not seqs:
             return []
         bad = self._bad_commands(commands)
+        if self.formats.active:
+            good = [place for place in range(len(commands)) if place not in bad]
+            newer = {good[place]: found for place, found in self.formats.newer([commands[place] for place in good]).items()}
+            problem = self.formats.refusal(session, seqs, newer)
+            if problem is not None and problem[0] != Code.BAD_COMMAND:
+                self._count_refused(problem[0], len(seqs))  # all of them, so that they keep their order
+                return [(connection, Refused(0, session, seqs, int(problem[0]), problem[1], self.leader))]
+            if problem is not None:
+                bad.update(dict.fromkeys(newer, problem[1]))
         refused: list[Reply] = [
             (connection, Refused(0, session, [seqs[place]], int(Code.BAD_COMMAND), reason, None)) for place, reason in bad.items()
         ]
@@ -218,17 +239,22 @@ class WriteBatcher:
         """Return the unproposed groups as encoded blocks of limited size. A group that alone exceeds the limit gets its own block
         (a long command, or a long signed request, which cannot be split). The caller must propose the blocks, and then call
         `proposed`."""
-        if self._bytes <= self._block_bytes and len(self.unproposed) <= blocks.MAX_GROUPS:
-            return [blocks.encode_block([asked.group for asked in self.unproposed])] if self.unproposed else []
+        leads_in = self.formats.active
+        most = blocks.MAX_GROUPS - LEAD_IN_GROUPS if leads_in else blocks.MAX_GROUPS
+        if self._bytes <= self._block_bytes and len(self.unproposed) <= most:
+            return [self._encode([asked.group for asked in self.unproposed], leads_in)] if self.unproposed else []
         parts: list[list[blocks.Group]] = [[]]
         size = 0
         for asked in self.unproposed:
-            if size and (size + asked.size > self._block_bytes or len(parts[-1]) >= blocks.MAX_GROUPS):
+            if size and (size + asked.size > self._block_bytes or len(parts[-1]) >= most):
                 parts.append([])
                 size = 0
             parts[-1].append(asked.group)
             size += asked.size
-        return [blocks.encode_block(part) for part in parts]
+        return [self._encode(part, leads_in) for part in parts]
+
+    def _encode(self, groups: list[Group], leads_in: bool) -> bytes:
+        return blocks.encode_block(self.formats.lead_in(groups) + groups if leads_in else groups)
 
     def proposed(self, refusal: Refusal | None) -> list[Reply]:
         """Handle the core's reply after all `blocks` were proposed. `refusal`: why it refused them; None if it accepted them.

@@ -13,10 +13,12 @@ A block is a msgpack array of groups. A group is one of
     [SIGNED_OPEN, key, nonce, signature]       open a session that belongs to a key
     [LIMITS, revision, sessions, results, state]
                                                set the limits of the replicated state (`node.limits`)
+    [LIMITS, "format", number]                 only a machine that knows this format of commands may apply the rest of the log
+    [FIRST, command]                           the first command of a new cluster. It belongs to no session and has no place
 
-A BFT log holds signed groups only (`node.state.signed_requests` checks this before a member votes). A Raft log holds no signed
-groups. `owner` is the `role/name` of the client that opened the session. Groups written before sessions had owners lack this
-field; their owner is the empty name, which no client has."""
+A BFT log holds signed groups and the last two only (`node.state.signed_requests` checks this before a member votes). A Raft log
+holds no signed groups. `owner` is the `role/name` of the client that opened the session. Groups written before sessions had
+owners lack this field; their owner is the empty name, which no client has."""
 
 from __future__ import annotations
 
@@ -34,6 +36,9 @@ EXPIRE: Final = 2
 SIGNED_COMMANDS: Final = 3
 SIGNED_OPEN: Final = 4
 LIMITS: Final = 5
+FIRST: Final = 6
+
+NEEDS: Final = "format"
 
 WINDOW: Final = 65536
 """Maximum distance of a sequence number above the client's `low`, the number up to which the client needs no more answers."""
@@ -70,6 +75,17 @@ def expire_group(session: int, last_index: int) -> Group:
 def limits_group(limits: Limits) -> Group:
     """A group that sets the limits of the replicated state."""
     return (LIMITS, *limits.fields())
+
+
+def needs_group(format: int) -> Group:
+    """A group that stops every node whose machine lacks this format of commands. It has the kind LIMITS, because older releases
+    stop at malformed limits, but skip a group of an unknown kind."""
+    return LIMITS, NEEDS, format
+
+
+def first_group(command: bytes) -> Group:
+    """A group with the first command of a new cluster. It has no effect on any other (`node.machine.HasFormats.begins_with`)."""
+    return FIRST, command
 
 
 def signed_commands_group(

@@ -15,8 +15,8 @@ from typing import Any, Final
 from consensus.hashing import BLAKE3, BLOCK_KINDS, SHA256, hash_of
 from consensus.marks import sometimes
 from consensus.wire import MAX_INT, is_bytes_list, is_int_list, pack
-from node.machine import check_command
-from node.state.blocks import MAX_GROUPS, PLACES, SIGNED_COMMANDS, SIGNED_OPEN, WINDOW, decode_block
+from node.machine import HasFormats, check_command
+from node.state.blocks import FIRST, LIMITS, MAX_GROUPS, NEEDS, PLACES, SIGNED_COMMANDS, SIGNED_OPEN, WINDOW, decode_block
 
 DOMAIN: Final = b"ridethrough/request/1"
 KEY_BYTES: Final = 32
@@ -118,6 +118,8 @@ class RequestCheck:
     _max_command_bytes: int = 65_536
     _hash: str = SHA256
     """The hash function that is allowed besides SHA-256. Older versions of this program know no other one."""
+    _formats: HasFormats | None = None
+    """The machine, if it has formats of commands."""
     _verified: dict[Signed, None] = field(default_factory=dict)
     """Requests with a valid signature, oldest first."""
 
@@ -135,6 +137,8 @@ class RequestCheck:
             return f"{len(groups)} signed requests in a batch; the limit is {MAX_GROUPS}"
         places = 0
         for number, group in enumerate(groups):
+            if self._is_lead_in(group):
+                continue
             problem = self.check_group(group)
             if problem is not None:
                 return f"group {number}: {problem}"
@@ -142,6 +146,18 @@ class RequestCheck:
         if places > PLACES:
             return f"{places} commands and new sessions in a block; the limit is {PLACES}"
         return None
+
+    def _is_lead_in(self, group: Sequence[Any]) -> bool:
+        """Return whether this is one of the two groups that need no signature (`node.requests.formats`). They give a Byzantine
+        member no further power, because it could sign the same command with a key of its own."""
+        formats = self._formats
+        if formats is None or type(group[0]) is not int:
+            return False
+        if group[0] == LIMITS and len(group) == 3:
+            return group[1] == NEEDS and type(group[2]) is int and 0 < group[2] <= formats.newest_format
+        if group[0] != FIRST or len(group) != 2 or type(group[1]) is not bytes or len(group[1]) > self._max_command_bytes:
+            return False
+        return check_command(self._machine_check, group[1]) is None
 
     def check_group(self, group: Sequence[Any]) -> str | None:
         """Return None if a group may enter the log, else what is wrong with it."""

@@ -16,7 +16,7 @@ import msgpack
 from consensus.core import EntryKind, entry_kind, entry_payload, entry_position
 from consensus.hashing import has_commands, hash_of
 from consensus.marks import sometimes
-from node.formats import check_version
+from node.formats import check_version, newer
 from node.limits import DEFAULT, Limits
 from node.machine import ApplyFailed, Machine, MachineAbilities
 from node.protocol import Outcome, Refused, SessionOpened
@@ -224,6 +224,13 @@ class ReplicatedState:
             elif kind == blocks.SIGNED_OPEN:
                 applied.append(SignedOutcome(group[1], self.sessions.open_signed(index, place, chain, group[1], group[2])))
                 place += 1
+            elif kind == blocks.FIRST:
+                formats = self.abilities.formats
+                if formats is not None and formats.begins_with(group[1]):
+                    self._apply_commands([group[1]])
+                    self.commands_applied -= 1  # no client has sent it
+            elif kind == blocks.LIMITS and group[1] == blocks.NEEDS:
+                self._require_format(group[2])
             elif kind == blocks.LIMITS:
                 limits = Limits.read(group[1:])
                 if limits.revision > self.limits.revision:
@@ -232,6 +239,11 @@ class ReplicatedState:
                     self._limit_machine()
                     applied.append(LimitsSet(limits))
         return applied
+
+    def _require_format(self, needed: int) -> None:
+        formats = self.abilities.formats
+        if formats is not None and needed > formats.newest_format:
+            raise ApplyFailed(newer(f"a command in entry {self.applied_index}", needed, formats.newest_format))
 
     def _limit_machine(self) -> None:
         if self.abilities.size_limit is not None:

@@ -17,6 +17,7 @@ from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.io.client.client import Client, open_client
 from node.io.client.types import EventHook
 from node.io.config import config
+from node.ranking.switching import MODEL_KEY
 from sim.faults.byzantine.naming import strategy_name
 from sim.faults.effects import CutEffects, LinkEffects, MemoryUse
 from sim.local.attackers import Attackers
@@ -183,10 +184,13 @@ def started(scenario: Scenario, folder: Path, links: str, before: Path | None = 
     All processes and namespaces are removed at the end, even after an error. Raises ClusterError or LinksError.
     """
     shape = scenario.cluster
-    storage = shape.storage if before is None else {**shape.storage, "hash": SHA256}  # that version may know no other
+    settings: dict[str, Mapping[str, Any]] = {"timing": shape.timing, "storage": shape.storage, "serving": serving_of(scenario)}
+    if before is not None:  # that version may know no other hash function and no other model
+        settings["storage"] = {**shape.storage, "hash": SHA256}
+        settings["ranking"] = {MODEL_KEY: 1} if scenario.workload.machine == "ranking" else {}
     made = layout.create(
         folder / "cluster", shape.nodes, shape.domains, scenario.workload.machine,
-        settings={"timing": shape.timing, "storage": storage, "serving": serving_of(scenario)}, network=links,
+        settings=settings, network=links,
         protocol=shape.protocol, stop=shape.stop, lie=shape.lie, founders=shape.founders,
         witnesses=shape.witnesses, liars={liar.node: strategy_name(liar.strategy) for liar in scenario.liars},
     )  # fmt: skip

@@ -27,6 +27,7 @@ from node.io.disk.file_disk import FileDisk
 from node.io.documents import read_toml
 from node.io.server.recovery import make_machine
 from node.machine import ApplyFailed
+from node.ranking.switching import MODEL_KEY
 from node.replica import salvage
 from node.state.state import ReplicatedState
 from node.storage import snapshot
@@ -186,7 +187,9 @@ def settings_for(found: Survey, domains: int) -> tuple[Mapping[str, Mapping[str,
 def recover(found: Survey, target: Path, nodes: int, domains: int) -> Cluster:
     """Create a new cluster in the folder `target`, whose nodes begin with the surveyed state. Its settings are those of
     `settings_for`. Raises ClusterError."""
-    cluster = layout.create(target, nodes, domains, found.machine, settings=settings_for(found, domains)[0])
+    # The state has the model. A cluster without the table `ranking` must not get the one of new clusters, even if it is empty.
+    old_model = {"ranking": {MODEL_KEY: 1}} if found.machine == "ranking" else {}
+    cluster = layout.create(target, nodes, domains, found.machine, settings={**old_model, **settings_for(found, domains)[0]})
     try:
         names = [place.id for place in cluster.nodes]
         for name in names:

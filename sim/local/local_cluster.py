@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from consensus.raft.membership import MOST_VOTES
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
+from node.admin.folder import with_model
 from node.io.client.client import Client, open_client
 from node.io.client.feed import Feed, SyncFeed, open_feed
 from node.io.client.file import CLIENT_FILE, ClusterAddress
@@ -27,6 +28,7 @@ from node.io.client.sync import SyncClient
 from node.io.client.types import Settings
 from node.io.config import plugins
 from node.io.config.config import BFT, RAFT
+from node.ranking.switching import MODEL_KEY
 from sim.faults.byzantine import naming
 from sim.local import blocking, janitor, members, operate, results
 from sim.local.folder import layout
@@ -135,6 +137,7 @@ class ClusterOptions:
         """Raises ClusterError if there can be no such cluster. Writes nothing."""
         nodes, domains, machine, protocol = self._new()
         layout.check_options(nodes, domains, machine, protocol, self.stop, self.lie, self._new_liars(nodes), self.witnesses or 0)
+        with_model(self.settings or {}, machine)
 
     def create(self, folder: Path) -> Cluster:
         """Create such a cluster. Raises ClusterError."""
@@ -151,8 +154,9 @@ class ClusterOptions:
         if not cluster.founders:
             found |= {"domains": len(cluster.domains), "witnesses": sum(place.witness for place in cluster.nodes)}
         pairs = [(name, getattr(self, name), value) for name, value in found.items()]
+        tables = {"ranking": {MODEL_KEY: 1}, **cluster.settings}
         for table, values in (self.settings or {}).items():
-            pairs += [(f"{table}.{key}", value, cluster.settings.get(table, {}).get(key)) for key, value in values.items()]
+            pairs += [(f"{table}.{key}", value, tables.get(table, {}).get(key)) for key, value in values.items()]
         for name, wanted, value in pairs:
             if wanted is not None and wanted != value:
                 has = f"the {name} {value}" if name in ("protocol", "machine") else f"{name}={value}, not {wanted}"
@@ -214,7 +218,8 @@ class LocalCluster:
         - `byzantine`: BFT only; node -> strategy, or a text such as `n2:equivocate`. This also changes an existing cluster.
         - `witnesses`: Raft only; how many of the nodes only vote and store the log.
         - `base_port`: the first of a new cluster's consecutive ports; by default free ones are found.
-        - `settings`: tables for every node's configuration, such as `{"storage": {"archive": False}}`.
+        - `settings`: tables for every node's configuration, such as `{"storage": {"archive": False}}` or
+          `{"ranking": {"max_users": 5_000_000}}`.
         """
         given: object = folder
         if not isinstance(given, str | os.PathLike | None) or given == "":

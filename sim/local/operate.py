@@ -53,6 +53,7 @@ STATUS_SECONDS: Final = 0.7
 LOOKUP_SECONDS: Final = 30.0
 """How long a command waits for the addresses of host names. Each name server that is down costs 5 s."""
 COPY_ATTEMPTS: Final = 5
+_FIRST_COMMAND_SECONDS: Final = 2.0
 
 
 @contextlib.asynccontextmanager
@@ -182,6 +183,8 @@ async def _await_leader(cluster: Cluster, seconds: float) -> tuple[dict[str, str
                     await client.wait_connected(1, leader=True, timeout_s=0.2)
                     running = (nodes.keys() - gone.keys()).intersection(client.members)
                     await client.wait_connected(len(running), leader=True, timeout_s=0.2)
+                    if "ranking" in cluster.settings:
+                        await _await_first_command(client)
                     return gone, []
                 except NodeUnavailable as error:
                     problem = str(error)
@@ -190,6 +193,16 @@ async def _await_leader(cluster: Cluster, seconds: float) -> tuple[dict[str, str
         if client.leader in client.connected and _may_elect(cluster, [*gone, *late]):
             return gone, late
     raise ClusterError("; ".join([f"no leader served within {seconds:g} s: {problem}", *_in_words(gone)]), NOT_RUNNING)
+
+
+async def _await_first_command(client: Client) -> None:
+    """Wait a moment until a new cluster has its model. Writes need not wait for that, but a question about the model does."""
+    with trio.move_on_after(_FIRST_COMMAND_SECONDS), contextlib.suppress(ClientError):
+        while True:
+            stats = queries.decode_stats((await client.query(queries.stats(), Consistency.LINEARIZABLE)).result)
+            if stats.get("model") != 1 or stats["users"] or stats["items"]:
+                return
+            await trio.sleep(0.02)
 
 
 def status(folder: Path, links: bool = False) -> dict[str, Any]:

@@ -36,7 +36,7 @@ _PACKAGES: Final = {
     "node.io.server": "lanes peers server",
     "node.kv": "machine",
     "node.replica": "backlog clients digests repair replica snapshots",
-    "node.requests": "pinned_queries queries signed writes",
+    "node.requests": "formats pinned_queries queries signed writes",
     "node.state": "blocks sessions signed_requests state",
     "node.storage": "compaction durability_gate journal segment snapshot space",
     "sim.check": "history",

@@ -47,7 +47,7 @@ class Environment:
         self.streams = Streams(plan.seed)
         self.protocol = subjects.protocol(plan.protocol)
         self.machine = subjects.machine(plan.machine)
-        self.settings = _settings(plan)
+        self.settings = replace(_settings(plan), first_command=self.machine.first_command)
         self.first_limits = self.settings.first_limits(signed=self.protocol.requests is not None)
         """The limits of the replicated state at the beginning of the log, such as the maximum number of client sessions."""
         self.coded = plan.coded

@@ -114,6 +114,8 @@ class MachineSubject(MachineDescription):
     """A state machine under test. `workload(client, rng)` creates the commands and queries of a client."""
 
     workload: Callable[[str, Random], Workload]
+    first_command: bytes = b""
+    """The command with which the nodes begin the log (`node.requests.formats`). Empty: none."""
 
 
 KEYS: Final = 5

@@ -17,13 +17,15 @@ from node.io.config import plugins
 from node.io.schema import Check, Parsed, Whole, Word, one_of
 from node.io.security.names import ClusterId, Name, read_public
 from node.io.security.names import TlsFiles as TlsFiles
-from node.ranking.commands import FORMAT
+from node.ranking import switching
 
 RAFT, BFT = "raft", "bft"
 PROTOCOLS: Final = (RAFT, BFT)
 """The built-in protocols. Others are plugins, named `module:Class` (`node.io.config.plugins`)."""
 MACHINES: Final = ("ranking", "kv")
 """The built-in state machines. Others are plugins, too."""
+FORMAT_KEY: Final = "machine.format"
+"""Among the settings that members compare: the format of commands that a node needs its peers to know."""
 EPOCH: Final = 1
 """The number that identifies the committee (the members) of a BFT cluster. It is always the same, because the members cannot
 change."""
@@ -256,6 +258,13 @@ class NodeConfig:
     storage: Storage = Storage()
     serving: Serving = Serving()
     log: Log = Log()
+    ranking: dict[str, Any] | None = field(default=None, hash=False)
+    """The model with which a new cluster begins (`model`), and its settings. None: model 1."""
+
+    @property
+    def first_command(self) -> bytes:
+        """The command with which the log of a new cluster begins, or nothing. Raises ValueError if [ranking] is wrong."""
+        return b"" if self.ranking is None else switching.first_command(self.ranking)
 
     @property
     def me(self) -> Member:
@@ -267,12 +276,13 @@ class NodeConfig:
         """All members but this node."""
         return tuple(member for member in self.members if member.id != self.node)
 
-    def agreed(self) -> list[str]:
+    def agreed(self, format: int = switching.MODEL_1_FORMAT) -> list[str]:
         """Returns the settings that must be the same on all members, as `key=value`. Limits of the replicated state are included
-        only with BFT. With Raft, the leader writes the limits into the log; with BFT, no single node may do so."""
+        only with BFT. With Raft, the leader writes the limits into the log; with BFT, no single node may do so.
+        `format`: see `FORMAT_KEY`. Older releases refuse a peer with any other than their own."""
         same: dict[str, Any] = {"protocol": self.protocol, "machine": self.machine}
         if self.machine == "ranking":
-            same["machine.format"] = FORMAT
+            same[FORMAT_KEY] = format
         if self.committee is not None:
             limits = self.limits
             same |= {"committee.stop": self.committee.stop, "committee.lie": self.committee.lie}

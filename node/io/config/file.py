@@ -94,6 +94,7 @@ def _check(config: NodeConfig, reader: Reader) -> None:
     _check_committee(config, names, reader)
     _check_timing(config.timing, reader.problems)
     _check_http(config, reader)
+    _check_ranking(config, reader)
     try:
         read_texts(config.founders)
     except ValueError as error:
@@ -152,6 +153,18 @@ def _check_committee(config: NodeConfig, names: list[str], reader: Reader) -> No
                 Committee(config.cluster or "", EPOCH, tuple(names), committee.stop, committee.lie)
             except CommitteeError as error:
                 reader.problem("committee", str(error))
+
+
+def _check_ranking(config: NodeConfig, reader: Reader) -> None:
+    if config.ranking is not None and config.machine != "ranking":
+        reader.problem("ranking", f'is only for machine = "ranking"; this file has {config.machine!r}')
+    try:
+        size = len(config.first_command)
+    except ValueError as error:
+        reader.problem("ranking", str(error))
+    else:
+        if size > config.limits.max_command_bytes:
+            reader.problem("limits.max_command_bytes", f"must be at least {size}, the size of the command that sets [ranking]")
 
 
 def _check_timing(timing: Timing, problems: list[str]) -> None:

@@ -14,7 +14,7 @@ import trio
 
 from consensus import wire
 from node.io.config import plugins
-from node.io.config.config import BFT, RAFT, NodeConfig
+from node.io.config.config import BFT, FORMAT_KEY, RAFT, NodeConfig
 from node.io.logs import RateLimitedLog
 from node.io.net.client_connection import (
     CLIENT_FRAME,
@@ -103,13 +103,17 @@ class IncomingConnections:
         reactor: Reactor,
         heard_contact: Callable[[str, str], None] = lambda peer, contact: None,
         max_clients: int | None = None,
+        agreed: Callable[[], Agreed] | None = None,
     ) -> None:
         """`from_peer(peer, messages)` and `from_client(connection, messages, size)` are called with decoded messages. `size`:
         length of the messages in bytes, which must be passed to `ClientConnection.taken` when they have been handled.
         `client_connected` and `client_disconnected` are called with the connection. None of these functions may block or raise.
         `pace` limits how much is decoded for clients, and `peer_pace` how much for peers in a BFT cluster, because these may be
         Byzantine. `heard_contact(peer, contact)` is called when a peer has said where it can be reached. `max_clients`
-        replaces the configured limit."""
+        replaces the configured limit. `agreed` returns what this node tells its peers, if that is more than the configuration."""
+        self._agreed = agreed or (lambda: Agreed(config.agreed()))
+        self.formats: dict[str, int] = {}
+        """Connected peer -> the newest format of commands that it knows."""
         self._max_clients = max_clients or config.limits.max_clients
         self._closing = 0
         self._config = config
@@ -314,16 +318,20 @@ class IncomingConnections:
         older = self._peer_connections.get((peer, role))
         if older is not None:
             older.cancel()
+        if role == "peer":
+            self.formats.pop(peer, None)
         with trio.CancelScope() as scope:
             self._peer_connections[peer, role] = scope
             try:
-                return await self._read_peer(frames, peer, messages)
+                return await self._read_peer(frames, peer, role, messages)
             finally:
                 if self._peer_connections[peer, role] is scope:
                     del self._peer_connections[peer, role]
+                    if role == "peer":
+                        self.formats.pop(peer, None)
         return ""
 
-    async def _read_peer(self, frames: FrameStream, peer: str, messages: list[Any]) -> str:
+    async def _read_peer(self, frames: FrameStream, peer: str, role: str, messages: list[Any]) -> str:
         kind_of = wire.kind_of
         kinds = _PEER_KINDS | plugins.message_kinds(self._config.protocol)
         outbox = Outbox(frames, PONGS_BYTES, flush_soon=self._reactor.flush_soon)
@@ -341,6 +349,8 @@ class IncomingConnections:
                     if difference := self._settings_difference(peer, message):
                         return difference
                     self._heard_contact(peer, message.contact)
+                    if role == "peer":
+                        self.formats[peer] = _formats(message)[1]
                 else:
                     return f"a peer does not send {type(message).__name__}"
             if batch:
@@ -358,12 +368,17 @@ class IncomingConnections:
 
     def _settings_difference(self, peer: str, agreed: Agreed) -> str:
         """Returns an error message if settings that must be equal differ between this node and a peer, else ""."""
-        ours = self._config.agreed()
-        mine = ", ".join(line for line in ours if line not in agreed.settings)
-        theirs = ", ".join(line for line in agreed.settings if line not in ours)
+        ours, where = self._agreed(), self._config.node
+        (needed_here, known_here), (needed_there, known_there) = _formats(ours), _formats(agreed)
+        # Formats may differ, as long as each node knows the one that the other needs.
+        apart = (f"{FORMAT_KEY}=",) if needed_here and needed_there else ()
+        mine = ", ".join(line for line in ours.settings if line not in agreed.settings and not line.startswith(apart))
+        theirs = ", ".join(line for line in agreed.settings if line not in ours.settings and not line.startswith(apart))
         if not mine and not theirs:
+            for name, known, needed in ((peer, known_there, needed_here), (where, known_here, needed_there)):
+                if known < needed:
+                    return f"the cluster uses commands of format {needed}, and {name} knows only format {known}; upgrade {name}"
             return ""
-        where = self._config.node
         return f"all members must be configured alike: {mine or 'nothing'} at {where}, {theirs[:400] or 'nothing'} at {peer}"
 
     # ----------------------------------------------------------------------------------------------- clients
@@ -444,6 +459,13 @@ class IncomingConnections:
             if not isinstance(error, NoMemoryLeft):
                 self._mistakes.add(connection.account.owner, INVALID_FRAME_MISTAKES)
             return f"bad frame: {error}"
+
+
+def _formats(agreed: Agreed) -> tuple[int, int]:
+    """Returns the format of commands that a node needs its peers to know, and the newest one that it knows. 0: it has none."""
+    values = [value for key, _, value in (line.partition("=") for line in agreed.settings) if key == FORMAT_KEY]
+    needed = int(values[0]) if values and values[0].isascii() and values[0].isdigit() and len(values[0]) < 10 else 0
+    return needed, agreed.newest_format or needed
 
 
 def _remote_host(tcp: trio.abc.Stream) -> str:

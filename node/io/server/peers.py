@@ -61,13 +61,13 @@ class PeerLink:
         changed: Callable[[str, bool | None], None],
         reactor: Reactor,
         account: Account | None = None,
-        agreed: Agreed | None = None,
+        agreed: Callable[[], Agreed] | None = None,
     ) -> None:
         """`role`: `peer` for the connection of the consensus protocol, `bulk` for that of snapshot pieces. `round_trip(peer,
         seconds)` and `changed(peer, connected)` update the metrics. `changed` is called for role `peer` only; `connected` is None
         when the peer was removed, and this node does not connect to it any more. `account`: counts the memory of the queue.
-        `agreed`: this node's values of the settings that must be equal on all members, and its own address. The peer checks the
-        settings."""
+        `agreed` returns this node's values of the settings that must be equal on all members, and its own address. The peer
+        checks the settings."""
         self.member = member
         self.role = role
         self.connected = False
@@ -117,7 +117,7 @@ class PeerLink:
         failures = 0
         rate_limited = RateLimitedLog(trio.current_time)
         while True:
-            stable = False
+            stable, offered = False, self.version
             try:
                 frames = await self._dial(self.member)
             except (HandshakeError, OSError) as error:
@@ -127,10 +127,13 @@ class PeerLink:
                 was_up, reason = await self._serve(frames)
                 event = "peer_lost" if was_up else "peer_unreachable"
                 stable = was_up and trio.current_time() - began > STABLE_S
+            if self.version == offered != wire.VERSION:
+                # The peer may have been upgraded, and would take this node for an old one.
+                self.version, self._kept = wire.VERSION, b""
             # While a peer is down, this node tries to connect several times a second. It does not log each failed attempt.
             if stable:
                 self._note(event, peer=self.member.id, connection=self.role, reason=reason)
-                self.version, self._kept = wire.VERSION, b""  # the peer may have been upgraded
+                self._kept = b""
             else:
                 rate_limited(self._note, event, "", peer=self.member.id, connection=self.role, reason=reason)
             # A peer may accept each connection and close it at once. So only a stable connection resets the pause.
@@ -143,7 +146,7 @@ class PeerLink:
         outbox = Outbox(frames, QUEUE_BYTES, self._account, self._reactor.flush_soon)
         outbox.put(wire.encode(Hello(self.version, self._cluster, self.role)))
         if self._agreed is not None:
-            outbox.put(wire.encode(self._agreed))
+            outbox.put(wire.encode_for(self._agreed(), self.version))
         self._heard = trio.current_time()
         why = ["closed"]  # a list, so that the tasks can replace the text
         try:

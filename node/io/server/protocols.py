@@ -10,7 +10,7 @@ from consensus.raft import Timing as RaftTiming
 from node.io.config import plugins
 from node.io.config.config import BFT, NodeConfig
 from node.io.security import keys
-from node.machine import Machine
+from node.machine import Machine, MachineAbilities
 from node.replica.finality import NoProof, Proof, first_index, prove
 from node.state.signed_requests import RequestCheck
 
@@ -61,7 +61,10 @@ def _bft(config: NodeConfig, machine: Machine, rng: random.Random) -> tuple[Core
         snapshot_bytes=config.storage.snapshot_bytes,
         author_bytes=config.limits.max_inflight_bytes,
     )
-    requests = RequestCheck(config.cluster, keys.verify, machine.check, config.limits.max_command_bytes, config.storage.hash)
+    formats = MachineAbilities(machine).formats
+    requests = RequestCheck(
+        config.cluster, keys.verify, machine.check, config.limits.max_command_bytes, config.storage.hash, formats
+    )
     core = BftCore(config.node, config.bft_committee(), keyring, rng, timing, requests.check)
     return core, requests
 

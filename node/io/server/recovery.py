@@ -92,6 +92,7 @@ def recover(config: NodeConfig, disk: FileDisk) -> Replica:
         max_result_bytes=config.limits.max_result_bytes,
         max_state_bytes=config.limits.max_state_bytes,
         limits_revision=config.limits.revision,
+        first_command=config.first_command,
         hash=config.storage.hash,
         priority=config.priority,
         witness=config.witness,

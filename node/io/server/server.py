@@ -237,7 +237,11 @@ class Node:
         seed = os.urandom(8).hex()
 
         book = AddressBook(config, lambda: self.replica.view.membership)
-        agreed = Agreed(config.agreed(), contact(config.me))
+        formats, machine = self.replica.writes.formats, self.replica.state.abilities.formats
+        newest_format = 0 if machine is None else machine.newest_format
+
+        def agreed() -> Agreed:
+            return Agreed(config.agreed(formats.needed()), contact(config.me), newest_format)
 
         def link(peer: str, role: str) -> PeerLink | None:
             member = book.find(peer)
@@ -250,8 +254,9 @@ class Node:
         self._peers.connect([member.id for member in config.peers])
         self._incoming = IncomingConnections(
             config, self._tls, self._from_peer, self.from_client, self._client_connected, self._client_disconnected,
-            self._memory, self._client_pace, self._peer_pace, self.reactor, book.heard, self.client_limits.clients,
+            self._memory, self._client_pace, self._peer_pace, self.reactor, book.heard, self.client_limits.clients, agreed,
         )  # fmt: skip
+        formats.peers = self._incoming.formats
         nursery.start_soon(watch_members, config, self.replica, self._peers, self._tls, self.leave)
         if config.protocol == RAFT and isinstance(core := self.replica.core, RaftCore):
             nursery.start_soon(RemovalWatch(config, core, self.replica.process_status, book.find, self._dial, now_us).run)

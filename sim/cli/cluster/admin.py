@@ -13,6 +13,7 @@ from node.admin import deployment, kubernetes, systemd
 from node.admin.deployment import README, Platform
 from node.admin.errors import ClusterError
 from node.io.config.config import MACHINES, RAFT
+from sim.cli.cluster.model_settings import parse, set_option
 from sim.cli.cluster.options import common, say, show, wants_json, warn
 from sim.cli.tables import Grid
 from sim.local import disaster
@@ -41,13 +42,14 @@ NODES: Final = 3
 @click.option("--namespace", help=f"kubernetes: the pods' namespace, for certificates  [default: {kubernetes.NAMESPACE}]")
 @click.option("--cluster-domain", help=f"kubernetes: its DNS domain, for certificates  [default: {kubernetes.CLUSTER_DOMAIN}]")
 @click.option("--machine", type=click.Choice(MACHINES), default=MACHINES[0], show_default=True, help="State machine.")
+@set_option
 @click.option("--port", type=click.IntRange(1, 65535), default=7101, show_default=True, help="Port for nodes and clients.")
 @click.option("--http-port", type=click.IntRange(1, 65535), default=8101, show_default=True, help="Port for HTTP.")
 @click.option("--protocol", default=RAFT, hidden=True)
 @common
 def deploy(
     target: Path, platform: str, hosts: tuple[str, ...], nodes: int | None, image: str | None, machine: str, port: int,
-    http_port: int, protocol: str, folder: Path, namespace: str | None, cluster_domain: str | None,
+    http_port: int, protocol: str, folder: Path, namespace: str | None, cluster_domain: str | None, assignments: tuple[str, ...],
 ) -> dict[str, Any]:  # fmt: skip
     """Create the files of a new cluster on several machines: for each node a folder to copy to its host, or manifests for
     Kubernetes. Raft only.
@@ -70,7 +72,7 @@ def deploy(
         if not image:
             raise ClusterError("give the name of the container image, such as --image registry.example.org/ridethrough:1")
         runs, members = kubernetes.Kubernetes(image, namespace, cluster_domain), kubernetes.members(nodes or NODES, port)
-    made, warnings = deployment.create(target, members, runs, machine=machine, http_port=http_port)
+    made, warnings = deployment.create(target, members, runs, machine=machine, http_port=http_port, ranking=parse(assignments))
     say(f"{target}: cluster {made.cluster} with {len(members)} node{'s' * (len(members) > 1)}")
     for member in members if platform == SYSTEMD else ():
         say(f"  {made.node_folder(member.id)} is for the host {member.address.host} in domain {member.domain}")

@@ -13,6 +13,7 @@ from click.core import ParameterSource
 
 from node.admin.errors import ClusterError
 from node.io.config import config
+from sim.cli.cluster.model_settings import parse, set_option
 from sim.cli.cluster.options import common, say, show, warn
 from sim.cli.command_line import Finite
 from sim.cli.tables import Grid
@@ -54,6 +55,7 @@ def with_protocol(command: Callable[..., Any]) -> Callable[..., Any]:
 )
 @click.option("--witnesses", type=int, default=0, help="Raft: how many nodes only vote and store the log  [default: 0]")
 @with_protocol
+@set_option
 @click.option("--base-port", type=int, help="First of the consecutive ports to use  [default: free ports]")
 @click.option("--move", is_flag=True, help="Give an existing, stopped cluster other ports.")
 @common
@@ -69,6 +71,7 @@ def init(
     lie: int | None,
     base_port: int | None,
     move: bool,
+    assignments: tuple[str, ...],
 ) -> dict[str, Any]:
     """Create a cluster's folder with certificates, configurations and empty journals."""
     target = place or folder
@@ -80,7 +83,7 @@ def init(
         layout.require_unused(target)
         cluster = LocalCluster(
             target, nodes=nodes, domains=domains, machine=machine, protocol=protocol, stop=stop, lie=lie, witnesses=witnesses,
-            base_port=base_port,
+            base_port=base_port, settings={"ranking": parse(assignments)},
         ).init()  # fmt: skip
     warnings = layout.warnings(cluster)
     say(f"cluster {cluster.cluster} in {target}: {len(cluster.nodes)} nodes, base port {cluster.base_port}")
@@ -120,6 +123,7 @@ def _caller() -> int:
     metavar="NODE:STRATEGY[,...]",
     help="bft: Byzantine nodes and what they do, such as 2:equivocate; `none`: all honest  [default: as before]",
 )
+@set_option
 @click.option("--base-port", type=int, help="New cluster: first port  [default: free ports]")
 @click.option(
     "--wait", type=Finite(0), default=operate.UP_SECONDS, show_default=True,
@@ -142,25 +146,29 @@ def up(
     wait: float,
     die_with_parent: bool,
     node_command: str | None,
+    assignments: tuple[str, ...],
 ) -> results.ClusterStarted:
     """Start a cluster and wait until a leader serves. Creates the cluster if the folder has none."""
     parent = _caller() if die_with_parent else None
     command = control.parse_command(node_command) if node_command is not None else None
     target = place or folder
-    if LocalCluster(target).exists:
+    existed = LocalCluster(target).exists
+    if existed:
         cluster = LocalCluster(
             target, machine=_typed("machine", machine), protocol=_typed("protocol", protocol), byzantine=byzantine
         )
     else:
         cluster = LocalCluster(
             target, nodes=nodes, domains=domains, machine=machine, protocol=protocol, stop=stop, lie=lie, byzantine=byzantine,
-            base_port=base_port,
+            base_port=base_port, settings={"ranking": parse(assignments)},
         )  # fmt: skip
     result = cluster.up(wait=wait, detach=parent is None, parent=parent, node_command=command)
     found = {"nodes": len(result.nodes), "domains": len({node.domain for node in result.nodes})}
     for name, wanted in (("nodes", nodes), ("domains", domains)):
         if wanted not in (None, found[name]):
             result.warnings.append(f"--{name} is only for a new cluster; this one has {found[name]} {name}")
+    if existed and assignments:
+        result.warnings.append("--set is only for a new cluster; `configure` shows and changes the settings of this one")
     warn(result.warnings)
     rows = [(node.node, node.domain, "not running" if node.node in result.ended else node.http) for node in result.nodes]
     show(Grid(f"cluster {result.cluster} is up", ("node", "domain", "http"), rows))

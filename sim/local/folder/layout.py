@@ -43,6 +43,7 @@ from node.admin.folder import (
     member_tables,
     require_empty,
     with_hash,
+    with_model,
     write_text,
 )
 from node.io import documents
@@ -72,7 +73,7 @@ RELAY, NAMESPACES = "relay", "namespaces"
 NETWORKS: Final = (RELAY, NAMESPACES)
 """Implementations of the links between nodes: the supervisor forwards bytes (`sim.local.network.relay`), or each node has its own
 network namespace."""
-SETTINGS: Final = ("timing", "limits", "storage", "serving", "log")
+SETTINGS: Final = ("timing", "limits", "storage", "serving", "log", "ranking")
 """Tables of cluster.toml that are copied to every node's config.toml."""
 LEAST_PORT: Final = 1024
 _KEY: Final = re.compile(r"[0-9a-f]{64}")
@@ -123,8 +124,8 @@ class Cluster(ClusterFolder):
     links: tuple[tuple[str, str, int], ...]
     """(from, to, the relay's port) for each ordered pair of nodes."""
     settings: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
-    """Tables `timing`, `limits`, `storage`, `serving` and `log` of every node's config.toml. Contain only values that differ
-    from the defaults."""
+    """Tables `timing`, `limits`, `storage`, `serving`, `log` and `ranking` of every node's config.toml. Contain only values
+    that differ from the defaults."""
     network: Annotated[str, one_of(*NETWORKS)] = RELAY
     """Implementation of the links: `relay`, or `namespaces`, where nodes connect to each other's addresses directly."""
     protocol: ProtocolName = RAFT
@@ -337,6 +338,7 @@ def create(
     stop, lie = check_options(nodes, domains, machine, protocol, stop, lie, liars or {}, witnesses)
     if network not in NETWORKS:
         raise ClusterError(f"unknown network {network!r}; there are: {', '.join(NETWORKS)}")
+    tables = with_model(with_hash(settings or {}), machine)
     require_unused(folder)
     base = _choose_ports(nodes, base_port)
     with all_or_nothing(folder) as unfinished:
@@ -347,7 +349,6 @@ def create(
         if protocol == BFT:
             places = tuple(dataclasses.replace(place, key=files.create_signing_key(place.id)) for place in places)
         names = tuple(place.id for place in places[:founders])
-        tables = with_hash(settings or {})
         cluster = Cluster(
             unfinished, files.cluster, machine, base, places, links, tables, network, protocol, stop, lie, founders=names
         )

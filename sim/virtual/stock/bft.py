@@ -12,6 +12,7 @@ from consensus.bft.core import BftCore
 from consensus.bft.timing import Timing
 from consensus.core import Core, NodeId
 from consensus.hashing import SHA256
+from node.machine import MachineAbilities
 from node.state.signed_requests import RequestCheck
 from sim.faults.bft_themes import BFT_THEMES
 from sim.faults.byzantine.client_lies import STRATEGIES
@@ -35,7 +36,8 @@ def requests(plan: Plan) -> RequestCheck:
     names = tuple(f"n{number}" for number in range(1, plan.nodes + 1))
     limit = plan.settings.get("max_command_bytes", 65_536)
     machine = subjects.machine(plan.machine).make()
-    return RequestCheck(CLUSTER, notary(names, plan.clients).verify_key, machine.check, limit, plan.settings.get("hash", SHA256))
+    verify, formats = notary(names, plan.clients).verify_key, MachineAbilities(machine).formats
+    return RequestCheck(CLUSTER, verify, machine.check, limit, plan.settings.get("hash", SHA256), formats)
 
 
 def make(node: NodeId, members: Sequence[NodeId], rng: Random) -> Core:

@@ -38,4 +38,4 @@ class RankingWorkload:
         self._sizes = variant
 
 
-RANKING: Final = MachineSubject("ranking", RankingMachine, RankingWorkload)
+RANKING: Final = MachineSubject("ranking", RankingMachine, RankingWorkload, commands.configure())
