@@ -68,6 +68,19 @@ class HasGradualDigest(Protocol):
         applied in the meantime do not change it."""
 
 
+class HasLazySnapshots(Protocol):
+    """Optional addition to `Machine`, for a machine whose state is too large to be held twice, or to be restored in one turn."""
+
+    def freeze_lazily(self) -> Callable[[], Sequence[bytes]]:
+        """Like `LargeMachine.freeze`, but a chunk may be made when it is asked for (`node.chunks`). The node asks for each twice:
+        to hash it, and to write it."""
+
+    def prepare_restore(self, chunks: Sequence[bytes]) -> Callable[[], None]:
+        """Do the work of `Machine.restore` without changing the state, and return a quick function that replaces the state. This
+        method is called in another thread, while the machine is in use. `chunks` may be read from a file when they are asked for.
+        The function is called at most once."""
+
+
 class HasCheaperQueries(Protocol):
     """Optional addition to `Machine`, for a machine that can give cheaper answers under overload."""
 

@@ -32,7 +32,7 @@ Loop = Callable[..., int]
 Code = list[tuple[str, str, list[bool], bytes, list[str]]]
 """For each loop: (name, symbol, which arguments are arrays, object file, external names that it refers to)."""
 
-_SOURCES: Final = ("compiled.py", "layout.py", "loops.py")
+_SOURCES: Final = ("compiled.py", "layout.py", "loops.py", "store_loops.py")
 _MAX_FILES: Final = 8
 """Maximum number of cached files in a folder. Several are useful if the folder is shared by different machines or Python
 versions."""
@@ -287,3 +287,9 @@ initialise: Final = _loops["initialise"]
 observe: Final = _loops["observe"]
 score: Final = _loops["score"]
 best: Final = _loops["best"]
+touch_row: Final = _loops["touch_row"]
+undo: Final = _loops["undo"]
+find_slots: Final = _loops["find_slots"]
+link_slots: Final = _loops["link_slots"]
+unlink_slot: Final = _loops["unlink_slot"]
+list_seen: Final = _loops["list_seen"]

@@ -45,3 +45,34 @@ RECORDED: Final = 2
 KNOWN: Final = 3
 """Number of items that can be drawn as negative samples. They are in the first rows of the item tables."""
 COUNTERS_SIZE: Final = 4
+
+# Indexes in a table's `guard`, the array through which a loop announces a write (`node.ranking.store_loops.touch`).
+MARKS: Final = 0
+"""Address of the table's change marks: one byte for every 2**MARK_SHIFT rows."""
+UNDO_COUNT: Final = 1
+UNDO_LOGS: Final = 2
+"""Address of UNDO_COUNT addresses, each that of the header of an undo log."""
+GUARD_SIZE: Final = 3
+MARK_SHIFT: Final = 3
+
+# Indexes in the header of an undo log.
+FROZEN_ROWS: Final = 0
+USED: Final = 1
+"""Number of rows that have been saved."""
+PLACES: Final = 2
+"""Address of an int32 for each frozen row: 0, or 1 + its position among the saved rows."""
+SAVED: Final = 3
+"""Address of the saved rows."""
+ROW_BYTES: Final = 4
+FIRST_COLUMN: Final = 5
+"""From here on, for each column: its address, and the bytes of one of its rows. An address of 0 ends the list."""
+
+PAGE_ITEMS: Final = 31
+"""Number of items in a page of a user's list of seen items. They follow the number of the list's next page."""
+# Indexes in the array `pool`, which manages the pages. Page 0 stands for no page.
+LAST_PAGE: Final = 0
+FREE_PAGE: Final = 1
+"""The first page of the list of those that were given back."""
+MAX_PAGE: Final = 2
+"""Follows from the limit on the state's size, so it is not stored."""
+POOL_SIZE: Final = 3

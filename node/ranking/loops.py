@@ -19,16 +19,13 @@ The loops must not allocate memory or raise exceptions, because their machine co
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from math import isqrt
 from typing import Any, Final
 
 import numpy as np
-from numba import njit
 
 from node.ranking.layout import (
     BIAS_RATE,
-    BLOCK_SHIFT,
     DECAY,
     DRAWS,
     HISTORY_RATE,
@@ -46,6 +43,10 @@ from node.ranking.layout import (
     WINDOW,
     Int64s,
 )
+from node.ranking.store_loops import LOOPS as LOOPS
+from node.ranking.store_loops import loop as _loop
+from node.ranking.store_loops import part as _part
+from node.ranking.store_loops import touch
 
 
 def _sigmoid_table() -> Int64s:
@@ -75,25 +76,6 @@ INVERSE_ROOT: Final = np.array(
     [0] + [(isqrt((1 << 64) // n) + (1 << 15)) >> 16 for n in range(1, MAX_WINDOW + 1)], dtype=np.int64
 )
 """1 / sqrt(n) in Q16."""
-
-
-LOOPS: Final[dict[str, tuple[str, Callable[..., Any]]]] = {}
-"""Name -> (signature, function) of every loop that Python calls."""
-
-
-def _loop(signature: str) -> Callable[[Any], Any]:
-    """Register a loop that Python calls. `signature`: its types, in the notation of numba."""
-
-    def enter(function: Any) -> Any:
-        LOOPS[function.__name__] = signature, function
-        return function
-
-    return enter
-
-
-def _part(function: Any) -> Any:
-    """Mark a function that only the loops call. It is compiled into them."""
-    return njit(function)
 
 
 @_part
@@ -168,15 +150,15 @@ def context_of(user: Any, left_out: Any, known: Any, window: Any, U: Any, P: Any
 
 @_loop(
     "void(int64[::1], int64[::1], int64[::1], int64, int32[:, ::1], int32[:, ::1], int32[:, ::1], int32[::1],"
-    "int32[:, ::1], int64[::1], int64[::1], uint8[::1], uint8[::1], int64[::1], int64[::1], int64[::1], int64[::1])"
+    "int32[:, ::1], int64[::1], int64[::1], int64[::1], int64[::1], int64[::1], int64[::1], int64[::1], int64[::1])"
 )
 def observe(
     users: Any, items: Any, values: Any, learning: Any, U: Any, V: Any, P: Any, b: Any, ring: Any, total: Any, popularity: Any,
-    dirty_users: Any, dirty_items: Any, rule: Any, counters: Any, context: Any, gradient: Any,
+    user_guard: Any, item_guard: Any, rule: Any, counters: Any, context: Any, gradient: Any,
 ) -> None:  # fmt: skip
     """Record interactions in order and, if `learning`, learn from each: one step of gradient descent on the observed item and on
     `rule[NEGATIVES]` random known items. `users` and `items` contain row numbers, `values` are >= 1. `node.ranking.state.State`
-    describes the arrays from `ring` to `dirty_items`, and `node.ranking.layout` describes `rule` and `counters`. `context` and
+    describes the arrays from `ring` to `item_guard`, and `node.ranking.layout` describes `rule` and `counters`. `context` and
     `gradient` are buffers with one element for each factor."""
     factors, width = U.shape[1], ring.shape[1]
     rate, history_rate, bias_rate, decay, window = rule[RATE], rule[HISTORY_RATE], rule[BIAS_RATE], rule[DECAY], rule[WINDOW]
@@ -185,6 +167,8 @@ def observe(
         if item >= counters[KNOWN]:
             counters[KNOWN] = item + 1
         known = counters[KNOWN]
+        touch(user_guard, user)
+        touch(item_guard, item)
         if learning:
             length = context_of(user, item, known, window, U, P, ring, total, context)
             for f in range(factors):
@@ -197,6 +181,7 @@ def observe(
                     counters[DRAWS] += 1
                     if target == item:
                         continue
+                    touch(item_guard, target)
                 score = np.int64(b[target]) << 16
                 for f in range(factors):
                     score += np.int64(V[target, f]) * context[f]
@@ -208,7 +193,6 @@ def observe(
                     V[target, f] = clamp(old + ((step * context[f] - decay * old + 2147483648) >> 32))
                 old = np.int64(b[target])
                 b[target] = clamp(old + ((bias_rate * error + 32768) >> 16))
-                dirty_items[target >> BLOCK_SHIFT] = 1
             for f in range(factors):
                 slope = (gradient[f] + 128) >> 8
                 old = np.int64(U[user, f])
@@ -220,16 +204,14 @@ def observe(
             for back in range(min(total[user], window)):
                 h = ring[user, (total[user] - 1 - back) % width]
                 if h != item:
+                    touch(item_guard, h)
                     for f in range(factors):
                         P[h, f] = clamp(np.int64(P[h, f]) + gradient[f])
-                    dirty_items[h >> BLOCK_SHIFT] = 1
             counters[LEARNED] += 1
         ring[user, total[user] % width] = item
         total[user] += 1
         popularity[item] += values[event]
         counters[RECORDED] += 1
-        dirty_users[user >> BLOCK_SHIFT] = 1
-        dirty_items[item >> BLOCK_SHIFT] = 1
 
 
 @_part

@@ -5,6 +5,7 @@ the tables themselves."""
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final
 
 import msgpack
@@ -31,7 +32,7 @@ from node.ranking.layout import LEARNED, LIMIT, RECORDED, UNKNOWN_SCORE, Int32s,
 from node.ranking.queries import MODEL, POPULARITY, STATIC, Imported, Rank, Rows, decode_query, rank
 from node.ranking.rows import encode_rows
 from node.ranking.settings import RankingSettings
-from node.ranking.state import State, Version
+from node.ranking.state import ITEMS, USERS, Image, State, Version
 
 MAX_IMPORTS: Final = 1024
 """Maximum number of sources from which rows can be imported. For each, the state contains the number of rows recorded so far."""
@@ -47,6 +48,7 @@ class RankingMachine:
 
     def __init__(self, settings: RankingSettings | None = None) -> None:
         self.settings = settings if settings is not None else RankingSettings()
+        self._first_settings = self.settings
         self._state = State(self.settings)
         self._most = 1 << 62  # maximum bytes of the state
         self._rule: Int64s = np.zeros(layout.RULE_SIZE, np.int64)
@@ -93,6 +95,7 @@ class RankingMachine:
     def apply(self, commands: Sequence[bytes]) -> list[bytes]:
         """Apply commands in order and return one result for each (`commands.decode_result` reads it). A malformed command raises
         no error; its result says what is wrong."""
+        self._state.work()
         results = apply_each(commands, self._apply_one, _failed)
         self._flush()
         return results
@@ -113,6 +116,7 @@ class RankingMachine:
     def limit(self, most: int) -> None:
         """Limit the state to about `most` bytes (`node.machine.LargeMachine`)."""
         self._most = most
+        self._state.limit(most)
 
     def _flush(self) -> None:
         """Record the collected interactions in the state, and learn from them."""
@@ -124,15 +128,15 @@ class RankingMachine:
             np.array(self._items, np.int64),
             np.array(self._values, np.int64),
             int(not state.frozen),
-            state.users,
+            state.some("users", self._users),
             state.items,
             state.history,
             state.biases,
             state.ring,
             state.total,
             state.popularity,
-            state.dirty_users,
-            state.dirty_items,
+            state.user_guard,
+            state.item_guard,
             self._rule,
             state.counters,
             self._context,
@@ -175,25 +179,20 @@ class RankingMachine:
         """Add interactions to those that `_flush` will record. Create unknown users and items. If there is no room for them,
         return the result FULL and change nothing; else return None."""
         state = self._state
-        user_slots = [state.user_slots.get(user, -1) for user in users]
-        item_slots = [state.item_slots.get(item, -1) for item in items]
+        user_slots = state.user_slots.find(users)
+        item_slots = state.item_slots.find(items)
         if -1 in user_slots or -1 in item_slots:
             full = self._no_room(users, items)
             if full:
                 return full
         if -1 in item_slots:
-            item_slots = [self._item_slot(item) for item in items]
+            item_slots = _with_new(items, item_slots, state.add_item)
         if -1 in user_slots:
-            user_slots = [self._user_slot(user) for user in users]
+            user_slots = _with_new(users, user_slots, state.add_user)
         self._users += user_slots
         self._items += item_slots
         self._values += values if values is not None else [1] * len(users)
         return None
-
-    def _user_slot(self, user: Id) -> int:
-        """Return the slot of a user, who is added if unknown."""
-        slot = self._state.user_slots.get(user)
-        return self._state.add_user(user) if slot is None else slot
 
     def _item_slot(self, item: Id) -> int:
         """Return the slot of an item, which is added if unknown."""
@@ -208,13 +207,13 @@ class RankingMachine:
             if row not in slots:
                 what = "user" if table == Table.USER else "item"
                 return encode_result(Status.UNKNOWN, f"row {place}: there is no {what} {row}; nothing was changed")
-        target = (state.users, state.items, state.history, state.biases.reshape(-1, 1))[table]
-        dirty = state.dirty_users if table == Table.USER else state.dirty_items
+        found = slots.find(rows)
+        target = state.some(("users", "items", "history", "biases")[table], found)
+        target = target.reshape(len(target), -1)
         steps = np.array(deltas, np.int64).reshape(len(rows), -1)
-        for row, step in zip(rows, steps, strict=True):
-            slot = slots[row]
+        for slot, step in zip(found, steps, strict=True):
+            state.touch(USERS if table == Table.USER else ITEMS, slot)
             target[slot] = np.clip(target[slot] + step, -LIMIT, LIMIT)
-            dirty[slot >> layout.BLOCK_SHIFT] = 1
         return encode_result(Status.OK, len(rows))
 
     def _publish(self, fields: list[Any]) -> bytes:
@@ -273,10 +272,10 @@ class RankingMachine:
         for item, bias, title in rows:
             slot = self._item_slot(item)
             if bias is not None:
+                state.touch(ITEMS, slot)
                 state.biases[slot] = bias
             if title is not None:
                 state.set_title(slot, title)
-            state.dirty_items[slot >> layout.BLOCK_SHIFT] = 1
         # From now on, the new items can be drawn as negative samples, even before anybody has interacted with them.
         state.counters[layout.KNOWN] = state.item_count
         return encode_result(Status.OK, state.item_count - before)
@@ -286,8 +285,8 @@ class RankingMachine:
         `more` bytes. Else return None."""
         state, settings = self._state, self.settings
         new_ids = [
-            {user for user in users if user not in state.user_slots},
-            {item for item in items if item not in state.item_slots},
+            {user for user, slot in zip(users, state.user_slots.find(users), strict=True) if slot < 0},
+            {item for item, slot in zip(items, state.item_slots.find(items), strict=True) if slot < 0},
         ]
         new_users, new_items = map(len, new_ids)
         more += sum(len(identity.encode()) for ids in new_ids for identity in ids if type(identity) is str)
@@ -402,12 +401,14 @@ class RankingMachine:
         total = int(self._state.total[user])
         last = (total - 1 - np.arange(min(total, self.settings.window))) % self.settings.history
         seen = self._state.ring[user, last]
-        return bool(version.users[user : user + 1].any() or version.history[seen[seen < len(version.history)]].any())
+        return bool(
+            version.some("users", [user])[user : user + 1].any() or version.history[seen[seen < len(version.history)]].any()
+        )
 
     def _model_scores(self, user: int, slots: Int64s, version: Version) -> Int64s:
         state = self._state
         scores: Int64s = np.empty(len(slots) or state.item_count, np.int64)
-        tables = (version.users, version.items, version.history, version.biases)
+        tables = (version.some("users", [user]), version.items, version.history, version.biases)
         compiled.score(
             user, slots, len(version.items), self.settings.window, *tables, state.ring, state.total, scores, self._context,
             self._narrow_context,
@@ -422,10 +423,16 @@ class RankingMachine:
 
     def _static_scores(self, candidates: list[Id] | None) -> Int64s:
         # Compare ids, not their codes: a text id has no code before its item exists.
-        known = list(self._state.item_slots)  # in the order of their creation
-        order = self.settings.static or known
-        places = {item: len(order) - place for place, item in enumerate(order)}
-        return np.array([places.get(item, UNKNOWN_SCORE) for item in (known if candidates is None else candidates)], np.int64)
+        state, static = self._state, list(self.settings.static)
+        if not static:  # the order of creation
+            slots = np.arange(state.item_count) if candidates is None else np.array(state.item_slots.find(candidates), np.int64)
+            return np.where(slots < 0, UNKNOWN_SCORE, state.item_count - slots)
+        if candidates is not None:
+            places = {item: len(static) - place for place, item in enumerate(static)}
+            return np.array([places.get(item, UNKNOWN_SCORE) for item in candidates], np.int64)
+        scores = np.full(state.item_count + 1, UNKNOWN_SCORE, np.int64)  # the last one is for unknown items
+        scores[state.item_slots.find(static)] = np.arange(len(static), 0, -1)
+        return scores[:-1]
 
     def _leave_out_seen(self, user: int, candidates: list[Id] | None, slots: Int64s, scores: Int64s) -> None:
         """Set the score of the items in the user's history to SKIP, so that they are not returned. `candidates`: None if `scores`
@@ -463,18 +470,42 @@ class RankingMachine:
         """Return a 32-byte hash of the state."""
         return self._state.digest()
 
+    def begin_digest(self) -> tuple[int, Callable[[int], bytes | None]]:
+        """Begin to compute `digest` in portions (`node.machine.HasGradualDigest`)."""
+        parts, digest = self._state.begin_digest()
+        return parts, digest.advance
+
     def snapshot(self) -> list[bytes]:
         """Return the state as chunks of at most 1 MiB (`node.ranking.snapshots`)."""
         return self.freeze()()
 
     def freeze(self) -> Callable[[], list[bytes]]:
         """Return a function that returns the chunks of a snapshot of the state as it is now (`node.machine.LargeMachine`)."""
-        return snapshots.freeze(self._state)
+        chunks = self.freeze_lazily()
+        return lambda: list(chunks())
+
+    def freeze_lazily(self) -> Callable[[], Sequence[bytes]]:
+        """Like `freeze`, but each chunk is made when it is asked for (`node.machine.HasLazySnapshots`)."""
+        return partial(snapshots.write, Image(self._state))
 
     def restore(self, chunks: Sequence[bytes]) -> None:
         """Replace the state by a snapshot. Raises ValueError if the chunks are malformed or come from a machine with other
         settings; the old state then stays."""
-        self._state = snapshots.read(chunks, self.settings)
+        self.prepare_restore(chunks)()
+
+    def prepare_restore(self, chunks: Sequence[bytes]) -> Callable[[], None]:
+        """Do the work of `restore`, and return a function that replaces the state (`node.machine.HasLazySnapshots`)."""
+        return partial(self._install, snapshots.read(chunks, self._first_settings))
+
+    def _install(self, state: State) -> None:
+        state.limit(self._most)
+        self._state = state
+
+
+def _with_new(ids: list[Id], slots: list[int], add: Callable[[Id], int]) -> list[int]:
+    """Return `slots` after adding those of `ids` whose slot is -1."""
+    new = {identity: add(identity) for identity in dict.fromkeys(one for one, slot in zip(ids, slots, strict=True) if slot < 0)}
+    return [new[identity] if slot < 0 else slot for identity, slot in zip(ids, slots, strict=True)]
 
 
 def _failed(error: str) -> bytes:

@@ -10,7 +10,7 @@ import numpy as np
 
 from node.machine import QueryError
 from node.ranking.commands import show
-from node.ranking.ids import FIRST_TEXT, Id
+from node.ranking.ids import Id
 from node.ranking.layout import Int32s, Int64s
 from node.ranking.state import State, Version
 
@@ -52,18 +52,17 @@ def encode_rows(state: State, version: Version, table: str, first: int, details:
     if table not in TABLES:
         raise QueryError(f"there is no table {show(table)}; there are: {', '.join(TABLES)}")
     of_users = table == "users"
-    vectors = version.users if of_users else version.items
-    total = len(vectors)
+    total = version.rows(table)
     if not 0 <= first <= total:
         raise QueryError(f"table {table} has {total} rows; there is no row {first}")
     stop = min(total, first + ANSWER_BYTES // (state.user_bytes if of_users else state.item_bytes))
+    vectors = version.some(table, range(first, stop))
     codes = (state.user_ids if of_users else state.item_ids)[first:stop]
-    texts = state.user_texts if of_users else state.item_texts
-    ids = [code if code < FIRST_TEXT else texts[code - FIRST_TEXT] for code in codes.tolist()]
+    ids = (state.user_slots if of_users else state.item_slots).ids(codes, first)
     counts = (state.total if of_users else state.popularity)[first:stop]
     own: tuple[Any, ...] = ([], None, None)
     if not of_users:
-        own = (state.titles[first:stop], _packed(version.history[first:stop]), _packed(version.biases[first:stop]))
+        own = (state.titles.between(first, stop), _packed(version.history[first:stop]), _packed(version.biases[first:stop]))
     if details:
         own += (stop,) if of_users else (stop, _packed(np.zeros(len(ids), np.int64)), [False] * len(ids))
     answer: bytes = msgpack.packb((total, ids, _packed(vectors[first:stop]), _packed(counts), *own))

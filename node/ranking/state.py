@@ -1,27 +1,95 @@
-"""The state of the ranking machine: the tables of the model, published versions of them, and an incremental digest.
+"""The state of the ranking machine: the tables of the model, and published versions of them.
 
 A *slot* is the position of a user or an item in the tables. Slots are assigned in log order, so they are the same on every
 replica. A *code* is an integer that stands for an id (`node.ranking.ids`). The tables have room for more rows than are in use;
-this capacity is not part of the state."""
+this capacity is not part of the state.
+
+A row must be *touched* before it is changed (`node.ranking.store`)."""
 
 from __future__ import annotations
 
-import hashlib
-from dataclasses import dataclass, field
+from collections.abc import Sequence
+from copy import deepcopy
+from dataclasses import dataclass
 from typing import Any, Final
 
-import msgpack
 import numpy as np
 
-from node.ranking import compiled, layout
+from node.ranking import compiled, digests, layout
 from node.ranking.commands import LIVE
+from node.ranking.digests import BlockHashes, FrozenTable, Gradual, Steps
 from node.ranking.ids import FIRST_TEXT, Id
-from node.ranking.layout import BLOCK, BLOCK_SHIFT, Bytes, Int32s, Int64s
-from node.ranking.settings import RankingSettings
+from node.ranking.layout import BLOCK, LAST_PAGE, LIMIT, PAGE_ITEMS, Int32s, Int64s
+from node.ranking.settings import ModelSettings, RankingSettings
+from node.ranking.slots import Slots, Texts
+from node.ranking.store import PORTION, Array, FrozenColumn, Table, Values, row_bytes, with_room, zeros
 
-_FIRST_CAPACITY: Final = 256
-ROW_COST: Final = 200
-"""Approximate bytes that a row needs in addition to its parameters: for id, slot and counts."""
+USERS: Final = "users"
+ITEMS: Final = "items"
+NEIGHBOURS: Final = "neighbours"
+"""Has a row for each item, like ITEMS. Negative samples change nearly every block of ITEMS, but not of this table."""
+PAGES: Final = "pages"
+"""The pages of the users' lists of seen items (`node.ranking.store_loops.push`)."""
+BLOCK_ROWS: Final = {USERS: 8, ITEMS: 64, NEIGHBOURS: 8, PAGES: 32}
+"""Table -> how many of its rows model 2 hashes together."""
+
+
+@dataclass(slots=True, frozen=True)
+class Column:
+    """The description of a column, which is the attribute `name` of the state."""
+
+    name: str
+    table: str
+    kind: str
+    """The type of its elements, in numpy's notation."""
+    width: str | int | None = None
+    """Elements in a row: a number, or the name of a setting. None: one, and the array has one dimension."""
+    versioned: int = 0
+    """The first model in which it is part of a published version. 0: in none."""
+    bounds: tuple[int, int | str] | None = None
+    """(minimum, maximum) of the elements, which are checked in a snapshot. The name of a table stands for its last row. The
+    compiled loops do not check bounds, so a column of slots must have this."""
+    model: int = 1
+    """The first model that has it."""
+
+    def is_versioned(self, model: int) -> bool:
+        return 0 < self.versioned <= model and self.model <= model
+
+    def shape(self, rows: int, settings: RankingSettings | ModelSettings) -> tuple[int, ...]:
+        if self.width is None:
+            return (rows,)
+        return rows, getattr(settings, self.width) if isinstance(self.width, str) else self.width
+
+
+_PARAMETER: Final = (-LIMIT, LIMIT)
+_COUNT: Final = (0, 1 << 62)
+COLUMNS: Final = (
+    # The code of each id, or -1 if it was removed.
+    Column("user_ids", USERS, "<i8"),
+    Column("item_ids", ITEMS, "<i8"),
+    # The factors of users; those of items as candidates and as part of a user's history; the biases of items.
+    Column("users", USERS, "<i4", "factors", versioned=1, bounds=_PARAMETER),
+    Column("items", ITEMS, "<i4", "factors", versioned=1, bounds=_PARAMETER),
+    Column("history", ITEMS, "<i4", "factors", versioned=1, bounds=_PARAMETER),
+    Column("biases", ITEMS, "<i4", versioned=1, bounds=_PARAMETER),
+    # A ring buffer with the slots of a user's latest items, and how many have ever been written to it.
+    Column("ring", USERS, "<i4", "history", bounds=(0, ITEMS)),
+    Column("total", USERS, "<i8", bounds=_COUNT),
+    # The sum of the values of an item's interactions.
+    Column("popularity", ITEMS, "<i8", versioned=2, bounds=_COUNT),
+    # A user's list of seen items: its newest page, and its length.
+    Column("seen_last", USERS, "<i4", bounds=(0, PAGES), model=2),
+    Column("seen_count", USERS, "<i4", bounds=(0, 1 << 20), model=2),
+    Column("pages", PAGES, "<i4", 1 + PAGE_ITEMS, model=2),
+)
+"""All columns. Their order is part of the digest."""
+BY_NAME: Final = {column.name: column for column in COLUMNS}
+
+ROW_COST: Final = {1: 200, 2: 24}
+"""Model -> approximate bytes that a row needs in addition to its columns. Model 1 counts ids and counts as part of this."""
+PAGES_SHARE: Final = 4
+"""The lists of seen items may take the limit on the state's size divided by this, in addition to that limit. A page is taken
+when an interaction is learned, which is too late to refuse the command."""
 ALL_ITEMS: Int64s = np.zeros(0, np.int64)
 """An empty array, which is used instead of a list of slots to mean all items."""
 _UNKNOWN: Final = 1 << 60
@@ -30,146 +98,357 @@ _ITEM_STREAM: Final = 1
 """Added to the seed for the initial values of items, so that they use other random numbers than the negative samples."""
 
 
-@dataclass(slots=True)
 class Version:
-    """The parameters of one version of the model. Those of a published version are copies that never change, with exactly the
-    rows that existed at the time of the PUBLISH command. Those of the live version are views (`State.live`)."""
+    """The parameters of one version of the model. Each versioned column is an attribute, with exactly the rows that existed at
+    the time of the PUBLISH command. Those of a published version change only by `erase`. Those of the live version are views."""
 
-    users: Int32s
-    """One row for each user, one column for each factor. `items` and `history`: one row for each item (its factors as a
-    candidate, and as a part of a user's history)."""
-    items: Int32s
-    history: Int32s
-    biases: Int32s
-    learned: int
-    """Number of interactions that the model had learned from."""
-    root: bytes = field(default=b"")
-    """The result of `digest`. Empty until it is called."""
+    def __init__(
+        self, columns: dict[str, Values], user_count: int, item_count: int, learned: int, extra: dict[str, Any] | None = None
+    ) -> None:
+        self.columns = columns
+        self.user_count = user_count
+        self.item_count = item_count
+        self.learned = learned
+        """Number of interactions that the model had learned from."""
+        self.extra = extra
+        """`State.extra` as it was. None in a version of model 1."""
+        self.absent: dict[str, Values] = {}
+        """Zeros for the columns that a version of model 1 lacks."""
+
+    def __getattr__(self, name: str) -> Any:
+        """Return a column. Just after publishing, this has to copy it: if a few rows are enough, use `some`."""
+        if name not in BY_NAME:
+            raise AttributeError(name)
+        column = self.__dict__[name] = (self.columns.get(name) or self.absent[name]).whole()[: self.rows(name)]
+        return column
+
+    def some(self, name: str, rows: Sequence[int] | Array) -> Any:
+        """Return a column, of which only `rows` may be read."""
+        return (self.columns.get(name) or self.absent[name]).some(rows)[: self.rows(name)]
+
+    def rows(self, name: str) -> int:
+        """Return the number of rows of a column."""
+        return self.user_count if BY_NAME[name].table == USERS else self.item_count
 
     def size(self) -> int:
-        """Return the size of the tables in bytes."""
-        return int(self.users.nbytes + self.items.nbytes + self.history.nbytes + self.biases.nbytes)
+        """Return the size of the columns in bytes."""
+        return sum(self.rows(name) * row_bytes(values.raw) for name, values in self.columns.items())
 
-    def digest(self) -> bytes:
-        """Return a 32-byte hash of the version's content."""
-        if not self.root:
-            seal = hashlib.sha256(f"{len(self.users)} {len(self.items)} {self.learned} ".encode())
-            for table in (self.users, self.items, self.history, self.biases):
-                seal.update(_raw(table))
-            self.root = seal.digest()
-        return self.root
+
+class Published(Version):
+    """A published version."""
+
+    def __init__(
+        self, columns: dict[str, Values], user_count: int, item_count: int, learned: int, extra: dict[str, Any] | None
+    ) -> None:
+        super().__init__({}, user_count, item_count, learned, extra)
+        self.tables: dict[str, Table] = {}
+        self.root: list[bytes] = []
+        """The hash of the content, as soon as a digest has computed it. The list is replaced when the content changes."""
+        self.hashes: dict[str, BlockHashes] = {}
+        for name, values in columns.items():
+            self.put(name, values)
+        self.forget_hashes()
+
+    def put(self, name: str, values: Values) -> None:
+        table = self.tables.setdefault(BY_NAME[name].table, Table())
+        table.rows = self.rows(name)
+        table.put(name, values)
+        self.columns[name] = values
+        self.__dict__.pop(name, None)
+
+    def erase(self, table: str, slot: int) -> None:
+        """Set a row to zero, if the version has it."""
+        if table in self.tables and slot < self.tables[table].rows:
+            self.tables[table].erase(slot)
+            self.root = []
+
+    def forget_hashes(self) -> None:
+        """Let the next digest hash everything."""
+        self.root, self.hashes = [], {name: BlockHashes(2) for name in self.tables}
+        for table in self.tables.values():
+            table.touch_all()
+
+
+class FrozenVersion:
+    """A published version as it is now. `whole`: freeze its tables even if its hash is known."""
+
+    def __init__(self, version: Published, whole: bool) -> None:
+        self.learned, self.extra, self._root = version.learned, version.extra, version.root
+        self._known = bool(self._root)  # decided now, because the thread of a snapshot may find the hash at any time
+        self._counts = (version.user_count, version.item_count, version.learned)
+        self.tables = {
+            name: FrozenTable(table.rows, BLOCK_ROWS[name], table.freeze(), [])
+            for name, table in version.tables.items()
+            if whole or not self._known
+        }
+        self.columns = {name: self.tables[BY_NAME[name].table].columns[name] for name in version.columns if self.tables}
+
+    def digest(self, model: int) -> Steps:
+        """Return the hash of the version."""
+        if self._known:
+            return self._root[0]
+        if model == 1:
+            root = yield from digests.hash_columns("{} {} {} ".format(*self._counts).encode(), self.columns.values())
+        else:
+            extra = None if self.extra is None else sorted(self.extra.items())
+            root = digests.combine(model, [*self._counts, extra], (yield from digests.hash_tables(model, self.tables.values())))
+        self._root.append(root)
+        return root
+
+
+class Image:
+    """A state as it is now, which any thread can read later. If it is not `whole`, it serves only for a digest."""
+
+    def __init__(self, state: State, whole: bool = True) -> None:
+        self.model = state.model
+        self.settings = state.settings
+        self.counters: Int64s = state.counters.copy()
+        self.frozen = state.frozen
+        self.serving = state.serving
+        self.imports = list(state.imports.items())
+        self.extra = deepcopy(state.extra)
+        self.pool: list[int] = state.pool[: layout.MAX_PAGE].tolist()
+        self.versions = {name: FrozenVersion(version, whole) for name, version in state.versions.items()}
+        self.titles = state.titles.copy()
+        self.user_texts = state.user_texts.copy()
+        self.item_texts = state.item_texts.copy()
+        texts = {USERS: [self.user_texts] if self.user_texts else [], ITEMS: [self.titles]}
+        texts[ITEMS] += [self.item_texts] if self.item_texts or self.model > 1 else []
+        if self.model > 1:
+            texts[USERS] = [self.user_texts]
+        state.count_pages()
+        self.tables = {
+            name: FrozenTable(table.rows, BLOCK if self.model == 1 else BLOCK_ROWS[name], table.freeze(), texts.get(name, []))
+            for name, table in state.tables.items()
+            if table.columns
+        }
+
+    def digest(self) -> Steps:
+        """Return the digest."""
+        tables = yield from digests.hash_tables(self.model, self.tables.values())
+        versions = []
+        for name, version in self.versions.items():
+            versions.append((name, (yield from version.digest(self.model))))
+        settings = self.settings.to_table()
+        small: list[object] = [
+            list(settings.values()) if self.model == 1 else sorted(settings.items()),
+            self.tables[USERS].rows,
+            self.tables[ITEMS].rows,
+            self.counters.tolist(),
+            self.frozen,
+            self.serving,
+            versions,
+        ]
+        if self.model > 1:
+            small += [self.imports, sorted(self.extra.items()), self.pool]
+        elif self.imports:  # left out if there are none, so that the digests in older snapshots stay valid
+            small.append(self.imports)
+        return digests.combine(self.model, small, tables)
 
 
 class State:
-    """Everything that commands change. Only the first `user_count` or `item_count` rows of an array are in use. The others are
-    zero."""
+    """Everything that commands change. Each of `COLUMNS` is an attribute. Only its first `user_count` or `item_count` rows are in
+    use; the others are zero. The array is replaced when it grows, and by `assign` and `reset`."""
 
-    def __init__(self, settings: RankingSettings) -> None:
+    def __init__(self, settings: RankingSettings | ModelSettings) -> None:
         self.settings = settings
-        k = settings.factors
-        self.user_slots: dict[Id, int] = {}
-        self.item_slots: dict[Id, int] = {}
-        self.user_ids: Int64s = np.zeros(0, np.int64)
-        """The code of each user's id. `item_ids`: the same for items."""
-        self.item_ids: Int64s = np.zeros(0, np.int64)
-        self.user_texts: dict[int, str] = {}
-        """Slot -> id, for users with text ids. `item_texts`: the same for items."""
-        self.item_texts: dict[int, str] = {}
-        self.titles: list[str] = []
-        self.text_bytes = 0
-        """Bytes of all titles, text ids and names of imports in UTF-8."""
+        self.tables = {name: Table() for name in BLOCK_ROWS}
+        self.user_guard, self.item_guard, self.neighbour_guard, self.page_guard = (table.guard for table in self.tables.values())
+        self.user_slots = Slots()
+        self.item_slots = Slots()
+        self.titles = Texts()
         self.imports: dict[str, int] = {}
         """Source of an import -> how many of its rows have been recorded."""
-        self.user_bytes = 4 * (k + settings.history) + ROW_COST
-        """Approximate bytes of memory for each user. `item_bytes`: for each item, without its title."""
-        self.item_bytes = 8 * k + ROW_COST
-        self.users: Int32s = np.zeros((0, k), np.int32)
-        self.items: Int32s = np.zeros((0, k), np.int32)
-        self.history: Int32s = np.zeros((0, k), np.int32)
-        self.biases: Int32s = np.zeros(0, np.int32)
-        self.ring: Int32s = np.zeros((0, settings.history), np.int32)
-        """For each user, a ring buffer with the slots of the latest items."""
-        self.total: Int64s = np.zeros(0, np.int64)
-        """For each user, how many items have ever been written to `ring`."""
-        self.popularity: Int64s = np.zeros(0, np.int64)
-        """For each item, the sum of the values of its interactions."""
+        self.import_bytes = 0
+        """Bytes of the names of imports in UTF-8."""
         self.counters: Int64s = np.zeros(layout.COUNTERS_SIZE, np.int64)
+        self.extra: dict[str, Any] = {}
+        """Further small values of model 2, which msgpack can encode."""
+        self.pool: Int64s = np.zeros(layout.POOL_SIZE, np.int64)
         self.frozen = False
         self.serving = LIVE
-        self.versions: dict[str, Version] = {}
-        self.dirty_users: Bytes = np.zeros(0, np.uint8)
-        """1 for each block of rows that has changed since the last digest. `dirty_items`: the same for items."""
-        self.dirty_items: Bytes = np.zeros(0, np.uint8)
-        self._user_hashes = bytearray()
-        self._item_hashes = bytearray()
-        self._grow_users(_FIRST_CAPACITY)
-        self._grow_items(_FIRST_CAPACITY)
+        self.versions: dict[str, Published] = {}
+        self.user_bytes = self.item_bytes = 0
+        """Approximate bytes of memory for each user, and for each item without its title."""
+        self.model = 0
+        self._hashes: dict[str, BlockHashes] = {}
+        self._digest: Gradual | None = None
+        self._copying: list[Values] = []
+        """Columns that have not taken all rows of their source yet."""
+        self.limit(1 << 62)
+        self.switch(settings)
+
+    def __getattr__(self, name: str) -> Any:
+        """Return a column. Just after `reset`, this has to copy it: if a few rows are enough, use `some`."""
+        if name not in BY_NAME or BY_NAME[name].model > self.model:
+            raise AttributeError(name)
+        column = self.__dict__[name] = self._values(name).whole()
+        return column
+
+    def some(self, name: str, rows: Sequence[int] | Array) -> Any:
+        """Return a column, of which only `rows` may be read or changed."""
+        return self._values(name).some(rows)
+
+    def _values(self, name: str) -> Values:
+        return self.tables[BY_NAME[name].table].columns[name]
+
+    def switch(self, settings: RankingSettings | ModelSettings) -> None:
+        """Use other settings. The first `ModelSettings` begin model 2, whose new columns are zero. The width of a column can
+        change only while there are no rows."""
+        model = 2 if isinstance(settings, ModelSettings) else 1
+        self.settings = settings
+        if model != self.model:
+            self.model = model
+            self._hashes = {name: BlockHashes(model) for name in self.tables}
+            self._digest = None
+            for table in self.tables.values():
+                table.touch_all()
+            for version in self.versions.values():
+                version.forget_hashes()
+        for column in self.columns():
+            present = self.tables[column.table].columns.get(column.name)
+            if present is None or present.raw.shape[1:] != column.shape(0, settings)[1:]:
+                self.assign(column.name, None)
+                for version in self.versions.values() if present is not None else ():
+                    if column.name in version.columns:
+                        version.put(column.name, Values(zeros(column.shape(0, settings), column.kind)))
+        for version in self.versions.values():
+            self.complete(version)
+        self.user_bytes = 4 * (settings.factors + settings.history) + ROW_COST[1]
+        self.item_bytes = 8 * settings.factors + ROW_COST[1]
+        if model > 1:
+            self.user_bytes, self.item_bytes = (
+                ROW_COST[2] + sum(row_bytes(self._values(column.name).raw) for column in COLUMNS if column.table in tables)
+                for tables in ((USERS,), (ITEMS, NEIGHBOURS))
+            )
+
+    def columns(self) -> list[Column]:
+        """Return the columns of the present model."""
+        return [column for column in COLUMNS if column.model <= self.model]
+
+    def complete(self, version: Version) -> None:
+        """Let the columns that a version lacks read as zeros."""
+        for column in self.columns():
+            if column.is_versioned(self.model) and column.name not in version.columns:
+                version.absent[column.name] = Values(zeros(column.shape(version.rows(column.name), self.settings), column.kind))
+                version.__dict__.pop(column.name, None)
 
     @property
     def user_count(self) -> int:
-        """Number of rows in use in the user tables."""
-        return len(self.user_slots)
+        """Number of rows in use in the user tables, including those of removed users."""
+        return self.tables[USERS].rows
 
     @property
     def item_count(self) -> int:
-        """Number of rows in use in the item tables."""
-        return len(self.item_slots)
+        """Number of rows in use in the item tables, including those of removed items."""
+        return self.tables[ITEMS].rows
+
+    @property
+    def user_texts(self) -> Texts:
+        """Slot -> id, for users with text ids. `item_texts`: the same for items."""
+        return self.user_slots.texts
+
+    @property
+    def item_texts(self) -> Texts:
+        return self.item_slots.texts
 
     def size(self) -> int:
-        """Return the approximate size of the state in bytes. Unused capacity of the tables does not count, so the result is the
-        same on every replica."""
+        """Return the approximate size of the state in bytes, without the lists of seen items. Unused capacity of the tables does
+        not count, so the result is the same on every replica."""
         rows = self.user_count * self.user_bytes + self.item_count * self.item_bytes
-        return rows + self.text_bytes + sum(version.size() for version in self.versions.values())
+        texts = self.titles.size + self.user_texts.size + self.item_texts.size + self.import_bytes
+        return rows + texts + sum(version.size() for version in self.versions.values())
+
+    def limit(self, most: int) -> None:
+        """Tell the lists of seen items that the size of the state is limited to `most` bytes."""
+        self.pool[layout.MAX_PAGE] = min(most // PAGES_SHARE // (4 + 4 * PAGE_ITEMS), (1 << 31) - 2)
 
     def publishing_takes(self) -> int:
-        """Return by how many bytes a PUBLISH command would increase the size: that of the new version, less that of the version
+        """Return by how many bytes a PUBLISH command would increase the size: that of the new version, less that of the versions
         that it drops."""
-        dropped = self._dropped_by_publishing()
-        return self.live().size() - (self.versions[dropped].size() if dropped else 0)
+        return self.live().size() - sum(self.versions[name].size() for name in self._dropped_by_publishing())
+
+    def work(self) -> None:
+        """Do a portion of the work that was put off. To be called before commands are applied."""
+        if self._copying:
+            self._copying[0].copy_portion()
+            self._copying = [values for values in self._copying if values.source is not None]
+        for tables in (self.tables, *[version.tables for version in self.versions.values()]):
+            for table in tables.values():
+                table.tidy()
 
     # -------------------------------------------------------------------------------------------------- rows
 
+    def touch(self, table: str, slot: int) -> None:
+        """Announce that a row is about to change."""
+        self.tables[table].touch(slot)
+
     def add_user(self, user: Id) -> int:
         """Create a row for a new user, and return its slot."""
-        slot = len(self.user_slots)
-        if slot == len(self.user_ids):
-            self._grow_users(2 * slot)
-        self.user_slots[user] = slot
-        self.user_ids[slot] = self._code(user, slot, self.user_texts, self.dirty_users)
-        self.dirty_users[slot >> BLOCK_SHIFT] = 1
+        slot = self._append(USERS)
+        self.user_ids[slot] = self._code(user, self.user_slots, USERS)
         return slot
 
     def add_item(self, item: Id) -> int:
         """Create a row for a new item, and return its slot. The random initial values depend on the slot and the seed only."""
-        slot = len(self.item_slots)
-        if slot == len(self.item_ids):
-            self._grow_items(2 * slot)
-        self.item_slots[item] = slot
-        self.item_ids[slot] = self._code(item, slot, self.item_texts, self.dirty_items)
-        self.titles.append("")
-        settings = self.settings
-        compiled.initialise(self.items, slot, slot + 1, settings.spread, settings.seed + _ITEM_STREAM)
-        self.dirty_items[slot >> BLOCK_SHIFT] = 1
+        slot = self._append(ITEMS)
+        self._append(NEIGHBOURS)
+        self.item_ids[slot] = self._code(item, self.item_slots, ITEMS)
+        self.initialise(slot, slot + 1)
         return slot
 
-    def _code(self, identity: Id, slot: int, texts: dict[int, str], dirty: Bytes) -> int:
-        """Return the code of a new id. If it is a text, add it to `texts`."""
-        if type(identity) is int:
-            return identity
-        if not texts:
-            # The hashes of all blocks contain text ids as soon as there is one (`_rehash`).
-            dirty[: (slot >> BLOCK_SHIFT) + 1] = 1
-        texts[slot] = text = str(identity)
-        self.text_bytes += len(text.encode())
-        return FIRST_TEXT + slot
+    def initialise(self, start: int, stop: int) -> None:
+        """Give new rows of items their first factors."""
+        # The rows are beyond those of the column's source, if it has one.
+        compiled.initialise(self._values("items").raw, start, stop, self.settings.spread, self.settings.seed + _ITEM_STREAM)
+
+    def _append(self, name: str) -> int:
+        table = self.tables[name]
+        if table.rows >= table.capacity:
+            self._reserve(name, table.rows + 1)
+        table.append()
+        return table.rows - 1
+
+    def _reserve(self, name: str, rows: int) -> None:
+        self.tables[name].reserve(rows)
+        for column in self.tables[name].columns:
+            self.__dict__.pop(column, None)
+
+    def _code(self, identity: Id, slots: Slots, table: str) -> int:
+        """Enter a new id, and return its code."""
+        if self.model == 1 and type(identity) is str and not slots.texts:
+            self.tables[table].touch_all()  # the hashes of all blocks contain text ids as soon as there is one
+        return slots.append(identity)
+
+    def remove_user(self, user: Id) -> int:
+        """Erase a user's id, list of seen items and rows, also in published versions. Returns the slot, which stays empty."""
+        slot = self.user_slots.remove(user)
+        self.clear_seen(slot)
+        self._erase(USERS, slot)
+        self.user_ids[slot] = -1
+        return slot
+
+    def remove_item(self, item: Id) -> int:
+        """Erase an item's id, title and rows, also in published versions. Returns the slot, which stays empty."""
+        slot = self.item_slots.remove(item)
+        self._erase(ITEMS, slot)
+        self._erase(NEIGHBOURS, slot)
+        self.titles[slot] = ""
+        self.item_ids[slot] = -1
+        return slot
+
+    def _erase(self, table: str, slot: int) -> None:
+        self.tables[table].erase(slot)
+        for version in self.versions.values():
+            version.erase(table, slot)
 
     def candidates(self, ids: list[Id] | None, has_texts: bool) -> tuple[Int64s, Int64s]:
         """Return (codes, slots) of some items. `ids`: their ids, or None for all items; `slots` is then ALL_ITEMS. An unknown
         item has slot -1. `has_texts`: whether some of the ids are texts."""
         if ids is None:
             return self.item_ids[: self.item_count], ALL_ITEMS
-        find = self.item_slots.get
-        slots = [find(item, -1) for item in ids]
+        slots = self.item_slots.find(ids)
         codes: list[Any] = ids
         if has_texts:
             codes = [
@@ -186,123 +465,131 @@ class State:
         return code if code < FIRST_TEXT else self.item_texts[code - FIRST_TEXT]
 
     def set_title(self, slot: int, title: str) -> None:
-        self.text_bytes += len(title.encode()) - len(self.titles[slot].encode())
+        self.touch(ITEMS, slot)
         self.titles[slot] = title
 
     def count_import(self, source: str, rows: int) -> None:
         """Note that `rows` rows of a source have been recorded in total."""
         if source not in self.imports:
-            self.text_bytes += len(source.encode())
+            self.import_bytes += len(source.encode())
         self.imports[source] = rows
 
-    def reserve(self, users: int, items: int) -> None:
-        """Increase the capacity of the tables to this many rows."""
-        if users > len(self.user_ids):
-            self._grow_users(users)
-        if items > len(self.item_ids):
-            self._grow_items(items)
+    # ----------------------------------------------------------------------------------- lists of seen items
 
-    def _grow_users(self, capacity: int) -> None:
-        self.user_ids = _grown(self.user_ids, capacity)
-        self.users = _grown(self.users, capacity)
-        self.ring = _grown(self.ring, capacity)
-        self.total = _grown(self.total, capacity)
-        self.dirty_users = _grown(self.dirty_users, -(-capacity // BLOCK))
+    def count_pages(self) -> None:
+        """Let the table of pages cover those that the loops have taken."""
+        last = int(self.pool[LAST_PAGE])
+        self.tables[PAGES].rows = last + 1 if last else 0
 
-    def _grow_items(self, capacity: int) -> None:
-        self.item_ids = _grown(self.item_ids, capacity)
-        self.items = _grown(self.items, capacity)
-        self.history = _grown(self.history, capacity)
-        self.biases = _grown(self.biases, capacity)
-        self.popularity = _grown(self.popularity, capacity)
-        self.dirty_items = _grown(self.dirty_items, -(-capacity // BLOCK))
+    def reserve_pages(self, items: int) -> None:
+        """Make room for this many calls of `push`."""
+        rows = int(self.pool[LAST_PAGE]) + 1 + items
+        if rows > self.tables[PAGES].capacity:
+            self._reserve(PAGES, rows)
 
-    # ---------------------------------------------------------------------------------------------- versions
+    def seen(self, user: int) -> Int32s:
+        """Return the list of a user, oldest first."""
+        items = np.empty(self.seen_count[user], np.int32)
+        if len(items):
+            compiled.list_seen(int(self.seen_last[user]), self.pages, items)
+        return items
+
+    def clear_seen(self, user: int) -> None:
+        """Erase the list of a user, and give its pages back."""
+        page = int(self.seen_last[user])
+        for _ in range(-(-int(self.seen_count[user]) // PAGE_ITEMS)):
+            following = int(self.pages[page, 0])
+            self.touch(PAGES, page)
+            self.pages[page] = 0
+            self.pages[page, 0], self.pool[layout.FREE_PAGE] = self.pool[layout.FREE_PAGE], page
+            page = following
+        self.touch(USERS, user)
+        self.seen_last[user] = self.seen_count[user] = 0
+
+    # ------------------------------------------------------------------------------ whole columns and versions
+
+    def assign(self, name: str, content: Array | FrozenColumn | None) -> None:
+        """Replace a column. Rows that `content` lacks are zero. A frozen column is copied later, in portions."""
+        column = BY_NAME[name]
+        raw = with_room(column.shape(self.tables[column.table].rows, self.settings), column.kind)
+        if isinstance(content, np.ndarray):
+            raw[: len(content)] = content
+        self.adopt(name, Values(raw, content if isinstance(content, FrozenColumn) else None))
+
+    def adopt(self, name: str, values: Values) -> None:
+        """Replace a column by `values`, without copying them."""
+        table = self.tables[BY_NAME[name].table]
+        self._copying = [other for other in self._copying if other is not table.columns.get(name)]
+        table.put(name, values)
+        self._reserve(BY_NAME[name].table, table.rows)
+        if values.source is not None:
+            self._copying.append(values)
 
     def live(self) -> Version:
         """Return the live tables as a version. Its arrays are views, so they change with the tables."""
-        rows, items = self.user_count, self.item_count
-        return Version(
-            self.users[:rows], self.items[:items], self.history[:items], self.biases[:items], int(self.counters[layout.LEARNED])
-        )
+        columns = {column.name: self._values(column.name) for column in _VERSIONED[self.model]}
+        learned = int(self.counters[layout.LEARNED])
+        return Version(columns, self.user_count, self.item_count, learned, self.extra if self.model > 1 else None)
 
     def publish(self, name: str) -> str | None:
         """Copy the live tables to version `name`, and let it serve: answer the queries that name no version. If there are too
-        many versions, the oldest one that was not serving is dropped. Returns the name of the dropped version, or None."""
+        many versions, the oldest ones that were not serving are dropped. Returns the name of the oldest dropped one, or None."""
         dropped = self._dropped_by_publishing()
-        if dropped:
-            del self.versions[dropped]
+        for old in dropped:
+            gone = self.versions.pop(old).columns.values()
+            self._copying = [values for values in self._copying if values not in gone]
         live = self.live()
-        self.versions[name] = Version(live.users.copy(), live.items.copy(), live.history.copy(), live.biases.copy(), live.learned)
+        frozen: dict[str, FrozenColumn] = {}
+        for table in self.tables.values():
+            frozen |= table.freeze([column for column in table.columns if column in live.columns])
+        columns = {column: Values(zeros(frozen[column].shape, frozen[column].dtype), frozen[column]) for column in live.columns}
+        # Items first: a ranking needs all of them, but only one user.
+        self._copying += [columns[column] for column in sorted(columns, key=lambda column: BY_NAME[column].table != ITEMS)]
+        self.versions[name] = Published(columns, live.user_count, live.item_count, live.learned, deepcopy(live.extra))
         self.serving = name
-        return dropped
+        return dropped[0] if dropped else None
 
-    def _dropped_by_publishing(self) -> str | None:
-        if len(self.versions) < self.settings.max_versions:
-            return None
-        return next(other for other in self.versions if other != self.serving)
+    def _dropped_by_publishing(self) -> list[str]:
+        excess = max(0, len(self.versions) + 1 - self.settings.max_versions)
+        return [other for other in self.versions if other != self.serving][:excess]
+
+    def reset(self, version: Published) -> None:
+        """Set the versioned columns to those of a published version. Rows that it lacks become like new ones, and columns
+        that it lacks become zero."""
+        frozen = {name: column for table in version.tables.values() for name, column in table.freeze().items()}
+        for column in _VERSIONED[self.model]:
+            self.assign(column.name, frozen.get(column.name))
+        self.initialise(version.item_count, self.item_count)
 
     # ------------------------------------------------------------------------------------------------ digest
 
+    def begin_digest(self) -> tuple[int, Gradual]:
+        """Begin the digest of the state as it is now. Returns about how many parts have to be hashed, and the computation."""
+        if self._digest is not None:
+            self._digest.finish()  # this one continues from its hashes
+        image = Image(self, whole=False)
+        size = sum(table.continue_from(self._hashes[name], self.tables[name]) for name, table in image.tables.items())
+        for name, version in self.versions.items():
+            for table, frozen in image.versions[name].tables.items():
+                size += frozen.continue_from(version.hashes[table], version.tables[table])
+        size += sum(values.source.rows * values.source.row_bytes for values in self._copying if values.source is not None)
+        self._digest = Gradual(_copy_and_hash(self._copying.copy(), image.digest()))
+        return size // digests.PART, self._digest
+
     def digest(self) -> bytes:
-        """Return a 32-byte hash of the state. The user tables and item tables are hashed in blocks of 64 rows, and only blocks
-        that changed since the last call are hashed again."""
-        rows, items = self.user_count, self.item_count
-        columns: tuple[Any, ...] = (self.user_ids, self.users, self.ring, self.total)
-        self._rehash(self._user_hashes, self.dirty_users, rows, columns, self.user_texts)
-        columns = (self.item_ids, self.items, self.history, self.biases, self.popularity)
-        self._rehash(self._item_hashes, self.dirty_items, items, columns, self.item_texts, self.titles)
-        small = msgpack.packb(
-            (
-                list(self.settings.to_table().values()),
-                rows,
-                items,
-                self.counters.tolist(),
-                self.frozen,
-                self.serving,
-                [(name, version.digest()) for name, version in self.versions.items()],
-                # Left out if there are none, so that the digests in older snapshots stay valid.
-                *([list(self.imports.items())] if self.imports else []),
-            )
-        )
-        seal = hashlib.sha256(small)
-        seal.update(hashlib.sha256(self._user_hashes).digest())
-        seal.update(hashlib.sha256(self._item_hashes).digest())
-        return seal.digest()
-
-    def _rehash(
-        self,
-        hashes: bytearray,
-        dirty: Bytes,
-        rows: int,
-        columns: tuple[Any, ...],
-        ids: dict[int, str],
-        titles: list[str] | None = None,
-    ) -> None:
-        """Update `hashes`, which holds the hash of each block of rows, for the blocks marked in `dirty`. A row consists of its
-        elements in all `columns`, its text id and its title. `ids`: slot -> text id."""
-        hashes.extend(bytes(32 * (-(-rows // BLOCK)) - len(hashes)))
-        for block in np.flatnonzero(dirty).tolist():
-            start = block * BLOCK
-            stop = min(start + BLOCK, rows)
-            seal = hashlib.sha256(b"".join([_raw(column[start:stop]) for column in columns]))
-            # Titles and text ids contain no NUL, so each joined list is unambiguous.
-            if titles is not None:
-                seal.update("\0".join(titles[start:stop]).encode())
-            if ids:
-                seal.update("\0".join([ids.get(slot, "") for slot in range(start, stop)]).encode())
-            hashes[32 * block : 32 * block + 32] = seal.digest()
-        dirty[:] = 0
+        """Return a 32-byte hash of the state."""
+        return self.begin_digest()[1].finish()
 
 
-def _raw(array: Any) -> bytes:
-    """Return the bytes of an array in little-endian order, on every machine."""
-    raw: bytes = array.astype(array.dtype.newbyteorder("<"), copy=False).tobytes()
-    return raw
+_VERSIONED: Final = {model: [column for column in COLUMNS if column.is_versioned(model)] for model in (1, 2)}
 
 
-def _grown(array: Any, rows: int) -> Any:
-    """Return a copy with room for `rows` rows. The new rows are zero."""
-    grown = np.zeros((rows, *array.shape[1:]), array.dtype)
-    grown[: len(array)] = array
-    return grown
+def _copy_and_hash(copying: list[Values], digest: Steps) -> Steps:
+    """Complete the columns in `copying` before a digest. A node computes one soon after each write, also if no command follows
+    that would call `State.work`."""
+    for values in copying:
+        while values.source is not None:
+            size = min(PORTION, values.source.rows * values.source.row_bytes)
+            values.copy_portion()
+            yield size // digests.PART + 1
+    return (yield from digest)

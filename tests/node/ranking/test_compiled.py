@@ -18,6 +18,9 @@ import numpy as np
 import pytest
 
 from node.ranking import RankingMachine, RankingSettings, commands, compiled, loops, queries
+from node.ranking.settings import ModelSettings
+from node.ranking.slots import IN_DICTIONARY
+from node.ranking.state import State
 
 
 @pytest.mark.process
@@ -124,6 +127,12 @@ def use_every_loop() -> list[bytes]:
         chunks = machine.snapshot()
         machine = RankingMachine(RankingSettings(factors=4))
         machine.restore(chunks)
+    state = State(ModelSettings())
+    for user in range(IN_DICTIONARY + 2):
+        state.add_user(user)
+    state.seen_count[0] = 1
+    found.append(bytes([state.remove_user(IN_DICTIONARY) % 256, *state.seen(0)]))
+    machine.apply([commands.upsert_item(1, title="touched")])
     return found
 
 

@@ -16,6 +16,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node.ranking import RankingMachine, RankingSettings, commands, compiled, layout, loops, queries
+from node.ranking.store import Table as StoredTable
 
 SMALL = RankingSettings(factors=4, negatives=3, history=6, window=4, rate=6554, max_users=40, max_items=300)
 
@@ -186,6 +187,9 @@ def test_the_compiled_loop_equals_its_own_python_form_on_the_same_arrays() -> No
     rng = np.random.default_rng(3)
     rule = np.array([3277, 1600, 1600, 1 << 20, 6, 9, 5], np.int64)
 
+    table = StoredTable()
+    table.reserve(20)
+
     def arrays() -> list[object]:
         source = np.random.default_rng(4)
         tables = [source.integers(-20000, 20000, (rows, 5)).astype(np.int32) for rows in (6, 20, 20)]
@@ -193,8 +197,8 @@ def test_the_compiled_loop_equals_its_own_python_form_on_the_same_arrays() -> No
         return [
             *tables,
             *small,
-            np.zeros(1, np.uint8),
-            np.zeros(1, np.uint8),
+            table.guard,
+            table.guard,
             rule,
             np.array([0, 0, 0, 4], np.int64),
             np.zeros(5, np.int64),

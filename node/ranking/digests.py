@@ -1,0 +1,146 @@
+"""The digest of the ranking state, computed in portions from a frozen image of it.
+
+The rows of each table are hashed in blocks, and only blocks that changed are hashed again. The functions here are generators:
+they yield after each portion how many *parts* it was worth (`node.machine.HasGradualDigest`). docs/reference/formats.md defines
+the digests of both models."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable
+from dataclasses import dataclass
+from hashlib import sha256
+from typing import Final
+
+import msgpack
+import numpy as np
+
+from node.ranking.layout import Bytes, Int64s
+from node.ranking.slots import Texts
+from node.ranking.store import PORTION, FrozenColumn, Table, as_bytes, grown
+
+Steps = Generator[int, None, bytes]
+
+PART: Final = 2048
+"""Bytes that count as one part."""
+GROUP: Final = 256
+"""In model 2, the hashes of this many blocks are hashed together."""
+
+
+@dataclass(slots=True)
+class FrozenTable:
+    """A table as it was. `block`: the number of rows that are hashed together."""
+
+    rows: int
+    block: int
+    columns: dict[str, FrozenColumn]
+    texts: list[Texts]
+    known: tuple[BlockHashes, Int64s] | None = None
+    """Earlier hashes of its blocks, and the blocks that have changed since."""
+
+    def continue_from(self, hashes: BlockHashes, table: Table) -> int:
+        """Let a digest update `hashes` for the blocks that have changed in `table`. Returns their bytes."""
+        self.known = hashes, table.take_changes(self.block)
+        return len(self.known[1]) * self.block_bytes
+
+    @property
+    def blocks(self) -> int:
+        return -(-self.rows // self.block)
+
+    @property
+    def block_bytes(self) -> int:
+        """Bytes of a block, without its texts."""
+        return self.block * sum(column.row_bytes for column in self.columns.values())
+
+
+class BlockHashes:
+    """The hashes of a table's blocks."""
+
+    def __init__(self, model: int) -> None:
+        self._model = model
+        self._blocks: Bytes = np.zeros((0, 32), np.uint8)
+        self._groups: Bytes = np.zeros((0, 32), np.uint8)
+
+    def update(self, table: FrozenTable, changed: Int64s) -> Steps:
+        """Hash the `changed` blocks, and return the hash of the table."""
+        self._blocks = grown(self._blocks, table.blocks)
+        whole = changed[: np.searchsorted(changed, table.rows // table.block)]
+        at_once = max(1, PORTION // max(1, table.block_bytes))
+        for start in range(0, len(whole), at_once):
+            yield self._hash_blocks(table, whole[start : start + at_once], table.block)
+        if len(whole) < len(changed):
+            yield self._hash_blocks(table, changed[-1:], table.rows % table.block)
+        hashes = self._blocks[: table.blocks]
+        if self._model == 1:
+            return sha256(hashes.reshape(-1).data).digest()
+        groups = -(-table.blocks // GROUP)
+        self._groups = grown(self._groups, groups)
+        for group in np.flatnonzero(np.bincount(changed // GROUP)).tolist():
+            self._groups[group] = np.frombuffer(sha256(hashes[group * GROUP : (group + 1) * GROUP].data).digest(), np.uint8)
+            yield 32 * GROUP // PART
+        return sha256(self._groups[:groups].reshape(-1).data).digest()
+
+    def _hash_blocks(self, table: FrozenTable, blocks: Int64s, length: int) -> int:
+        """Hash blocks of `length` rows. Returns how many parts that was worth."""
+        starts = blocks * table.block
+        rows = (starts[:, None] + np.arange(length)).reshape(-1)
+        joined = np.hstack([as_bytes(column.take(rows)).reshape(len(blocks), -1) for column in table.columns.values()])
+        seals = [sha256(block) for block in joined]
+        size = joined.size
+        for texts in table.texts:
+            for seal, start in zip(seals, starts.tolist(), strict=True):
+                ended = texts.ended(start, start + length)
+                # Model 1 does not end the last text, so it cannot tell where a block's titles end and its ids begin.
+                seal.update(ended[:-1] if self._model == 1 else ended)
+                size += len(ended)
+        self._blocks[blocks] = np.frombuffer(b"".join([seal.digest() for seal in seals]), np.uint8).reshape(-1, 32)
+        return size // PART + 1
+
+
+def hash_tables(model: int, tables: Iterable[FrozenTable]) -> Generator[int, None, list[bytes]]:
+    """Return the hash of each table."""
+    found = []
+    for table in tables:
+        hashes, changed = table.known or (BlockHashes(model), np.arange(table.blocks))
+        found.append((yield from hashes.update(table, changed)))
+    return found
+
+
+def hash_columns(head: bytes, columns: Iterable[FrozenColumn]) -> Steps:
+    """Return the hash of `head` and whole columns."""
+    seal = sha256(head)
+    for column in columns:
+        size = column.rows * column.row_bytes
+        for start in range(0, size, PORTION):
+            data = column.read(start, min(size, start + PORTION))
+            seal.update(data.data)
+            yield len(data) // PART + 1
+    return seal.digest()
+
+
+def combine(model: int, small: list[object], tables: list[bytes]) -> bytes:
+    """Return the digest of a state, from what is not in tables and the hashes of the tables."""
+    if model == 1:
+        return sha256(msgpack.packb(small) + b"".join(tables)).digest()
+    return sha256(msgpack.packb(["ranking", model, small, tables])).digest()
+
+
+class Gradual:
+    """Runs the steps of a digest, a few at a time."""
+
+    def __init__(self, steps: Steps) -> None:
+        self._steps = steps
+        self._digest: bytes | None = None
+
+    def advance(self, parts: int) -> bytes | None:
+        """Hash about this many parts. Returns the digest if it is known."""
+        try:
+            while self._digest is None and parts > 0:
+                parts -= next(self._steps)
+        except StopIteration as end:
+            self._digest = end.value
+        return self._digest
+
+    def finish(self) -> bytes:
+        digest = self.advance(1 << 62)
+        assert digest is not None
+        return digest

@@ -1,0 +1,242 @@
+"""Tables that can be grown, frozen and copied with work that does not depend on their size.
+
+- **Growing.** A large column reserves addresses for all rows that it can ever have. Only written pages take memory.
+- **Freezing.** A frozen table is the table itself and an *undo log*. Whoever changes a row announces that first (`Table.touch`,
+  or `touch` in a compiled loop), which saves the old row in each undo log. A frozen table can be read in any thread. Its undo
+  log ends when nothing refers to it any more.
+- **Copying.** A column may have a *source*, a frozen column, from which it takes each row before that row is first used, and
+  the others in portions. How far this has come makes no difference to any reader."""
+
+from __future__ import annotations
+
+import contextlib
+import mmap
+import resource
+import sys
+import weakref
+from math import prod
+from typing import Any, Final
+
+import numpy as np
+import numpy.typing as npt
+
+from node.ranking import compiled, layout
+from node.ranking.layout import MARK_SHIFT, Bytes, Int64s
+
+Array = npt.NDArray[Any]
+
+LARGE: Final = 1 << 20
+"""A smaller array is copied when it grows, which takes less than a millisecond."""
+RESERVED_ROWS: Final = 1 << 24
+"""The maximum of the settings `max_users` and `max_items`."""
+PORTION: Final = 256 << 10
+"""Bytes that are copied or hashed in one step."""
+_NO_RESERVE: Final = getattr(mmap, "MAP_NORESERVE", 0x4000 if sys.platform == "linux" else 0)
+
+
+def zeros(shape: tuple[int, ...], kind: npt.DTypeLike) -> Array:
+    """Return an array of zeros. A large one takes memory only where it is written, and gives it back to the system at its end."""
+    size = prod(shape) * np.dtype(kind).itemsize
+    if size < LARGE:
+        return np.zeros(shape, kind)
+    memory = mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE | _NO_RESERVE)
+    with contextlib.suppress(AttributeError, OSError):  # huge pages are much faster to get and to free
+        memory.madvise(mmap.MADV_HUGEPAGE)
+    return np.frombuffer(memory, kind).reshape(shape)
+
+
+def with_room(shape: tuple[int, ...], kind: npt.DTypeLike) -> Array:
+    """Return an array of zeros with room for more rows than `shape` says."""
+    rows, *row = shape
+    large = 2 * prod(shape) * np.dtype(kind).itemsize >= LARGE
+    # Where addresses are scarce, columns grow by doubling.
+    if large and resource.getrlimit(resource.RLIMIT_AS)[0] == resource.RLIM_INFINITY:
+        with contextlib.suppress(OSError, OverflowError):
+            return zeros((max(2 * rows, RESERVED_ROWS), *row), kind)
+    return zeros((max(2 * rows, 256), *row), kind)
+
+
+def grown(array: Array, rows: int) -> Array:
+    """Return `array` if it has this many rows, else a larger copy."""
+    if rows <= len(array):
+        return array
+    larger = with_room((rows, *array.shape[1:]), array.dtype)
+    larger[: len(array)] = array
+    return larger
+
+
+def row_bytes(array: Array) -> int:
+    return array.itemsize * prod(array.shape[1:])
+
+
+def as_bytes(array: Array) -> Bytes:
+    """Return the bytes of an array in little-endian order, on every machine."""
+    return np.ascontiguousarray(array, array.dtype.newbyteorder("<")).reshape(-1).view(np.uint8)
+
+
+class Values:
+    """The content of a column."""
+
+    def __init__(self, raw: Array, source: FrozenColumn | None = None) -> None:
+        self.raw = raw
+        """Contains only those rows of the source that have been copied."""
+        self.source = source if source is not None and source.rows else None
+        """None as soon as all its rows have been copied."""
+        self.copied: Bytes = np.zeros(source.rows if source is not None else 0, np.uint8)
+        self._reached = 0
+
+    def some(self, rows: npt.ArrayLike) -> Array:
+        """Return the column, of which only `rows` may be used."""
+        if self.source is not None:
+            wanted = np.asarray(rows, np.int64)
+            wanted = wanted[wanted < self.source.rows]
+            wanted = wanted[self.copied[wanted] == 0]
+            self.raw[wanted] = self.source.take(wanted)
+            self.copied[wanted] = 1
+        return self.raw
+
+    def whole(self) -> Array:
+        """Return the column, after copying all that is missing."""
+        while self.source is not None:
+            self.copy_portion()
+        return self.raw
+
+    def copy_portion(self) -> None:
+        """Copy the next rows of the source, if there are any."""
+        if self.source is None:
+            return
+        stop = min(self.source.rows, self._reached + self.source.portion)
+        self.some(np.arange(self._reached, stop))
+        self._reached = stop
+        if stop == self.source.rows:
+            self.source, self.copied = None, np.zeros(0, np.uint8)
+
+
+class _UndoLog:
+    """The old content of those rows that have changed since some columns of a table were frozen."""
+
+    def __init__(self, rows: int, columns: list[Array]) -> None:
+        sizes = [row_bytes(column) for column in columns]
+        places, saved = np.zeros(rows, np.int32), zeros((rows, sum(sizes)), np.uint8)
+        self._addressed = (places, saved, columns)  # keeps in memory what the header points to
+        listed = [number for column, size in zip(columns, sizes, strict=True) for number in (column.ctypes.data, size)]
+        self.header: Int64s = np.array([rows, 0, places.ctypes.data, saved.ctypes.data, sum(sizes), *listed, 0], np.int64)
+
+
+class _Lease:
+    """What frozen columns hold of an undo log. The table holds the log itself, so that a reader that ends in another thread does
+    not free memory to which a loop is writing."""
+
+    def __init__(self, log: _UndoLog) -> None:
+        self.log = log
+
+
+class FrozenColumn:
+    """The first `rows` rows of a column as they are now. Without a `lease`, the content of the column must never change.
+    `offset`: where the column begins in a row of the undo log."""
+
+    def __init__(self, values: Values, rows: int, lease: _Lease | None = None, offset: int = 0) -> None:
+        self.rows = rows
+        self.shape = (rows, *values.raw.shape[1:])
+        self.dtype = values.raw.dtype
+        self.row_bytes = row_bytes(values.raw)
+        self.portion = max(1, PORTION // max(8, self.row_bytes))
+        """Number of rows in a portion."""
+        self._raw, self._source, self._copied = values.raw, values.source, values.copied.copy()
+        self._lease, self._offset = lease, offset
+
+    def take(self, rows: Int64s) -> Array:
+        """Return a copy of some rows."""
+        copies = self._raw.take(rows, axis=0)
+        if self._lease is not None:
+            compiled.undo(self._lease.log.header, self._offset, self.row_bytes, rows, copies.ctypes.data)
+        if self._source is not None:
+            missing = np.flatnonzero(rows < self._source.rows)
+            missing = missing[self._copied[rows[missing]] == 0]
+            copies[missing] = self._source.take(rows[missing])
+        return copies
+
+    def read(self, start: int, stop: int) -> Bytes:
+        """Return the bytes of the column from `start` up to `stop` - 1."""
+        first, skipped = divmod(start, self.row_bytes)
+        return as_bytes(self.take(np.arange(first, -(-stop // self.row_bytes))))[skipped : skipped + stop - start]
+
+
+class Table:
+    """Columns that have the same rows. The rows from `rows` on are zero."""
+
+    def __init__(self) -> None:
+        self.rows = 0
+        self.columns: dict[str, Values] = {}
+        self.guard: Int64s = np.zeros(layout.GUARD_SIZE, np.int64)
+        """What a compiled loop passes to `touch`."""
+        self.capacity = 0
+        self._marks: Bytes = np.zeros(0, np.uint8)
+        self._logs: list[tuple[weakref.ref[_Lease], _UndoLog]] = []
+        self._log_addresses: Int64s = np.zeros(0, np.int64)
+
+    def reserve(self, rows: int) -> None:
+        """Make room for this many rows. This may replace the arrays."""
+        for name, values in self.columns.items():
+            if len(values.raw) < rows:
+                self.columns[name] = Values(grown(values.whole(), rows))
+        self._marks = grown(self._marks, (rows >> MARK_SHIFT) + 1)
+        self.guard[layout.MARKS] = self._marks.ctypes.data
+        self.capacity = min([len(self._marks) << MARK_SHIFT, *(len(values.raw) for values in self.columns.values())])
+
+    def put(self, name: str, values: Values) -> None:
+        """Add a column, or replace it. What was frozen keeps the old one."""
+        self.columns[name] = values
+        self.reserve(self.rows)
+        self.touch_all()
+
+    def append(self) -> None:
+        """Add a row of zeros, for which there must be room. It need not be touched until the table is frozen."""
+        self._marks[self.rows >> MARK_SHIFT] = 1
+        self.rows += 1
+
+    def touch(self, row: int) -> None:
+        """Announce that a row is about to change."""
+        compiled.touch_row(self.guard, row)
+
+    def erase(self, row: int) -> None:
+        """Set a row to zero."""
+        self.touch(row)
+        for values in self.columns.values():
+            values.some([row])[row] = 0
+
+    def touch_all(self) -> None:
+        """Let the next digest hash all rows. This does not permit changing them."""
+        self._marks[: -(-self.rows >> MARK_SHIFT)] = 1
+
+    def take_changes(self, block: int) -> Int64s:
+        """Return the blocks of `block` rows in which something was touched since the last call."""
+        blocks, marks = -(-self.rows // block), block >> MARK_SHIFT
+        changed = np.zeros(blocks * marks, np.uint8)
+        used = self._marks[: len(changed)]
+        changed[: len(used)] = used
+        used[:] = 0
+        return np.flatnonzero(changed.view(f"u{marks}") != 0)
+
+    def freeze(self, names: list[str] | None = None) -> dict[str, FrozenColumn]:
+        """Return some columns, or all, as they are now."""
+        columns = {name: self.columns[name] for name in (self.columns if names is None else names)}
+        if not columns or not self.rows:
+            return {name: FrozenColumn(values, 0) for name, values in columns.items()}
+        lease = _Lease(_UndoLog(self.rows, [values.raw for values in columns.values()]))
+        self._set_logs([*self._logs, (weakref.ref(lease), lease.log)])
+        frozen, offset = {}, 0
+        for name, values in columns.items():
+            frozen[name] = FrozenColumn(values, self.rows, lease, offset)
+            offset += frozen[name].row_bytes
+        return frozen
+
+    def tidy(self) -> None:
+        """End the undo logs that nobody reads any more."""
+        if self._logs and any(lease() is None for lease, _ in self._logs):
+            self._set_logs(self._logs)
+
+    def _set_logs(self, logs: list[tuple[weakref.ref[_Lease], _UndoLog]]) -> None:
+        self._logs = [(lease, log) for lease, log in logs if lease() is not None]
+        self._log_addresses = np.array([log.header.ctypes.data for _, log in self._logs], np.int64)
+        self.guard[layout.UNDO_COUNT], self.guard[layout.UNDO_LOGS] = len(self._logs), self._log_addresses.ctypes.data
