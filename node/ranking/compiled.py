@@ -32,7 +32,7 @@ Loop = Callable[..., int]
 Code = list[tuple[str, str, list[bool], bytes, list[str]]]
 """For each loop: (name, symbol, which arguments are arrays, object file, external names that it refers to)."""
 
-_SOURCES: Final = ("compiled.py", "layout.py", "loops.py", "store_loops.py")
+_SOURCES: Final = ("blend_loops.py", "compiled.py", "layout.py", "loops.py", "store_loops.py")
 _MAX_FILES: Final = 8
 """Maximum number of cached files in a folder. Several are useful if the folder is shared by different machines or Python
 versions."""
@@ -198,7 +198,7 @@ def _compile() -> Code:
     """Compile all loops. Takes some seconds."""
     import numba
 
-    from node.ranking.loops import LOOPS
+    from node.ranking.blend_loops import LOOPS
 
     pointer = numba.types.CPointer(numba.int64)  # type: ignore[no-untyped-call]
     code: Code = []
@@ -272,7 +272,7 @@ def _reader(kind: Any) -> Any:
 def _load() -> dict[str, Loop]:
     """Return all loops by name, from the cache if possible."""
     if os.environ.get("NUMBA_DISABLE_JIT", "0") != "0":  # for debugging the loops, or to find overflows
-        from node.ranking.loops import LOOPS
+        from node.ranking.blend_loops import LOOPS
 
         return {name: function for name, (_, function) in LOOPS.items()}
     code = _read_cache()
@@ -287,6 +287,10 @@ initialise: Final = _loops["initialise"]
 observe: Final = _loops["observe"]
 score: Final = _loops["score"]
 best: Final = _loops["best"]
+learn: Final = _loops["learn"]
+add_neighbours: Final = _loops["add_neighbours"]
+finish: Final = _loops["finish"]
+cosines: Final = _loops["cosines"]
 touch_row: Final = _loops["touch_row"]
 undo: Final = _loops["undo"]
 find_slots: Final = _loops["find_slots"]

@@ -24,6 +24,27 @@ UNKNOWN_SCORE: Final = -(1 << 62)
 """Score of a candidate that the model version does not know. Lower than that of every known item."""
 SKIP: Final = -(1 << 62) - 1
 """Score of an item that must not be returned."""
+PENALTY: Final = 1 << 61
+"""What an item loses for a user who dislikes it. That is more than any two scores differ."""
+
+# An entry of a user's history is the slot of an item. Model 2 adds flags.
+SLOT: Final = (1 << 24) - 1
+DISLIKED: Final = 1 << 24
+REPEATED: Final = 1 << 25
+"""The user had interacted with the item before."""
+
+# Values in the column `hidden`, other than 0.
+HIDDEN: Final = 1
+DELETED: Final = 2
+
+REACH: Final = 8
+"""An item becomes a neighbour of this many earlier items of the user."""
+MAX_STRENGTH: Final = 1 << 22
+"""When the strengths that an item's neighbours have received exceed this, all are halved. One vote gives up to 256."""
+SHRINK: Final = 40 << 8
+"""Added to that sum before a strength is divided by it, so that a few interactions are not taken for a rule."""
+MAX_LOAD: Final = 1 << 16
+EPOCH_SHIFT: Final = 30
 
 # Indexes in the array `rule`: settings of the learning rule (`RankingSettings`).
 RATE: Final = 0
@@ -33,7 +54,15 @@ DECAY: Final = 3
 NEGATIVES: Final = 4
 SEED: Final = 5
 WINDOW: Final = 6
-RULE_SIZE: Final = 7
+MAX_WEIGHT: Final = 7
+"""This and the following ones are those of model 2 (`ModelSettings`)."""
+ALLOWANCE: Final = 8
+HALF_LIFE: Final = 9
+SEEN_LIMIT: Final = 10
+"""How many of a user's items are kept beyond the ring."""
+CLOCK: Final = 11
+"""No setting, but the clock of recent popularity, which the loop advances."""
+RULE_SIZE: Final = 12
 
 # Indexes in the array `counters`, which is part of the state.
 DRAWS: Final = 0

@@ -27,6 +27,7 @@ import numpy as np
 from node.ranking.layout import (
     BIAS_RATE,
     DECAY,
+    DISLIKED,
     DRAWS,
     HISTORY_RATE,
     KNOWN,
@@ -39,6 +40,7 @@ from node.ranking.layout import (
     RECORDED,
     SEED,
     SKIP,
+    SLOT,
     UNKNOWN_SCORE,
     WINDOW,
     Int64s,
@@ -124,8 +126,8 @@ def initialise(table: Any, start: Any, stop: Any, scale: Any, stream: Any) -> No
 @_part
 def context_of(user: Any, left_out: Any, known: Any, window: Any, U: Any, P: Any, ring: Any, total: Any, context: Any) -> Any:
     """Compute context(u) in Q16 over the last `window` items of the user's history (`ring`), and write it to `context`. The item
-    `left_out` and items with a row number of `known` or more are skipped. `total`: for each user, how many items were ever
-    written to `ring`. Returns the number of items used."""
+    `left_out`, disliked ones and those with a row number of `known` or more are skipped. `total`: for each user, how many items
+    were ever written to `ring`. Returns the number of items used."""
     factors = context.shape[0]
     for f in range(factors):
         context[f] = 0
@@ -133,8 +135,9 @@ def context_of(user: Any, left_out: Any, known: Any, window: Any, U: Any, P: Any
     width = ring.shape[1]
     last = total[user] - 1
     for back in range(min(total[user], window)):
-        h = ring[user, (last - back) % width]
-        if h != left_out and h < known:
+        entry = ring[user, (last - back) % width]
+        h = entry & SLOT
+        if h != left_out and h < known and not entry & DISLIKED:
             length += 1
             for f in range(factors):
                 context[f] += np.int64(P[h, f])
@@ -146,6 +149,57 @@ def context_of(user: Any, left_out: Any, known: Any, window: Any, U: Any, P: Any
             value += np.int64(U[user, f])
         context[f] = value
     return length
+
+
+@_part
+def descend(
+    user: Any, item: Any, liked: Any, vote: Any, U: Any, V: Any, P: Any, b: Any, ring: Any, total: Any, item_guard: Any,
+    rule: Any, counters: Any, context: Any, gradient: Any,
+) -> None:  # fmt: skip
+    """Take one step of gradient descent on an item, and if it was `liked` also on `rule[NEGATIVES]` random known items. The rates
+    are multiplied by `vote`, in Q16. The rows of the user and the item must have been touched."""
+    factors, width, known, decay, window = U.shape[1], ring.shape[1], counters[KNOWN], rule[DECAY], rule[WINDOW]
+    rate = min((rule[RATE] * vote) >> 16, ONE)
+    history_rate = min((rule[HISTORY_RATE] * vote) >> 16, ONE)
+    bias_rate = min((rule[BIAS_RATE] * vote) >> 16, ONE)
+    length = context_of(user, item, known, window, U, P, ring, total, context)
+    for f in range(factors):
+        gradient[f] = 0
+    for sample in range(rule[NEGATIVES] + 1 if liked else 1):
+        target, label = item, ONE if liked else 0
+        if sample:
+            target = (mix(counters[DRAWS], rule[SEED]) * known) >> 32
+            label = 0
+            counters[DRAWS] += 1
+            if target == item:
+                continue
+            touch(item_guard, target)
+        score = np.int64(b[target]) << 16
+        for f in range(factors):
+            score += np.int64(V[target, f]) * context[f]
+        error = label - sigmoid(score)
+        step = rate * error
+        for f in range(factors):
+            old = np.int64(V[target, f])
+            gradient[f] += error * old
+            V[target, f] = clamp(old + ((step * context[f] - decay * old + 2147483648) >> 32))
+        old = np.int64(b[target])
+        b[target] = clamp(old + ((bias_rate * error + 32768) >> 16))
+    for f in range(factors):
+        slope = (gradient[f] + 128) >> 8
+        old = np.int64(U[user, f])
+        U[user, f] = clamp(old + ((rate * slope - (decay >> 8) * old + 8388608) >> 24))
+        gradient[f] = slope
+    scale = (history_rate * INVERSE_ROOT[length] + 32768) >> 16
+    for f in range(factors):
+        gradient[f] = (scale * gradient[f] + 8388608) >> 24
+    for back in range(min(total[user], window)):
+        entry = ring[user, (total[user] - 1 - back) % width]
+        h = entry & SLOT
+        if h != item and not entry & DISLIKED:
+            touch(item_guard, h)
+            for f in range(factors):
+                P[h, f] = clamp(np.int64(P[h, f]) + gradient[f])
 
 
 @_loop(
@@ -160,53 +214,15 @@ def observe(
     `rule[NEGATIVES]` random known items. `users` and `items` contain row numbers, `values` are >= 1. `node.ranking.state.State`
     describes the arrays from `ring` to `item_guard`, and `node.ranking.layout` describes `rule` and `counters`. `context` and
     `gradient` are buffers with one element for each factor."""
-    factors, width = U.shape[1], ring.shape[1]
-    rate, history_rate, bias_rate, decay, window = rule[RATE], rule[HISTORY_RATE], rule[BIAS_RATE], rule[DECAY], rule[WINDOW]
+    width = ring.shape[1]
     for event in range(users.shape[0]):
         user, item = users[event], items[event]
         if item >= counters[KNOWN]:
             counters[KNOWN] = item + 1
-        known = counters[KNOWN]
         touch(user_guard, user)
         touch(item_guard, item)
         if learning:
-            length = context_of(user, item, known, window, U, P, ring, total, context)
-            for f in range(factors):
-                gradient[f] = 0
-            for sample in range(rule[NEGATIVES] + 1):
-                target, label = item, 65536
-                if sample:
-                    target = (mix(counters[DRAWS], rule[SEED]) * known) >> 32
-                    label = 0
-                    counters[DRAWS] += 1
-                    if target == item:
-                        continue
-                    touch(item_guard, target)
-                score = np.int64(b[target]) << 16
-                for f in range(factors):
-                    score += np.int64(V[target, f]) * context[f]
-                error = label - sigmoid(score)
-                step = rate * error
-                for f in range(factors):
-                    old = np.int64(V[target, f])
-                    gradient[f] += error * old
-                    V[target, f] = clamp(old + ((step * context[f] - decay * old + 2147483648) >> 32))
-                old = np.int64(b[target])
-                b[target] = clamp(old + ((bias_rate * error + 32768) >> 16))
-            for f in range(factors):
-                slope = (gradient[f] + 128) >> 8
-                old = np.int64(U[user, f])
-                U[user, f] = clamp(old + ((rate * slope - (decay >> 8) * old + 8388608) >> 24))
-                gradient[f] = slope
-            scale = (history_rate * INVERSE_ROOT[length] + 32768) >> 16
-            for f in range(factors):
-                gradient[f] = (scale * gradient[f] + 8388608) >> 24
-            for back in range(min(total[user], window)):
-                h = ring[user, (total[user] - 1 - back) % width]
-                if h != item:
-                    touch(item_guard, h)
-                    for f in range(factors):
-                        P[h, f] = clamp(np.int64(P[h, f]) + gradient[f])
+            descend(user, item, True, ONE, U, V, P, b, ring, total, item_guard, rule, counters, context, gradient)
             counters[LEARNED] += 1
         ring[user, total[user] % width] = item
         total[user] += 1

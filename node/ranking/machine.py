@@ -12,7 +12,7 @@ import msgpack
 import numpy as np
 
 from node.machine import QueryError, apply_each
-from node.ranking import compiled, layout, snapshots, switching
+from node.ranking import layout, recent, snapshots, switching
 from node.ranking.commands import (
     FORMAT,
     LIVE,
@@ -28,14 +28,25 @@ from node.ranking.commands import (
     show,
 )
 from node.ranking.ids import Id
-from node.ranking.layout import LEARNED, LIMIT, RECORDED, UNKNOWN_SCORE, Int32s, Int64s
-from node.ranking.queries import MODEL, POPULARITY, STATIC, Imported, Rank, Rows, decode_query, rank
+from node.ranking.layout import LEARNED, LIMIT, RECORDED
+from node.ranking.learner import Learner
+from node.ranking.queries import Imported, Rank, Rows, decode_query, rank
+from node.ranking.ranker import Ranker
 from node.ranking.rows import encode_rows
-from node.ranking.settings import RankingSettings
-from node.ranking.state import ITEMS, USERS, Image, State, Version
+from node.ranking.settings import FIXED, RankingSettings
+from node.ranking.state import ITEMS, USERS, Image, State, Version, bytes_of_rows
+from node.ranking.store import RESERVED_ROWS
 
 MAX_IMPORTS: Final = 1024
 """Maximum number of sources from which rows can be imported. For each, the state contains the number of rows recorded so far."""
+
+_CONFIGURE: Final = int(Kind.CONFIGURE)
+_INTERACTIONS: Final = frozenset({Kind.OBSERVE, Kind.IMPORT, Kind.OBSERVE_SIGNED, Kind.IMPORT_SIGNED})
+_MALFORMED: Final = encode_result(Status.MALFORMED, "this is no valid command of any kind that model 2 knows")
+"""Results are part of the state. With this one, the wording of `check` may change."""
+_COLUMNS: Final = {Table.USER: "users", Table.ITEM: "items", Table.HISTORY: "history", Table.BIAS: "biases"}
+# Keys of `State.extra`: how often the settings were set, how many items are hidden, and how many rows were removed.
+_REVISION, _HIDDEN, _FORGOTTEN, _DELETED = "revision", "hidden", "forgotten", "deleted"
 
 
 class RankingMachine:
@@ -48,29 +59,9 @@ class RankingMachine:
 
     def __init__(self, settings: RankingSettings | None = None) -> None:
         self.settings = settings if settings is not None else RankingSettings()
-        self._first_settings = self.settings
-        self._state = State(self.settings)
+        """The settings of model 1. Those of model 2 are part of the state."""
         self._most = 1 << 62  # maximum bytes of the state
-        self._rule: Int64s = np.zeros(layout.RULE_SIZE, np.int64)
-        for place, value in (
-            (layout.RATE, self.settings.rate),
-            (layout.HISTORY_RATE, self.settings.history_rate),
-            (layout.BIAS_RATE, self.settings.bias_rate),
-            (layout.DECAY, self.settings.decay),
-            (layout.NEGATIVES, self.settings.negatives),
-            (layout.SEED, self.settings.seed),
-            (layout.WINDOW, self.settings.window),
-        ):
-            self._rule[place] = value
-        # Buffers for the compiled loops, which cannot allocate memory themselves.
-        self._context: Int64s = np.zeros(self.settings.factors, np.int64)
-        self._gradient: Int64s = np.zeros(self.settings.factors, np.int64)
-        self._narrow_context: Int32s = np.zeros(self.settings.factors, np.int32)
-        # Interactions from applied commands that are not in the state yet: slots of users, slots of items, and values. They are
-        # collected, so that one call of the compiled loop handles many commands (`_flush`).
-        self._users: list[int] = []
-        self._items: list[int] = []
-        self._values: list[int] = []
+        self._use(State(self.settings))
         self._handlers: dict[int, Callable[[list[Any]], bytes]] = {
             Kind.OBSERVE: self._observe,
             Kind.DELTA: self._delta,
@@ -80,7 +71,21 @@ class RankingMachine:
             Kind.UNFREEZE: self._unfreeze,
             Kind.UPSERT: self._upsert,
             Kind.IMPORT: self._import,
+            Kind.CONFIGURE: self._configure,
+            Kind.OBSERVE_SIGNED: self._observe,
+            Kind.IMPORT_SIGNED: self._import,
+            Kind.HIDE: self._hide,
+            Kind.DELETE: self._delete,
+            Kind.FORGET: self._forget,
+            Kind.SET: self._set,
+            Kind.RESET: self._rollback,
         }
+
+    def _use(self, state: State) -> None:
+        """Use another state, or the same one with other settings."""
+        self._state = state
+        self._learner = Learner(state)
+        self._ranker = Ranker(state, self.settings.static)
 
     # ---------------------------------------------------------------------------------------------- commands
 
@@ -97,20 +102,20 @@ class RankingMachine:
         no error; its result says what is wrong."""
         self._state.work()
         results = apply_each(commands, self._apply_one, _failed)
-        self._flush()
+        self._learner.flush()
         return results
 
     def _apply_one(self, command: bytes) -> bytes:
         try:
             fields = decode(command, self.settings)
         except UnknownToModel1:
-            return UNKNOWN_KIND
+            return UNKNOWN_KIND if self._state.model == 1 else _MALFORMED
         except CommandError as error:
             return encode_result(Status.MALFORMED, str(error))
-        if fields[0] not in self._handlers:
+        if fields[0] > _CONFIGURE and self._state.model == 1:
             return UNKNOWN_KIND
-        if fields[0] not in (Kind.OBSERVE, Kind.IMPORT):
-            self._flush()
+        if fields[0] not in _INTERACTIONS:
+            self._learner.flush()
         return self._handlers[fields[0]](fields)
 
     def limit(self, most: int) -> None:
@@ -118,41 +123,13 @@ class RankingMachine:
         self._most = most
         self._state.limit(most)
 
-    def _flush(self) -> None:
-        """Record the collected interactions in the state, and learn from them."""
-        if not self._users:
-            return
-        state = self._state
-        compiled.observe(
-            np.array(self._users, np.int64),
-            np.array(self._items, np.int64),
-            np.array(self._values, np.int64),
-            int(not state.frozen),
-            state.some("users", self._users),
-            state.items,
-            state.history,
-            state.biases,
-            state.ring,
-            state.total,
-            state.popularity,
-            state.user_guard,
-            state.item_guard,
-            self._rule,
-            state.counters,
-            self._context,
-            self._gradient,
-        )
-        self._users.clear()
-        self._items.clear()
-        self._values.clear()
-
     def _observe(self, fields: list[Any]) -> bytes:
         _, users, items, values = fields
         full = self._collect(users, items, values)
         if full:
             return full
         state = self._state
-        recorded = int(state.counters[RECORDED]) + len(self._users)
+        recorded = int(state.counters[RECORDED]) + len(self._learner.users)
         return encode_result(Status.OK, len(users), 0 if state.frozen else len(users), int(state.frozen), recorded)
 
     def _import(self, fields: list[Any]) -> bytes:
@@ -176,7 +153,7 @@ class RankingMachine:
         return encode_result(Status.OK, len(users), reached + len(users))
 
     def _collect(self, users: list[Id], items: list[Id], values: list[int] | None) -> bytes | None:
-        """Add interactions to those that `_flush` will record. Create unknown users and items. If there is no room for them,
+        """Add interactions to those that the learner will record. Create unknown users and items. If there is no room for them,
         return the result FULL and change nothing; else return None."""
         state = self._state
         user_slots = state.user_slots.find(users)
@@ -189,9 +166,9 @@ class RankingMachine:
             item_slots = _with_new(items, item_slots, state.add_item)
         if -1 in user_slots:
             user_slots = _with_new(users, user_slots, state.add_user)
-        self._users += user_slots
-        self._items += item_slots
-        self._values += values if values is not None else [1] * len(users)
+        self._learner.users += user_slots
+        self._learner.items += item_slots
+        self._learner.values += values if values is not None else [1] * len(users)
         return None
 
     def _item_slot(self, item: Id) -> int:
@@ -207,14 +184,39 @@ class RankingMachine:
             if row not in slots:
                 what = "user" if table == Table.USER else "item"
                 return encode_result(Status.UNKNOWN, f"row {place}: there is no {what} {row}; nothing was changed")
-        found = slots.find(rows)
-        target = state.some(("users", "items", "history", "biases")[table], found)
+        return self._too_wide(rows, deltas) or self._write(table, slots.find(rows), deltas, add=True)
+
+    def _set(self, fields: list[Any]) -> bytes:
+        _, table, rows, values, add = fields
+        state, of_users = self._state, table == Table.USER
+        refusal = self._too_wide(rows, values) or (self._no_room(rows, []) if of_users else self._no_room([], rows))
+        if refusal:
+            return refusal
+        before = state.user_count + state.item_count
+        slots, create = (state.user_slots, state.add_user) if of_users else (state.item_slots, state.add_item)
+        self._write(table, _with_new(rows, slots.find(rows), create), values, add=add)
+        state.counters[layout.KNOWN] = state.item_count
+        return encode_result(Status.OK, len(rows), state.user_count + state.item_count - before)
+
+    def _too_wide(self, rows: list[Id], values: list[int]) -> bytes | None:
+        """Return the result CONFLICT if there are more values for each row than the model has factors, else None."""
+        width, factors = len(values) // len(rows), self._state.settings.factors
+        if width <= factors:
+            return None
+        return encode_result(
+            Status.CONFLICT, f"these rows have {width} factors, but the model has {factors}; nothing was changed"
+        )
+
+    def _write(self, table: Table, slots: list[int], values: list[int], *, add: bool) -> bytes:
+        """Replace rows of the live version by `values`, or add these to them. Missing factors are zero. Returns the result OK."""
+        target = self._state.some(_COLUMNS[table], slots)
         target = target.reshape(len(target), -1)
-        steps = np.array(deltas, np.int64).reshape(len(rows), -1)
-        for slot, step in zip(found, steps, strict=True):
-            state.touch(USERS if table == Table.USER else ITEMS, slot)
-            target[slot] = np.clip(target[slot] + step, -LIMIT, LIMIT)
-        return encode_result(Status.OK, len(rows))
+        given = np.zeros((len(slots), target.shape[1]), np.int64)
+        given[:, : len(values) // len(slots)] = np.array(values, np.int64).reshape(len(slots), -1)
+        for slot, row in zip(slots, given, strict=True):
+            self._state.touch(USERS if table == Table.USER else ITEMS, slot)
+            target[slot] = np.clip(target[slot] + row, -LIMIT, LIMIT) if add else row
+        return encode_result(Status.OK, len(slots))
 
     def _publish(self, fields: list[Any]) -> bytes:
         _, version, expected = fields
@@ -236,6 +238,10 @@ class RankingMachine:
             return conflict
         if version != LIVE and version not in self._state.versions:
             return encode_result(Status.UNKNOWN, self._no_version(version))
+        if fields[0] == Kind.RESET:
+            state, published = self._state, self._state.versions[version]
+            state.reset(published)
+            state.counters[LEARNED], state.extra[recent.CLOCK] = published.learned, recent.clock(published)
         self._state.serving = version
         return encode_result(Status.OK, version)
 
@@ -280,25 +286,87 @@ class RankingMachine:
         state.counters[layout.KNOWN] = state.item_count
         return encode_result(Status.OK, state.item_count - before)
 
+    def _configure(self, fields: list[Any]) -> bytes:
+        _, settings, expected = fields
+        state = self._state
+        model, revision = state.model, state.extra.get(_REVISION, 0)
+        if expected is not None and expected != revision:
+            return encode_result(Status.CONFLICT, f"the settings have revision {revision}, not {expected}; nothing was changed")
+        for name in FIXED if state.user_count or state.item_count else ():
+            value = getattr(state.settings, name, None)
+            if value is not None and value != getattr(settings, name):
+                text = f"{name} is {value}, and can be changed only while there are no users and no items; nothing was changed"
+                return encode_result(Status.CONFLICT, text)
+        user_bytes, item_bytes = bytes_of_rows(settings)
+        full = self._too_large(
+            state.user_count * (user_bytes - state.user_bytes) + state.item_count * (item_bytes - state.item_bytes)
+        )
+        if full:
+            return full
+        state.switch(settings)
+        if model == 1:
+            state.extra[recent.CLOCK], first = recent.from_counts(state.popularity[: state.item_count], settings)
+            state.assign("recent", first)
+            state.extra |= dict.fromkeys((_HIDDEN, _FORGOTTEN, _DELETED), 0)
+        state.extra[_REVISION] = revision + 1
+        self._use(state)
+        return encode_result(Status.OK, model, revision + 1)
+
+    def _hide(self, fields: list[Any]) -> bytes:
+        state = self._state
+        slots, wanted = state.item_slots.find(list(dict.fromkeys(fields[1]))), layout.HIDDEN if fields[2] else 0
+        changing = [slot for slot in slots if slot >= 0 and state.hidden[slot] != wanted]
+        for slot in changing:
+            state.touch(ITEMS, slot)
+            state.hidden[slot] = wanted
+        state.extra[_HIDDEN] += len(changing) if wanted else -len(changing)
+        return encode_result(Status.OK, len(changing), slots.count(-1))
+
+    def _delete(self, fields: list[Any]) -> bytes:
+        state, items = self._state, dict.fromkeys(fields[1])
+        known = [item for item in items if item in state.item_slots]
+        for item in known:
+            state.extra[_HIDDEN] -= int(state.hidden[state.item_slots[item]] == layout.HIDDEN)
+            state.remove_item(item)
+        state.extra[_DELETED] += len(known)
+        return encode_result(Status.OK, len(known), len(items) - len(known))
+
+    def _forget(self, fields: list[Any]) -> bytes:
+        state, users = self._state, dict.fromkeys(fields[1])
+        known = [user for user in users if user in state.user_slots]
+        for user in known:
+            state.remove_user(user)
+        state.extra[_FORGOTTEN] += len(known)
+        return encode_result(Status.OK, len(known), len(users) - len(known))
+
     def _no_room(self, users: list[Id], items: list[Id], more: int = 0) -> bytes | None:
         """Return the result FULL if there is too little room to create those users and items that do not exist yet, and to store
         `more` bytes. Else return None."""
-        state, settings = self._state, self.settings
+        state, settings = self._state, self._state.settings
         new_ids = [
             {user for user, slot in zip(users, state.user_slots.find(users), strict=True) if slot < 0},
             {item for item, slot in zip(items, state.item_slots.find(items), strict=True) if slot < 0},
         ]
         new_users, new_items = map(len, new_ids)
         more += sum(len(identity.encode()) for ids in new_ids for identity in ids if type(identity) is str)
-        for what, new, held, bound in (
-            ("users", new_users, state.user_count, settings.max_users),
-            ("items", new_items, state.item_count, settings.max_items),
+        for what, new, held, rows, bound in (
+            ("users", new_users, self._user_count(), state.user_count, settings.max_users),
+            ("items", new_items, self._item_count(), state.item_count, settings.max_items),
         ):
-            if held + new > bound:
+            if new and held + new <= bound and rows + new > RESERVED_ROWS:
+                return encode_result(Status.FULL, f"{rows} {what} were created, counting removed ones; no more are possible")
+            if new and held + new > bound:
                 return encode_result(
                     Status.FULL, f"{new} new {what} do not fit: {held} of at most {bound} exist; nothing was changed"
                 )
         return self._too_large(new_users * state.user_bytes + new_items * state.item_bytes + more)
+
+    def _user_count(self) -> int:
+        """Return the number of users, without forgotten ones."""
+        return self._state.user_count - int(self._state.extra.get(_FORGOTTEN, 0))
+
+    def _item_count(self) -> int:
+        return self._state.item_count - int(self._state.extra.get(_DELETED, 0))
 
     def _too_large(self, more: int) -> bytes | None:
         """Return the result FULL if the state would exceed its limit with `more` bytes. Else return None."""
@@ -319,7 +387,7 @@ class RankingMachine:
             return rows
         if isinstance(wanted, Rows):
             return encode_rows(self._state, self._version(wanted.version)[1], wanted.table, wanted.first, wanted.details)
-        return self._rank(wanted)
+        return self._ranker.rank(wanted, *self._version(wanted.version))
 
     def cheaper(self, query: bytes) -> bytes | None:
         """Return a query for popular items, which an overloaded node may answer instead, because it costs less. Returns None if
@@ -328,7 +396,7 @@ class RankingMachine:
             wanted = decode_query(query)
         except QueryError:
             return None
-        if not isinstance(wanted, Rank) or wanted.user is None or wanted.candidates is not None:
+        if not isinstance(wanted, Rank) or (wanted.user is None and not wanted.session) or wanted.candidates is not None:
             return None
         if wanted.strict or wanted.exclude_seen or wanted.exclude or not wanted.fallback:
             return None
@@ -343,17 +411,17 @@ class RankingMachine:
         state = self._state
         data: bytes = msgpack.packb(
             {
-                "users": state.user_count,
-                "items": state.item_count,
+                "users": self._user_count(),
+                "items": self._item_count(),
                 "recorded": int(state.counters[RECORDED]),
                 "learned": int(state.counters[LEARNED]),
                 "frozen": state.frozen,
                 "serving": state.serving,
                 "versions": list(state.versions),
-                "model": 1,
-                "revision": 0,
-                "settings": {name: value for name, value in self.settings.to_table().items() if name != "static"},
-                "hidden": 0,
+                "model": state.model,
+                "revision": state.extra.get(_REVISION, 0),
+                "settings": {name: value for name, value in state.settings.to_table().items() if name != "static"},
+                "hidden": state.extra.get(_HIDDEN, 0),
             }
         )
         return data
@@ -368,85 +436,6 @@ class RankingMachine:
             raise QueryError(self._no_version(name))
         return name, state.live() if name == LIVE else state.versions[name]
 
-    def _rank(self, wanted: Rank) -> bytes:
-        state = self._state
-        name, version = self._version(wanted.version)
-        user = None if wanted.user is None else state.user_slots.get(wanted.user)
-        if user is None and wanted.strict:
-            raise QueryError(f"user {show(wanted.user)} is unknown: nothing was observed of that user")
-        identities, slots = state.candidates(wanted.candidates, wanted.has_text_candidates)
-        if not state.counters[RECORDED]:
-            source, scores = STATIC, self._static_scores(wanted.candidates)
-        elif user is None or not self._knows(version, user):
-            source, scores = POPULARITY, self._popularity_scores(slots)
-        else:
-            source, scores = MODEL, self._model_scores(user, slots, version)
-        if wanted.exclude_seen and user is not None:
-            self._leave_out_seen(user, wanted.candidates, slots, scores)
-        size = min(wanted.k, len(scores))
-        top_scores = np.empty(size, np.int64)
-        top_items = np.empty(size, np.int64)
-        filled = compiled.best(scores, identities, top_scores, top_items, size) if size else 0
-        items: list[Id] = top_items[:filled].tolist()
-        if state.item_texts or wanted.has_text_candidates:
-            items = [state.item_id(code, wanted.candidates) for code in top_items[:filled].tolist()]
-        answer: bytes = msgpack.packb((source, name, items, top_scores[:filled].tolist()))
-        return answer
-
-    def _knows(self, version: Version, user: int) -> bool:
-        """Return whether a version can rank for a user: it has learned from interactions, or DELTA commands have set factors of
-        the user, or factors that one of the user's last items adds."""
-        if version.learned:
-            return True
-        total = int(self._state.total[user])
-        last = (total - 1 - np.arange(min(total, self.settings.window))) % self.settings.history
-        seen = self._state.ring[user, last]
-        return bool(
-            version.some("users", [user])[user : user + 1].any() or version.history[seen[seen < len(version.history)]].any()
-        )
-
-    def _model_scores(self, user: int, slots: Int64s, version: Version) -> Int64s:
-        state = self._state
-        scores: Int64s = np.empty(len(slots) or state.item_count, np.int64)
-        tables = (version.some("users", [user]), version.items, version.history, version.biases)
-        compiled.score(
-            user, slots, len(version.items), self.settings.window, *tables, state.ring, state.total, scores, self._context,
-            self._narrow_context,
-        )  # fmt: skip
-        return scores
-
-    def _popularity_scores(self, slots: Int64s) -> Int64s:
-        counts = self._state.popularity[: self._state.item_count]
-        if not len(slots):
-            return counts.copy()
-        return np.where(slots < 0, UNKNOWN_SCORE, counts[slots])
-
-    def _static_scores(self, candidates: list[Id] | None) -> Int64s:
-        # Compare ids, not their codes: a text id has no code before its item exists.
-        state, static = self._state, list(self.settings.static)
-        if not static:  # the order of creation
-            slots = np.arange(state.item_count) if candidates is None else np.array(state.item_slots.find(candidates), np.int64)
-            return np.where(slots < 0, UNKNOWN_SCORE, state.item_count - slots)
-        if candidates is not None:
-            places = {item: len(static) - place for place, item in enumerate(static)}
-            return np.array([places.get(item, UNKNOWN_SCORE) for item in candidates], np.int64)
-        scores = np.full(state.item_count + 1, UNKNOWN_SCORE, np.int64)  # the last one is for unknown items
-        scores[state.item_slots.find(static)] = np.arange(len(static), 0, -1)
-        return scores[:-1]
-
-    def _leave_out_seen(self, user: int, candidates: list[Id] | None, slots: Int64s, scores: Int64s) -> None:
-        """Set the score of the items in the user's history to SKIP, so that they are not returned. `candidates`: None if `scores`
-        are those of all items."""
-        seen = self._seen(user)
-        if candidates is None:
-            scores[seen] = layout.SKIP
-        else:
-            scores[np.isin(slots, seen)] = layout.SKIP
-
-    def _seen(self, user: int) -> Int32s:
-        """Return the slots of the items in the user's history, in no particular order."""
-        return self._state.ring[user, : min(int(self._state.total[user]), self.settings.history)]
-
     # ------------------------------------------------------------------------------ `node.machine.HasFormats`
 
     newest_format = FORMAT
@@ -454,7 +443,7 @@ class RankingMachine:
     @property
     def format_in_use(self) -> int:
         """The oldest format of commands whose machines can have this state."""
-        return FORMAT if getattr(self._state, "model", 1) > 1 else switching.MODEL_1_FORMAT
+        return FORMAT if self._state.model > 1 else switching.MODEL_1_FORMAT
 
     def format_of(self, command: bytes) -> int:
         """Return the oldest format that has this well-formed command."""
@@ -495,11 +484,11 @@ class RankingMachine:
 
     def prepare_restore(self, chunks: Sequence[bytes]) -> Callable[[], None]:
         """Do the work of `restore`, and return a function that replaces the state (`node.machine.HasLazySnapshots`)."""
-        return partial(self._install, snapshots.read(chunks, self._first_settings))
+        return partial(self._install, snapshots.read(chunks, self.settings))
 
     def _install(self, state: State) -> None:
         state.limit(self._most)
-        self._state = state
+        self._use(state)
 
 
 def _with_new(ids: list[Id], slots: list[int], add: Callable[[Id], int]) -> list[int]:

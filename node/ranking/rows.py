@@ -9,9 +9,12 @@ import msgpack
 import numpy as np
 
 from node.machine import QueryError
+from node.ranking import recent
 from node.ranking.commands import show
 from node.ranking.ids import Id
 from node.ranking.layout import Int32s, Int64s
+from node.ranking.settings import ModelSettings
+from node.ranking.slots import Texts
 from node.ranking.state import State, Version
 
 ANSWER_BYTES: Final = 256 << 10
@@ -52,27 +55,44 @@ def encode_rows(state: State, version: Version, table: str, first: int, details:
     if table not in TABLES:
         raise QueryError(f"there is no table {show(table)}; there are: {', '.join(TABLES)}")
     of_users = table == "users"
-    total = version.rows(table)
+    codes = (state.user_ids if of_users else state.item_ids)[: version.rows(table)]
+    # Without details, a client continues at `first` + the number of rows that it got. So removed rows must not count.
+    remaining = np.flatnonzero(codes >= 0) if not details and state.model > 1 and codes.size and codes.min() < 0 else None
+    total = len(codes if remaining is None else remaining)
     if not 0 <= first <= total:
         raise QueryError(f"table {table} has {total} rows; there is no row {first}")
     stop = min(total, first + ANSWER_BYTES // (state.user_bytes if of_users else state.item_bytes))
-    vectors = version.some(table, range(first, stop))
-    codes = (state.user_ids if of_users else state.item_ids)[first:stop]
-    ids = (state.user_slots if of_users else state.item_slots).ids(codes, first)
-    counts = (state.total if of_users else state.popularity)[first:stop]
+    slots = first + np.flatnonzero(codes[first:stop] >= 0) if remaining is None else remaining[first:stop]
+    texts = state.user_texts if of_users else state.item_texts
+    found = zip(codes[slots].tolist(), _texts_at(texts, slots), strict=True)
+    ids = [text or code for code, text in found]
+    counts = (state.total if of_users else state.popularity)[slots]
     own: tuple[Any, ...] = ([], None, None)
     if not of_users:
-        own = (state.titles.between(first, stop), _packed(version.history[first:stop]), _packed(version.biases[first:stop]))
+        own = (_texts_at(state.titles, slots), _packed(version.history[slots]), _packed(version.biases[slots]))
     if details:
-        own += (stop,) if of_users else (stop, _packed(np.zeros(len(ids), np.int64)), [False] * len(ids))
-    answer: bytes = msgpack.packb((total, ids, _packed(vectors[first:stop]), _packed(counts), *own))
+        own += (stop,) if of_users else (stop, *_item_details(state, version, slots))
+    answer: bytes = msgpack.packb((total, ids, _packed(version.some(table, slots)[slots]), _packed(counts), *own))
     return answer
+
+
+def _item_details(state: State, version: Version, slots: Int64s) -> tuple[bytes, list[bool]]:
+    if not isinstance(state.settings, ModelSettings):
+        return bytes(8 * len(slots)), [False] * len(slots)
+    return _packed(recent.votes(version, state.settings, slots)), (state.hidden[slots] != 0).tolist()
+
+
+def _texts_at(texts: Texts, slots: Int64s) -> list[str]:
+    """Return the texts of some ascending slots."""
+    if len(slots) and slots[-1] - slots[0] == len(slots) - 1:
+        return texts.between(int(slots[0]), int(slots[-1]) + 1)
+    return [texts[slot] for slot in slots.tolist()]
 
 
 def decode_rows(answer: bytes) -> TableRows:
     """Decode the answer to a ROWS query."""
     total, ids, vectors, counts, titles, history, biases, *details = msgpack.unpackb(answer)
-    following, recent, hidden = (*details, None, None, None)[:3]
+    following, votes, hidden = (*details, None, None, None)[:3]
     factors = (len(ids), -1) if ids else (0, 0)
     return TableRows(
         total,
@@ -83,7 +103,7 @@ def decode_rows(answer: bytes) -> TableRows:
         None if history is None else np.frombuffer(history, "<i4").reshape(factors),
         None if biases is None else np.frombuffer(biases, "<i4"),
         following,
-        None if recent is None else np.frombuffer(recent, "<i8"),
+        None if votes is None else np.frombuffer(votes, "<i8"),
         hidden,
     )
 

@@ -95,10 +95,18 @@ class RankingSettings:
         return table
 
 
-_MODEL_BOUNDS: Final[dict[str, tuple[int, int]]] = _BOUNDS | {"max_seen": (1, 1 << 16), "max_weight": (1, 64)}
+_MODEL_BOUNDS: Final[dict[str, tuple[int, int]]] = _BOUNDS | {
+    "max_seen": (1, 1 << 16),
+    "neighbours": (1, 256),
+    "neighbour_weight": (0, 4096),
+    "recent_weight": (0, 4096),
+    "half_life": (100, 1 << 20),
+    "max_weight": (1, 64),
+    "allowance": (1, 1 << 16),
+}
 MODEL: Final = 2
 """The number of the model that `ModelSettings` describe. A machine runs model 1 until it applies a CONFIGURE command."""
-FIXED: Final = ("factors", "history")
+FIXED: Final = ("factors", "history", "neighbours")
 """The settings that give the tables their shape. They can be changed only while there are no users and no items."""
 
 
@@ -110,7 +118,7 @@ class ModelSettings:
     factors: int = 16
     history: int = 64
     window: int = 16
-    negatives: int = 24
+    negatives: int = 16
     rate: int = 9830
     history_rate: int = 13107
     bias_rate: int = 1600
@@ -122,8 +130,19 @@ class ModelSettings:
     max_versions: int = 4
     max_seen: int = 10_000
     """`exclude_seen` leaves out the items of at least this many of a user's latest interactions."""
-    max_weight: int = 4
-    """The most that one interaction counts, however large its value is."""
+    neighbours: int = 64
+    """How many of the items that were taken near an item are kept for it."""
+    neighbour_weight: int = 600
+    """How much the neighbours of a user's latest items count in a score. The factors count 1."""
+    recent_weight: int = 64
+    """How much recent popularity counts in a score."""
+    half_life: int = 1000
+    """Recent popularity halves with every so many votes, and one more for every four items: a large catalogue needs more votes
+    to tell its items apart. A plain interaction is one vote."""
+    max_weight: int = 2
+    """The most votes that one interaction has, however large its value is."""
+    allowance: int = 256
+    """How many interactions in a row one user can have before they count less. At its maximum, they never do."""
 
     def __post_init__(self) -> None:
         for name, (low, high) in _MODEL_BOUNDS.items():

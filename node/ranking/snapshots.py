@@ -171,7 +171,9 @@ def _check(state: State, pages: int) -> None:
         if not 0 <= free <= last or pages != (last + 1 if last else 0):
             raise ValueError("the counters of pages in the ranking snapshot are wrong")
         _expect_range("links of pages", state.pages[:pages, 0], 0, last)
-        _expect_range("seen items", state.pages[:pages, 1 : 1 + PAGE_ITEMS], 0, max(state.item_count - 1, 0))
+        _expect_range(
+            "seen items", state.pages[:pages, 1 : 1 + PAGE_ITEMS], 0, max(state.item_count - 1, 0), BY_NAME["ring"].flags
+        )
 
 
 def _arrays(listing: list[Any], chunks: Sequence[bytes]) -> tuple[dict[str, Array], dict[str, Array]]:
@@ -212,7 +214,8 @@ def _check_column(arrays: dict[str, Array], name: str, column: Column, count: in
     _expect(arrays, name, np.dtype(column.kind).newbyteorder("="), column.shape(count, state.settings))
     if column.bounds is not None:
         low, high = column.bounds
-        _expect_range(f"the values of {name}", arrays[name], low, max(rows[high] - 1, 0) if isinstance(high, str) else high)
+        high = max(rows[high] - 1, 0) if isinstance(high, str) else high
+        _expect_range(f"the values of {name}", arrays[name], low, high, column.flags if state.model > 1 else 0)
 
 
 def _version(arrays: dict[str, Array], place: int, learned: int, extra: Any, rows: dict[str, int], state: State) -> Published:
@@ -264,6 +267,8 @@ def _expect(arrays: dict[str, Array], name: str, dtype: Any, shape: tuple[int, .
         raise ValueError(f"array {name!r} of the ranking snapshot is {array.dtype}{array.shape}, not {np.dtype(dtype)}{shape}")
 
 
-def _expect_range(what: str, array: Array, low: int, high: int) -> None:
-    if array.size and (int(array.min()) < low or int(array.max()) > high):
-        raise ValueError(f"{what} in the ranking snapshot are not all in {low} .. {high}")
+def _expect_range(what: str, array: Array, low: int, high: int, flags: int = 0) -> None:
+    """Raise ValueError unless all elements are in a range, apart from the bits `flags`."""
+    for part in (array[start : start + 4096] & ~flags for start in range(0, len(array), 4096)) if flags else (array,):
+        if part.size and (int(part.min()) < low or int(part.max()) > high):
+            raise ValueError(f"{what} in the ranking snapshot are not all in {low} .. {high}")

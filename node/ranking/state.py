@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from copy import deepcopy
 from dataclasses import dataclass
+from math import prod
 from typing import Any, Final
 
 import numpy as np
@@ -51,6 +52,8 @@ class Column:
     compiled loops do not check bounds, so a column of slots must have this."""
     model: int = 1
     """The first model that has it."""
+    flags: int = 0
+    """Bits that model 2 may set in addition to a value within `bounds`."""
 
     def is_versioned(self, model: int) -> bool:
         return 0 < self.versioned <= model and self.model <= model
@@ -73,17 +76,27 @@ COLUMNS: Final = (
     Column("history", ITEMS, "<i4", "factors", versioned=1, bounds=_PARAMETER),
     Column("biases", ITEMS, "<i4", versioned=1, bounds=_PARAMETER),
     # A ring buffer with the slots of a user's latest items, and how many have ever been written to it.
-    Column("ring", USERS, "<i4", "history", bounds=(0, ITEMS)),
+    Column("ring", USERS, "<i4", "history", bounds=(0, ITEMS), flags=layout.DISLIKED | layout.REPEATED),
     Column("total", USERS, "<i8", bounds=_COUNT),
     # The sum of the values of an item's interactions.
-    Column("popularity", ITEMS, "<i8", versioned=2, bounds=_COUNT),
+    Column("popularity", ITEMS, "<i8", versioned=2, bounds=(-(1 << 62), 1 << 62)),
     # A user's list of seen items: its newest page, and its length.
     Column("seen_last", USERS, "<i4", bounds=(0, PAGES), model=2),
     Column("seen_count", USERS, "<i4", bounds=(0, 1 << 20), model=2),
     Column("pages", PAGES, "<i4", 1 + PAGE_ITEMS, model=2),
+    # How busy a user has been lately, and the number of all interactions at the user's last one (`node.ranking.blend_loops`).
+    Column("loads", USERS, "<i4", bounds=(0, layout.MAX_LOAD), model=2),
+    Column("stamps", USERS, "<i8", bounds=_COUNT, model=2),
+    Column("recent", ITEMS, "<i8", versioned=2, bounds=(0, (1 << 63) - 1), model=2),
+    Column("hidden", ITEMS, "|u1", bounds=(0, layout.DELETED), model=2),
+    # The slots of an item's neighbours, their strengths, and the sum of all strengths that the item has given out.
+    Column("neighbours", NEIGHBOURS, "<i4", "neighbours", versioned=2, bounds=(0, ITEMS), model=2),
+    Column("strengths", NEIGHBOURS, "<i4", "neighbours", versioned=2, bounds=(0, layout.MAX_STRENGTH), model=2),
+    Column("strength_sums", NEIGHBOURS, "<i4", versioned=2, bounds=(0, layout.MAX_STRENGTH), model=2),
 )
 """All columns. Their order is part of the digest."""
 BY_NAME: Final = {column.name: column for column in COLUMNS}
+NEIGHBOUR_COLUMNS: Final = tuple(column.name for column in COLUMNS if column.table == NEIGHBOURS)
 
 ROW_COST: Final = {1: 200, 2: 24}
 """Model -> approximate bytes that a row needs in addition to its columns. Model 1 counts ids and counts as part of this."""
@@ -125,6 +138,10 @@ class Version:
     def some(self, name: str, rows: Sequence[int] | Array) -> Any:
         """Return a column, of which only `rows` may be read."""
         return (self.columns.get(name) or self.absent[name]).some(rows)[: self.rows(name)]
+
+    def is_copying(self, names: Sequence[str]) -> bool:
+        """Return whether reading these columns as a whole would have to copy rows."""
+        return any(name in self.columns and self.columns[name].source is not None for name in names)
 
     def rows(self, name: str) -> int:
         """Return the number of rows of a column."""
@@ -290,6 +307,10 @@ class State:
         """Return a column, of which only `rows` may be read or changed."""
         return self._values(name).some(rows)
 
+    def is_copying(self, names: Sequence[str]) -> bool:
+        """Return whether using these columns as a whole would have to copy rows."""
+        return bool(self._copying) and any(self._values(name).source is not None for name in names)
+
     def _values(self, name: str) -> Values:
         return self.tables[BY_NAME[name].table].columns[name]
 
@@ -315,13 +336,7 @@ class State:
                         version.put(column.name, Values(zeros(column.shape(0, settings), column.kind)))
         for version in self.versions.values():
             self.complete(version)
-        self.user_bytes = 4 * (settings.factors + settings.history) + ROW_COST[1]
-        self.item_bytes = 8 * settings.factors + ROW_COST[1]
-        if model > 1:
-            self.user_bytes, self.item_bytes = (
-                ROW_COST[2] + sum(row_bytes(self._values(column.name).raw) for column in COLUMNS if column.table in tables)
-                for tables in ((USERS,), (ITEMS, NEIGHBOURS))
-            )
+        self.user_bytes, self.item_bytes = bytes_of_rows(settings)
 
     def columns(self) -> list[Column]:
         """Return the columns of the present model."""
@@ -435,7 +450,7 @@ class State:
         self._erase(ITEMS, slot)
         self._erase(NEIGHBOURS, slot)
         self.titles[slot] = ""
-        self.item_ids[slot] = -1
+        self.item_ids[slot], self.hidden[slot] = -1, layout.DELETED
         return slot
 
     def _erase(self, table: str, slot: int) -> None:
@@ -582,6 +597,16 @@ class State:
 
 
 _VERSIONED: Final = {model: [column for column in COLUMNS if column.is_versioned(model)] for model in (1, 2)}
+
+
+def bytes_of_rows(settings: RankingSettings | ModelSettings) -> tuple[int, int]:
+    """Return the approximate bytes of memory for each user, and for each item without its title."""
+    if isinstance(settings, RankingSettings):
+        return 4 * (settings.factors + settings.history) + ROW_COST[1], 8 * settings.factors + ROW_COST[1]
+    sizes = dict.fromkeys(BLOCK_ROWS, 0)
+    for column in COLUMNS:
+        sizes[column.table] += np.dtype(column.kind).itemsize * prod(column.shape(1, settings))
+    return ROW_COST[2] + sizes[USERS], ROW_COST[2] + sizes[ITEMS] + sizes[NEIGHBOURS]
 
 
 def _copy_and_hash(copying: list[Values], digest: Steps) -> Steps:

@@ -17,7 +17,7 @@ import numba
 import numpy as np
 import pytest
 
-from node.ranking import RankingMachine, RankingSettings, commands, compiled, loops, queries
+from node.ranking import RankingMachine, RankingSettings, blend_loops, commands, compiled, loops, queries
 from node.ranking.settings import ModelSettings
 from node.ranking.slots import IN_DICTIONARY
 from node.ranking.state import State
@@ -64,10 +64,10 @@ def test_the_name_of_the_cache_changes_with_whatever_changes_the_machine_code(mo
 
 
 def test_the_cache_depends_on_every_source_file_that_the_loops_import() -> None:
-    imported = {line.split()[1] for line in Path(loops.__file__).read_text().splitlines() if line.startswith("from node")}
+    imported = {line.split()[1] for line in Path(blend_loops.__file__).read_text().splitlines() if line.startswith("from node")}
     assert {f"{name.removeprefix('node.ranking.')}.py" for name in imported} == set(compiled._SOURCES) - {
         "compiled.py",
-        "loops.py",
+        "blend_loops.py",
     }
 
 

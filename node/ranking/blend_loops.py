@@ -1,0 +1,343 @@
+"""The arithmetic of model 2, which blends the factors of `node.ranking.loops` with two kinds of counts. The rules of that module
+apply.
+
+    score(u, i) = factors(u, i) + neighbour_weight * (share of i among the neighbours of u's latest items)
+                                + recent_weight * (share of i in recent popularity)
+
+**Votes.** An interaction changes all three parts in proportion to its *vote*, which is 1.0 for a plain one (`_vote`).
+
+**Neighbours.** Each item has a fixed number of places for items that were taken shortly before or after it, each with a strength.
+
+**Recent popularity** decays without any row being visited. A *clock* counts half-lives in Q30; its whole part is the *epoch*. A
+vote advances the clock, and adds the same amount to its item, increased by the part of the epoch that has passed. An item's
+element of `recent` is (epoch of its last vote) * 2**32 + amount. A reader halves the amount for each epoch since then.
+
+The constants here are part of the meaning of old logs. Those of learning must never change."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import numpy as np
+
+from node.ranking.layout import (
+    ALLOWANCE,
+    CLOCK,
+    DELETED,
+    DISLIKED,
+    EPOCH_SHIFT,
+    HALF_LIFE,
+    KNOWN,
+    LEARNED,
+    MAX_LOAD,
+    MAX_STRENGTH,
+    MAX_WEIGHT,
+    ONE,
+    PAGE_ITEMS,
+    PENALTY,
+    REACH,
+    RECORDED,
+    REPEATED,
+    SEEN_LIMIT,
+    SHRINK,
+    SKIP,
+    SLOT,
+    UNKNOWN_SCORE,
+)
+from node.ranking.loops import LOOPS as LOOPS
+from node.ranking.loops import descend
+from node.ranking.store_loops import loop, part, push, touch
+
+MAX_REPEATS: Final = 8
+"""After this many interactions of a user with an item, further ones have no vote."""
+FADE: Final = 52429
+"""In a ranking, each item of the history counts 0.8 times as much as the next one."""
+_AMOUNT: Final = (1 << 32) - 1
+
+
+# ---------------------------------------------------------------------------------------------------------- learning
+
+
+@part
+def _repeats(user: Any, item: Any, ring: Any, total: Any, seen_last: Any, seen_count: Any, pages: Any) -> Any:
+    """Return how often the user is remembered to have interacted with the item, up to MAX_REPEATS."""
+    found = 0
+    for place in range(min(total[user], ring.shape[1])):
+        found += (ring[user, place] & SLOT) == item
+    page, left = seen_last[user], int(seen_count[user])
+    while left > 0 and found < MAX_REPEATS:
+        page = pages[page, 0]
+        for place in range(min(left, PAGE_ITEMS)):
+            found += (pages[page, np.uint64(1 + place)] & SLOT) == item
+        left -= PAGE_ITEMS
+    return min(found, MAX_REPEATS)
+
+
+@part
+def _vote(value: Any, repeats: Any, load: Any, rule: Any) -> Any:
+    """Return how much an interaction counts, in Q16. Three rules bound what one user can contribute:
+
+    - The weight grows from 1 for value 1 towards `max_weight`, and is halfway there at value 5.
+    - Repeats count a quarter, an eighth, and so on. So all of them together count less than half of the first time.
+    - Beyond the `allowance`, the vote falls with the square of the user's load. So a flood counts like twice the allowance."""
+    if repeats == MAX_REPEATS:
+        return 0
+    size = abs(value)
+    vote = ONE + (rule[MAX_WEIGHT] - 1) * ONE * (size - 1) // (size + 3)
+    if repeats:
+        vote >>= repeats + 1
+    if load > rule[ALLOWANCE]:
+        vote = vote * rule[ALLOWANCE] * rule[ALLOWANCE] // (load * load)
+    return vote
+
+
+@part
+def _faded(packed: Any, epoch: Any) -> Any:
+    """Return the amount in an element of `recent` as of an epoch."""
+    return (packed & _AMOUNT) >> min(max(epoch - (packed >> 32), 0), 32)
+
+
+@part
+def _link(row: Any, item: Any, strength: Any, neighbours: Any, strengths: Any, sums: Any, guard: Any) -> None:
+    """Add `strength`, which may be negative, to `item` as a neighbour of `row`. A new neighbour takes the place of the weakest
+    one and a quarter of its strength, so that it is not the next to go."""
+    # One minimum finds the item or else the weakest place. Without branches, the compiler uses vector instructions.
+    least, wanted = np.int32(0x7FFFFFFF), np.int32(item)
+    for place in range(neighbours.shape[1]):
+        key = np.int32((strengths[row, place] + 1) << 8) * (neighbours[row, place] != wanted)
+        least = min(least, np.int32(key | place))
+    place = int(least & 255)
+    if strength == 0 or (strength < 0 and least > 255):
+        return
+    touch(guard, row)
+    if least > 255:
+        neighbours[row, place] = item
+        strengths[row, place] >>= 2
+    strengths[row, place] = max(np.int64(strengths[row, place]) + strength, 0)
+    sums[row] += max(strength, 0)
+    if sums[row] > MAX_STRENGTH:
+        sums[row] >>= 1
+        for place in range(neighbours.shape[1]):
+            strengths[row, place] >>= 1
+
+
+@part
+def _link_history(
+    user: Any, item: Any, vote: Any, ring: Any, total: Any, hidden: Any, neighbours: Any, strengths: Any, sums: Any, guard: Any,
+    earlier: Any,
+) -> None:  # fmt: skip
+    """Make `item` a neighbour of the user's last REACH items, and these of `item`. A negative vote weakens existing links."""
+    width = ring.shape[1]
+    place = total[user] % width
+    for back in range(min(total[user], REACH, width)):
+        place = (place if place else width) - 1
+        entry = np.int64(ring[user, place])
+        other = earlier[back] = entry & SLOT
+        twice = other == item
+        for later in range(back):
+            twice |= earlier[later] == other
+        if twice or entry & DISLIKED or hidden[other] == DELETED:
+            continue
+        strength = (vote >> 6) // (back + 4)
+        _link(other, item, strength, neighbours, strengths, sums, guard)
+        # Otherwise a user who returns to one item again and again would make it a neighbour of everything.
+        if not entry & REPEATED:
+            _link(item, other, (3 * strength) >> 2, neighbours, strengths, sums, guard)
+
+
+@loop(
+    "void(int64[::1], int64[::1], int64[::1], int64, int32[:, ::1], int32[:, ::1], int32[:, ::1], int32[::1], int32[:, ::1],"
+    "int64[::1], int64[::1], int64[::1], uint8[::1], int32[:, ::1], int32[:, ::1], int32[::1], int32[::1], int64[::1],"
+    "int32[::1], int32[::1], int32[:, ::1], int64[::1], int64[::1], int64[::1], int64[::1], int64[::1], int64[::1], int64[::1],"
+    "int64[::1], int64[::1], int64[::1])"
+)
+def learn(
+    users: Any, items: Any, values: Any, learning: Any, U: Any, V: Any, P: Any, b: Any, ring: Any, total: Any, popularity: Any,
+    recent: Any, hidden: Any, neighbours: Any, strengths: Any, sums: Any, loads: Any, stamps: Any, seen_last: Any,
+    seen_count: Any, pages: Any, pool: Any, user_guard: Any, item_guard: Any, neighbour_guard: Any, page_guard: Any, rule: Any,
+    counters: Any, context: Any, gradient: Any, earlier: Any,
+) -> None:  # fmt: skip
+    """Like `node.ranking.loops.observe`, for model 2. `values` may be negative. `rule[CLOCK]` is advanced. `earlier` is a buffer
+    with REACH elements."""
+    width = ring.shape[1]
+    for event in range(users.shape[0]):
+        user, item, value = users[event], items[event], values[event]
+        counters[KNOWN] = max(counters[KNOWN], item + 1)
+        touch(user_guard, user)
+        touch(item_guard, item)
+        # A user's load rises by one with each own interaction, and falls by one with every two of others.
+        load = min(max(np.int64(loads[user]) - ((counters[RECORDED] - stamps[user] + 1) >> 1), 0) + 1, MAX_LOAD)
+        repeats = _repeats(user, item, ring, total, seen_last, seen_count, pages)
+        vote = _vote(value, repeats, load, rule)
+
+        if learning and vote:
+            descend(user, item, value > 0, vote, U, V, P, b, ring, total, item_guard, rule, counters, context, gradient)
+            signed = vote if value > 0 else -vote
+            _link_history(user, item, signed, ring, total, hidden, neighbours, strengths, sums, neighbour_guard, earlier)
+            if repeats == 1 and value > 0:  # an item that users return to is its own neighbour
+                _link(item, item, vote >> 5, neighbours, strengths, sums, neighbour_guard)
+        counters[LEARNED] += learning
+
+        step = (vote << (EPOCH_SHIFT - 16)) // (rule[HALF_LIFE] + (counters[KNOWN] >> 2))
+        if value > 0:
+            rule[CLOCK] = min(rule[CLOCK] + step, 1 << 60)
+        epoch = rule[CLOCK] >> EPOCH_SHIFT
+        step = (step * (ONE + ((rule[CLOCK] >> (EPOCH_SHIFT - 16)) & 0xFFFF))) >> 16
+        amount = _faded(recent[item], epoch) + (step if value > 0 else -step)
+        recent[item] = (epoch << 32) | min(max(amount, 0), _AMOUNT)
+        popularity[item] += value
+
+        place = total[user] % width
+        if total[user] >= width and rule[SEEN_LIMIT] > 0:
+            push(user, ring[user, place], rule[SEEN_LIMIT], seen_last, seen_count, pages, page_guard, pool)
+        ring[user, place] = item | (DISLIKED if value < 0 else 0) | (REPEATED if repeats else 0)
+        total[user] += 1
+        counters[RECORDED] += 1
+        loads[user], stamps[user] = load, counters[RECORDED]
+
+
+# ----------------------------------------------------------------------------------------------------------- ranking
+#
+# `scores` are those of the items `slots`, or of all items if `slots` is empty. `places` is a buffer of zeros with an element for
+# each item. While a loop runs, it holds 1 + the place of each of `slots`.
+
+
+@part
+def _enter(slots: Any, places: Any, on: Any) -> None:
+    for place in range(slots.shape[0]):
+        if slots[place] >= 0:
+            places[slots[place]] = (place + 1) * on
+
+
+@part
+def _place(slot: Any, every: Any, places: Any) -> Any:
+    """Return the place of an item in `scores`, or -1."""
+    return np.int64(slot) if every else np.int64(places[slot]) - 1
+
+
+@part
+def _add_neighbours(row: Any, scale: Any, neighbours: Any, strengths: Any, scores: Any, every: Any, places: Any) -> None:
+    for column in range(neighbours.shape[1]):
+        place = _place(neighbours[row, column], every, places)
+        if place >= 0:
+            scores[place] += scale * np.int64(strengths[row, column])
+
+
+@loop(
+    "void(int64, int32[:, ::1], int64[::1], int64, int64, int32[:, ::1], int32[:, ::1], int32[::1], int64[::1], int64[::1],"
+    "int32[::1], int64[::1])"
+)
+def add_neighbours(
+    user: Any, ring: Any, total: Any, window: Any, weight: Any, neighbours: Any, strengths: Any, sums: Any, slots: Any,
+    scores: Any, places: Any, saved: Any,
+) -> None:  # fmt: skip
+    """Add to `scores` the neighbours of the user's last `window` items, and subtract those of disliked ones. `saved` is a buffer
+    with an element for each place of the ring."""
+    every, known, width = slots.shape[0] == 0, sums.shape[0], ring.shape[1]
+    length = min(total[user], width)
+    _enter(slots, places, 1)
+    # The user's own items are neighbours of each other. That says nothing about taking them again, so it is undone below.
+    for column in range(length):
+        place = _place(ring[user, column] & SLOT, every, places)
+        if place >= 0:
+            saved[column] = scores[place]
+    for own in range(2):
+        share = weight << 32
+        for back in range(min(length, window)):
+            entry = np.int64(ring[user, (total[user] - 1 - back) % width])
+            row = entry & SLOT
+            if row < known:
+                scale = share // (np.int64(sums[row]) + SHRINK)
+                if own:
+                    place = _place(row, every, places)
+                    for column in range(neighbours.shape[1] if place >= 0 and not entry & DISLIKED else 0):
+                        scores[place] += scale * np.int64(strengths[row, column]) * (neighbours[row, column] == row)
+                elif entry & DISLIKED:
+                    _add_neighbours(row, -scale, neighbours, strengths, scores, every, places)
+                else:
+                    _add_neighbours(row, scale, neighbours, strengths, scores, every, places)
+                    # An item with few interactions borrows the neighbours of its strong neighbours.
+                    for column in range(neighbours.shape[1] if back < 2 else 0):
+                        other, strength = neighbours[row, column], np.int64(strengths[row, column])
+                        if 16 * strength > sums[row] and other != row and other < known:
+                            further = 2 * scale * strength // (np.int64(sums[other]) + SHRINK)
+                            _add_neighbours(other, further, neighbours, strengths, scores, every, places)
+            share = (share * FADE) >> 16
+        for column in range(0 if own else length):
+            place = _place(ring[user, column] & SLOT, every, places)
+            if place >= 0:
+                scores[place] = saved[column]
+    _enter(slots, places, 0)
+
+
+@part
+def _judge(entry: Any, exclude: Any, scores: Any, every: Any, places: Any) -> None:
+    """Apply an entry of a history to the score of its item. A later entry overrules an earlier one."""
+    place = _place(entry & SLOT, every, places)
+    if place < 0:
+        return
+    if exclude:
+        scores[place] = SKIP
+    elif scores[place] > UNKNOWN_SCORE:
+        lowered = scores[place] < -(PENALTY >> 1)
+        scores[place] += PENALTY * (np.int64(lowered) - np.int64((entry & DISLIKED) != 0))
+
+
+@loop(
+    "void(int64, int64, int32[:, ::1], int64[::1], int32[::1], int32[::1], int32[:, ::1], int64[::1], int64, int64, uint8[::1],"
+    "int64[::1], int64[::1], int32[::1])"
+)
+def finish(
+    user: Any, exclude_seen: Any, ring: Any, total: Any, seen_last: Any, seen_count: Any, pages: Any, recent: Any, epoch: Any,
+    scale: Any, hidden: Any, slots: Any, scores: Any, places: Any,
+) -> None:  # fmt: skip
+    """Add recent popularity, times `scale` in Q16, to `scores`. Items beyond `recent` get UNKNOWN_SCORE, and hidden ones SKIP.
+    Unless `user` is -1, the user's items get SKIP with `exclude_seen`; without it, the disliked ones lose PENALTY."""
+    every, known = slots.shape[0] == 0, recent.shape[0]
+    if every:
+        for slot in range(min(known, scores.shape[0])):
+            score = scores[slot] + ((_faded(recent[slot], epoch) * scale) >> 16)
+            scores[slot] = SKIP if hidden[slot] else score
+        for slot in range(known, scores.shape[0]):
+            scores[slot] = SKIP if hidden[slot] else UNKNOWN_SCORE
+    for place in range(slots.shape[0]):
+        slot = slots[place]
+        if slot >= 0 and hidden[slot]:
+            scores[place] = SKIP
+        elif 0 <= slot < known:
+            scores[place] += (_faded(recent[slot], epoch) * scale) >> 16
+        else:
+            scores[place] = UNKNOWN_SCORE
+    if user < 0:
+        return
+    _enter(slots, places, 1)
+    page, left = seen_last[user], int(seen_count[user])
+    while left > 0:
+        page = pages[page, 0]
+        for column in range(min(left, PAGE_ITEMS)):
+            _judge(pages[page, 1 + column], exclude_seen, scores, every, places)
+        left -= PAGE_ITEMS
+    width = ring.shape[1]
+    oldest = total[user] % width if total[user] >= width else 0
+    for step in range(min(total[user], width)):
+        column = oldest + step
+        _judge(ring[user, column if column < width else column - width], exclude_seen, scores, every, places)
+    _enter(slots, places, 0)
+
+
+@loop("void(int64[::1], int32[:, ::1], int64[::1], int64[::1])")
+def cosines(direction: Any, V: Any, slots: Any, scores: Any) -> None:
+    """Write to `scores` the square of the cosine between each item's factors and `direction`, with the cosine's sign, in Q32.
+    `direction` has the length 2**12, or 0."""
+    every = slots.shape[0] == 0
+    for place in range(scores.shape[0]):
+        slot = place if every else slots[place]
+        if slot < 0 or slot >= V.shape[0]:
+            scores[place] = UNKNOWN_SCORE
+            continue
+        product, square = 0, 1
+        for f in range(V.shape[1]):
+            factor: Any = np.int64(V[slot, f])
+            product += factor * direction[f]
+            square += factor * factor
+        scores[place] = (((abs(product) << 22) // square) * product) >> 14

@@ -1,0 +1,201 @@
+"""Answers the queries RANK and SIMILAR (`node.ranking.queries`) from the state of either model."""
+
+from __future__ import annotations
+
+from math import isqrt
+from typing import Any
+
+import msgpack
+import numpy as np
+
+from node.machine import QueryError
+from node.ranking import compiled, recent
+from node.ranking.commands import show
+from node.ranking.ids import Id
+from node.ranking.layout import RECORDED, SHRINK, SKIP, SLOT, UNKNOWN_SCORE, Int32s, Int64s
+from node.ranking.queries import MODEL, POPULARITY, STATIC, Rank
+from node.ranking.settings import ModelSettings
+from node.ranking.state import NEIGHBOUR_COLUMNS, State, Version
+from node.ranking.store import grown
+
+History = tuple[int, Int32s, Int64s]
+"""(row, rings, totals): a row of arrays like `State.ring` and `State.total`."""
+
+
+class Ranker:
+    """Ranks the items of a state. It must be replaced when the state's settings change. `static`: as in `RankingSettings`."""
+
+    def __init__(self, state: State, static: tuple[Id, ...]) -> None:
+        self._state = state
+        self._static = list(static)
+        self._blend = state.settings if isinstance(state.settings, ModelSettings) else None
+        # Buffers for the compiled loops, which cannot allocate memory themselves.
+        self._context: Int64s = np.zeros(state.settings.factors, np.int64)
+        self._narrow_context: Int32s = np.zeros(state.settings.factors, np.int32)
+        self._saved: Int64s = np.zeros(state.settings.history, np.int64)
+        self._places: Int32s = np.zeros(0, np.int32)
+
+    def rank(self, wanted: Rank, name: str, version: Version) -> bytes:
+        """Return the answer to a query from a version, whose name is `name`. Raises QueryError."""
+        state = self._state
+        user = None if wanted.user is None else state.user_slots.get(wanted.user)
+        if user is None and wanted.strict:
+            raise QueryError(f"user {show(wanted.user)} is unknown: nothing was observed of that user")
+        identities, slots = state.candidates(wanted.candidates, wanted.has_text_candidates)
+        if self._blend and len(self._places) < state.item_count:
+            self._places = grown(self._places, state.item_count)
+        session, excluded = self._known(wanted.session), self._known(wanted.exclude)
+        history = self._history(user, session)
+        if wanted.similar_to is not None:
+            source, scores = MODEL, self._similarities(wanted.similar_to, slots, name, version)
+            excluded.append(state.item_slots[wanted.similar_to])
+        elif history is not None and self._knows(version, user, history):
+            source, scores = MODEL, self._model_scores(user, history, slots, version)
+        elif state.counters[RECORDED]:
+            source, scores = POPULARITY, self._popularity_scores(slots)
+        else:
+            source, scores = STATIC, self._static_scores(wanted.candidates)
+        if self._blend:
+            self._finish(self._blend, wanted, user, source, version, slots, scores)
+        elif wanted.exclude_seen and user is not None:
+            _leave_out(state.ring[user, : min(int(state.total[user]), state.settings.history)], slots, scores)
+        if wanted.exclude_seen:
+            excluded += session
+        if excluded:
+            _leave_out(excluded, slots, scores)
+        size = min(wanted.k, len(scores))
+        top_scores = np.empty(size, np.int64)
+        top_items = np.empty(size, np.int64)
+        filled = compiled.best(scores, identities, top_scores, top_items, size) if size else 0
+        items: list[Id] = top_items[:filled].tolist()
+        if state.item_texts or wanted.has_text_candidates:
+            items = [state.item_id(code, wanted.candidates) for code in top_items[:filled].tolist()]
+        answer: bytes = msgpack.packb((source, name, items, top_scores[:filled].tolist()))
+        return answer
+
+    def _known(self, items: list[Id] | None) -> list[int]:
+        """Return the slots of those items that exist."""
+        return [slot for slot in self._state.item_slots.find(items) if slot >= 0] if items else []
+
+    def _history(self, user: int | None, session: list[int]) -> History | None:
+        """Return the history of a user, followed by a session. Returns None if there is neither."""
+        state = self._state
+        if not session:
+            return None if user is None else (user, state.ring, state.total)
+        width = state.settings.history
+        earlier = [] if user is None else _latest((user, state.ring, state.total), width).tolist()
+        entries = (earlier + session)[-width:]
+        return 0, np.array([entries], np.int32), np.array([len(entries)], np.int64)
+
+    def _knows(self, version: Version, user: int | None, history: History) -> bool:
+        """Return whether a version can rank for a user: it has learned from interactions, or DELTA or SET commands have given
+        factors to the user, or to one of the last items of the history."""
+        if version.learned:
+            return True
+        latest = _latest(history, self._state.settings.window) & SLOT
+        own = user is not None and version.some("users", [user])[user : user + 1].any()
+        return bool(own or version.history[latest[latest < version.item_count]].any())
+
+    def _model_scores(self, user: int | None, history: History, slots: Int64s, version: Version) -> Int64s:
+        window = self._state.settings.window
+        row, ring, total = history
+        users = version.some("users", [] if user is None else [user])
+        if ring is not self._state.ring:  # the loop uses the same row of both
+            users = users[:0] if user is None else users[user : user + 1]
+        scores: Int64s = np.empty(len(slots) or self._state.item_count, np.int64)
+        compiled.score(
+            row, slots, version.item_count, window, users, version.items, version.history, version.biases, ring, total, scores,
+            self._context, self._narrow_context,
+        )  # fmt: skip
+        if self._blend:
+            tables = _neighbours_of(history, window, version)
+            weight = self._blend.neighbour_weight
+            compiled.add_neighbours(row, ring, total, window, weight, *tables, slots, scores, self._places, self._saved)
+        return scores
+
+    def _finish(
+        self,
+        settings: ModelSettings,
+        wanted: Rank,
+        user: int | None,
+        source: str,
+        version: Version,
+        slots: Int64s,
+        scores: Int64s,
+    ) -> None:
+        """Add recent popularity to the scores of model 2, and apply what is hidden, seen and disliked."""
+        state = self._state
+        if source != MODEL and not recent.clock(version):  # a version of model 1, or from before the first interaction
+            version = state.live()
+        epoch, scale = 0, 0
+        if source == POPULARITY:
+            epoch, scale = recent.in_votes(version, settings)
+        elif source == MODEL and wanted.similar_to is None:
+            epoch, scale = recent.in_scores(version, settings)
+        compiled.finish(
+            -1 if user is None else user, wanted.exclude_seen, state.ring, state.total, state.seen_last, state.seen_count,
+            state.pages, version.recent, epoch, scale, state.hidden, slots, scores, self._places,
+        )  # fmt: skip
+
+    def _similarities(self, item: Id, slots: Int64s, name: str, version: Version) -> Int64s:
+        """Return how much each item is like `item`: by the angle between their factors, and in model 2 also as neighbours."""
+        slot = self._state.item_slots.get(item)
+        if slot is None or slot >= version.item_count:
+            raise QueryError(f"item {show(item)} is unknown" + ("" if slot is None else f" to version {name!r}, which is older"))
+        factors = version.items[slot].tolist()
+        length = isqrt(sum(factor * factor for factor in factors)) + 1
+        scores: Int64s = np.empty(len(slots) or self._state.item_count, np.int64)
+        compiled.cosines(np.array([(factor << 12) // length for factor in factors], np.int64), version.items, slots, scores)
+        if self._blend:
+            others, strengths = (version.some(column, [slot])[slot].tolist() for column in ("neighbours", "strengths"))
+            sums = version.some("strength_sums", [slot, *others])
+            for other, strength in zip(others, strengths, strict=True):
+                if strength and other < version.item_count:
+                    # Divided by the sums of both, so that a popular item is not like every other.
+                    mean = isqrt((int(sums[slot]) + SHRINK) * (int(sums[other]) + SHRINK))
+                    scores[slots == other if len(slots) else other] += (self._blend.neighbour_weight * strength << 32) // mean
+        return scores
+
+    def _popularity_scores(self, slots: Int64s) -> Int64s:
+        if self._blend:  # `_finish` adds them
+            return np.zeros(len(slots) or self._state.item_count, np.int64)
+        counts: Int64s = self._state.popularity[: self._state.item_count]
+        if not len(slots):
+            return counts.copy()
+        return np.where(slots < 0, UNKNOWN_SCORE, counts[slots])
+
+    def _static_scores(self, candidates: list[Id] | None) -> Int64s:
+        # Compare ids, not their codes: a text id has no code before its item exists.
+        state, static = self._state, self._static
+        if not static:  # the order of creation
+            slots = np.arange(state.item_count) if candidates is None else np.array(state.item_slots.find(candidates), np.int64)
+            return np.where(slots < 0, UNKNOWN_SCORE, state.item_count - slots)
+        if candidates is not None:
+            places = {item: len(static) - place for place, item in enumerate(static)}
+            return np.array([places.get(item, UNKNOWN_SCORE) for item in candidates], np.int64)
+        scores = np.full(state.item_count + 1, UNKNOWN_SCORE, np.int64)  # the last one is for unknown items
+        scores[state.item_slots.find(static)] = np.arange(len(static), 0, -1)
+        return scores[:-1]
+
+
+def _latest(history: History, count: int) -> Int32s:
+    """Return the last `count` entries of a history, oldest first."""
+    row, ring, totals = history
+    total = int(totals[row])
+    entries: Int32s = ring[row, np.arange(max(0, total - count), total) % ring.shape[1]]
+    return entries
+
+
+def _neighbours_of(history: History, window: int, version: Version) -> list[Any]:
+    """Return the columns of neighbours, with at least those rows that a ranking for this history reads."""
+    if not version.is_copying(NEIGHBOUR_COLUMNS):
+        return [version.neighbours, version.strengths, version.strength_sums]
+    rows = _latest(history, window) & SLOT
+    last = rows[-2:][rows[-2:] < version.item_count]
+    rows = np.concatenate([rows, version.some("neighbours", last)[last].reshape(-1)])
+    return [version.some(column, rows) for column in NEIGHBOUR_COLUMNS]
+
+
+def _leave_out(items: list[int] | Int32s, slots: Int64s, scores: Int64s) -> None:
+    """Keep the items with these slots from being returned. `scores`: those of `slots`, or of all items if that is empty."""
+    scores[np.isin(slots, items) if len(slots) else items] = SKIP

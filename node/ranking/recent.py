@@ -1,0 +1,56 @@
+"""Reads recent popularity, and derives its first values from plain counts. `node.ranking.blend_loops` describes how it is stored.
+
+A reader needs the *epoch* up to which amounts are faded, and a *scale* in Q16 by which they are then multiplied."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import numpy as np
+
+from node.ranking.layout import EPOCH_SHIFT, ONE, Int64s
+from node.ranking.settings import ModelSettings
+from node.ranking.state import Version
+
+CLOCK: Final = "clock"
+"""The key of the clock in `State.extra`."""
+
+
+def clock(version: Version) -> int:
+    """Return the clock of a version. It is 0 if the version has no recent popularity."""
+    return version.extra[CLOCK] if version.extra else 0
+
+
+def in_votes(version: Version, settings: ModelSettings) -> tuple[int, int]:
+    """Return (epoch, scale) for recent popularity as a number of votes in Q16."""
+    return _reading(version, _half_life(settings, version.item_count) << 2)
+
+
+def in_scores(version: Version, settings: ModelSettings) -> tuple[int, int]:
+    """Return (epoch, scale) for what recent popularity adds to a score in Q32."""
+    return _reading(version, settings.recent_weight << 18)
+
+
+def votes(version: Version, settings: ModelSettings, rows: Int64s) -> Int64s:
+    """Return the recent popularity of some items as a number of votes in Q16."""
+    epoch, scale = in_votes(version, settings)
+    packed = version.recent[rows]
+    found: Int64s = (((packed & 0xFFFFFFFF) >> np.clip(epoch - (packed >> 32), 0, 32)) * scale) >> 16
+    return found
+
+
+def from_counts(counts: Int64s, settings: ModelSettings) -> tuple[int, Int64s]:
+    """Return (clock, column) for recent popularity in proportion to `counts`, worth at most one half-life of votes."""
+    if not counts.any():
+        return 0, counts
+    counts = counts >> max(0, int(counts.max()).bit_length() - 30)  # so that nothing overflows
+    return 1, (counts << EPOCH_SHIFT) // max(int(counts.sum()), _half_life(settings, len(counts)))
+
+
+def _half_life(settings: ModelSettings, items: int) -> int:
+    return settings.half_life + (items >> 2)
+
+
+def _reading(version: Version, scale: int) -> tuple[int, int]:
+    now = clock(version)
+    return now >> EPOCH_SHIFT, (scale << 16) // (ONE + ((now >> (EPOCH_SHIFT - 16)) & 0xFFFF))
