@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import dataclasses
 import difflib
+import os
 import re
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
@@ -260,7 +261,7 @@ class Reader:
         if origin is tuple:
             return self._list(arguments[0], value, key)
         if hint is Path:
-            return self._base / value if self.check(word, value, key) else None
+            return self._base / value if self.check(self._path, value, key) else None
         if hint in _BY_TYPE:
             return value if self.check(_BY_TYPE[hint], value, key) else None
         if not self._is_table(value, key):
@@ -268,6 +269,17 @@ class Reader:
         if origin is dict:
             return self._table(dict.fromkeys(value, arguments[1]), value, key)
         return self.read(hint, value, key)
+
+    def _path(self, value: Any) -> str:
+        """Checks a path. One that was written as on Windows would name another file here."""
+        if wrong := word(value):
+            return wrong
+        if re.search(r"[\x00-\x1f]", value):
+            return f"{shown(value)} has a control character, because a backslash begins an escape; write / between folders"
+        path = self._base / value
+        if "\\" in value and any("\\" in part.name and not os.path.lexists(part) for part in (path, *path.parents)):
+            return f"{shown(value)} has a backslash; write / between folders"
+        return ""
 
     def _annotated(self, how: Check | Parsed | Keys, value: Any, key: str) -> Any:
         if isinstance(how, Keys):

@@ -3,12 +3,12 @@ at one moment, for the dashboard. docs/reference/run-folder.md describes the fil
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from node.admin.errors import ClusterError
+from node.io.documents import read_json
 from sim.dashboard.board import KINDS, STEP_US, Board, time_of
 from sim.dashboard.feed import Feed
 from sim.json_lines import NewLines
@@ -138,7 +138,7 @@ def _all_lines(path: Path) -> list[dict[str, Any]]:
 def _title(run: Path) -> str:
     """Return the scenario and the result of a run, or the folder's name if they are not known."""
     try:
-        verdict = json.loads((run / "verdict.json").read_text(encoding="utf-8"))
+        verdict = read_json(run / "verdict.json")
         result = "passed" if verdict["passed"] else "void" if verdict["void"] else "failed"
         return f"{verdict['scenario']}, seed {verdict['seed']}: {result}"
     except (OSError, ValueError, KeyError, TypeError):

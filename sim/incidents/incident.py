@@ -10,6 +10,7 @@ A node is *dark* while it has no power or no network. The drill cuts its power i
 from __future__ import annotations
 
 import dataclasses
+import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -164,7 +165,7 @@ def names() -> list[str]:
 def load(name_or_path: str) -> Incident:
     """Load a shipped incident by name, or an incident file by path. Raises ScenarioError."""
     path = Path(name_or_path)
-    if path.suffix != ".toml":
+    if path.suffix.lower() != ".toml" and (name_or_path in names() or not os.path.isfile(path)):
         if name_or_path not in names():
             raise ScenarioError(f"no incident {shown(name_or_path)}; {suggest(name_or_path, names())}")
         path = FOLDER / f"{name_or_path}.toml"

@@ -25,6 +25,7 @@ from node.io.client.file import ClusterAddress
 from node.io.client.types import BadCommand, BadQuery, ClientError, NodeUnavailable
 from node.io.config import plugins
 from node.io.config.config import BFT, RAFT
+from node.io.documents import UnreadableFile, read_text
 from node.io.net import host_names
 from node.io.security import keys
 from node.io.security.certificates import CertificateError
@@ -426,6 +427,9 @@ def verify(folder: Path, live: bool = False) -> AuditReport:
         raise ClusterError(f"{cluster.folder}: {error}") from None
 
 
+MAX_PROOF_BYTES: Final = 64 << 20
+
+
 def verify_proof(folder: Path, proof: Path) -> Proven:
     """Check a proof that an entry of a BFT cluster's log is final. The committee (the members and how many may fail) and the
     public keys are read from the cluster's folder. Contacts no node."""
@@ -433,9 +437,9 @@ def verify_proof(folder: Path, proof: Path) -> Proven:
     committee = cluster.committee()
     keyring = keys.MemberKeyring(keys.SigningKey(), cluster.public_keys())
     try:
-        return finality.verify(finality.from_json(proof.read_bytes()), committee, keyring)
-    except OSError as error:
-        raise ClusterError(f"{proof}: cannot be read: {(error.strerror or str(error)).lower()}") from None
+        return finality.verify(finality.from_json(read_text(proof, MAX_PROOF_BYTES, pipe=True)), committee, keyring)
+    except UnreadableFile as error:
+        raise ClusterError(f"{proof}: {error}") from None
     except finality.NoProof as error:
         raise ClusterError(f"{proof}: {error}", FAILED) from None
 

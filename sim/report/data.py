@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from node.io.documents import UnreadableFile, read_text
 from sim.check.history import Operation, read_history
 from sim.check.verdict import RunVerdict
 from sim.report.run_folder import iterate_metrics, read_verdict
@@ -80,9 +81,16 @@ def load_run(folder: Path) -> Run:
     for samples in nodes:
         samples.stretches = _stretches(samples, dark[samples.domain], end)
     scenario_path = folder / "scenario.toml"
-    scenario = scenario_path.read_text(encoding="utf-8") if scenario_path.is_file() else ""
+    scenario = _scenario_text(scenario_path)
     faults = verdict.get("faults", [])
     return Run(folder, verdict, operations, nodes, domains, dark, begin, max(end, begin + 1), scenario, faults)
+
+
+def _scenario_text(path: Path) -> str:
+    try:
+        return read_text(path)
+    except UnreadableFile:
+        return ""  # the report only quotes it
 
 
 def _nodes(rows: list[dict[str, Any]]) -> tuple[list[Samples], list[str]]:

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, Final, cast
 
 from node.formats import check_version
+from node.io.documents import MAX_JSON_BYTES, UnreadableFile, read_json
 from sim.check.verdict import RunVerdict
 
 FORMAT: Final = 1
@@ -57,13 +58,17 @@ def iterate_metrics(folder: Path) -> Iterator[dict[str, Any]]:
     if not path.is_file():
         return
     with path.open("rb") as file:
-        for number, line in enumerate(file, 1):
+        for number, line in enumerate(iter(lambda: file.readline(MAX_JSON_BYTES + 1), b""), 1):
             if not line.strip():
                 continue
             try:
+                if len(line) > MAX_JSON_BYTES:
+                    raise ValueError(f"more than {MAX_JSON_BYTES:,} bytes")
                 row = json.loads(line)
                 if type(row) is not dict or type(row.get("t")) is not int:
                     raise ValueError("expected an object with an integer 't' (microseconds)")
+            except RecursionError:
+                raise RunFolderError(f"{path}, line {number}: nested too deeply") from None
             except ValueError as error:
                 raise RunFolderError(f"{path}, line {number}: {error}") from None
             yield row
@@ -71,9 +76,9 @@ def iterate_metrics(folder: Path) -> Iterator[dict[str, Any]]:
 
 def _read_object(path: Path) -> dict[str, Any]:
     try:
-        found = json.loads(path.read_text(encoding="utf-8"))
-    except OSError as error:
-        raise RunFolderError(f"{path} cannot be read: {(error.strerror or str(error)).lower()}") from None
+        found = read_json(path)
+    except UnreadableFile as error:
+        raise RunFolderError(f"{path} {error}") from None
     except ValueError as error:
         raise RunFolderError(f"{path} is damaged; it is not valid JSON: {error}") from None
     if not isinstance(found, dict):

@@ -8,6 +8,7 @@ docs/how-to/write-a-scenario.md with them.
 from __future__ import annotations
 
 import dataclasses
+import os
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -455,7 +456,7 @@ def source(name_or_path: str) -> str:
 
 def _path(name_or_path: str) -> Path:
     path = Path(name_or_path)
-    if path.suffix == ".toml" or "/" in name_or_path:
+    if path.suffix.lower() == ".toml" or "/" in name_or_path or (name_or_path not in names() and os.path.isfile(path)):
         return path
     if name_or_path not in names():
         hint = suggest(name_or_path, names())

@@ -16,6 +16,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
+from node.io.documents import UnreadableFile, decode
 from node.io.durable_file import replace
 
 REVOKED: Final = "revoked.txt"
@@ -30,11 +31,15 @@ def read_revoked(path: Path) -> tuple[dict[str, int], list[str]]:
     the file does not exist or cannot be read. `problems` has an error message if the file cannot be read, and one for each line
     that cannot be parsed; the other lines still count."""
     try:
-        text = path.read_text(encoding="utf-8", errors="replace")
+        data = path.read_bytes()
     except FileNotFoundError:
         return {}, []
     except OSError as error:
         return {}, [f"{path}: cannot be read: {(error.strerror or str(error)).lower()}"]
+    try:
+        text = decode(data)
+    except UnreadableFile:
+        text = data.decode("utf-8", "replace")  # one damaged line must not undo the other revocations
     revoked: dict[str, int] = {}
     problems: list[str] = []
     for number, line in enumerate(text.splitlines(), 1):

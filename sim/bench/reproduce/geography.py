@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
 from functools import partial
 from itertools import product
 from math import asin, cos, inf, isfinite, radians, sin, sqrt
 from pathlib import Path
 from typing import Any, Final
+
+from node.io.documents import read_json
 
 Latency = Callable[[str, str], int]
 """Returns the microseconds that a message takes from one region to another."""
@@ -68,11 +69,11 @@ def one_way_us(round_trips: RoundTrips, source: str, target: str) -> int:
 
 
 def read_table(path: Path) -> dict[str, Any]:
-    """Returns what stands under "data" in a file for `measured`. Raises OSError and LatencyError."""
+    """Returns what stands under "data" in a file for `measured`. Raises LatencyError."""
     try:
-        return dict(json.loads(path.read_text(encoding="utf-8"))["data"])
+        return dict(read_json(path, pipe=True)["data"])
     except (KeyError, TypeError, ValueError) as error:
-        raise LatencyError(f"{path} has no table of round trips between regions: {error!r}") from None
+        raise LatencyError(f"{path} has no table of round trips between regions: {error}") from None
 
 
 def round_trips_between(table: dict[str, Any], regions: set[str], name: str) -> RoundTrips:

@@ -13,6 +13,7 @@ import click
 
 from node.formats import NewerFormat, check_version
 from node.io.config.config import BFT, PROTOCOLS, RAFT
+from node.io.documents import read_json
 from sim.bench import page
 from sim.bench.loads import MANY, READ, WRITE, Load
 from sim.bench.page import plot
@@ -216,11 +217,13 @@ def compare_(old: Path, new: Path, threshold: float, as_json: bool) -> None:
 def read_runs(path: Path, as_json: bool) -> list[Run]:
     """Returns the runs of a result. Exits with 2 if the file has none."""
     try:
-        result = json.loads(path.read_text(encoding="utf-8"))
+        result = read_json(path, pipe=True)
         if isinstance(result, dict):
             check_version(str(path), result.get("format", 1), FORMAT)
         return parse_runs(result["runs"] if isinstance(result, dict) else None)
     except NewerFormat as error:
         fail(2, str(error), as_json)
-    except (OSError, ValueError, KeyError) as error:
-        fail(2, f"{path} is not a result of this benchmark: {error!r}", as_json)
+    except KeyError as error:
+        fail(2, f"{path} is not a result of this benchmark: it lacks the key {error}", as_json)
+    except ValueError as error:
+        fail(2, f"{path} is not a result of this benchmark: {error}", as_json)

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from node.io.documents import read_json
 from sim import installation
 from sim.cli.command_line import Finite
 from sim.cli.partition.output import fail
@@ -58,10 +59,10 @@ def _chosen(protocol: str, files: Sequence[str], again: Path | None) -> list[Cha
     if again is None:
         return changes
     try:
-        rows = json.loads(again.read_text(encoding="utf-8"))["changes"]
+        rows = read_json(again, pipe=True)["changes"]
         open_ = {tuple(row[name] for name in _NAMING) for row in rows if row["result"] == SURVIVED}
-    except (OSError, ValueError, KeyError, TypeError) as error:
-        raise MutantError(f"{again} is not the output of `sweep --json`: {error!r}") from None
+    except (ValueError, KeyError, TypeError) as error:
+        raise MutantError(f"{again} is not the output of `sweep --json`: {error}") from None
     chosen = [change for change in changes if tuple(getattr(change, name) for name in _NAMING) in open_]
     if not files and len(chosen) < len(open_):
         raise MutantError(f"{len(open_) - len(chosen)} survivors in {again} are not among the changes; is --protocol the same?")

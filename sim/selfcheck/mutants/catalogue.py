@@ -25,14 +25,13 @@ it (`sim.selfcheck.mutants.import_hook`).
 from __future__ import annotations
 
 import difflib
-import tomllib
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
 from node.io.documents import read_toml
-from node.io.schema import suggest
+from node.io.schema import must_be, suggest
 from sim.installation import ROOT
 from sim.selfcheck.mutants import conditions
 
@@ -236,8 +235,8 @@ def focuses(protocol: str = "raft") -> dict[str, dict[str, Any]]:
         return {}  # probes attack these mutants as real processes, so there are no runs to restrict
     path = CATALOGUE / protocol / "focus.toml"
     try:
-        found: dict[str, dict[str, Any]] = tomllib.loads(path.read_text())
-    except tomllib.TOMLDecodeError as error:
+        found: dict[str, dict[str, Any]] = read_toml(path)
+    except ValueError as error:
         raise MutantError(f"{path.name}: {error}") from None
     for name, focus in found.items():
         stray = sorted(set(focus) - set(_FOCUS_KEYS))
@@ -263,11 +262,15 @@ def _read(path: Path, family: str, protocol: str) -> list[Mutant]:
         rows = read_toml(path)
     except ValueError as error:
         raise MutantError(f"{path}: {error}") from None
-    if set(rows) != {"mutant"} or not isinstance(rows["mutant"], list):
+    if set(rows) != {"mutant"} or not _are_tables(rows["mutant"]):
         raise MutantError(f"{path.name}: expected tables [[mutant]] and nothing else")
     return [
         _mutant(row, f"{path.name}: {row.get('name', 'a mutant without a name')}", family, protocol) for row in rows["mutant"]
     ]
+
+
+def _are_tables(value: Any) -> bool:
+    return isinstance(value, list) and all(isinstance(item, dict) for item in value)
 
 
 def _mutant(row: dict[str, Any], where: str, family: str, protocol: str) -> Mutant:
@@ -277,6 +280,9 @@ def _mutant(row: dict[str, Any], where: str, family: str, protocol: str) -> Muta
     missing = [key for key in ("name", "removes", *(["bug"] if protocol else [])) if not row.get(key)]
     if missing:
         raise MutantError(f"{where}: {missing[0]} is missing")
+    for key, value in row.items():
+        if not (_are_tables(value) if key == "edit" else isinstance(value, str)):
+            raise MutantError(f"{where}: {key} {must_be('tables [[mutant.edit]]' if key == 'edit' else 'a string', value)}")
     places = row.get("edit") or [{key: row.get(key, "") for key in ("file", "old", "new")}]
     edits = tuple(Edit(*(str(place.get(key, "")).strip("\n") for key in ("file", "old", "new"))) for place in places)
     if not all(edit.file and edit.old for edit in edits):
@@ -312,7 +318,7 @@ def mutate(mutants: Sequence[Mutant]) -> dict[str, str]:
                 path = ROOT / edit.file
                 if not path.is_file():
                     raise MutantError(f"{mutant.name}: there is no file {edit.file}")
-                text = path.read_text()
+                text = path.read_text(encoding="utf-8")
             count = text.count(edit.old)
             if count != 1:
                 raise MutantError(
@@ -327,6 +333,6 @@ def show(mutant: Mutant) -> str:
     """Returns the change as a unified diff."""
     parts: list[str] = []
     for file, text in mutate([mutant]).items():
-        before = (ROOT / file).read_text().splitlines(keepends=True)
+        before = (ROOT / file).read_text(encoding="utf-8").splitlines(keepends=True)
         parts += difflib.unified_diff(before, text.splitlines(keepends=True), f"a/{file}", f"b/{file}")
     return "".join(parts)

@@ -10,12 +10,12 @@ function has this condition several times: which one is meant, from 1; `after`, 
 
 from __future__ import annotations
 
-import tomllib
 from dataclasses import dataclass
 from functools import cache
 from itertools import groupby
 from typing import Final
 
+from node.io.documents import MissingFile, read_toml
 from sim.installation import ROOT
 from sim.selfcheck.mutants.catalogue import MutantError
 from sim.selfcheck.mutants.conditions import Change
@@ -61,12 +61,12 @@ def _of_file(file: str) -> tuple[Equivalent, ...]:
     path = (FOLDER / file).with_suffix(".toml")
     try:
         found = []
-        for row in tomllib.loads(path.read_text(encoding="utf-8"))["equivalent"]:
+        for row in read_toml(path)["equivalent"]:
             texts = {"before": _plain(row["before"]), "after": tuple(map(_plain, row["after"])), "reason": _plain(row["reason"])}
             found.append(Equivalent(file, **{**row, **texts}))
-    except FileNotFoundError:
+    except MissingFile:
         return ()
-    except (tomllib.TOMLDecodeError, KeyError, TypeError, AttributeError) as error:
+    except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise MutantError(f"{path.relative_to(ROOT)}: {error!r}") from None
     return tuple(found)
 

@@ -157,7 +157,7 @@ def test_a_missing_file_says_so(tmp_path: Path) -> None:
 
 def test_a_path_that_is_no_text_file_or_too_large_is_refused(tmp_path: Path) -> None:
     binary, large = tmp_path / "binary.toml", tmp_path / "large.toml"
-    binary.write_bytes(b"title = \xff\xfe")
+    binary.write_bytes(b"title = \x81\xfe")
     large.write_bytes(b"# " + b"x" * (1 << 20))
     for path, words in (
         (binary, "not UTF-8 text"),

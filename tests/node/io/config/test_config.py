@@ -209,8 +209,8 @@ def test_files_that_cannot_be_read_are_errors_too(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="no such file"):
         config_file.load(tmp_path / "absent.toml")
     assert problems(tmp_path, "cluster = \n")[0].startswith("not TOML: ")
-    (tmp_path / "config.toml").write_bytes(b'node = "\xff"')
-    with pytest.raises(ConfigError, match="not UTF-8 text at byte 8"):
+    (tmp_path / "config.toml").write_bytes(b'node = "\x81"')
+    with pytest.raises(ConfigError, match="not UTF-8 text in line 1"):
         config_file.load(tmp_path / "config.toml")
 
 
