@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tempfile
 import time
 from array import array
 from bisect import bisect_right
@@ -18,7 +17,7 @@ from node.io.client.client import Client, Consistency, Pending, QueryFailed, Set
 from node.kv import get, put
 from sim.bench.loads import Load
 from sim.bench.systems import cluster
-from sim.bench.systems.system import Missing
+from sim.bench.systems.system import Missing, data_folder
 from sim.bench.throughput import OWN, PEERS, nodes_of
 
 FILLED_S: Final = 2.0
@@ -38,18 +37,17 @@ def measure_recovery(
     for repetition in range(1, repeat + 1):
         for system in list(found):
             say(f"{repetition} of {repeat}: {system}")
-            with tempfile.TemporaryDirectory(prefix="ridethrough-bench-", dir=folder) as home:
-                try:
-                    with (OWN | PEERS)[system](Path(home), nodes_of(system, nodes), 256) as running:
-                        running.measure(Load(100), 0.0, FILLED_S)
-                        running.servers.kill()
-                        began = time.perf_counter()
-                        running.servers.start()
-                        running.first_write()
-                        found[system].append((time.perf_counter() - began) * 1000)
-                except Missing as error:
-                    del found[system]
-                    say(f"{error}. The run goes on without it.")
+            try:
+                with data_folder(folder) as home, (OWN | PEERS)[system](home, nodes_of(system, nodes), 256) as running:
+                    running.measure(Load(100), 0.0, FILLED_S)
+                    running.servers.kill()
+                    began = time.perf_counter()
+                    running.servers.start()
+                    running.first_write()
+                    found[system].append((time.perf_counter() - began) * 1000)
+            except Missing as error:
+                del found[system]
+                say(f"{error}. The run goes on without it.")
     return found
 
 
@@ -63,10 +61,7 @@ def staleness(value: int, asked_at: float, acknowledged: Sequence[float]) -> flo
 def measure_staleness(nodes: int, seconds: float, folder: Path | None) -> dict[str, list[float]]:
     """Change one key again and again, and read it from every replica without a consistency guarantee. Returns for each node the
     sorted ages of its answers in milliseconds. ` (leader)` is added to the leader's name."""
-    with (
-        tempfile.TemporaryDirectory(prefix="ridethrough-bench-", dir=folder) as home,
-        cluster.running(Path(home), nodes, 256, "raft") as running,
-    ):
+    with data_folder(folder) as home, cluster.running(home, nodes, 256, "raft") as running:
         return trio.run(_read_and_write, running, seconds)
 
 

@@ -7,7 +7,6 @@ network instead."""
 from __future__ import annotations
 
 import os
-import tempfile
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -22,7 +21,7 @@ from node.io.client.types import ClientError, Settings
 from node.kv import put
 from sim.bench.loads import Load, LoadRecorder
 from sim.bench.systems.cluster import drive
-from sim.bench.systems.system import START_S, BenchError, key, keys_for
+from sim.bench.systems.system import START_S, BenchError, data_folder, key, keys_for
 from sim.exception_groups import first
 from sim.local.folder import layout
 from sim.local.process import ended
@@ -127,9 +126,9 @@ def run(seconds: float, every_s: float, folder: Path | None, say: Callable[[str]
     """Put a cluster of three nodes in three power domains under full load, and cut the power of one domain after the other.
     `every_s`: seconds from the return of power until the next cut. Raises ClusterError if the cluster does not start or stop.
     Errors during the test are raised as they are, not in an exception group. `say` receives progress messages."""
-    with tempfile.TemporaryDirectory(prefix="ridethrough-bench-", dir=folder) as home:
+    with data_folder(folder) as home:
         # Local clusters usually archive old files of the journal, as evidence for checks. Here they would fill the disk.
-        made = layout.create(Path(home) / "cluster", 3, 3, "kv", settings={"storage": {"archive": False}})
+        made = layout.create(home / "cluster", 3, 3, "kv", settings={"storage": {"archive": False}})
         control.start(made.folder, die_with_parent=True)
         supervisor = Control(made.folder)
         try:

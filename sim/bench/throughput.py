@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import gc
 import os
-import shutil
-import tempfile
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
@@ -22,7 +20,7 @@ from sim.bench.loads import Load
 from sim.bench.machine import Environment, describe_machine
 from sim.bench.results import Run, Setting, summarise
 from sim.bench.systems import cluster, etcd, pysyncobj
-from sim.bench.systems.system import BenchError, Missing, System
+from sim.bench.systems.system import BenchError, Missing, System, data_folder
 from sim.bench.workers import machine_name
 
 Open = Callable[[Path, int, int], AbstractContextManager[System]]
@@ -117,9 +115,8 @@ def _measure_one(
 ) -> None:
     """Start a cluster, put all loads on it, and stop it."""
     name = contender.system
-    home = Path(tempfile.mkdtemp(prefix="ridethrough-bench-", dir=folder))
     try:
-        with (OWN | PEERS)[name](home, contender.nodes, contender.value_bytes) as system:
+        with data_folder(folder) as home, (OWN | PEERS)[name](home, contender.nodes, contender.value_bytes) as system:
             setting = Setting(
                 name, system.version, contender.nodes, contender.value_bytes, os.cpu_count() or 1, system.cores_per_server,
                 machine_name(),
@@ -140,5 +137,3 @@ def _measure_one(
         say(f"{error}. The run goes on without it.")
     except BenchError as error:  # one system that does not start must not cost the results of all others
         results.problems.append(f"{name}: {error}")
-    finally:
-        shutil.rmtree(home, ignore_errors=True)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tempfile
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -12,6 +11,7 @@ from node.io.config.config import RAFT, Timing
 from sim.bench.loads import Load
 from sim.bench.statistics import percentile
 from sim.bench.systems import cluster
+from sim.bench.systems.system import data_folder
 from sim.report import plots
 
 HEARTBEATS: Final = Timing().election_ms / Timing().heartbeat_ms
@@ -65,10 +65,7 @@ def measure(
         for election in timeouts:
             say(f"{repetition} of {repeat}: {election} ms")
             timing = {"election_ms": election, "heartbeat_ms": max(1, round(election / HEARTBEATS))}
-            with (
-                tempfile.TemporaryDirectory(prefix="ridethrough-bench-", dir=folder) as home,
-                cluster.running(Path(home), 3, 256, RAFT, timing) as running,
-            ):
+            with data_folder(folder) as home, cluster.running(home, 3, 256, RAFT, timing) as running:
                 before = running.term()
                 running.measure(Load(FULL_LOAD), 0.0, seconds)
                 elections[election] += running.term() - before

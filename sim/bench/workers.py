@@ -23,7 +23,7 @@ from sim.bench.systems.system import BenchError
 from sim.installation import ROOT
 from sim.local.process import tie_to_this_process
 
-Result = TypeVar("Result")
+T = TypeVar("T")
 
 LOCK: Final = Path("/tmp/ridethrough-bench.lock")
 """Locked while real clusters are measured. It is not in `TMPDIR`, because all workers and users of a machine must find it."""
@@ -53,12 +53,12 @@ def machine_reserved(lock: Path, say: Callable[[str], None]) -> Iterator[None]:
 
 
 def on_workers(
-    address: str, measure: Callable[[int], Result], repeat: int, lock: Path | None, say: Callable[[str], None]
-) -> tuple[list[Result], list[str]]:
+    address: str, measure: Callable[[int], T], repeat: int, lock: Path | None, say: Callable[[str], None]
+) -> tuple[list[T], list[str]]:
     """Call `measure` with 1 to `repeat` on the cluster whose scheduler is at `address`. `lock`: the file with which a call
     reserves its machine; None if calls may share a machine. Returns the results in the order of the repetitions, and a text for
     each repetition that failed. Raises EngineError, also if a worker lacks the package or runs other sources."""
-    results: dict[int, Result] = {}
+    results: dict[int, T] = {}
     problems = []
     with engine.connected(address, one_per_machine=lock is not None, begin=partial(_load, measure)) as workers:
         numbers = {workers.executor.submit(_run_task, measure, number, lock): number for number in range(1, repeat + 1)}
@@ -81,7 +81,7 @@ def _load(measure: object) -> None:
     """Unpickling the argument imports what it needs. So a worker that lacks a library is refused before its first repetition."""
 
 
-def _run_task(measure: Callable[[int], Result], number: int, lock: Path | None) -> tuple[str, Result]:
+def _run_task(measure: Callable[[int], T], number: int, lock: Path | None) -> tuple[str, T]:
     """Run one repetition on a worker. Returns the machine's name and the result."""
     if lock is None:
         return machine_name(), measure(number)
@@ -97,7 +97,7 @@ def _check_sources(sources: str) -> None:
         )
 
 
-def _in_new_process(measure: Callable[[int], Result], number: int, sources: str) -> Result:
+def _in_new_process(measure: Callable[[int], T], number: int, sources: str) -> T:
     """Call `measure(number)` in a new process, which uses the compiled modules and holds nothing of earlier repetitions. Raises
     BenchError."""
     # Dask sets this variable for its workers. The nodes must manage their memory as they do without dask.
@@ -113,7 +113,7 @@ def _in_new_process(measure: Callable[[int], Result], number: int, sources: str)
     if done.returncode:
         last = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
         raise BenchError(f"on {machine_name()}: {last or f'exit code {done.returncode}'}")
-    result: Result = pickle.loads(done.stdout)
+    result: T = pickle.loads(done.stdout)
     return result
 
 

@@ -18,7 +18,7 @@ from sim.engine import own_code, relay, sources
 from sim.engine.pool import Engine, WorkerDied, nothing
 from sim.engine.sources import EngineError
 
-Result = TypeVar("Result")
+T = TypeVar("T")
 
 TIMEOUT: Final = "10s"
 """How long to wait for an answer of the dask scheduler."""
@@ -78,13 +78,13 @@ class _Tasks(Executor):
         self._ended = threading.Event()
         threading.Thread(target=self._watch_workers, daemon=True).start()
 
-    def submit(self, fn: Callable[..., Result], /, *args: Any, **kwargs: Any) -> Future[Result]:
+    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         scope = {**self._scope, "arguments": (*self._arguments, pickle.dumps(partial(fn, *args, **kwargs)))}
         try:
             sent = self._dask.submit(partial(eval, "exec(start) or answer", scope), key=f"ridethrough-{uuid.uuid4().hex}")
         except Exception as error:  # Dask has no common class for these
             raise WorkerDied(f"the scheduler at {self._address} takes no more tasks: {error}") from error
-        future: Future[Result] = Future()
+        future: Future[T] = Future()
         self._open.add(future)
         future.add_done_callback(self._open.discard)
         future.add_done_callback(lambda _: future.cancelled() and sent.cancel())

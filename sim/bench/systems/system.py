@@ -6,6 +6,7 @@ from __future__ import annotations
 import ctypes
 import os
 import signal
+import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -127,6 +128,13 @@ def killed(find: Callable[[], NodeProcess | None], recorder: LoadRecorder) -> It
         yield
     finally:
         timer.cancel()
+
+
+@contextmanager
+def data_folder(parent: Path | None) -> Iterator[Path]:
+    """Provide a new folder for a cluster's data during `with`. `parent`: where it is created; None: in the temp folder."""
+    with tempfile.TemporaryDirectory(prefix="ridethrough-bench-", dir=parent, ignore_cleanup_errors=True) as folder:
+        yield Path(folder)
 
 
 def keys_for(size: int) -> int:

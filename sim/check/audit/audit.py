@@ -1,8 +1,7 @@
 """Offline audit of node data folders: rebuilds each node's log from its disk and compares the logs.
 
-A node's journal consists of files called segments. A new segment starts with a copy of the entries that the node still needs, and
-replaces the segment before it. In drills (runs with planned power cuts), nodes keep replaced segments as archives, so the log can
-be rebuilt from its first entry.
+A new segment of a journal starts with a copy of the entries that the node still needs, and replaces the segment before it. In
+drills, nodes keep replaced segments as archives, so the log can be rebuilt from its first entry.
 
 The log is read one record at a time. Only the term and the hash chain value of each entry stay in memory (40 bytes). The chain
 value of entry i is the hash of (chain value of entry i - 1 + encoded entry i); before the first entry it is 32 zero bytes. Two

@@ -6,7 +6,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from itertools import pairwise
 from typing import Any, Final
 
@@ -106,7 +106,7 @@ class Availability:
 
     def as_json(self) -> dict[str, Any]:
         """Return the statistics as plain data for a JSON file."""
-        return {name: getattr(self, name) for name in self.__dataclass_fields__}
+        return asdict(self)
 
 
 def failure(operation: Operation, limit_us: int = RANK_LIMIT_US) -> str | None:
