@@ -435,6 +435,7 @@ MOVED: Final = {
     "sim.virtual.plan_rules": "sim.virtual.plan",
     "sim.virtual.ranking_subject": "sim.virtual.stock.ranking",
     "sim.virtual.recovery": "sim.virtual.host",
+    "sim.virtual.result:Result": "sim.virtual.result:RunResult",
     "sim.virtual.subjects:domains_of": "sim.virtual.stock.raft:domains_of",
     "sim.virtual.subjects:raft_timing": "sim.virtual.stock.raft:raft_timing",
     "sim.virtual.trio_clock": "sim.virtual.clients.trio_clock",

@@ -133,7 +133,7 @@ def draw(cluster: VirtualCluster, scenario: Scenario, seed: int, command: str, f
         VIOLATION if violation else OK,
         violation,
         dict(marks.reached()),
-        cluster.bites,
+        cluster.by_number,
     )  # fmt: skip
     lanes.render(folder / LANES, cluster.trace, world.history, cluster.schedule, facts)
 

@@ -24,7 +24,7 @@ from sim.explore.swarm import Options, usual_nodes
 from sim.explore.worker import Batch, run_batch
 from sim.faults.fault import FaultError
 from sim.virtual.plan import Plan
-from sim.virtual.result import Result
+from sim.virtual.result import RunResult
 
 BATCH: Final = 25
 """Seeds per batch of a large campaign."""
@@ -79,7 +79,10 @@ def usually_complete(request: Request, seeds: int) -> bool:
 
 
 def run(
-    campaign: Campaign, engine: Engine, watch: Callable[[Progress], None], record: Callable[[Result], None] = lambda result: None
+    campaign: Campaign,
+    engine: Engine,
+    watch: Callable[[Progress], None],
+    record: Callable[[RunResult], None] = lambda result: None,
 ) -> Summary:
     """Run a campaign on the workers of `engine` (local processes or a dask cluster), and return its summary. `watch` is called
     with the progress several times a second, `record` with the result of each seed in the summary, in the order of the seeds.
@@ -103,7 +106,7 @@ def run(
 
 class _RunningCampaign:
     def __init__(
-        self, campaign: Campaign, engine: Engine, watch: Callable[[Progress], None], record: Callable[[Result], None]
+        self, campaign: Campaign, engine: Engine, watch: Callable[[Progress], None], record: Callable[[RunResult], None]
     ) -> None:
         self.campaign, self.engine, self.watch, self.record = campaign, engine, watch, record
         self.summary = Summary(campaign.request, complete=campaign.complete, guided=campaign.guided)

@@ -162,7 +162,7 @@ OWN_PLACES: Final[dict[str, tuple[str, ...]]] = {
 """Protocol -> files whose marks only this protocol can reach."""
 OWN_MARKS: Final[dict[str, tuple[str, ...]]] = {
     "raft": (
-        # In Raft only, a leader's clock makes sessions (registrations of clients) expire, unsigned requests belong to a
+        # In Raft only, a leader's clock makes sessions expire, unsigned requests belong to a
         # connection, and a snapshot comes from a single source.
         "a leader proposes to forget an idle session",
         "an idle session expires",

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import dataclasses
 import json
 import shlex
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final
 
@@ -20,8 +19,8 @@ from sim.report import lanes, perfetto, terminal
 from sim.report.facts import RunFacts, Violation
 from sim.virtual import plan as plans
 from sim.virtual.faults import catalogue
-from sim.virtual.plan import Plan
-from sim.virtual.result import OK, Result
+from sim.virtual.plan import Plan, unusual
+from sim.virtual.result import OK, RunResult
 from sim.virtual.trace import Trace
 from sim.virtual.world import World
 
@@ -36,7 +35,7 @@ class Replayed:
     abandoned."""
 
     request: Request
-    result: Result
+    result: RunResult
     trace: Trace
     world: World | None
     command: str
@@ -48,10 +47,7 @@ class Replayed:
         violation = None
         if result.outcome != OK:
             violation = Violation(result.oracle, result.at, result.text, result.nodes)
-        options: dict[str, Any] = {
-            item.name: getattr(plan, item.name) for item in dataclasses.fields(plan) if item.name != "schedule"
-        }
-        options |= {name: dataclasses.asdict(options[name]) for name in ("weather", "load")}
+        options = {name: value for name, value in asdict(plan).items() if name != "schedule"}
         return RunFacts(
             plan.seed,
             self.command,
@@ -128,7 +124,7 @@ def write(folder: Path, run: Replayed, more: Sequence[str] = ()) -> Path:
     return lanes.render(folder / "report.html", run.trace, history, plan.schedule, facts)
 
 
-def verdict_lines(result: Result) -> list[str]:
+def verdict_lines(result: RunResult) -> list[str]:
     """Returns the outcome of a run as text, with the error if it failed."""
     if result.outcome == OK:
         return [f"ok after {result.at / 1e6:.3f} s: {result.operations} operations, {result.messages} messages"]
@@ -171,17 +167,8 @@ def plan_in_words(plan: Plan) -> list[str]:
         )
     ]
     usual = Plan(plan.seed)
-    for name in ("weather", "load"):
-        mine, default = getattr(plan, name), getattr(usual, name)
-        changed = [
-            f"{item.name} {getattr(mine, item.name)}"
-            for item in dataclasses.fields(mine)
-            if getattr(mine, item.name) != getattr(default, item.name)
-        ]
-        if changed:
-            lines.append(f"{name}: {', '.join(changed)}")
-    for name in ("timing", "settings"):
-        values = getattr(plan, name)
+    tables = {"weather": unusual(plan.weather), "load": unusual(plan.load), "timing": plan.timing, "settings": plan.settings}
+    for name, values in tables.items():
         if values:
             lines.append(f"{name}: {', '.join(f'{key} {value}' for key, value in values.items())}")
     for name in ("founders", "witnesses", "votes", "drift", "coded", "committee", "over_budget", "oracles"):

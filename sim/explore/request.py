@@ -1,8 +1,4 @@
-"""`Request`: the options of a campaign (simulated runs of many seeds), including plugins. `play` runs one plan.
-
-A plan describes one run in the simulator: the cluster, its load and the schedule of faults. It is drawn from a seed and a
-request.
-"""
+"""`Request`: the options of a campaign, including plugins. A plan is drawn from a seed and a request, and `play` runs it."""
 
 from __future__ import annotations
 
@@ -18,14 +14,14 @@ from sim.virtual import subjects
 from sim.virtual.faults import catalogue
 from sim.virtual.faults.kind import Kind
 from sim.virtual.plan import Plan
-from sim.virtual.result import CRASH, Result
+from sim.virtual.result import CRASH, RunResult
 from sim.virtual.subjects import SubjectError
 from sim.virtual.timeline import Timeline
 from sim.virtual.trace import Trace
 from sim.virtual.world import World, observed, oracles_of
 
 HARNESS: Final = "harness"
-"""Used in place of a check's name (`Result.oracle`) if an exception came from the test harness (the simulator, a fault or a
+"""Used in place of a check's name (`RunResult.oracle`) if an exception came from the test harness (the simulator, a fault or a
 check) and not from a node."""
 
 
@@ -185,7 +181,7 @@ def create_world(request: Request, plan: Plan, trace: Trace | None = None, timel
 
 def play(
     request: Request, plan: Plan, trace: Trace | None = None, timeline: Timeline | None = None
-) -> tuple[Result, World | None]:
+) -> tuple[RunResult, World | None]:
     """Run a plan. Returns its result and the simulated cluster. If the test harness raises an exception, the result describes it,
     and the cluster may be None. `trace`, `timeline`: see `create_world`. Raises SubjectError and FaultError if the plan cannot be
     run."""
@@ -200,11 +196,11 @@ def play(
     return result, world
 
 
-def harness_failed(plan: Plan, error: Exception, world: World | None) -> Result:
+def harness_failed(plan: Plan, error: Exception, world: World | None) -> RunResult:
     """Returns the result of a run that ended with an exception of the harness. Exceptions of nodes are handled by the world."""
     where = "".join(traceback.format_tb(error.__traceback__)[-2:])
     text = f"{type(error).__name__}: {error}\n{where}".rstrip()
-    return Result(plan, CRASH, HARNESS, text, at=world.timeline.now if world else 0)
+    return RunResult(plan, CRASH, HARNESS, text, at=world.timeline.now if world else 0)
 
 
 def options_of_mutants() -> list[str]:

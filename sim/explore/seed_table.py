@@ -1,4 +1,4 @@
-"""Writes the table of a campaign (simulated runs of many seeds), with one row for each seed, while the campaign runs."""
+"""Writes the table of a campaign, with one row for each seed, while the campaign runs."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Final
 
 from node.admin.table_files import TableError, TableWriter
 from sim.explore.coverage import without_direction
-from sim.virtual.result import Result
+from sim.virtual.result import RunResult
 
 NAME: Final = "seeds"
 """Name of the files, without their endings."""
@@ -44,7 +44,7 @@ class SeedRow:
     trace_hash: str
 
 
-def row_of(result: Result) -> SeedRow:
+def row_of(result: RunResult) -> SeedRow:
     plan = result.plan
     effective = dict.fromkeys(without_direction(name) for name, count in result.bites.items() if count)
     return SeedRow(
@@ -74,7 +74,7 @@ def row_of(result: Result) -> SeedRow:
 
 
 @contextlib.contextmanager
-def seed_table(folder: Path | None, formats: Sequence[str], warn: Callable[[str], None]) -> Iterator[Callable[[Result], None]]:
+def seed_table(folder: Path | None, formats: Sequence[str], warn: Callable[[str], None]) -> Iterator[Callable[[RunResult], None]]:
     """Write the table to `folder` during the `with` block, or nothing if `folder` is None. Provides a function to call with each
     result.
 
@@ -95,7 +95,7 @@ def seed_table(folder: Path | None, formats: Sequence[str], warn: Callable[[str]
                 warn(f"the table of seeds is incomplete: {error}")
             incomplete = True
 
-    def add(result: Result) -> None:
+    def add(result: RunResult) -> None:
         if not incomplete:
             attempt(lambda: table.add(row_of(result)))
 

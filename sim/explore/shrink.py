@@ -21,8 +21,8 @@ from sim.faults.fault import Fault
 from sim.report.divergence import Divergence, divergence
 from sim.virtual import subjects
 from sim.virtual.faults.catalogue import KINDS, fitted
-from sim.virtual.plan import Plan
-from sim.virtual.result import CRASH, OK, Result
+from sim.virtual.plan import Plan, unusual
+from sim.virtual.result import CRASH, OK, RunResult
 from sim.virtual.trace import Trace
 
 OTHER_SEEDS: Final = (4, 25, 150)
@@ -34,8 +34,6 @@ SLACK: Final = 500_000
 """A candidate may fail up to this many microseconds later than the plan that it simplifies."""
 NEIGHBOURS: Final = 60
 """The most candidates that are tried to find the nearest passing run."""
-LIMIT_S: Final = 30
-"""Seconds of processor time after which a candidate is abandoned."""
 
 Signature = tuple[str, str]
 """(outcome, oracle)"""
@@ -49,7 +47,7 @@ class HarnessFailed(Exception):
     """The run produced no verdict, because the test harness failed or the run took too long. The text says which."""
 
 
-def signature(result: Result) -> Signature:
+def signature(result: RunResult) -> Signature:
     """Returns what two equal failures have in common: outcome and oracle; for a crash also the exception and its source file."""
     if result.outcome == CRASH:
         kind = re.search(r"\b\w*(?:Error|Exception|Interrupt|Iteration|Exit)\b", result.text)
@@ -81,8 +79,8 @@ class Neighbour:
 class Shrunk:
     """The result of shrinking."""
 
-    original: Result
-    result: Result
+    original: RunResult
+    result: RunResult
     steps: list[Reduction] = field(default_factory=list)
     tried: int = 0
     exhausted: bool = False
@@ -191,7 +189,7 @@ class Shrinker:
                 return True
         return False
 
-    def _try(self, plan: Plan) -> Result | None:
+    def _try(self, plan: Plan) -> RunResult | None:
         """Run a candidate. Returns its result if it fails in the same way as the original plan, else None."""
         key = repr(plan)
         if self._known.get(key) is False:
@@ -209,16 +207,16 @@ class _BudgetSpent(Exception):
     """The time for shrinking is over."""
 
 
-def _run(request: Request, plan: Plan, trace: Trace | None = None) -> Result | None:
+def _run(request: Request, plan: Plan, trace: Trace | None = None) -> RunResult | None:
     """Run a plan. Returns its result, or None if the plan cannot be run or does not end in time."""
     try:
-        with limited(LIMIT_S):
+        with limited(worker.LIMIT_S):
             return play(request, plan, trace)[0]
     except (ValueError, Hung):
         return None
 
 
-def nearest_passing(request: Request, failing: Result) -> Neighbour | None:
+def nearest_passing(request: Request, failing: RunResult) -> Neighbour | None:
     """Try plans that differ from the failing plan in one respect. Returns the passing plan whose run is equal to the failing run
     for the longest time, or None if none of these plans passes."""
     trace = Trace()
@@ -237,8 +235,8 @@ def nearest_passing(request: Request, failing: Result) -> Neighbour | None:
     return best
 
 
-def _neighbours(plan: Plan) -> Iterator[tuple[str, Plan]]:
-    """Yields at most `NEIGHBOURS` plans that differ from `plan` in one respect, with a description of the difference. They also
+def _neighbours(plan: Plan) -> list[tuple[str, Plan]]:
+    """Returns at most `NEIGHBOURS` plans that differ from `plan` in one respect, with a description of the difference. They also
     last at least a second. The shrunk plan ends right after its failure, so a plan of the same length might pass merely because
     it ends before it would fail."""
     roomy = replace(plan, duration=max(plan.duration, 1_000_000))
@@ -252,7 +250,7 @@ def _neighbours(plan: Plan) -> Iterator[tuple[str, Plan]]:
     ):
         for words, other in candidates:
             found.setdefault(repr(other), (words, other))
-    yield from list(found.values())[:NEIGHBOURS]
+    return list(found.values())[:NEIGHBOURS]
 
 
 # --------------------------------------------------------------------------------------------------- simpler variants of a plan
@@ -349,7 +347,7 @@ def _tolerable(plan: Plan) -> bool:
     liars, damaged = set[str](), set[str]()
     for fault in plan.schedule:
         kind = KINDS[fault.kind]
-        named = {f"n{number}" for number in range(1, plan.nodes + 1)}.intersection(map(str, fault.params.values()))
+        named = set(plan.node_names).intersection(map(str, fault.params.values()))
         liars |= named if kind.lies else set()
         damaged |= named if kind.lies or kind.damages else set()
     return len(damaged) <= subject.budget(plan.nodes) and len(liars) <= subject.liars(plan.nodes)
@@ -430,10 +428,7 @@ def _with_fault(plan: Plan, place: int, fault: Fault) -> Plan:
 def size(plan: Plan) -> tuple[int, int, int, int]:
     """Returns the size of a plan: faults, nodes and clients, microseconds with faults, and settings that differ from the
     defaults."""
-    usual = Plan(plan.seed)
     odd = len(plan.timing) + len(plan.settings) + bool(plan.drift) + bool(plan.coded) + bool(plan.witnesses) + (plan.votes != 1)
     odd += bool(plan.priorities) + plan.rounds
-    for name in ("weather", "load"):
-        mine, default = getattr(plan, name), getattr(usual, name)
-        odd += sum(getattr(mine, item.name) != getattr(default, item.name) for item in dataclasses.fields(mine))
+    odd += len(unusual(plan.weather)) + len(unusual(plan.load))
     return len(plan.schedule), plan.nodes + plan.clients, plan.duration + plan.quorum, odd

@@ -1,4 +1,4 @@
-"""The results of a campaign (simulated runs of many seeds): counts over all seeds, the failures, and the exit code."""
+"""The results of a campaign: counts over all seeds, the failures, and the exit code."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from sim.explore.request import Request
 from sim.explore.statistics import until_first, wilson
 from sim.explore.worker import Batch
 from sim.virtual.plan import Plan
-from sim.virtual.result import CRASH, LIVENESS, OK, VIOLATION, Result
+from sim.virtual.result import CRASH, LIVENESS, OK, VIOLATION, RunResult
 
 EXIT_OK, EXIT_VIOLATION, EXIT_BAD_INPUT, EXIT_LIVENESS, EXIT_VOID, EXIT_CRASH = 0, 1, 2, 3, 4, 5
 EXIT_INTERRUPTED, EXIT_CLOSED = 130, 141
@@ -25,25 +25,25 @@ GRAVEST_FIRST: Final = (VIOLATION, CRASH, LIVENESS)
 
 @dataclass(slots=True)
 class Summary:
-    """Collects the results of a campaign; `take` adds a batch (the results of some seeds). Except for the times, it depends only
-    on the request and the seeds."""
+    """Collects the results of a campaign; `take` adds a batch. Except for the times, it depends only on the request and the
+    seeds."""
 
     request: Request
     seeds: int = 0
     outcomes: Counter[str] = field(default_factory=Counter)
-    failures: list[Result] = field(default_factory=list)
+    failures: list[RunResult] = field(default_factory=list)
     drawn: Counter[str] = field(default_factory=Counter)
     """Label of a fault (its kind and variant) -> how often it was scheduled."""
-    bites: Counter[str] = field(default_factory=Counter)
+    effects: Counter[str] = field(default_factory=Counter)
     """Label of a fault -> how often it had an effect."""
     seeds_with: Counter[str] = field(default_factory=Counter)
     """Label of a fault -> how many passing seeds had it in their schedule."""
-    seeds_bitten: Counter[str] = field(default_factory=Counter)
+    seeds_with_effect: Counter[str] = field(default_factory=Counter)
     """Label of a fault -> in how many of those seeds it had an effect."""
     details: Counter[str] = field(default_factory=Counter)
     """`label: effect` -> how often a fault with this label had this effect."""
     marks: Counter[str] = field(default_factory=Counter)
-    """Mark (the name of a rarely taken branch, see `consensus.marks`) -> how often the branch was taken."""
+    """Coverage mark -> how often it was reached."""
     notes: Counter[str] = field(default_factory=Counter)
     """Other counts, such as elections and installed snapshots."""
     lost: int = 0
@@ -80,17 +80,17 @@ class Summary:
                 return True
         return False
 
-    def _add(self, result: Result) -> None:
+    def _add(self, result: RunResult) -> None:
         self.seeds += 1
         self.outcomes[result.outcome] += 1
         if result.outcome != OK:
             self.failures.append(result)
         self.drawn.update(map(counted_as, result.plan.schedule))
         for name, count in result.bites.items():
-            self.bites[without_direction(name)] += count
+            self.effects[without_direction(name)] += count
         if result.outcome == OK:  # failed runs end before all of their faults have begun
             self.seeds_with.update(set(map(counted_as, result.plan.schedule)))
-            self.seeds_bitten.update({without_direction(name) for name, count in result.bites.items() if count})
+            self.seeds_with_effect.update({without_direction(name) for name, count in result.bites.items() if count})
         self.details.update(result.details)
         self.marks.update(result.marks)
         self.notes.update(result.notes)
@@ -108,10 +108,10 @@ class Summary:
 
     def faults(self) -> dict[str, int]:
         """Returns label of a fault -> how often it had an effect, for every fault that could be drawn or had an effect."""
-        known = {name: self.bites[name] for name in menu(self.request.drawn_from)}
-        return {**known, **{name: count for name, count in sorted(self.bites.items()) if name not in known}}
+        known = {name: self.effects[name] for name in menu(self.request.drawn_from)}
+        return {**known, **{name: count for name, count in sorted(self.effects.items()) if name not in known}}
 
-    def never_bit(self) -> list[str]:
+    def without_effect(self) -> list[str]:
         """Returns the faults that could be drawn but never had an effect."""
         return [name for name, count in self.faults().items() if not count]
 
@@ -134,7 +134,7 @@ class Summary:
             reasons.append("no leader was ever elected")
         if not self.acknowledged:
             reasons.append("no operation was ever acknowledged")
-        if self.drawn and not any(self.bites.values()):
+        if self.drawn and not any(self.effects.values()):
             reasons.append("no fault ever had an effect")
         if not self.drawn and menu(self.request.drawn_from):
             reasons.append("no fault was ever scheduled")
@@ -147,9 +147,9 @@ class Summary:
             f"fault {kind!r} was requested and never had an effect" for kind in self.request.options.kinds if not totals[kind]
         ]
         if not self.complete and not self.guided and shares_hold(self.request.options):
-            reasons += ineffective(self.seeds_with, self.seeds_bitten)
+            reasons += ineffective(self.seeds_with, self.seeds_with_effect)
         if self.complete:
-            reasons += [f"fault {name!r} never had an effect" for name in self.never_bit()]
+            reasons += [f"fault {name!r} never had an effect" for name in self.without_effect()]
             reasons += [f"mark {name!r} was never reached" for name in self.unreached()]
         return reasons
 
@@ -174,7 +174,7 @@ class Summary:
         return digest.hexdigest()[:32]
 
     def rates(self) -> dict[str, float]:
-        """Returns rates per second, relative to real time and to the processor time of one core."""
+        """Returns rates per second, relative to real time and to the CPU time of one core."""
         wall, core = max(self.wall_s, 1e-9), max(self.core_s, 1e-9)
         return {
             "seeds_per_second": round(self.seeds / wall, 3),
@@ -226,8 +226,8 @@ class Summary:
             "faults": self.faults(),
             "fault_details": dict(sorted(self.details.items())),
             "faults_drawn": dict(sorted(self.drawn.items())),
-            "faults_never_bit": self.never_bit(),
-            "fault_seeds": {name: [count, self.seeds_bitten[name]] for name, count in sorted(self.seeds_with.items())},
+            "faults_never_bit": self.without_effect(),
+            "fault_seeds": {name: [count, self.seeds_with_effect[name]] for name, count in sorted(self.seeds_with.items())},
             "marks": {name: self.marks[name] for name in self.places()},
             "mark_places": self.places(),
             "marks_never_reached": self.unreached(),

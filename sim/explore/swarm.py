@@ -5,7 +5,6 @@ Each seed enables only some kinds of faults. This produces combinations that are
 
 from __future__ import annotations
 
-import dataclasses
 from dataclasses import dataclass, replace
 from random import Random
 from typing import Final
@@ -38,7 +37,7 @@ MEMBERS_SHARE: Final = 0.08
 OTHER_QUORUMS_SHARE: Final = 0.07
 """Share of the runs in which a write must be on disks in several power domains, or one node has several votes."""
 WITNESSES_SHARE: Final = 0.05
-"""Share of the runs in which some nodes are witnesses: they vote and store the log, but do not apply it."""
+"""Share of the runs in which some nodes are witnesses."""
 MIXED_SHARE: Final = 0.15
 """Share of the runs that have each of these with a probability of one half: changes of the members with learners, witnesses,
 commits in several power domains, a node with several votes, and priorities. With the shares above alone, three of them would
@@ -66,7 +65,7 @@ class Options:
     members: bool = False
     """Whether the members of the cluster change in every run. Usually they do in `MEMBERS_SHARE` of the runs."""
     oracles: tuple[str, ...] = ()
-    """Additional oracles (classes that check every step of a run), as `module:Class`."""
+    """Additional oracles, as `module:Class`."""
     themes: tuple[str, ...] = ()
     """The user's own functions that choose all faults of a run, as `module:function` (`sim.faults.themes`). If there are
     any, each run uses one of them."""
@@ -93,15 +92,15 @@ def draw(seed: int, options: Options = Options(), mixed_share: float = MIXED_SHA
     nodes = options.nodes or subject.nodes(Streams(seed).fresh("nodes"))
     plan = Plan(seed, options.protocol, options.machine, nodes, options.clients, oracles=options.oracles)
     topology = _topology(rng, plan, options)
-    plan = dataclasses.replace(
+    plan = replace(
         plan,
-        schedule=tuple(_schedule(rng, topology, _enabled(rng, topology, options))),
+        schedule=_in_order(*_schedule(rng, topology, _enabled(rng, topology, options))),
         duration=CALM + WINDOWS * SPAN,
         quorum=rng.choice((700_000, 1_500_000)),
         timing=subject.timing(rng),
         settings={
             "snapshot_bytes": rng.choice((2_500, 6_000, 8 << 20)),
-            # At least one session (registration) per client. With fewer, clients would evict each other's sessions forever.
+            # At least one session per client. With fewer, clients would evict each other's sessions forever.
             "max_sessions": rng.choice((max(6, options.clients + 1), 4096)),
             "max_result_bytes": rng.choice((15_000, 256 << 20, 256 << 20)),
             "max_state_bytes": rng.choice((6_000, 1 << 30, 1 << 30)),
@@ -129,7 +128,7 @@ def draw(seed: int, options: Options = Options(), mixed_share: float = MIXED_SHA
         coded=rng.random() < 0.06,
         over_budget=options.over_budget,
     )
-    plan = with_process_restarts(_with_shortcuts(plan))
+    plan = _with_process_restarts(_with_shortcuts(plan))
     if options.themes:
         return _themed(plan, rng, topology, Themes(1.0, tuple(map(subjects.theme, options.themes))))
     all_faults = _all_faults(options, nodes)
@@ -140,7 +139,7 @@ def draw(seed: int, options: Options = Options(), mixed_share: float = MIXED_SHA
         return plan
     if not all_faults:
         return _with_changes_of_members(plan, options.members, False)
-    plan = with_older_disk(_with_lonely_hub(plan), topology, CALM)
+    plan = _with_older_disk(_with_lonely_hub(plan), topology)
     rng = Streams(seed).fresh("mixed")
     if rng.random() < mixed_share:
         return _mixed(plan, rng, options.members)
@@ -171,8 +170,7 @@ def _all_faults(options: Options, nodes: int) -> bool:
 def _topology(rng: Random, plan: Plan, options: Options) -> Topology:
     """Returns the cluster of a plan. The nodes that faults may damage are drawn."""
     subject = subjects.protocol(options.protocol)
-    names = [f"n{number}" for number in range(1, plan.nodes + 1)]
-    places = PowerTree({name: plan.domains[k % len(plan.domains)] for k, name in enumerate(names)}).places()
+    names, places = plan.node_names, PowerTree(plan.power_paths).places()
     most_damaged = plan.nodes if options.over_budget else subject.budget(plan.nodes)
     # The protocol needs the first `subject.vital` nodes for progress, so these must stay undamaged, also with `over_budget`.
     expendable = names[subject.vital :]
@@ -182,25 +180,25 @@ def _topology(rng: Random, plan: Plan, options: Options) -> Topology:
 
 
 def _with_shortcuts(plan: Plan) -> Plan:
-    """Switch on each of the settings that save processor time, in half of the runs. Real clusters use all of them."""
+    """Switch on each of the settings that save CPU time, in half of the runs. Real clusters use all of them."""
     rng = Streams(plan.seed).fresh("shortcuts")
     settings = {**plan.settings, "hash": rng.choice((SHA256, BLAKE3))}
     timing = dict(plan.timing)
     if plan.protocol == "bft":
         timing |= {"linger": rng.choice((0, 0, 2_000, 20_000)), "deferred_bytes": rng.choice((0, 4096))}
-    return dataclasses.replace(plan, settings=settings, timing=timing)
+    return replace(plan, settings=settings, timing=timing)
 
 
 def _damaged(plan: Plan) -> list[str]:
     """Returns the nodes that may never start again. Faulty memory does not do that."""
     faults = [fault for fault in plan.schedule if KINDS[fault.kind].damages and fault.kind != "memory"]
     values = {value for fault in faults for value in fault.params.values() if type(value) is str}
-    return sorted(values.intersection(f"n{number}" for number in range(1, plan.nodes + 1)))
+    return sorted(values.intersection(plan.node_names))
 
 
 def _mixed(plan: Plan, rng: Random, members: bool) -> Plan:
     """Combine the features of Raft, see `MIXED_SHARE`. `members`: the members change in any case."""
-    plan = dataclasses.replace(plan, rounds=ROUNDS)
+    plan = replace(plan, rounds=ROUNDS)
     if rng.random() < 0.5:
         plan = _with_votes(plan, rng.choice((2, 3)))
     if rng.random() < 0.5:
@@ -209,9 +207,7 @@ def _mixed(plan: Plan, rng: Random, members: bool) -> Plan:
         plan = _with_witnesses(plan, share=1.0)
     if rng.random() < 0.5:
         priorities = tuple(rng.randint(1, 3) for _ in range(plan.nodes))
-        plan = dataclasses.replace(
-            plan, priorities=priorities, timing={**plan.timing, "settle": rng.choice((700_000, 2_000_000))}
-        )
+        plan = replace(plan, priorities=priorities, timing={**plan.timing, "settle": rng.choice((700_000, 2_000_000))})
     if members or rng.random() < 0.5:
         pace = rng.choice((30_000, 150_000, 500_000, 2_000_000))
         plan = _with_changes_of_members(plan, True, True, learners=rng.choice((0.5, 1.0)), pace=pace)
@@ -224,7 +220,7 @@ def _with_witnesses(plan: Plan, share: float = WITNESSES_SHARE) -> Plan:
     rng = Streams(plan.seed).fresh("witnesses")
     if rng.random() >= share or any(fault.kind == "memory" for fault in plan.schedule):
         return plan
-    return dataclasses.replace(plan, witnesses=rng.randint(1, most_witnesses(plan.nodes)))
+    return replace(plan, witnesses=rng.randint(1, most_witnesses(plan.nodes)))
 
 
 def _with_other_quorums(plan: Plan) -> Plan:
@@ -237,14 +233,14 @@ def _with_other_quorums(plan: Plan) -> Plan:
 
 def _with_votes(plan: Plan, votes: int) -> Plan:
     """Give the first node several votes, unless it may be lost: the others might then be no quorum."""
-    return plan if "n1" in _damaged(plan) else dataclasses.replace(plan, votes=votes)
+    return plan if "n1" in _damaged(plan) else replace(plan, votes=votes)
 
 
 def _with_commit_domains(plan: Plan, most: int) -> Plan:
     """Let each write need `most` power domains, or fewer if a whole domain may be lost."""
-    names, damaged = [f"n{number}" for number in range(1, plan.nodes + 1)], _damaged(plan)
+    names, damaged = plan.node_names, _damaged(plan)
     for count in range(most, 1, -1):
-        changed = dataclasses.replace(plan, timing={**plan.timing, "commit_domains": count})
+        changed = replace(plan, timing={**plan.timing, "commit_domains": count})
         if can_commit(voters_of(names), [name for name in names if name not in damaged], changed):
             return changed
     return plan
@@ -256,13 +252,13 @@ def _with_lonely_hub(plan: Plan) -> Plan:
     rng = Streams(plan.seed).fresh("hub")
     if rng.random() >= LONELY_HUB_SHARE:
         return plan
-    at, number = CALM + rng.randrange(WINDOWS * SPAN - 2_000_000), max((fault.number for fault in plan.schedule), default=-1) + 1
+    at, number = CALM + rng.randrange(WINDOWS * SPAN - 2_000_000), _unused_number(plan)
     then = at + rng.randrange(10_000, 100_000)
     faults = [
         Fault(number, "partition", at, then, {"shape": "hub-link"}),
         Fault(number + 1, "partition", then, then + 1_800_000, {"shape": "hub-without-leader"}),
     ]
-    return dataclasses.replace(plan, schedule=tuple(sorted((*plan.schedule, *faults), key=lambda fault: fault.at)))
+    return replace(plan, schedule=_in_order(*plan.schedule, *faults))
 
 
 def _with_changes_of_members(plan: Plan, always: bool, sometimes: bool, **params: float) -> Plan:
@@ -272,29 +268,27 @@ def _with_changes_of_members(plan: Plan, always: bool, sometimes: bool, **params
     rng = Streams(plan.seed).fresh("members")
     if not always and not (sometimes and rng.random() < MEMBERS_SHARE):
         return plan
-    number = max((fault.number for fault in plan.schedule), default=-1) + 1
+    number = _unused_number(plan)
     # The cluster may shrink to one node. If the memory of that node were damaged, there would be no majority to repair it.
     others = [fault for fault in plan.schedule if fault.kind != "memory"]
-    names = [f"n{number}" for number in range(1, plan.nodes + 1)]
-    damaged = _damaged(plan)
+    names, damaged = plan.node_names, _damaged(plan)
     changes = Fault(number, MEMBERS, CALM, plan.duration, {**KINDS[MEMBERS].draw(rng, Topology(names, (), damaged)), **params})
-    schedule = tuple(sorted((*others, changes), key=lambda fault: fault.at))
     founders = [count for count in range(1, plan.nodes + 1) if is_sound(names[:count], damaged, plan)]
     # With too many damaged nodes (`over_budget`), they are a majority of any members. All nodes are then members.
-    return dataclasses.replace(plan, founders=rng.choice(founders or [plan.nodes]), schedule=schedule)
+    return replace(plan, founders=rng.choice(founders or [plan.nodes]), schedule=_in_order(*others, changes))
 
 
 def _themed(plan: Plan, rng: Random, topology: Topology, themes: Themes) -> Plan:
-    """Replace the plan's schedule by a theme: a combination of faults and settings that random schedules produce too rarely."""
+    """Replace the plan's schedule by a theme, which may also change its settings."""
     begins = [CALM + window * SPAN for window in range(WINDOWS)]
     theme = rng.choice(themes.draws)(rng, topology, begins)
-    return dataclasses.replace(
+    return replace(
         plan,
-        schedule=tuple(sorted(theme.faults, key=lambda fault: fault.at)),
+        schedule=_in_order(*theme.faults),
         timing={**plan.timing, **theme.timing},
         settings={**plan.settings, **theme.settings},
-        weather=dataclasses.replace(plan.weather, **theme.weather),
-        load=dataclasses.replace(plan.load, **theme.load),
+        weather=replace(plan.weather, **theme.weather),
+        load=replace(plan.load, **theme.load),
     )
 
 
@@ -319,7 +313,7 @@ def _allowed(topology: Topology, options: Options) -> list[str]:
 
 
 def _schedule(rng: Random, topology: Topology, enabled: list[str]) -> list[Fault]:
-    """Draw one to three faults for each window, from the enabled kinds. Returns them in order of time."""
+    """Draw one to three faults for each window, from the enabled kinds."""
     faults: list[Fault] = []
     if not enabled:
         return faults
@@ -330,7 +324,15 @@ def _schedule(rng: Random, topology: Topology, enabled: list[str]) -> list[Fault
             at = begin + rng.choice((0, rng.randrange(400_000)))
             until = at + rng.randrange(500_000, 2_200_000)
             faults.append(Fault(len(faults), kind.name, at, until, kind.draw(rng, topology)))
-    return sorted(faults, key=lambda fault: fault.at)
+    return faults
+
+
+def _in_order(*faults: Fault) -> tuple[Fault, ...]:
+    return tuple(sorted(faults, key=lambda fault: fault.at))
+
+
+def _unused_number(plan: Plan) -> int:
+    return max((fault.number for fault in plan.schedule), default=-1) + 1
 
 
 # --------------------------------------------------------------------------------------------------- what operators do to disks
@@ -342,7 +344,7 @@ OLDER_DISK_SHARE: Final = 0.08
 """Share of the runs in which a follower restarts on an older copy of its disk, besides the other faults."""
 
 
-def with_process_restarts(plan: Plan) -> Plan:
+def _with_process_restarts(plan: Plan) -> Plan:
     """Let some of the plan's disk errors be followed by a restart of the process alone."""
     rng = Streams(plan.seed).fresh("reboots")
     schedule = [
@@ -354,15 +356,14 @@ def with_process_restarts(plan: Plan) -> Plan:
     return replace(plan, schedule=tuple(schedule))
 
 
-def with_older_disk(plan: Plan, topology: Topology, earliest: int) -> Plan:
+def _with_older_disk(plan: Plan, topology: Topology) -> Plan:
     """In a share of the runs, give one of the nodes that may be damaged an older disk. The fault waits for a suitable moment,
-    so it lasts from `earliest` or later until the end of the schedule."""
+    so it lasts until the end of the schedule."""
     rng = Streams(plan.seed).fresh("older disk")
     if rng.random() >= OLDER_DISK_SHARE or not topology.damageable:
         return plan
     if any(KINDS[fault.kind].damages and fault.params.get("node") not in topology.damageable for fault in plan.schedule):
         return plan  # a theme damages another node, and one more may be too many
-    number = max((fault.number for fault in plan.schedule), default=-1) + 1
-    at = rng.randrange(earliest, plan.duration // 2)
-    fault = Fault(number, OLDER_DISK, at, plan.duration, KINDS[OLDER_DISK].draw(rng, topology))
-    return replace(plan, schedule=tuple(sorted((*plan.schedule, fault), key=lambda fault: fault.at)))
+    at = rng.randrange(CALM, plan.duration // 2)
+    fault = Fault(_unused_number(plan), OLDER_DISK, at, plan.duration, KINDS[OLDER_DISK].draw(rng, topology))
+    return replace(plan, schedule=_in_order(*plan.schedule, fault))

@@ -13,9 +13,8 @@ AGAIN_S: Final = 1.0
 collector or in `__del__`, the interpreter prints exceptions and goes on. The interval is long enough to handle one exception
 before the next."""
 WAITING: Final = 10
-"""The limit on real time, as a multiple of the limit on processor time. It is higher because a run on a busy machine also waits
-for the processor. A run that waits for something that never happens uses no processor time at all, so only the limit on real time
-ends it."""
+"""The limit on real time, as a multiple of the limit on CPU time. It is higher because a run on a busy machine also waits for the
+CPU. A run that waits for something that never happens uses no CPU time at all, so only the limit on real time ends it."""
 
 
 class Hung(BaseException):
@@ -25,14 +24,14 @@ class Hung(BaseException):
 
 @contextlib.contextmanager
 def limited(seconds: float) -> Iterator[None]:
-    """Raise Hung in the block after this many seconds of processor time, or after `WAITING` times as many of real time. Has no
+    """Raise Hung in the block after this many seconds of CPU time, or after `WAITING` times as many of real time. Has no
     effect outside the main thread."""
     if threading.current_thread() is not threading.main_thread() or not hasattr(signal, "setitimer"):
         yield
         return
 
     def ring(number: int, _frame: Any) -> None:
-        limit, kind = (seconds, "processor") if number == signal.SIGPROF else (seconds * WAITING, "real")
+        limit, kind = (seconds, "CPU") if number == signal.SIGPROF else (seconds * WAITING, "real")
         raise Hung(f"{limit:.1f} s of {kind} time")
 
     timers = ((signal.SIGPROF, signal.ITIMER_PROF, seconds), (signal.SIGALRM, signal.ITIMER_REAL, seconds * WAITING))

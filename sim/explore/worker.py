@@ -20,15 +20,16 @@ from sim.engine.sources import OtherSources, fingerprint
 from sim.explore.request import Request, check, play, prepare
 from sim.explore.time_limit import Hung, limited
 from sim.virtual.plan import Plan
-from sim.virtual.result import CRASH, Result
+from sim.virtual.result import CRASH, RunResult
 from sim.virtual.timeline import Timeline
 from sim.virtual.trace import Trace
 from sim.virtual.world import World
 
 LIMIT_S: Final = 30
-"""Seconds of processor time after which a run is abandoned. Nothing else ends a loop in which virtual time stands still."""
+"""Seconds of CPU time after which a run is abandoned. Nothing else ends a loop in which virtual time stands still. The limit
+works only in the main thread of a process, which is where both engines run their batches."""
 HANGS: Final = "hangs"
-"""Used in place of a check's name (`Result.oracle`) if a run was abandoned."""
+"""Used in place of a check's name (`RunResult.oracle`) if a run was abandoned."""
 COLLECT_EVERY: Final = 2
 """A worker process collects garbage after this many runs. With higher numbers, less of the memory in use is in the processor's
 cache: at ten, runs of the BFT log took 7 % longer."""
@@ -36,9 +37,9 @@ cache: at ten, runs of the BFT log took 7 % longer."""
 
 @dataclass(slots=True)
 class Batch:
-    """The results of some seeds, in their order. `core_s`: the processor time that they took, in seconds."""
+    """The results of some seeds, in their order. `core_s`: the CPU time that they took, in seconds."""
 
-    results: list[Result] = field(default_factory=list)
+    results: list[RunResult] = field(default_factory=list)
     core_s: float = 0.0
 
 
@@ -95,7 +96,7 @@ def run_batch(request: Request, runs: Sequence[int | Plan], code: str = "") -> B
     prepare(request)
     parent = os.getppid()
     batch = Batch()
-    # Marks, the counters of rarely taken branches, belong to the process. Two runs in parallel threads would mix their counts.
+    # Coverage marks belong to the process. Two runs in parallel threads would mix their counts.
     with _one_at_a_time:
         began = time.thread_time()
         for place, run in enumerate(runs):
@@ -103,20 +104,14 @@ def run_batch(request: Request, runs: Sequence[int | Plan], code: str = "") -> B
                 break
             if _own_process and os.getppid() != parent:
                 os._exit(1)  # the parent process is gone, so nobody reads the results
-            batch.results.append(run_plan(request, run)[0] if isinstance(run, Plan) else run_seed(request, run))
+            batch.results.append(run_plan(request, run if isinstance(run, Plan) else request.plan(run))[0])
             if _own_process and place % COLLECT_EVERY == COLLECT_EVERY - 1:
                 gc.collect()
         batch.core_s = time.thread_time() - began
     return batch
 
 
-def run_seed(request: Request, seed: int) -> Result:
-    """Draw the plan of a seed, run it and return the result. The run is abandoned after `LIMIT_S`. That works only in the main
-    thread of a process, which is where both engines run their batches."""
-    return run_plan(request, request.plan(seed))[0]
-
-
-def run_plan(request: Request, plan: Plan, trace: Trace | None = None) -> tuple[Result, World | None]:
+def run_plan(request: Request, plan: Plan, trace: Trace | None = None) -> tuple[RunResult, World | None]:
     """Run a plan, for at most `LIMIT_S`. Returns the result and the simulated cluster, which is None if the run was abandoned or
     the cluster could not be created. `trace`: records every step of the run. Raises SubjectError or FaultError if the plan cannot
     be run."""
@@ -126,4 +121,4 @@ def run_plan(request: Request, plan: Plan, trace: Trace | None = None) -> tuple[
             return play(request, plan, trace, timeline)
     except Hung as limit:
         text = f"the run was stopped after {limit}"
-        return Result(plan, CRASH, HANGS, text, at=timeline.now, real_s=time.perf_counter() - began), None
+        return RunResult(plan, CRASH, HANGS, text, at=timeline.now, real_s=time.perf_counter() - began), None

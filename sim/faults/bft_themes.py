@@ -1,6 +1,6 @@
-"""Themes for protocols that tolerate Byzantine nodes. A theme is a combination of faults that random schedules produce too rarely
-(`themes.py`). In most of these themes a Byzantine node acts while other faults affect the honest nodes. A theme has several
-groups of faults. In all functions, `begins` are the virtual times at which the groups begin, and `topology` is the cluster.
+"""Themes for protocols that tolerate Byzantine nodes. See `themes.py`. In most of these themes a Byzantine node acts while other
+faults affect the honest nodes. A theme has several groups of faults. In all functions, `begins` are the virtual times at which
+the groups begin, and `topology` is the cluster.
 """
 
 from __future__ import annotations

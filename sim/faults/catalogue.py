@@ -1,7 +1,7 @@
 """The catalogue of faults: every built-in kind, what it does, its parameters, and the files that can ask for it.
 
-A *plan* describes a run of the simulator, and a *scenario* a drill, on simulated nodes or real processes. Both name entries of
-`ENTRIES`. Error messages, `ridethrough partition list faults` and docs/reference/faults.md are made from them.
+Plans and scenarios both name entries of `ENTRIES`. Error messages, `ridethrough partition list faults` and
+docs/reference/faults.md are made from them.
 
 To add a kind of fault:
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import Annotated, Any, Final
 
 from node.io.documents import parse_json
@@ -71,7 +71,7 @@ class ScheduleError(ValueError):
 
 def encode(schedule: Sequence[Fault]) -> list[dict[str, Any]]:
     """Returns the schedule as plain data for JSON."""
-    return [{"number": f.number, "kind": f.kind, "at": f.at, "until": f.until, "params": dict(f.params)} for f in schedule]
+    return [asdict(fault) for fault in schedule]
 
 
 def decode(rows: Any, where: str = "schedule") -> list[Fault]:

@@ -1,9 +1,9 @@
 """Partition shapes. Each shape is a rule that chooses which directed links of a cluster are cut.
 
-A shape is drawn for a `Setting`: nodes, leader, and power domains (groups of nodes with a common power supply). The result is a
-*grudge*: a list of directed pairs (sender, receiver) that cannot communicate. The name of a shape may include a direction:
-`bridge` cuts both ways, `bridge:out` cuts only what the separated side sends, and `bridge:in` only what it would receive. The
-same grudges are applied to simulated links, to connections through a relay, and to packets between network namespaces.
+A shape is drawn for a `Setting`: nodes, leader, and power domains. The result is a *grudge*: a list of directed pairs (sender,
+receiver) that cannot communicate. The name of a shape may include a direction: `bridge` cuts both ways, `bridge:out` cuts only
+what the separated side sends, and `bridge:in` only what it would receive. The same grudges are applied to simulated links, to
+connections through a relay, and to packets between network namespaces.
 
 Sources: Jepsen's nemesis grudges (halves, bridge, majorities ring), Cloudflare's outage of 2020-11-02 (one-way), "Toward a
 Generic Fault Tolerance Technique for Partial Network Partitioning" (OSDI 2020, partial partitions).

@@ -10,7 +10,7 @@ from consensus.core import NEVER, Core
 from sim.faults.fault import Fault
 from sim.virtual.clients.client import Client, ClientWorld
 from sim.virtual.environment import Course, Running
-from sim.virtual.host import Host, of_host
+from sim.virtual.host import of_host
 
 
 class BaseWorld(ClientWorld):
@@ -97,10 +97,6 @@ class BaseWorld(ClientWorld):
         running.course = None
         if self.trace is not None:
             self.trace.tell(self.timeline.now, "calm", number=running.fault.number)
-
-    def state_diverged(self, host: Host, index: int, why: str) -> None:
-        """Note that a fault has made a node's state wrong from `index` on. `why`: for `excused`."""
-        self.note_divergence(host.name, index, why)
 
     # ------------------------------------------------------------------------------------------- the state of the cluster
 

@@ -129,7 +129,7 @@ class VirtualCluster:
         """Label of a link fault -> the affected links in words, for reports."""
         self.schedule: list[Fault] = []
         """All faults so far, in order."""
-        self.bites: dict[int, int] = {}
+        self.by_number: dict[int, int] = {}
         """Number in `schedule` -> how often the fault had an effect."""
         self._note: Callable[..., None] = lambda event, **fields: None
         """Called with the name and fields of each operation that `watching` reports."""
@@ -237,11 +237,11 @@ class VirtualCluster:
             self.world.trace.tell(now, "fault", number=fault.number, name=kind, text=f"{kind} {words}")
         return fault
 
-    def _end(self, fault: Fault, bites: int) -> None:
-        """Record that a fault ends now. `bites`: how often it had an effect."""
+    def _end(self, fault: Fault, effects: int) -> None:
+        """Record that a fault ends now. `effects`: how often it had an effect."""
         now = self.now()
         self.schedule[fault.number - 1] = dataclasses.replace(fault, until=now)
-        self.bites[fault.number] = bites
+        self.by_number[fault.number] = effects
         if self.world.trace is not None:
             self.world.trace.tell(now, "calm", number=fault.number)
 
@@ -479,7 +479,7 @@ class VirtualCluster:
             for link in self.world.network.between(*pair_fault.pair):
                 link.mend(pair_fault)
                 link.lift(pair_fault)
-        self._end(fault, sum(sum(pair_fault.bites.values()) for pair_fault in pair_faults))
+        self._end(fault, sum(sum(pair_fault.effects.values()) for pair_fault in pair_faults))
         self._note("heal", label=label, **dataclasses.asdict(await self.effects(label)))
         return self.now()
 

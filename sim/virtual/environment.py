@@ -53,7 +53,7 @@ class Environment:
         self.coded = plan.coded
         self.bulk = plan.weather.bulk
         """Additional microseconds for each KiB of a snapshot that is sent."""
-        self.names = [f"n{number}" for number in range(1, plan.nodes + 1)]
+        self.names = plan.node_names
         self.founders = self.names[: plan.founders or plan.nodes]
         """The members of the cluster at the beginning."""
         self.first_members = [f"{self.names[0]} voter*{plan.votes}", *self.founders[1:]] if plan.votes > 1 else self.founders
@@ -62,7 +62,7 @@ class Environment:
         """Nodes that vote and store the log, but do not apply it."""
         self.quorum, self.budget, self.may_lie = _tolerated(self.protocol, plan)
         """How many nodes must be healthy for progress, how many may be lost, and how many may be Byzantine."""
-        self.power = PowerTree({name: plan.domains[k % len(plan.domains)] for k, name in enumerate(self.names)})
+        self.power = PowerTree(plan.power_paths)
         self.topology = Topology(self.names, self.power.places(), self.names)
         """The nodes and the places in the power supply that the parameters of faults may name."""
         self.observers = Observers()
@@ -71,7 +71,7 @@ class Environment:
         self.sent = 0
         """Number of messages sent so far, without those on the fast path (`Link.plain`). Traces use it to name messages."""
         self.dropped = self.turns = 0
-        """Number of dropped messages, and number of turns (passes of the main loop) of all nodes."""
+        """Number of dropped messages, and number of turns of all nodes."""
         self.ledger = array("Q")
         """For each delivered message one number, which contains its time and link (`sim.virtual.network`). The trace hash is
         computed from this list and `history`."""

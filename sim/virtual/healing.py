@@ -44,6 +44,8 @@ class Healing:
 
     def __init__(self, world: BaseWorld) -> None:
         self._world = world
+        self._limit = f"{world.plan.patience / 1e6:g} s"
+        """The default limit of `wait`, for error texts."""
 
     def divergence_has_spread(self) -> bool:
         """Whether more nodes have diverged than the protocol tolerates, or, except with BFT, the leader has diverged. Then no
@@ -114,9 +116,8 @@ class Healing:
             return False
 
         if not self.wait(done) and not self.divergence_has_spread():
-            raise Stuck(
-                f"{', '.join(wanted)} have not become the members within {world.plan.patience / 1e6:g} s, although everything is "
-                f"repaired\n{world.explain()}"
+            raise self._stuck(
+                f"{', '.join(wanted)} have not become the members within {self._limit}, although everything is repaired"
             )
 
     def wait_for_lost_entries(self) -> None:
@@ -129,9 +130,9 @@ class Healing:
             return [host.name for host in hosts if host.replica is not None and host.replica.core.observe().lost_up_to]
 
         if lacking() and not self.wait(lambda: not lacking()) and not self.divergence_has_spread():
-            raise Stuck(
-                f"{', '.join(lacking())}: lost entries are still missing after {world.plan.patience / 1e6:g} s, although "
-                f"everything else is repaired\n{world.explain()}"
+            raise self._stuck(
+                f"{', '.join(lacking())}: lost entries are still missing after {self._limit}, although everything else "
+                "is repaired"
             )
 
     def check_quorum_progress(self) -> int:
@@ -182,13 +183,10 @@ class Healing:
                 raise Violation(
                     "any reads",
                     f"{', '.join(silent)}: while a hostile client was active, no read was answered for "
-                    f"{world.plan.patience / 1e6:g} s, although such reads need no other node",
+                    f"{self._limit}, although such reads need no other node",
                     silent,
                 )
-            raise Stuck(
-                f"no progress within {world.plan.patience / 1e6:g} s, although {', '.join(healthy)} are healthy and "
-                f"connected\n{world.explain()}"
-            )
+            raise self._stuck(f"no progress within {self._limit}, although {', '.join(healthy)} are healthy and connected")
         took = world.timeline.now - began
         world.timeline.run(max(world.timeline.now, began + world.plan.quorum))
         return took
@@ -277,9 +275,9 @@ class Healing:
             and not self.divergence_has_spread()
             and len(world.names) - len(world.lost()) >= world.quorum
         ):
-            raise Stuck(
+            raise self._stuck(
                 f"clients have started only {len(world.history)} of {world.plan.operations} operations "
-                f"{20 * world.plan.patience / 1e6:g} s after everything was repaired\n{world.explain()}"
+                f"{20 * world.plan.patience / 1e6:g} s after everything was repaired"
             )
         for client in world.clients:
             client.active = False
@@ -290,16 +288,14 @@ class Healing:
                 return False
             caught_up = self.wait(self._caught_up)
         if not caught_up:
-            raise self._stuck_behind("everything was repaired")
+            raise self._stuck(f"the nodes have not reached the same state {self._limit} after everything was repaired")
         self._check_reads()
         if world.protocol.takes_part is not None:
             running = [host.replica.core for host in world.hosts.values() if host.replica is not None]
             since = max((core.observe().term for core in running), default=0)
             if not self.wait(lambda: not self._silent(since)):
-                raise Stuck(
-                    f"{', '.join(self._silent(since))}: up to date and connected, but took no part in the protocol for "
-                    f"{world.plan.patience / 1e6:g} s\n{world.explain()}"
-                )
+                silent = ", ".join(self._silent(since))
+                raise self._stuck(f"{silent}: up to date and connected, but took no part in the protocol for {self._limit}")
         return True
 
     def _check_reads(self) -> None:
@@ -325,7 +321,7 @@ class Healing:
             silent = unanswered()
             raise Violation(
                 "linearizable reads",
-                f"{', '.join(silent)}: no read answered within {world.plan.patience / 1e6:g} s, although everything is repaired",
+                f"{', '.join(silent)}: no read answered within {self._limit}, although everything is repaired",
                 silent,
             )
 
@@ -344,20 +340,18 @@ class Healing:
         rest = core.backoff.until - host.clock.read(world.timeline.now)
         limit = 2 * core.timing.election + max(0, rest)
         if not self.wait(lambda: world.leader() not in (None, leader), limit):
-            raise Stuck(
+            raise self._stuck(
                 f"{leader} runs on battery power, but has not handed over leadership within {limit / 1e6:g} s, "
-                f"although {', '.join(name for name in able if name != leader)} could lead\n{world.explain()}"
+                f"although {', '.join(name for name in able if name != leader)} could lead"
             )
         # The new leader begins with an entry of its own. The final checks skip nodes that have not applied the whole log.
         if not self.wait(self._caught_up):
-            raise self._stuck_behind(f"{leader} has handed over leadership")
+            raise self._stuck(
+                f"the nodes have not reached the same state {self._limit} after {leader} has handed over leadership"
+            )
 
-    def _stuck_behind(self, event: str) -> Stuck:
-        """Returns the error for nodes that have not caught up with each other after `event`."""
-        world = self._world
-        return Stuck(
-            f"the nodes have not reached the same state {world.plan.patience / 1e6:g} s after {event}\n{world.explain()}"
-        )
+    def _stuck(self, text: str) -> Stuck:
+        return Stuck(f"{text}\n{self._world.explain()}")
 
     def _silent(self, since: int) -> list[str]:
         """Returns the nodes that have not taken part in the protocol since term `since`."""

@@ -1,9 +1,7 @@
-"""A simulated machine: its clock, disk, power and CPU time, and the process that runs on it. The process contains the node's
-*replica*, which combines the protocol, the journal and the replicated state.
+"""A simulated machine: its clock, disk, power and CPU time, and the process with the node's replica that runs on it.
 
-The replica works in *turns*, as on a real node: it handles all messages that have arrived, then writes and sends what follows
-from them. Messages that arrive while the CPU is busy or paused wait for the next turn. A fault can end the process before,
-between and after these steps (`sim.faults.catalogue.TRAPS`).
+The replica works in turns, as on a real node. Messages that arrive while the CPU is busy or paused wait for the next turn. A
+fault can end the process before, between and after the writes and messages of a turn (`sim.faults.catalogue.TRAPS`).
 """
 
 from __future__ import annotations
@@ -49,7 +47,7 @@ RESTART_DELAY: Final = 400_000
 # An input of a turn has three parts: one of these kinds, and the two values that are named beside it.
 _PEER: Final = 0  # sender, message
 _CLIENT: Final = 1  # connection, message
-_DONE: Final = 2  # queue of the disk, number of the job that is done
+_DONE: Final = 2  # lane, number of the job that is done
 Input = tuple[int, Any, Any]
 _BAD_PIECE: Final = "a snapshot's piece was not what had been announced"
 
@@ -70,7 +68,7 @@ RETRY_DELAY: Final = 250_000
 """Microseconds until an operation that failed for lack of disk space is retried."""
 
 RESERVE: Final = 16384
-"""Bytes of disk space that are reserved for each segment, that is, for each file of the journal."""
+"""Bytes of disk space that are reserved for each segment."""
 
 
 class Host(Receiver):
@@ -282,6 +280,12 @@ class Host(Receiver):
         if self.schedule.free_at > now:
             self.paused_until = now
             self.schedule.free()
+
+    def unstall(self) -> None:
+        """End a stall: blocked syncs finish after their usual time."""
+        self.stall = None
+        self.stall_journal_only = False
+        self.lanes.unstall()
 
     def wipe(self) -> None:
         """Replace the disk by an empty one. Only allowed while the process does not run."""
@@ -508,24 +512,6 @@ class Host(Receiver):
         if self.lies is not None:
             self.lies.end()
             self.lies = None
-
-    # ---------------------------------------------------------------------------------------------------------- disk
-
-    def disk_done(self, lane: int, number: int) -> None:
-        """Called when the disk has finished job `number` of a queue (lane)."""
-        self.schedule.queue_or_handle((_DONE, lane, number))
-
-    def disk_failed(self, error: DiskError) -> None:
-        """Stop the process after a failed disk operation, and restart it later."""
-        self.world.count("nodes stopped by their disk")
-        self.crashed = f"stopped: {error}"
-        self.restart_after_disk_error()
-
-    def unstall(self) -> None:
-        """End a stall: blocked syncs finish after their usual time."""
-        self.stall = None
-        self.stall_journal_only = False
-        self.lanes.unstall()
 
 
 class TurnSchedule:
@@ -775,8 +761,8 @@ class Lies:
 
 
 class DiskLanes:
-    """The queues ("lanes") in front of a host's disk, one for the journal and one for snapshots. Each performs its jobs, which
-    are lists of writes and syncs, one after the other. A sync takes virtual time, and faults can happen meanwhile."""
+    """The lanes of a host's disk. Each performs its jobs, which are lists of writes and syncs, one after the other. A sync takes
+    virtual time, and faults can happen meanwhile."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
@@ -861,7 +847,9 @@ class DiskLanes:
             world.timeline.after(RETRY_DELAY, self._continue, (life, lane, ops, place, number, world.timeline.now))
             return
         except DiskError as error:
-            host.disk_failed(error)
+            world.count("nodes stopped by their disk")
+            host.crashed = f"stopped: {error}"
+            host.restart_after_disk_error()
             return
         self._working[lane] = False
         if lane == JOURNAL:
@@ -869,7 +857,7 @@ class DiskLanes:
                 hook(host, number)
             if host.trap is not None and host.spring_trap("after the sync"):
                 return
-        host.disk_done(lane, number)
+        host.schedule.queue_or_handle((_DONE, lane, number))
         if host.life == life and self._queues[lane] and not self._working[lane]:
             self._work(lane)
 
@@ -923,12 +911,10 @@ def recover(host: Host) -> tuple[Replica, list[Record], list[str]]:
         state: ReplicatedState = WatchedState(machine, world.first_limits, hooks, host.settings.witness)
     else:
         state = ReplicatedState(machine, world.first_limits, host.settings.witness)
-    extra: dict[str, Any] = {}
-    if world.protocol.requests is not None:
-        extra["requests"] = world.protocol.requests(world.plan)
+    requests = None if world.protocol.requests is None else world.protocol.requests(world.plan)
     replica = Replica(
         host.name, host.identity, core, WatchedJournal(host, found.journal), found.recovered, state, host.disk, found.newest,
-        host.settings, **extra,
+        host.settings, requests=requests,
     )  # fmt: skip
     host.healing = bool(found.recovered.after_damage)
     return replica, core.state_records() if host.healing else found.recovered.records, found.notes

@@ -8,6 +8,7 @@ import dataclasses
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from itertools import cycle
 from pathlib import Path
 from typing import Annotated, Any, Final
 
@@ -208,19 +209,32 @@ class Plan:
     """Number of further rounds with lasting faults after the second part (Raft only, `sim.virtual.lasting_rounds`)."""
 
     @property
+    def node_names(self) -> list[str]:
+        return [f"n{number}" for number in range(1, self.nodes + 1)]
+
+    @property
     def witness_names(self) -> list[str]:
         return [f"n{number}" for number in range(self.nodes - self.witnesses + 1, self.nodes + 1)]
+
+    @property
+    def power_paths(self) -> dict[str, str]:
+        """Node -> its place in the power supply."""
+        return dict(zip(self.node_names, cycle(self.domains)))
 
     def without(self, numbers: set[int]) -> Plan:
         """Returns a copy without the faults that have these numbers."""
         return dataclasses.replace(self, schedule=tuple(f for f in self.schedule if f.number not in numbers))
 
 
+def unusual(values: LinkProperties | Load) -> dict[str, Any]:
+    """Returns the fields that differ from their defaults, by name."""
+    usual = type(values)()
+    return {name: value for name, value in dataclasses.asdict(values).items() if value != getattr(usual, name)}
+
+
 def dumps(plan: Plan) -> str:
     """Convert a plan to JSON."""
-    values: dict[str, Any] = {"format": FORMAT, **dataclasses.asdict(plan)}
-    values["schedule"] = fault.encode(plan.schedule)
-    return json.dumps(values, indent=1)
+    return json.dumps({"format": FORMAT, **dataclasses.asdict(plan)}, indent=1)
 
 
 def read(path: Path) -> Plan:

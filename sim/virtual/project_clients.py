@@ -19,7 +19,7 @@ from sim.virtual.clients.dialling import Dialler
 from sim.virtual.clients.trio_clock import WorldClock
 from sim.virtual.healing import Healing, Stuck
 from sim.virtual.plan import Plan
-from sim.virtual.result import Result
+from sim.virtual.result import RunResult
 from sim.virtual.streams import between
 from sim.virtual.subjects import Workload
 from sim.virtual.world import World
@@ -52,7 +52,7 @@ class ProjectClientsWorld(World):
         """Returns the virtual time in microseconds."""
         return self.timeline.now
 
-    def _play(self, result: Result) -> None:
+    def _play(self, result: RunResult) -> None:
         clock = WorldClock(self.timeline, self.verdicts)
         diallers = cast("list[Dialler]", list(self.clients))
         for dialler in diallers:
@@ -79,7 +79,7 @@ class ProjectClientsWorld(World):
             return
         self._check_run()
 
-    async def _faults_then_repair(self, clock: WorldClock, diallers: list[Dialler], result: Result) -> None:
+    async def _faults_then_repair(self, clock: WorldClock, diallers: list[Dialler], result: RunResult) -> None:
         plan = self.plan
         async with trio.open_nursery() as nursery:
             for number, dialler in enumerate(diallers, 1):
@@ -91,16 +91,16 @@ class ProjectClientsWorld(World):
             for dialler in diallers:
                 dialler.active = False
 
-    async def _check_progress(self, clock: WorldClock, diallers: list[Dialler], result: Result) -> None:
+    async def _check_progress(self, clock: WorldClock, diallers: list[Dialler], result: RunResult) -> None:
         """Stop the run unless a write of every client is acknowledged. Then wait for the operations that the plan demands."""
         plan = self.plan
         self.tell_phase("healed", "everything is repaired; every client must make progress")
         began = self.timeline.now
         before = [dialler.done for dialler in diallers]
-        with trio.move_on_after(plan.patience / 1e6) as patience:
+        with trio.move_on_after(plan.patience / 1e6) as limit:
             while any(d.done == count for d, count in zip(diallers, before, strict=True)):
                 await trio.sleep(0.005)
-        if patience.cancelled_caught and not Healing(self).divergence_has_spread():
+        if limit.cancelled_caught and not Healing(self).divergence_has_spread():
             stuck = [d.name for d, count in zip(diallers, before, strict=True) if d.done == count]
             clock.stop(
                 Stuck(

@@ -22,7 +22,7 @@ result. `ok`: none of these."""
 
 
 @dataclass(slots=True)
-class Result:
+class RunResult:
     """The result of a run. It contains only plain data, because it is sent between processes."""
 
     plan: Plan
@@ -46,7 +46,7 @@ class Result:
     """Number of messages that were delivered or dropped. `dropped`: how many were dropped."""
     dropped: int = 0
     turns: int = 0
-    """Number of turns of all nodes. In a turn, a node handles all messages that have arrived, then writes and sends."""
+    """Number of turns of all nodes."""
     operations: int = 0
     """Number of client operations. `acknowledged`: how many of them have the outcome `ok`."""
     acknowledged: int = 0

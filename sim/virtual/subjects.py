@@ -1,6 +1,4 @@
-"""The *subjects* of a simulated run, that is, what it tests: a protocol and a state machine. Each is either built in or given by
-the user as `module:name`. So are the oracles.
-"""
+"""The subjects of a simulated run. Each is either built in or given by the user as `module:name`. So are the oracles."""
 
 from __future__ import annotations
 
@@ -72,8 +70,7 @@ class ProtocolSubject(ProtocolDescription):
 
     oracles: tuple[type[Observer], ...] = ()
     planned: Callable[[NodeId, Sequence[NodeId], Random, Plan], Core] | None = None
-    """Creates a core with the settings of a plan. If this is None, `make` creates the
-    core, without these settings."""
+    """Creates a core with the settings of a plan. If this is None, `make` creates the core, without these settings."""
     least: int = 1
     """Minimum number of nodes of a useful run."""
     liars: Callable[[int], int] = _no_liars
@@ -197,7 +194,7 @@ def oracle(spec: str) -> type[Observer]:
 
 
 def theme(spec: str) -> Draw:
-    """Returns a function that draws a theme (a combination of faults) with the user's function `module:function`. Raises
+    """Returns a function that draws a theme with the user's function `module:function`. Raises
     SubjectError. The returned function also raises it, if the user's function fails or does not return a `Theme`."""
     function = plugins.load(spec, "theme")
     if not callable(function):

@@ -23,7 +23,7 @@ MILLION: Final = 1_000_000
 class Timeline:
     """Runs events in the order of their time. Events with the same time run in the order in which they were added."""
 
-    __slots__ = ("_at", "_times", "events", "now")
+    __slots__ = ("_at", "_times", "now")
 
     def __init__(self) -> None:
         self.now = 0
@@ -32,12 +32,9 @@ class Timeline:
         self._at: dict[Any, Any] = {}
         """Time -> its events as action, argument, action, argument... A tuple if there is one event, which is the usual case,
         else a list."""
-        self.events = 0
-        """Number of events added so far."""
 
     def at(self, when: int, action: Action, argument: Any = None) -> None:
         """Call `action(argument)` at time `when`, which must not be in the past."""
-        self.events += 1
         # `Any`, here and below, because compiled code otherwise creates a new integer object at every use.
         time: Any = when
         events = self._at.get(time)

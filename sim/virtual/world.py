@@ -1,10 +1,9 @@
 """A simulated cluster on virtual time: nodes, clients, links, power and faults. Oracles watch every step.
 
-`World(plan, oracles).run()` depends only on the plan and the code: the same plan gives
-the same `Result.trace_hash` in any process. A run has three parts. First, faults happen as scheduled. Then a randomly chosen
-majority is healthy while all other nodes have permanent faults, and the majority must make progress. Last, everything is
-repaired, and all nodes must reach the same state. (`sim.virtual.healing` has the last two parts. Between them, a plan
-may have `sim.virtual.lasting_rounds`.)
+`World(plan, oracles).run()` depends only on the plan and the code: the same plan gives the same `RunResult.trace_hash` in any
+process. A run has three parts. First, faults happen as scheduled. Then a randomly chosen majority is healthy while all other
+nodes have permanent faults, and the majority must make progress. Last, everything is repaired, and all nodes must reach the same
+state. (`sim.virtual.healing` has the last two parts. Between them, a plan may have `sim.virtual.lasting_rounds`.)
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ from sim.virtual.observers import Observer, Observers
 from sim.virtual.oracles.oracle import Violation
 from sim.virtual.oracles.standard import STANDARD, CommittedLog
 from sim.virtual.plan import Plan
-from sim.virtual.result import CRASH, LIVENESS, OK, VIOLATION, Result, trace_hash
+from sim.virtual.result import CRASH, LIVENESS, OK, VIOLATION, RunResult, trace_hash
 from sim.virtual.timeline import Clock, Timeline
 from sim.virtual.trace import Trace
 
@@ -71,11 +70,11 @@ class World(BaseWorld):
 
     # ---------------------------------------------------------------------------------------------------- the run
 
-    def run(self) -> Result:
+    def run(self) -> RunResult:
         """Run the whole plan and return the result."""
         began = time.perf_counter()
         marks.clear()
-        result = Result(self.plan, OK)
+        result = RunResult(self.plan, OK)
         try:
             self._play(result)
             if self.core_error:
@@ -94,7 +93,7 @@ class World(BaseWorld):
         result.real_s = time.perf_counter() - began
         return result
 
-    def _play(self, result: Result) -> None:
+    def _play(self, result: RunResult) -> None:
         self.begin()
         self.timeline.run(self.plan.duration)
         for running in self.running:
@@ -148,8 +147,8 @@ class World(BaseWorld):
         for hook in self.observers.finished:
             hook()
 
-    def _sum_up(self, result: Result) -> None:
-        """Fill in the numbers of the result. `bites` are effects of a fault, such as dropped messages."""
+    def _sum_up(self, result: RunResult) -> None:
+        """Fill in the numbers of the result."""
         result.messages, result.dropped, result.turns = (len(self.ledger) + self.dropped, self.dropped, self.turns)
         result.operations = len(self.history)
         result.acknowledged = sum(operation.outcome == "ok" for operation in self.history)

@@ -17,7 +17,7 @@ from sim.cli import command_line
 from sim.explore.campaign import FOR_EVER, Campaign, Progress
 from sim.explore.replay import seconds
 from sim.explore.summary import EXIT_BAD_INPUT, Summary
-from sim.virtual.result import OK, Result
+from sim.virtual.result import OK, RunResult
 
 
 def fail(text: str, as_json: bool, code: int = EXIT_BAD_INPUT) -> NoReturn:
@@ -117,7 +117,7 @@ def _words(now: Progress) -> str:
     return f"{now.seconds:6.0f} s: {now.seeds:,}{of} seeds, {_rate(now)}"
 
 
-def window(result: Result, around_ms: float, at_s: float | None) -> str:
+def window(result: RunResult, around_ms: float, at_s: float | None) -> str:
     """Returns which part of a run `--around` has shown, and why."""
     lasted = result.at / 1e6
     if at_s is not None:
@@ -138,7 +138,7 @@ def ending(summary: Summary, replays: Mapping[int, str]) -> list[str]:
 def _faults(summary: Summary) -> list[str]:
     lines = ["faults that took effect: number of effects, number of times scheduled"]
     lines += [f"  {name:32} {n:>12,} {summary.drawn[name]:>9,}" for name, n in summary.faults().items() if n]
-    never = summary.never_bit()
+    never = summary.without_effect()
     lines.append(f"faults without any effect: {', '.join(never) if never else 'none'}")
     return lines
 

@@ -33,7 +33,7 @@ from sim.report import terminal
 from sim.report.divergence import lines as divergence_lines
 from sim.virtual import plan as plans
 from sim.virtual.plan import MAX_SEED, Plan
-from sim.virtual.result import Result
+from sim.virtual.result import RunResult
 from sim.virtual.subjects import SubjectError
 
 
@@ -204,7 +204,7 @@ def shrink(what: str, out: Path | None, budget: float, as_json: bool, **asked: A
     sys.exit(EXIT_OK)
 
 
-def _shrunk_lines(shrunk: Shrunk, result: Result, seconds: float) -> list[str]:
+def _shrunk_lines(shrunk: Shrunk, result: RunResult, seconds: float) -> list[str]:
     """Describe how far a plan was shrunk, the run of the smallest plan, and the nearest plan that passes."""
     original, near = shrunk.original, shrunk.neighbour
     cut_short = "; the time in --budget was over before all simplifications were tried" if shrunk.exhausted else ""

@@ -14,7 +14,7 @@ from typing import Any
 from sim.explore.request import Request, create_world, harness_failed
 from sim.explore.worker import HANGS
 from sim.virtual.plan import Plan
-from sim.virtual.result import CRASH, Result
+from sim.virtual.result import CRASH, RunResult
 from sim.virtual.timeline import Action, Timeline
 from sim.virtual.trace import Moment, Trace
 
@@ -61,7 +61,7 @@ class PausedRun:
         self.world = create_world(request, plan, self.trace, self.timeline)
         self.sent: dict[int, dict[str, Any]] = {}
         """Number of a message -> the data that the trace recorded when it was sent."""
-        self.result: Result | None = None
+        self.result: RunResult | None = None
         """The result, once the run has ended."""
         self._ends = [0]
         """Length of the trace before the first event, and after each event."""
@@ -130,7 +130,7 @@ class PausedRun:
             self._take_event()
             self.result = result
         except Abandoned:
-            self.result = Result(self.world.plan, CRASH, HANGS, "interrupted in the middle of an event", at=self.timeline.now)
+            self.result = RunResult(self.world.plan, CRASH, HANGS, "interrupted in the middle of an event", at=self.timeline.now)
         finally:
             self._stopped.set()
 

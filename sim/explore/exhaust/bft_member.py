@@ -1,8 +1,8 @@
 """Honest members of a BFT cluster, for the exhaustive search. They run the real core, `BftCore`. With all its details, a single
 member would have tens of thousands of states. So the search leaves out what makes no difference for safety:
 
-- **Who has signed a certificate.** A certificate is the proof that a quorum has signed, for example votes for a block. As soon as
-  a core has counted a quorum, the certificate gets the signatures of all members, instead of those that were counted.
+- **Who has signed a certificate.** As soon as a core has counted a quorum, the certificate gets the signatures of all members,
+  instead of those that were counted.
 - **Incomplete certificates.** In a real run, votes arrive one by one, but they have no effect until the last one completes the
   certificate. So here all of them arrive together. The same holds for timeouts, the messages that give a round up. Two of them
   already make a member give up the round, too, but here it may do so at any time anyway.

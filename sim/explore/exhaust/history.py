@@ -4,7 +4,7 @@
 - a new leader has all entries that were committed in earlier terms;
 - no two nodes apply different entries at an index;
 - a linearizable read waits for all entries that any node had applied when the read began;
-- no core (the consensus protocol of a node) raises an exception, or the alarm for a disk that was rolled back.
+- no core raises an exception, or the alarm for a disk that was rolled back.
 
 To check them, the search must know which nodes have led, which entries were committed, and when reads began. This is the
 *history* of a run."""

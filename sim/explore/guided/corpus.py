@@ -33,7 +33,7 @@ def load(folder: Path, request: Request) -> list[Plan]:
         plan = plans.read(path)
         if not _suits(plan, request):
             continue
-        # Oracles (checks of a run) can contain any code. So a plan from elsewhere must not decide which of them are loaded.
+        # Oracles can contain any code. So a plan from elsewhere must not decide which of them are loaded.
         plan = replace(plan, oracles=request.options.oracles)
         try:
             check_plan(request, plan)

@@ -16,7 +16,7 @@ from typing import Final
 from sim.explore.guided.changes import CHANGES, BusyPlans, sizes
 from sim.explore.request import Request
 from sim.virtual.plan import Plan
-from sim.virtual.result import Result
+from sim.virtual.result import RunResult
 from sim.virtual.streams import Streams
 
 ORDINARY: Final = 0.1
@@ -33,7 +33,7 @@ CHANGED: Final = (0, 1, 1, 2, 3)
 SEED_BITS: Final = 48
 """Length of the seeds of plans. Two campaigns that share their plans must not use the same seeds by chance."""
 FIXED_COST: Final = 500
-"""The cost of starting and checking a run, in turns (passes of a node's main loop, `Result.turns`)."""
+"""The cost of starting and checking a run, in turns (`RunResult.turns`)."""
 
 
 @dataclass(slots=True)
@@ -62,7 +62,7 @@ class Guide:
         self._corpus = [*starters, *Streams(first).fresh("corpus").sample(others, len(others))]
         # With a larger corpus, a campaign makes new plans, even if its runs have the same numbers as before.
         self._stream = f"guide {len(corpus)}"
-        self._results: deque[Result] = deque()
+        self._results: deque[RunResult] = deque()
         """Results that no plan may depend on yet."""
         self._learned = 0
         """Number of results that plans depend on."""
@@ -71,7 +71,7 @@ class Guide:
         self._kept: list[Kept] = []
         self._busy_plans = BusyPlans()
 
-    def add(self, result: Result) -> None:
+    def add(self, result: RunResult) -> None:
         """Add the result of the next run, in the order of the runs."""
         self._results.append(result)
 
@@ -84,7 +84,7 @@ class Guide:
             self._learn(self._results.popleft())
         return [self._plan(number) for number in numbers]
 
-    def _learn(self, result: Result) -> None:
+    def _learn(self, result: RunResult) -> None:
         """Keep the plan of a run if it reached a mark for the first time."""
         self._learned += 1
         if any(not self._reached[mark] for mark in result.marks):

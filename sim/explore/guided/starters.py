@@ -1,9 +1,8 @@
 """The plans with which a guided campaign begins. A plan describes one simulated run: the cluster, its load and its faults.
 
-Of hundreds of runs, a few dozen reach nearly all coverage marks (rare branches of the code, `consensus.marks`) that the others
-reach, and are short. They were chosen once, by their marks alone, and are stored in this folder. They were not chosen for
-finding any particular bug. After larger changes of the code they still work, but may reach less. Choose them again then, which
-takes two minutes:
+Of hundreds of runs, a few dozen reach nearly all coverage marks (`consensus.marks`) that the others reach, and are short. They
+were chosen once, by their marks alone, and are stored in this folder. They were not chosen for finding any particular bug. After
+larger changes of the code they still work, but may reach less. Choose them again then, which takes two minutes:
 
     python -m sim.explore.guided.starters
 """
@@ -26,7 +25,7 @@ from sim.explore.request import Request, play
 from sim.explore.swarm import Options
 from sim.virtual import plan as plans
 from sim.virtual.plan import Plan
-from sim.virtual.result import OK, Result
+from sim.virtual.result import OK, RunResult
 
 FILE: Final = Path(__file__).with_name("starters.jsonl")
 """One plan in each line."""
@@ -51,7 +50,7 @@ def _stored() -> list[Plan]:
     return [plans.loads(line, str(FILE)) for line in FILE.read_text(encoding="utf-8").splitlines()]
 
 
-def best_first(results: Sequence[Result], count: int) -> list[Plan]:
+def best_first(results: Sequence[RunResult], count: int) -> list[Plan]:
     """Returns the plans of `count` runs. Each is the one that adds the most to the marks of those before it, for the time that it
     takes. Reaching a mark again has some value, too, because a bug seldom shows at the first visit of its branch."""
     reached: Counter[str] = Counter()
@@ -59,7 +58,7 @@ def best_first(results: Sequence[Result], count: int) -> list[Plan]:
     def value(times: int) -> float:
         return sqrt(log1p(times))
 
-    def gain(result: Result) -> float:
+    def gain(result: RunResult) -> float:
         added = sum(value(reached[mark] + min(times, ENOUGH)) - value(reached[mark]) for mark, times in result.marks.items())
         return added / result.real_s
 
@@ -71,7 +70,7 @@ def best_first(results: Sequence[Result], count: int) -> list[Plan]:
     return chosen
 
 
-def _campaign(first: int) -> list[Result]:
+def _campaign(first: int) -> list[RunResult]:
     request, results = Request(), []
     guide = Guide(request, first)
     for number in range(first, first + RUNS):

@@ -1,5 +1,5 @@
-"""Runs many lockstep tests, in one or several processes, and collects the results. A lockstep test runs only the protocol state
-machines of BFT nodes, in numbered steps: first with faulty links, then with healed ones (see `lockstep.py`)."""
+"""Runs many lockstep tests, in one or several processes, and collects the results. A lockstep test runs only the cores of BFT
+nodes, in numbered steps: first with faulty links, then with healed ones (see `lockstep.py`)."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ import gc
 import itertools
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Executor, Future, wait
 from concurrent.futures.process import BrokenProcessPool
 from dataclasses import dataclass, field
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import Any, Final, Protocol
 
 from sim.engine import processes, why_died
@@ -35,9 +35,9 @@ class Player(Protocol):
         """Run one test and return its result. `log_line` is called with each line of its log."""
 
 
-class Task(Protocol):
-    """A set of numbered tests and the order in which they are run. It must be hashable, and picklable so that it can be sent to
-    another process."""
+class Task(Hashable, Protocol):
+    """A set of numbered tests and the order in which they are run. It must be picklable, so that it can be sent to another
+    process."""
 
     def player(self) -> Player:
         """Returns an object that runs these tests. Called once per process."""
@@ -88,7 +88,7 @@ class Tally:
     """The results of many tests. `lied`: tests in which a Byzantine node really misbehaved. `blamed`: tests after which honest
     nodes hold evidence of contradictory signed messages. `cut`: messages lost on faulty links. `early`: tests with a commit
     before the links were healed. `rounds`: rounds needed -> number of tests; counts protocol rounds (one proposal and the votes
-    on it) from the healing of the links to the last commit. `found`: failed check -> number of tests. `core_s`: processor time in
+    on it) from the healing of the links to the last commit. `found`: failed check -> number of tests. `core_s`: CPU time in
     seconds."""
 
     played: int = 0
@@ -170,20 +170,15 @@ class Tally:
         }
 
 
-_players: dict[Task, Player] = {}
-"""The player of each task that this process has run."""
-
-
-def _player(task: Task) -> Player:
-    known = _players.get(task)
-    if known is None:
-        known = _players[task] = task.player()
-    return known
+@cache
+def player_of(task: Task) -> Player:
+    """Returns the player of a task, which is created once in each process."""
+    return task.player()
 
 
 def play_batch(task: Task, places: range) -> Tally:
     """Run the tests at these positions of the order, and return their results."""
-    player = _player(task)
+    player = player_of(task)
     tally = Tally()
     began = time.process_time()
     # Garbage is collected once, after the batch. Automatic collection would cost a tenth of the time without any benefit.

@@ -125,13 +125,11 @@ class Instance:
 
 @dataclass(slots=True)
 class Counts:
-    """Counters of a run. `cut`: messages lost on links. `fires`: deadlines of cores that passed. `early`: number of entries in
-    the longest log of an honest node when the links were healed. `rounds`: rounds between the healing of the links and the
-    end."""
+    """Counters of a run. `cut`: messages lost on links. `early`: number of entries in the longest log of an honest node when the
+    links were healed. `rounds`: rounds between the healing of the links and the end."""
 
     messages: int = 0
     cut: int = 0
-    fires: int = 0
     early: int = 0
     rounds: int = 0
 
@@ -284,7 +282,6 @@ class Lockstep:
     def _time_out(self, instance: Instance, at: int) -> None:
         if at >= NEVER:
             return
-        self.counts.fires += 1
         instance.clock = max(instance.clock, at)
         self._call(instance, instance.core.timeout)
 

@@ -6,8 +6,8 @@ round, a scenario assigns each instance to a side of the network, chooses which 
 which may have a twin.
 
 Votes are treated separately because the protocol of this project sends them to all nodes. It commits a block once the block and
-its child have certificates (the votes of a quorum). Most of the deep errors in such protocols occur only if few instances know
-a certificate. That could not happen if votes were delivered like all other messages (see `lockstep.partitioned`).
+its child have certificates. Most of the deep errors in such protocols occur only if few instances know a certificate. That could
+not happen if votes were delivered like all other messages (see `lockstep.partitioned`).
 
 Scenarios that differ only by exchanging equivalent instances count as one. The smallest of them, the canonical one, represents
 them. The number of canonical scenarios is computed with the theorem of Cauchy and Frobenius (Burnside's lemma): it is the

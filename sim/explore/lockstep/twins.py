@@ -50,8 +50,7 @@ def node_names(count: int) -> tuple[NodeId, ...]:
 
 
 class Player:
-    """Runs scenarios with the same parameters. `make`: creates the cores (protocol state machines); some tests pass a function
-    that creates faulty ones."""
+    """Runs scenarios with the same parameters. `make`: creates the cores; some tests pass a function that creates faulty ones."""
 
     def __init__(self, shape: Shape, make: Build = build) -> None:
         self.shape = shape

@@ -17,7 +17,7 @@ from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.faults.kind import Kind
 from sim.virtual.plan import Plan, dumps
 from sim.virtual.power import PowerTree
-from sim.virtual.result import OK, Result
+from sim.virtual.result import OK, RunResult
 from sim.virtual.world import observed
 
 STEP: Final = 50_000
@@ -30,9 +30,8 @@ def topology(nodes: int = 5, domains: Sequence[str] = Plan(0).domains) -> Topolo
     """Returns a cluster of nodes n1, n2 and so on, for which parameters of faults can be drawn. `domains`: where each node is
     attached to the power supply, see `Plan.domains`. Faults may damage only the last nodes, as many as a majority protocol can
     lose."""
-    names = [f"n{number}" for number in range(1, nodes + 1)]
-    paths = {name: domains[place % len(domains)] for place, name in enumerate(names)}
-    return Topology(names, PowerTree(paths).places(), names[nodes - budget(nodes) :])
+    plan = Plan(0, nodes=nodes, domains=tuple(domains))
+    return Topology(plan.node_names, PowerTree(plan.power_paths).places(), plan.node_names[nodes - budget(nodes) :])
 
 
 def _possible(kinds: Sequence[str], where: Topology) -> list[Kind]:
@@ -118,12 +117,12 @@ def plans(
     seeds: int = 1000,
 ) -> Plan:
     """Draws a plan: a seed below `seeds`, and a schedule (`most`, `duration`: see `schedules`). Everything else is taken from
-    `base`: protocol, state machine, oracles (checks that watch the run), sizes."""
+    `base`: protocol, state machine, oracles, sizes."""
     schedule = draw(schedules(kinds, nodes=base.nodes, most=most, duration=duration))
     return dataclasses.replace(base, seed=draw(st.integers(0, seeds - 1)), schedule=schedule, duration=duration)
 
 
-def run(plan: Plan) -> Result:
+def run(plan: Plan) -> RunResult:
     """Run a plan and return the result. Raises AssertionError if the run fails. The text contains the failure, the schedule, and
     the plan as JSON for a replay."""
     result = observed(plan).run()

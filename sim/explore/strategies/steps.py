@@ -1,5 +1,4 @@
-"""A Hypothesis state machine for the simulated cluster: Hypothesis chooses each step, while oracles (checks that watch the run)
-look for violations."""
+"""A Hypothesis state machine for the simulated cluster: Hypothesis chooses each step, while oracles look for violations."""
 
 from __future__ import annotations
 
@@ -34,9 +33,8 @@ class WorldMachine(RuleBasedStateMachine):
     invariants. `self.world` is the simulated cluster. If a method of `self.world` may raise an exception that ends the run with a
     failure (`World.verdicts`), call it through `self.step`.
 
-    Clients act only when a rule tells them to. A run begins with a leader, and every client has opened a session (its
-    registration with the cluster). At its end all faults are undone; then all nodes must reach the same state, and the history
-    must be linearizable.
+    Clients act only when a rule tells them to. A run begins with a leader, and every client has opened a session. At its end all
+    faults are undone; then all nodes must reach the same state, and the history must be linearizable.
     """
 
     plan: ClassVar[Plan] = Plan(0, clients=2, operations=0)

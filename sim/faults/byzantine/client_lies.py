@@ -157,8 +157,7 @@ class StateLiar(Strategy):
 
 class LiesAboutReads(Strategy):
     """Answers read barriers wrongly: with an old quorum certificate, with a wrong nonce, several times, or not at all. With a
-    read barrier, a node asks the others for their highest quorum certificate (the signed votes for a block), to find out how far
-    the log is committed."""
+    read barrier, a node asks the others for their highest quorum certificate, to find out how far the log is committed."""
 
     name = "lies about reads"
 

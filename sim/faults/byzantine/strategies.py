@@ -34,7 +34,7 @@ from sim.faults.byzantine.strategy import Own, Send, Strategy, trim
 CORE: Final = (
     Proposal, Vote, Timeout, Batch, BatchRequest, BlockRequest, Blocks, Certificates, ReadRequest, ReadReply, CheckpointVote,
 )  # fmt: skip
-"""The types of messages that a BFT core (the protocol state machine of a node) sends."""
+"""The types of messages that a BFT core sends."""
 
 
 class Silent(Strategy):
@@ -414,9 +414,9 @@ _KEPT = 32
 
 
 class ForgeTimeouts(Strategy):
-    """Sends timeout messages with wrong signatures. A correct signature covers the round of the certificate (signed votes of a
-    quorum for a block) that the message names. Some of the wrong ones are random, others cover an earlier round. Also sends
-    timeout certificates that nodes must reject, and blocks that rely on them; `_bad_tc` lists the kinds."""
+    """Sends timeout messages with wrong signatures. A correct signature covers the round of the certificate that the message
+    names. Some of the wrong ones are random, others cover an earlier round. Also sends timeout certificates that nodes must
+    reject, and blocks that rely on them; `_bad_tc` lists the kinds."""
 
     name = "forge timeouts"
     every = 40_000

@@ -1,5 +1,4 @@
-"""Mutants: copies of the project's source with one safeguard removed. Runs of a mutant show whether the checks notice that the
-safeguard is missing.
+"""Reads the mutants, and applies them to the text of the source.
 
 The catalogue `sim/selfcheck/mutants/tables/PROTOCOL/*.toml` consists of tables `[[mutant]]` with these keys:
 
@@ -126,8 +125,7 @@ class Mutant:
     label: str = ""
     """Harness mutants only: the fault that no longer has an effect (`bite`), or the oracle that is disabled (`by`)."""
     probe: str = ""
-    """Local mutants only: the *probe* that must detect it. A probe is a program that attacks real nodes
-    (`sim.selfcheck.probes`)."""
+    """Local mutants only: the probe that must detect it (`sim.selfcheck.probes`)."""
 
     @property
     def files(self) -> list[str]:

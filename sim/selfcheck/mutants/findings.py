@@ -251,16 +251,14 @@ def summary(table: Table) -> list[str]:
         f"{caught} of {len(table.findings)} mutants caught on {seeds:,} {unit}; control: "
         f"{sum(control.seeds for control in table.controls):,} {unit}, {red or 'none'} red; {table.seconds:.0f} s"
     ]
-    for verdict in (CRASHES, HANGS):
-        names = [finding.mutant.name for finding in table.findings if finding.verdict == verdict]
-        if names:
-            lines.append(f"no check reports them, but a node {verdict}: {', '.join(names)}")
-    tested = [finding.mutant.name for finding in table.findings if finding.verdict == TESTED]
-    if tested:
-        lines.append(f"no run shows them, but a unit test fails: {', '.join(tested)}")
-    missed = [finding.mutant.name for finding in table.findings if not finding.found]
-    if missed:
-        lines.append(f"NOT CAUGHT: {', '.join(missed)}")
+    for verdict, words in (
+        (CRASHES, "no check reports them, but a node crashes"),
+        (HANGS, "no check reports them, but a node hangs"),
+        (TESTED, "no run shows them, but a unit test fails"),
+        (NOT_CAUGHT, "NOT CAUGHT"),
+    ):
+        if names := [finding.mutant.name for finding in table.findings if finding.verdict == verdict]:
+            lines.append(f"{words}: {', '.join(names)}")
     return lines
 
 
@@ -278,11 +276,7 @@ def as_json(table: Table) -> dict[str, Any]:
 def objections(table: Table) -> dict[str, int]:
     """Returns check -> number of mutants. A mutant counts for a check that was the first to report it in at least one seed.
     Mutants of the test harness, and those that run as real processes, do not count."""
-    found: dict[str, int] = {}
-    for finding in table.findings:
-        if finding.mutant.family == CORE:
-            for name in finding.by:
-                found[name] = found.get(name, 0) + 1
+    found = Counter(name for finding in table.findings if finding.mutant.family == CORE for name in finding.by)
     return dict(sorted(found.items(), key=lambda item: (-item[1], item[0])))
 
 

@@ -256,7 +256,7 @@ class Results:
         red = [f"control: RED: {words}" for words in self.control.red[:3]]
         if self.missing:
             red.append(f"control: {self.missing} runs took too long, so no mutant was tested with them")
-        return [*lines, "", *red, f"{len(self.fates)} random mutants: {counts}; {seconds:.0f} s of processor time"]
+        return [*lines, "", *red, f"{len(self.fates)} random mutants: {counts}; {seconds:.0f} s of CPU time"]
 
 
 def campaign(draw: Draw, jobs: int, on_result: Callable[[str], None]) -> Results:

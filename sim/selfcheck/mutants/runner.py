@@ -108,11 +108,6 @@ def by_seeds(finding: Finding, terms: Terms) -> None:
     finding.truncated = not enough
 
 
-def run_mutant(mutant: Mutant, terms: Terms) -> Finding:
-    """Try to catch a mutant with seeds alone."""
-    return pursue(Finding(mutant), [by_seeds], terms)
-
-
 def by_scopes(finding: Finding, terms: Terms) -> None:
     """Search the scopes of `ridethrough partition exhaust`, if the safeguard is for safety and in the protocol itself."""
     mutant = finding.mutant

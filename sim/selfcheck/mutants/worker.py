@@ -21,7 +21,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
-from functools import lru_cache, partial
+from functools import partial
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Final
 from zlib import crc32
@@ -33,7 +33,7 @@ from sim.selfcheck.mutants.conditions import noted
 from sim.selfcheck.mutants.import_hook import activate, watch
 
 if TYPE_CHECKING:
-    from sim.explore.lockstep.campaign import FuzzTask, Player, Task, TwinsTask
+    from sim.explore.lockstep.campaign import FuzzTask, TwinsTask
     from sim.faults.fault import Fault
     from sim.virtual.plan import Plan
     from sim.virtual.world import World
@@ -187,8 +187,11 @@ def _carry_out(order: Order) -> Iterator[Row]:
             if hung >= MAX_HANGS or (order.stop and caught >= order.stop):
                 return
     if order.scope_s and not caught:
-        for name in _scopes(order.protocol):
-            yield {"focus": "", **_timed(name, 2 * order.scope_s, partial(_search, name, order.scope_s))}
+        from sim.explore.exhaust.scopes import SCOPES
+
+        for name, scope in SCOPES.items():
+            if scope.protocol.name == order.protocol:
+                yield {"focus": "", **_timed(name, 2 * order.scope_s, partial(_search, name, order.scope_s))}
 
 
 def _row(outcome: str, oracle: str, text: str, crash: str = "") -> Row:
@@ -285,8 +288,8 @@ def _simulate(protocol: str, focus: dict[str, Any], seed: int) -> Row:
 
 
 def _hash_messages(world: World) -> list[int]:
-    """Returns a list whose only item will be a checksum of the content of all messages that the nodes send. `Result.trace_hash`
-    only covers when they arrive."""
+    """Returns a list whose only item will be a checksum of the content of all messages that the nodes send.
+    `RunResult.trace_hash` only covers when they arrive."""
     from consensus.wire import encode
 
     total = [0]
@@ -323,17 +326,13 @@ def _task(focus: dict[str, Any]) -> TwinsTask | FuzzTask:
         raise MutantError(f"shape of {instrument_of(focus)}: {error}") from None
 
 
-@lru_cache(maxsize=1)
-def _player(task: Task) -> Player:
-    return task.player()
-
-
 def run_lockstep(focus: dict[str, Any], seed: int) -> Row:
     """Run a seed of a focus whose `instrument` is `twins` or `byzzfuzz`."""
+    from sim.explore.lockstep.campaign import player_of
     from sim.explore.lockstep.lockstep import CRASH, TERMINATION
 
     task = _task(focus)
-    played = _player(task).play(task.number(seed))
+    played = player_of(task).play(task.number(seed))
     outcome = {"": "ok", CRASH: "crash", TERMINATION: "liveness"}.get(played.oracle, "violation")
     row = _row(outcome, played.oracle, played.text, played.text if outcome == "crash" else "")
     row["details"] = {
@@ -371,12 +370,6 @@ def _search(name: str, seconds: float) -> Row:
     row = _row("violation" if found.violation else "ok", f"exhaust {name}" if found.violation else "", found.violation)
     row["details"] = {"states": found.states}
     return row
-
-
-def _scopes(protocol: str) -> list[str]:
-    from sim.explore.exhaust.scopes import SCOPES
-
-    return [name for name, scope in SCOPES.items() if scope.protocol.name == protocol]
 
 
 def _explorations(order: Order) -> Iterator[Row]:

@@ -1,4 +1,4 @@
-"""All probes, by name. A probe is an attack on real nodes."""
+"""All probes, by name."""
 
 from __future__ import annotations
 

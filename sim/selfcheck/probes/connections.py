@@ -121,7 +121,7 @@ async def client_with_many_connections(target: Target) -> str:
 
 
 async def frames_of_empty_maps(target: Target) -> str:
-    """Rejecting an invalid frame costs a node little processor time."""
+    """Rejecting an invalid frame costs a node little CPU time."""
     frames, count, most_s = 3, 4_000_000, 0.15
     bad = struct.pack(">I", count + 5) + b"\xdd" + struct.pack(">I", count) + b"\x80" * count
     hostile = target.issue("hostile")

@@ -109,12 +109,12 @@ class Target:
                 context = frames.client_context(self.tls.ca, who / "cert.pem", who / "key.pem")
                 connection = http.client.HTTPSConnection(HOST, port, timeout=10, context=context)
             with contextlib.closing(connection):
-                patience = time.monotonic() + 2
+                limit = time.monotonic() + 2
                 while connection.sock is None:
                     try:
                         connection.connect()
                     except ConnectionRefusedError:  # an overloaded node stops listening for some ms
-                        if time.monotonic() > patience:
+                        if time.monotonic() > limit:
                             raise
                         time.sleep(0.005)
                 connection.request(method, path, body, dict(headers or {}))
@@ -245,13 +245,13 @@ async def running(probe: Probe, mutants: Sequence[str]) -> AsyncIterator[Target]
         async with trio.open_nursery() as nursery:
             await nursery.start(supervisor.run)
             supervisor.start_all()
-            with trio.move_on_after(START_S) as patience:
+            with trio.move_on_after(START_S) as limit:
                 for name, node in supervisor.nodes.items():
                     while node.phase != "serving":
                         if node.phase == "exited":
                             raise ProbeError(f"{name} does not start: {node.last_exit}")
                         await trio.sleep(0.01)
-            if patience.cancelled_caught:
+            if limit.cancelled_caught:
                 raise ProbeError(f"the nodes do not serve within {START_S:g} s")
             yield Target(cluster, supervisor)
             nursery.cancel_scope.cancel()

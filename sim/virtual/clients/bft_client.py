@@ -69,8 +69,8 @@ class BftClient(Client):
         self._notary = notary
         self.signer = notary.client(name)
         self.enough = enough
-        weather = world.plan.weather
-        self._query_wait = max(QUERY_WAIT, _HOPS * (weather.low + weather.spread))
+        links = world.plan.weather
+        self._query_wait = max(QUERY_WAIT, _HOPS * (links.low + links.spread))
         self._opened_reports: dict[str, tuple[int, int, int, bytes]] = {}
         """Node -> the new session, as this node has reported it."""
         self._outcomes: dict[int, dict[str, tuple[int, int, bytes, bytes]]] = {}
@@ -138,10 +138,10 @@ class BftClient(Client):
         """Send a query to all nodes. `name` is ignored, because the answer of a single node is not trusted."""
         return self._ask(int(consistency), 0, patience)
 
-    def _ask(self, consistency: int, age: int, patience: int) -> Operation:
+    def _ask(self, consistency: int, age: int, timeout: int) -> Operation:
         query = self.workload.query()
         operation = self._record_query(consistency, age, query, None)
-        message = Query(self.request, consistency, age, patience, query)
+        message = Query(self.request, consistency, age, timeout, query)
         self._send_query(self.request, Asked(operation, message, TargetEntry(self.enough, self._leads[consistency])))
         return operation
 

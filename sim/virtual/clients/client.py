@@ -152,15 +152,15 @@ class Client:
         age = pick(rng, (10_000, 100_000, 400_000))
         query = self.workload.query()
         name = pick(rng, world.names)
-        patience = pick(rng, (50_000, 500_000))
+        timeout = pick(rng, (50_000, 500_000))
         least = self.written if (self.request + 1) % 4 == 0 else 0  # the answer must include this client's last write
-        self._ask_node(name, consistency, age, patience, query, least)
+        self._ask_node(name, consistency, age, timeout, query, least)
 
-    def _ask_node(self, name: str, consistency: int, age: int | None, patience: int, query: bytes, least: int = 0) -> Operation:
+    def _ask_node(self, name: str, consistency: int, age: int | None, timeout: int, query: bytes, least: int = 0) -> Operation:
         """Send a query to one node. `least`: the log entry that the answer must include."""
         operation = self._record_query(consistency, age, query, name)
         self.asked[self.request] = operation
-        self._connection(name).to_node(Query(self.request, consistency, age or 0, patience, query, 0, least))
+        self._connection(name).to_node(Query(self.request, consistency, age or 0, timeout, query, 0, least))
         return operation
 
     def _record_query(self, consistency: int, age: int | None, query: bytes, node: str | None) -> Operation:
@@ -227,13 +227,13 @@ class Client:
         self._submit((session, seqs, between(self.rng, self.load.patience)))
 
     def _submit(self, sent: tuple[int, list[int], int]) -> None:
-        session, seqs, patience = sent
+        session, seqs, timeout = sent
         seqs = [seq for seq in seqs if seq in self.open]
         if session != self.session or not seqs:
             return
         self._send_writes(session, seqs)
-        longer = min(2 * patience, self.load.patience_most)
-        self.world.timeline.after(patience, self._submit_again, (session, seqs, longer))
+        longer = min(2 * timeout, self.load.patience_most)
+        self.world.timeline.after(timeout, self._submit_again, (session, seqs, longer))
 
     def _send_writes(self, session: int, seqs: list[int]) -> None:
         self._connection(self._node_to_ask()).to_node(Submit(session, self.low, seqs, self._commands(seqs)))

@@ -57,8 +57,8 @@ class Connection:
         self.forgotten = True
 
     def pass_on(self, message: Any, replica: Replica, local: int) -> None:
-        """Pass a message that has arrived at the node to its replica, which runs the protocol. `local`: microseconds on the
-        node's clock. Does nothing if the connection has ended."""
+        """Pass a message that has arrived at the node to its replica. `local`: microseconds on the node's clock. Does nothing
+        if the connection has ended."""
         host = self.host
         if self.life != host.life:
             return

@@ -59,11 +59,14 @@ class DiskFault:
         """Decide whether the fault affects an operation on file `name`. Each call draws anew."""
         return name.startswith(self.files) and self.rng.random() < self.chance
 
-    def bite(self, disk: MemoryDisk, what: str) -> None:
-        """Count an effect of the fault in `disk.bites`, and report it to `by`."""
-        disk.bites[what] += 1
+    def took_effect(self, disk: MemoryDisk, what: str) -> None:
+        """Count an effect of the fault in `disk.effects`, and report it to `by`."""
+        disk.effects[what] += 1
         if self.by is not None:
             self.by(what)
+
+    bite = took_effect
+    """Another name of `took_effect`."""
 
 
 class WriteError(DiskFault):
@@ -80,7 +83,7 @@ class WriteError(DiskFault):
             boundary = SECTOR - disk.file(name).end % SECTOR if name in disk.listing() else 0
             cuts = [0, *range(boundary, len(op.data), SECTOR)] if boundary else [0]
             onward(Append(name, op.data[: self.rng.choice(cuts)]))
-        self.bite(disk, "write error")
+        self.took_effect(disk, "write error")
         raise disk.failure(type(op).__name__.lower(), name, "EIO (injected)")
 
 
@@ -101,7 +104,7 @@ class ReadError(DiskFault):
     def reading(self, disk: MemoryDisk, name: str, start: int, stop: int) -> None:
         if start >= stop or not self.strikes(name):
             return
-        self.bite(disk, "read error")
+        self.took_effect(disk, "read error")
         if self.lasting:
             at = self.rng.randrange(start, stop) // SECTOR * SECTOR
             make_unreadable(disk, name, at)
@@ -154,7 +157,7 @@ class SyncError(DiskFault):
             return
         if not directory:
             self._lose(disk, disk.file(name))
-        self.bite(disk, "failed fsync")
+        self.took_effect(disk, "failed fsync")
         raise disk.failure("fsync", name, "EIO (injected); the unsynced data is lost")
 
     def _lose(self, disk: MemoryDisk, file: File) -> None:
@@ -166,7 +169,7 @@ class SyncError(DiskFault):
         lost = [span for span in lost if span[0] < span[1]]
         if not lost:
             return
-        self.bite(disk, "failed fsync with dirty bytes")
+        self.took_effect(disk, "failed fsync with dirty bytes")
         # Some pages may have been written before the error. At least one was not, or there would be no error.
         missed = self.rng.randrange(len(lost))
         lost = [span for place, span in enumerate(lost) if place == missed or self.rng.random() < 0.7]
@@ -189,7 +192,7 @@ class LyingSync(DiskFault):
             file = disk.file(op.name)
             if len(file.data) > file.synced:
                 file.holes.append(Hole(file.synced, len(file.data), "fsync returned and nothing was written", True))
-                self.bite(disk, "lying fsync")
+                self.took_effect(disk, "lying fsync")
         onward(op)
 
 
@@ -209,8 +212,8 @@ class FullDisk(DiskFault):
         by: Callable[[str], object] | None = None,
         greedy: bool = False,
     ) -> None:
-        """`capacity`: bytes for all files together. Archived segments (old files of the journal) do not count, because they are
-        assumed to be moved to another disk."""
+        """`capacity`: bytes for all files together. Archived segments do not count, because they are assumed to be moved to
+        another disk."""
         super().__init__(rng, 1.0, files, by)
         self.capacity = capacity
         self.greedy = greedy
@@ -240,19 +243,19 @@ class FullDisk(DiskFault):
             if op.size - disk.size(op.name) <= left:
                 onward(op)
             else:
-                self.bite(disk, "full disk")
+                self.took_effect(disk, "full disk")
                 onward(Reserve(op.name, 0))
         elif isinstance(op, Create):
             if op.reserve - disk.size(op.spare) <= left:
                 onward(op)
             else:
-                self.bite(disk, "full disk")
+                self.took_effect(disk, "full disk")
                 onward(Create(op.name, 0, op.spare))
                 disk.file(op.name).reserve = op.reserve
         elif op.size + op.reserve - disk.size(op.name) <= left:
             onward(op)
         else:
-            self.bite(disk, "full disk")
+            self.took_effect(disk, "full disk")
             onward(Truncate(op.name, op.size, max(1, disk.size(op.name) - op.size)))
             disk.file(op.name).reserve = op.reserve
 
@@ -262,7 +265,7 @@ class FullDisk(DiskFault):
         if file is None or end <= file.size or end + file.reserve - file.size <= left:
             onward(op)
             return
-        self.bite(disk, "full disk")
+        self.took_effect(disk, "full disk")
         if end - file.size > left:
             raise NoSpace(f"{op.name}: no space left on the disk (injected)")
         reserve, file.reserve = file.reserve, 0
@@ -282,7 +285,7 @@ class LostWrite(DiskFault):
         if op.data and self.strikes(op.name):
             file = disk.file(op.name)
             file.blank(file.end - len(op.data), file.end)
-            self.bite(disk, "lost write")
+            self.took_effect(disk, "lost write")
             disk.harm(op.name, file.end - len(op.data), file.end, "a write that never reached the disk")
 
 
@@ -306,7 +309,7 @@ class MisdirectedWrite(DiskFault):
         moved += bytes(-len(moved) % SECTOR)
         file.blank(start, stop)
         disk.harm(op.name, start, stop, "a write that went to another place")
-        self.bite(disk, "misdirected write")
+        self.took_effect(disk, "misdirected write")
         places = [
             (name, sector)
             for name in disk.listing()
@@ -355,7 +358,7 @@ class SlowDisk(DiskFault):
             return took
         slower = took * self.factor + self.rng.randint(self.low, self.high)
         if slower > took:
-            self.bite(disk, "slow disk")
+            self.took_effect(disk, "slow disk")
         return slower
 
 
@@ -365,7 +368,7 @@ class Stall(DiskFault):
     def delay(self, disk: MemoryDisk, op: Op, took: int) -> int:
         if not isinstance(op, Sync | SyncDirectory):
             return took
-        self.bite(disk, "stalled fsync")
+        self.took_effect(disk, "stalled fsync")
         return FOREVER
 
 

@@ -180,7 +180,7 @@ class MemoryDisk:
         self._conditions: list[Condition] = []
         self.fates: Sequence[str] = FATES
         """What a cut may do to unsynced bytes (`sim.virtual.disk.unsynced_bytes.FATES`)."""
-        self.bites: Counter[str] = Counter()
+        self.effects: Counter[str] = Counter()
         """Name of a fault -> how often it had an effect."""
         self.damaged: list[str] = []
         """Descriptions of all damage to synced bytes so far."""
@@ -206,7 +206,7 @@ class MemoryDisk:
             condition.reading(self, name, offset, stop)
         for start, end in file.bad:
             if start < stop and offset < end:
-                self.bites["unreadable sector"] += 1
+                self.effects["unreadable sector"] += 1
                 raise self.failure("pread", name, f"EIO (bytes {start} to {end} cannot be read)")
         return _bytes_of(file, offset, stop)
 
@@ -259,6 +259,11 @@ class MemoryDisk:
         return self._failed
 
     @property
+    def bites(self) -> Counter[str]:
+        """Another name of `effects`."""
+        return self.effects
+
+    @property
     def unsynced_bytes(self) -> int:
         """Number of written bytes that are not synced."""
         total = 0
@@ -280,12 +285,12 @@ class MemoryDisk:
         """Cut the power. `rng` decides what happens to unsynced file names and bytes. Returns what was lost. Failures are
         forgotten."""
         loss = PowerLoss()
-        self.bites["cut"] += 1
+        self.effects["cut"] += 1
         seed = rng.getrandbits(64)
         for place in undone(Random(f"{seed}/"), [op.names for op in self._pending]):
             self._undo(self._pending[place])
             loss.entries_undone += 1
-            self.bites["name undone"] += 1
+            self.effects["name undone"] += 1
         self._pending.clear()
         self._dirty.clear()
         self._failed = ""
@@ -299,7 +304,7 @@ class MemoryDisk:
         promised = sum(file.promised for file in self._files.values())
         if promised:
             self.damaged.append(f"wiped: {promised} acknowledged bytes in {len(self._files)} files are gone")
-        self.bites["wiped"] += 1
+        self.effects["wiped"] += 1
         self._files.clear()
         self._dirty.clear()
         self._pending.clear()
@@ -426,7 +431,7 @@ class MemoryDisk:
         for hole in file.holes:
             if hole.clean:
                 file.blank(hole.start, hole.stop)
-                self.bites["unwritten pages dropped"] += 1
+                self.effects["unwritten pages dropped"] += 1
         file.holes = [hole for hole in file.holes if not hole.clean]
         self._sync(Sync(op.name))
 
@@ -436,7 +441,7 @@ class MemoryDisk:
             if not hole.counted:
                 hole.counted = True
                 self.damaged.append(f"{name}: bytes {hole.start} to {hole.stop}: {hole.why}")
-                self.bites["sync of bytes that are not there"] += 1
+                self.effects["sync of bytes that are not there"] += 1
         file.holes = [hole for hole in file.holes if hole.shown]
 
     def _truncate(self, op: Truncate) -> None:
@@ -510,7 +515,7 @@ class MemoryDisk:
             file.synced, file.durable, file.holes, file.bad = last.synced, last.durable, last.holes, last.bad
             file.size = max(last.durable, len(file.data))
             loss.entries_undone += 1
-            self.bites["truncation undone"] += 1
+            self.effects["truncation undone"] += 1
         data, size = self._lose(rng, file, loss)
         bad = [(start, stop) for start, stop in file.bad if start < size]
         after = self._files[name] = File(bytearray(data), size, size, 0, size, size, [], [], bad)
@@ -518,7 +523,7 @@ class MemoryDisk:
             if hole.shown:
                 after.blank(hole.start, hole.stop)
                 if hole.counted:
-                    self.bites["acknowledged bytes gone after a cut"] += 1
+                    self.effects["acknowledged bytes gone after a cut"] += 1
 
     def _lose(self, rng: Random, file: File, loss: PowerLoss) -> tuple[bytes, int]:
         """Returns (bytes, size) of a file after a power cut."""
@@ -533,7 +538,7 @@ class MemoryDisk:
             ("old and new bytes mixed", loss.mixed_bytes),
         ):
             if count:
-                self.bites[what] += 1
+                self.effects[what] += 1
 
 
 def _bytes_of(file: File, offset: int, stop: int) -> bytes:

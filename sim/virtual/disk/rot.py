@@ -111,7 +111,7 @@ def rot(disk: MemoryDisk, rng: Random, parts: Collection[str] = PARTS, bits: int
             data[bit // 8] ^= 1 << bit % 8
     window = in_window(disk, place.name, start, stop)
     overwrite(disk, place.name, start, bytes(data), f"rot ({part})")
-    disk.bites[f"rot: {part}"] += 1
+    disk.effects[f"rot: {part}"] += 1
     return Rot(place.name, part, start, stop, window)
 
 

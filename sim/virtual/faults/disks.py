@@ -162,7 +162,7 @@ def _rot(world: BaseWorld, running: Running) -> Course:
     start. Damage that a single node cannot distinguish from a torn write (docs/explanation/durability.md) is avoided."""
     host = victim(world, running)
     yield 0
-    # Look more often for an older segment (journal file): it only exists for a short time, until the next one is complete.
+    # Look more often for an older segment: it only exists for a short time, until the next one is complete.
     pace = 2_000 if running.fault.params["variant"] == "older segment" else 50_000
     for _ in range(2_000_000 // pace):  # wait until such a part exists
         found = [
@@ -173,8 +173,6 @@ def _rot(world: BaseWorld, running: Running) -> Course:
         if found or host.lost:
             break
         yield pace
-    else:
-        return
     if not found:
         return
     host.cut_power()
@@ -237,7 +235,7 @@ def _memory(world: BaseWorld, running: Running) -> Course:
             if machine.digest() == before:
                 yield 1_000  # the command changed nothing, for example a compare-and-set that failed
                 continue
-            world.state_diverged(host, replica.state.applied_index, "its memory was at fault")
+            world.note_divergence(host.name, replica.state.applied_index, "its memory was at fault")
             running.took_effect("rogue commands")
             yield running.fault.params["rest"]
         else:

@@ -47,10 +47,7 @@ def _cut(direction: str) -> Callable[[BaseWorld, str, Sequence[str]], str]:
 
 
 def _half_cut(world: BaseWorld, name: str, healthy: Sequence[str]) -> str:
-    by = _running(world, name)
-    for other in healthy[: len(healthy) // 2 + 1]:
-        world.network.links[name, other].cut(by)
-        world.network.links[other, name].cut(by)
+    cut_links(world, [(name, other) for other in healthy[: len(healthy) // 2 + 1]])
     return "is cut off from some of the healthy nodes"
 
 

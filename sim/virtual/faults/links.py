@@ -18,8 +18,7 @@ from sim.virtual.network import OUTSIDE, Condition, Link
 
 
 def setting(world: BaseWorld) -> Setting:
-    """Returns the nodes, the leader and the power domains (groups of nodes with a common power supply). From these,
-    `sim.faults.shapes` chooses the links of a partition."""
+    """Returns the nodes, the leader and the power domains. From these, `sim.faults.shapes` chooses the links of a partition."""
     # A node's path lists the places through which it gets power, from the root down. Its domain is the second, or else the first.
     domains = {name: (path.split("/")[1:] or [path])[0] for name, path in world.power.paths.items()}
     return Setting(world.names, world.leader(), domains)

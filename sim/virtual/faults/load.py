@@ -56,10 +56,13 @@ def _draw_storm(rng: Random, topology: Topology) -> Params:
     return {"variant": rng.choice(STORMS)}
 
 
+def _links_to(client: Client) -> list[Link]:
+    return [link for link in client.world.network.links.values() if link.dest == client.name]
+
+
 def _deaf(world: BaseWorld, running: Running) -> Course:
     """A client receives no messages until the fault ends. Then all of them arrive."""
-    client = world.clients[running.fault.params["client"] % len(world.clients)]
-    links = [link for link in world.network.links.values() if link.dest == client.name]
+    links = _links_to(world.clients[running.fault.params["client"] % len(world.clients)])
     try:
         for link in links:
             link.lay(Condition("clog", running, running.rng))
@@ -77,7 +80,7 @@ def _deaf(world: BaseWorld, running: Running) -> Course:
 PAUSE: Final = (30_000, 120_000)
 """Shortest and longest time between two attacks in microseconds."""
 OPENING: Final = 30_000
-"""Microseconds in which a new client usually opens its session (a numbered series of commands)."""
+"""Microseconds in which a new client usually opens its session."""
 VICTIM_STAYS: Final = 1_000_000
 """After this time, such a client leaves again. If the nodes allow few sessions, there is room for only one additional client."""
 BUSY: Final[dict[str, Any]] = {"pause": (40_000, 150_000), "beat": 0, "sleep": 0.0, "hang_ups": 0.0}
@@ -92,10 +95,6 @@ def _greedy(world: BaseWorld, running: Running, client: Client) -> None:
     running.took_effect("queries by the dozen")
     if client.open_idle(rng, rng.choice((3, 3, 3, 70))):
         running.took_effect("idle sessions")
-
-
-def _links_to(client: Client) -> list[Link]:
-    return [link for link in client.world.network.links.values() if link.dest == client.name]
 
 
 def _never_reads(world: BaseWorld, running: Running, client: Client) -> None:

@@ -48,8 +48,12 @@ def _place(world: BaseWorld, running: Running) -> str:
     return place
 
 
-def _has_unsynced_bytes(world: BaseWorld, place: str) -> bool:
-    return any(world.hosts[name].disk.unsynced_bytes for name in world.power.below(place) if world.hosts[name].running)
+def _wait_for_unsynced_bytes(world: BaseWorld, place: str, limit: int) -> Course:
+    """Wait until a running node below `place` has unsynced bytes, but at most `limit` microseconds."""
+    for _ in range(limit // 100):
+        if any(world.hosts[name].disk.unsynced_bytes for name in world.power.below(place) if world.hosts[name].running):
+            return
+        yield 100
 
 
 def _outage(world: BaseWorld, running: Running) -> Course:
@@ -57,10 +61,7 @@ def _outage(world: BaseWorld, running: Running) -> Course:
     power is cut. `stagger`: microseconds between the restarts of two nodes. `reverse`: they restart in reverse order."""
     params = running.fault.params
     place = _place(world, running)
-    for _ in range(params.get("wait", 0) // 100):
-        if _has_unsynced_bytes(world, place):
-            break
-        yield 100
+    yield from _wait_for_unsynced_bytes(world, place, params.get("wait", 0))
     _cut(world, place, running)
     try:
         yield UNTIL_THE_END
@@ -129,10 +130,7 @@ def _blackout(world: BaseWorld, running: Running) -> Course:
     """All nodes lose power at the same time, if possible when a disk has unsynced bytes, and restart in random order. `stagger`:
     microseconds between the restarts of two nodes."""
     root = world.power.places()[0]
-    for _ in range(200):
-        if _has_unsynced_bytes(world, root):
-            break
-        yield 100
+    yield from _wait_for_unsynced_bytes(world, root, 20_000)
     _cut(world, root, running)
     try:
         yield UNTIL_THE_END
@@ -305,7 +303,7 @@ def _draw_pause(rng: Random, topology: Topology) -> Params:
 
 
 def _slow(world: BaseWorld, running: Running) -> Course:
-    """The CPU is slow: a node needs `cost` microseconds for each *turn*, in which it handles the messages that have arrived."""
+    """The CPU is slow: a node needs `cost` microseconds for each turn."""
     host = victim(world, running)
     host.turn_cost = world.overrides.begin(("turn cost", host.name), running, running.fault.params["cost"], host.turn_cost)
     running.took_effect("slowed")

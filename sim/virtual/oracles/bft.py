@@ -1,8 +1,6 @@
-"""Oracles for the BFT log. They read the messages of all members, and the journal records of
-honest ones.
+"""Oracles for the BFT log. They read the messages of all members, and the journal records of honest ones.
 
-The log is a chain of blocks. In each round, one member leads and proposes a block, and all members vote. The signed votes of a
-quorum are the block's certificate.
+The log is a chain of blocks. In each round, one member leads and proposes a block, and all members vote.
 
 An invalid message of a Byzantine member is no violation. But its valid votes, blocks and certificates count, because honest
 members may build on them.
@@ -31,8 +29,7 @@ from sim.virtual.timeline import MILLION
 
 _COMMANDS: Final = 3
 _OPENING: Final = 4
-"""The kinds of signed client requests in a block: commands of a session, and the opening of a
-session."""
+"""The kinds of signed client requests in a block: commands of a session, and the opening of a session."""
 
 
 class BftLog(CommittedLog):
@@ -208,7 +205,7 @@ class Chain(Oracle):
         for child in self._children.get(block.digest, ()):
             self._commit_parent(child)
             if child.digest in self._final:
-                self._commit_ancestors(child)
+                self._commit(block)
 
     def _commit_parent(self, child: SeenBlock) -> None:
         """If `child` and its parent are certified in consecutive rounds, commit the parent and all its ancestors."""
@@ -218,24 +215,16 @@ class Chain(Oracle):
         if parent is not None and child.parent in self._certified:
             self._commit(parent)
 
-    def _commit(self, block: SeenBlock) -> None:
-        if block.digest not in self._final:
+    def _commit(self, block: SeenBlock | None) -> None:
+        """Commit a block and all its known ancestors."""
+        while block is not None and block.digest not in self._final:
             self._final[block.digest] = None
             other = self._at_height.setdefault(block.height, block.digest)
             if other != block.digest:
                 self.violated(
                     f"two blocks of height {block.height} are committed: {other.hex()[:12]} and {block.digest.hex()[:12]}"
                 )
-            self._commit_ancestors(block)
-
-    def _commit_ancestors(self, block: SeenBlock) -> None:
-        below = self._blocks.get(block.parent)
-        while below is not None and below.digest not in self._final:
-            self._final[below.digest] = None
-            other = self._at_height.setdefault(below.height, below.digest)
-            if other != below.digest:
-                self.violated(f"two blocks of height {below.height} are committed")
-            below = self._blocks.get(below.parent)
+            block = self._blocks.get(block.parent)
 
     def entered(self, host: Host, entry: bytes) -> None:
         if not host.lied:

@@ -28,7 +28,7 @@ VOTED: Final = 0
 TIMED_OUT: Final = 2
 PROPOSED: Final = 3
 """Positions in the list of rounds that a node records: the last rounds in which it voted, timed out and proposed. At position 1
-is the round of the highest certificate (votes of a quorum for a block) that the node knows."""
+is the round of the highest certificate that the node knows."""
 _ACTIONS: Final = ("voted", "seen a certificate", "timed out", "proposed")
 
 

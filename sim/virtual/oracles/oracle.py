@@ -1,5 +1,4 @@
-"""Base class of all oracles: checks that watch a simulated run. The simulated cluster (`World`) calls their methods (*hooks*)
-when something happens. A violation stops the run.
+"""Base class of all oracles. The `World` calls their methods (*hooks*) when something happens. A violation stops the run.
 
 Most oracles use only what the code under test must reveal: records sent to a disk, messages sent to a peer, replies, and
 `Core.observe()`. They decode and judge these with their own code, because the node's code may be wrong.
@@ -55,7 +54,7 @@ class Oracle(Observer):
         back."""
 
     def recovered(self, host: Host, records: Sequence[Record]) -> None:
-        """A node has read its journal (the records on its disk) and is starting."""
+        """A node has read its journal and is starting."""
 
     def lost(self, host: Host, why: str) -> None:
         """A node refuses to start."""
@@ -74,15 +73,13 @@ class Oracle(Observer):
         """A node's process has ended. Data that was not synced may be lost."""
 
     def crashed(self, host: Host, why: str) -> None:
-        """A node's core, its state machine or the code around them (the replica) raised an exception, which ends the process.
-        `host.replica` is still in the state it had then."""
+        """A node's replica raised an exception, which ends the process. `host.replica` is still in the state it had then."""
 
     def changed(self, host: Host, view: CoreView) -> None:
         """A node has started, its role or term has changed, or it has learned of another leader or of other members."""
 
     def overdue(self, host: Host, turns: int) -> None:
-        """A node's turn (one pass of its main loop) has ended, and its next timer is already due. `turns`: how many turns in a
-        row have ended like this."""
+        """A node's turn has ended, and its next timer is already due. `turns`: how many turns in a row have ended like this."""
 
     def turned(self, host: Host, local: int, again: bool) -> None:
         """A node's turn has ended. `again`: whether the node asks for another one at once. Called only if `again` is True, or if

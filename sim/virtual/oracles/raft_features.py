@@ -164,8 +164,8 @@ class PromptReads(Oracle):
 
     def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
-        weather = world.plan.weather
-        self._fast = weather.low + weather.spread <= FAST_MESSAGE and not weather.loss
+        links = world.plan.weather
+        self._fast = links.low + links.spread <= FAST_MESSAGE and not links.loss
         self._changed_at = 0
         self._asked: set[int] = set()
         """`id` of each read that is checked."""

@@ -202,7 +202,7 @@ class FreshReads(Oracle):
 
 
 class AnswersSayTheirIndex(Oracle):
-    """An answer names an index that its node had applied, with the chain value (a hash of the log) up to that index."""
+    """An answer names an index that its node had applied, with the chain value up to that index."""
 
     name = "answers name their state"
 
@@ -339,13 +339,13 @@ class QueriesInTime(Oracle):
         local = host.clock.read(now)
         asked = (connection, message.request)
         if type(message) is Query:
-            patience = min(message.patience, MAX_TIMEOUT)
+            timeout = min(message.patience, MAX_TIMEOUT)
             kind = message.consistency
             if message.min_index and kind == Consistency.ANY:
                 # The query may have to wait for this entry in the other queue, and is refused as busy if that is full. So treat
                 # it like a bounded query: it waits for an answer of any node, but refusing it as busy is no violation.
                 kind = Consistency.BOUNDED
-            self._open.setdefault(life, {})[asked] = (local + patience, now + patience, kind)
+            self._open.setdefault(life, {})[asked] = (local + timeout, now + timeout, kind)
             return
         until, true_until, consistency = self._open.get(life, {}).pop(asked, (NEVER, NEVER, Consistency.LINEARIZABLE))
         if type(message) is Answer:

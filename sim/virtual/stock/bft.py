@@ -32,7 +32,7 @@ def timing(plan: Plan) -> Timing:
 
 def requests(plan: Plan) -> RequestCheck:
     """Returns the check with which nodes reject client requests that are malformed or not signed by the client's key."""
-    names = tuple(f"n{number}" for number in range(1, plan.nodes + 1))
+    names = tuple(plan.node_names)
     limit = plan.settings.get("max_command_bytes", 65_536)
     machine = subjects.machine(plan.machine).make()
     return RequestCheck(CLUSTER, notary(names, plan.clients).verify_key, machine.check, limit, plan.settings.get("hash", SHA256))
@@ -47,9 +47,7 @@ def planned(node: NodeId, members: Sequence[NodeId], rng: Random, plan: Plan) ->
     """Returns the core of a node with the settings of a plan and simulated keys. Raises SubjectError if the plan has an unknown
     timing, or an invalid committee (how many nodes may fail, and how many of these may be Byzantine)."""
     keyring = notary(tuple(members), plan.clients).keyring(node)
-    here = _committee(members, plan)
-    core: Core = BftCore(node, here, keyring, rng, timing(plan), requests(plan).check)
-    return core
+    return BftCore(node, _committee(members, plan), keyring, rng, timing(plan), requests(plan).check)
 
 
 def _committee(members: Sequence[NodeId], plan: Plan) -> Committee:

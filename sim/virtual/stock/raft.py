@@ -24,8 +24,7 @@ def raft_timing(plan: Plan) -> Timing:
 
 def domains_of(plan: Plan) -> dict[NodeId, str]:
     """Returns node -> its power domain, which is the place above it in the power supply, such as `site/A`."""
-    places = [plan.domains[number % len(plan.domains)] for number in range(plan.nodes)]
-    return {f"n{number}": place.rpartition("/")[0] for number, place in enumerate(places, 1)}
+    return {name: path.rpartition("/")[0] for name, path in plan.power_paths.items()}
 
 
 def _raft(node: NodeId, members: Sequence[NodeId], rng: Random, plan: Plan) -> Core:

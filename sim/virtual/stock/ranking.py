@@ -1,5 +1,4 @@
-"""Lets simulated runs test the ranking state machine, a model that learns which users took which items, and ranks items for a
-user."""
+"""Lets simulated runs test the ranking state machine."""
 
 from __future__ import annotations
 

@@ -29,12 +29,12 @@ from sim.explore.swarm import Options
 from sim.explore.worker import Batch
 from sim.faults.fault import Fault, FaultError
 from sim.virtual.plan import Plan
-from sim.virtual.result import CRASH, LIVENESS, OK, VIOLATION, Result
+from sim.virtual.result import CRASH, LIVENESS, OK, VIOLATION, RunResult
 
 
-def result_of(seed: int, outcome: str = OK, **fields: Any) -> Result:
+def result_of(seed: int, outcome: str = OK, **fields: Any) -> RunResult:
     plan = Plan(seed, schedule=(Fault(0, "kill", 0, 1), Fault(1, "partition", 0, 1, {"shape": "bridge:out"})))
-    made = Result(plan, outcome, trace_hash=f"{seed:032x}", operations=seed, acknowledged=1, messages=2)
+    made = RunResult(plan, outcome, trace_hash=f"{seed:032x}", operations=seed, acknowledged=1, messages=2)
     made.bites = {"kill": 1, "partition bridge:out": 2, "partition bridge": 3}
     made.marks, made.notes, made.recovery_us = {"a conflicting tail is cut off": 1}, {"leaders": 1}, seed + 1
     for name, value in fields.items():
@@ -65,7 +65,7 @@ class OutOfOrder(Executor):
 
 
 def run(
-    campaign: Campaign, slots: int, newest_first: bool = False, record: Callable[[Result], None] = lambda result: None
+    campaign: Campaign, slots: int, newest_first: bool = False, record: Callable[[RunResult], None] = lambda result: None
 ) -> Summary:
     executor = OutOfOrder(newest_first)
     engine = Engine(executor, slots, "", lambda: None, "by hand")
@@ -126,7 +126,7 @@ def test_a_campaign_that_is_limited_only_by_time_runs_consecutive_seeds(monkeypa
     assert ran == list(range(7, 7 + len(ran)))
 
 
-def summary_of(*results: Result, options: Options | None = None, complete: bool = False) -> Summary:
+def summary_of(*results: RunResult, options: Options | None = None, complete: bool = False) -> Summary:
     summary = Summary(Request(options or Options()), complete=complete)
     summary.take(Batch(list(results), 1.0))
     return summary
@@ -154,8 +154,8 @@ def test_both_directions_of_a_partition_are_counted_together() -> None:
     assert summary.faults()["partition bridge"] == 5
     assert summary.drawn["partition bridge"] == 1
     assert not [name for name in summary.faults() if ":" in name]
-    assert "partition one" in summary.never_bit()
-    assert "partition bridge" not in summary.never_bit()
+    assert "partition one" in summary.without_effect()
+    assert "partition bridge" not in summary.without_effect()
 
 
 @pytest.mark.parametrize(

@@ -36,7 +36,7 @@ from sim.explore.worker import Batch
 from sim.faults.fault import Fault
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.plan import Plan
-from sim.virtual.result import OK, Result
+from sim.virtual.result import OK, RunResult
 
 # ------------------------------------------------------------------------------------------------------------------------ marks
 
@@ -204,7 +204,7 @@ def campaign(seeds: int, bites: dict[str, int], options: Options, faults: Sequen
     """Returns the summary of a passing campaign in which every seed had these faults and these effects."""
     results = []
     for seed in range(seeds):
-        result = Result(Plan(seed, schedule=tuple(faults)), OK, acknowledged=1, bites=dict(bites))
+        result = RunResult(Plan(seed, schedule=tuple(faults)), OK, acknowledged=1, bites=dict(bites))
         result.notes = {"leaders": 1}
         results.append(result)
     summary = Summary(Request(options))

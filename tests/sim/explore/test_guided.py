@@ -33,16 +33,16 @@ from sim.virtual.faults import catalogue
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.plan import LinkProperties, Plan, dumps
 from sim.virtual.power import PowerTree
-from sim.virtual.result import OK, Result
+from sim.virtual.result import OK, RunResult
 
 pytestmark = pytest.mark.process
 
 ROOT = Path(__file__).parents[3]
 
 
-def result_of(plan: Plan) -> Result:
+def result_of(plan: Plan) -> RunResult:
     """Returns the result of an imaginary run that reaches a mark for each kind of fault in its plan."""
-    return Result(plan, OK, marks={fault.kind: 1 for fault in plan.schedule}, turns=100, trace_hash=f"{plan.seed:032x}")
+    return RunResult(plan, OK, marks={fault.kind: 1 for fault in plan.schedule}, turns=100, trace_hash=f"{plan.seed:032x}")
 
 
 class Reordered(Executor):
@@ -85,7 +85,7 @@ def test_only_plans_that_reached_a_new_mark_are_kept() -> None:
     guide = Guide(Request())
     first, second, third = guide.plans(range(3))
     for plan, marks in ((first, {"a": 1}), (second, {"a": 5}), (third, {"a": 1, "b": 1})):
-        guide.add(Result(plan, OK, marks=marks))
+        guide.add(RunResult(plan, OK, marks=marks))
     assert guide.finish() == [first, third]
 
 
@@ -104,7 +104,7 @@ def test_plans_are_made_from_kept_ones() -> None:
     for number in range(1, 120):
         (plan,) = guide.plans(range(number, number + 1))
         copies += len({str(fault) for fault in plan.schedule} & {str(fault) for fault in kept.schedule}) > 1
-        guide.add(Result(plan, OK))
+        guide.add(RunResult(plan, OK))
     assert copies > 10
 
 
@@ -278,7 +278,7 @@ def test_the_stored_plans_still_reach_more_marks_than_random_ones_in_fewer_turns
 
 def test_runs_are_chosen_by_what_they_add_to_the_marks_for_their_time() -> None:
     runs = [({"a": 1, "b": 1}, 1.0), ({"a": 1, "b": 1}, 1.1), ({"c": 1}, 1.0), ({"a": 1, "b": 1, "c": 1, "d": 1}, 9.0)]
-    results = [Result(Plan(seed), OK, marks=marks, real_s=seconds) for seed, (marks, seconds) in enumerate(runs)]
+    results = [RunResult(Plan(seed), OK, marks=marks, real_s=seconds) for seed, (marks, seconds) in enumerate(runs)]
     assert [plan.seed for plan in starters.best_first(results, 3)] == [0, 2, 1]
 
 

@@ -17,8 +17,8 @@ from sim.explore.own_folder import read_folder
 from sim.installation import ROOT
 from sim.selfcheck.mutants import runner
 from sim.selfcheck.mutants.catalogue import Mutant, MutantError, pick
-from sim.selfcheck.mutants.findings import CRASHES, Table, Terms, rows, summary
-from sim.selfcheck.mutants.runner import run_mutant
+from sim.selfcheck.mutants.findings import CRASHES, Finding, Table, Terms, rows, summary
+from sim.selfcheck.mutants.runner import by_seeds, pursue
 from sim.selfcheck.mutants.worker import HANGS
 from sim.virtual.faults import catalogue
 
@@ -107,7 +107,7 @@ def test_an_invalid_file_is_explained(tmp_path: Path, text: str, words: str) -> 
 
 
 def test_a_crash_is_a_finding_although_no_check_has_failed(tmp_path: Path) -> None:
-    finding = run_mutant(own_mutant(tmp_path, "1 // 0"), Terms(seeds=2))
+    finding = pursue(Finding(own_mutant(tmp_path, "1 // 0")), [by_seeds], Terms(seeds=2))
     assert (finding.verdict, finding.caught, finding.crashes) == (CRASHES, False, 2)
     table = Table(Terms(), [finding], [], 1.0)
     assert table.green
@@ -116,7 +116,9 @@ def test_a_crash_is_a_finding_although_no_check_has_failed(tmp_path: Path) -> No
 
 def test_a_mutant_that_hangs_is_stopped_after_few_seeds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runner, "TIMEOUT_S", 0.5)
-    finding = run_mutant(own_mutant(tmp_path, "next(number for number in iter(int, 1) if number)"), Terms(seeds=100))
+    finding = pursue(
+        Finding(own_mutant(tmp_path, "next(number for number in iter(int, 1) if number)")), [by_seeds], Terms(seeds=100)
+    )
     assert (finding.verdict, finding.hangs, finding.seeds) == (HANGS, 2, 2)
     assert not finding.truncated
     (row,) = rows(Table(Terms(), [finding], [], 1.0))

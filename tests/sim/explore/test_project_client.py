@@ -73,7 +73,7 @@ def test_no_progress_is_demanded_after_the_loss_of_a_majority() -> None:
 
 
 def test_faults_that_the_project_client_cannot_have_are_not_required() -> None:
-    assert not {*UNSUITED, "members"} & {*Summary(REQUEST).never_bit()}
+    assert not {*UNSUITED, "members"} & {*Summary(REQUEST).without_effect()}
 
 
 @pytest.mark.process

@@ -11,13 +11,13 @@ from node.admin.table_files import CSV, TableError, TableWriter
 from sim.explore.seed_table import seed_table
 from sim.faults.fault import Fault
 from sim.virtual.plan import Plan
-from sim.virtual.result import OK, Result
+from sim.virtual.result import OK, RunResult
 
 
-def result(seed: int) -> Result:
+def result(seed: int) -> RunResult:
     plan = Plan(seed, schedule=(Fault(0, "kill", 0, 1), Fault(1, "partition", 0, 1, {"shape": "bridge:out"})))
     bites = {"partition bridge:out": 2, "partition bridge:in": 1, "kill": 0}
-    return Result(plan, OK, bites=bites, by_number={0: 0, 1: 3}, recovery_us=seed)
+    return RunResult(plan, OK, bites=bites, by_number={0: 0, 1: 3}, recovery_us=seed)
 
 
 def test_a_row_names_the_faults_that_had_an_effect_and_has_no_recovery_time_if_none_was_measured(tmp_path: Path) -> None:

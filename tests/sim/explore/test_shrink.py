@@ -18,7 +18,7 @@ from sim.explore.swarm import Options, draw
 from sim.faults.fault import Fault
 from sim.virtual import plan as plans
 from sim.virtual.plan import Plan
-from sim.virtual.result import CRASH, OK, VIOLATION, Result
+from sim.virtual.result import CRASH, OK, VIOLATION, RunResult
 
 pytestmark = pytest.mark.simulation
 
@@ -86,12 +86,12 @@ def failing_if(needed: set[int], clients: int) -> Any:
     """Returns a replacement for `play`. Its run fails shortly after the last needed fault, if the plan has all needed faults,
     enough clients and `coded`. Otherwise it passes."""
 
-    def play_it(request: Request, plan: Plan, trace: Any = None) -> tuple[Result, None]:
+    def play_it(request: Request, plan: Plan, trace: Any = None) -> tuple[RunResult, None]:
         there = {fault.number: fault for fault in plan.schedule}
-        result = Result(plan, OK, at=plan.duration)
+        result = RunResult(plan, OK, at=plan.duration)
         if needed <= set(there) and plan.clients >= clients and plan.coded:
             at = max((there[number].at for number in needed), default=100)
-            result = Result(plan, VIOLATION, "some oracle", at=min(at + 10, plan.duration))
+            result = RunResult(plan, VIOLATION, "some oracle", at=min(at + 10, plan.duration))
         return result, None
 
     return play_it
@@ -131,8 +131,8 @@ def test_a_spent_budget_leaves_what_was_found_until_then(monkeypatch: pytest.Mon
 
 
 def test_two_crashes_are_the_same_if_exception_and_file_are() -> None:
-    def crash(text: str) -> Result:
-        return Result(Plan(1), CRASH, "crash", text)
+    def crash(text: str) -> RunResult:
+        return RunResult(Plan(1), CRASH, "crash", text)
 
     one = crash("n1: KeyError: 5 (leading.py:93)")
     assert signature(one) == signature(crash("n2: KeyError: 7 (leading.py:99)"))

@@ -48,7 +48,7 @@ def test_code_that_ends_in_time_is_not_interrupted() -> None:
 
 def test_code_that_does_not_end_is_interrupted_and_no_alarm_remains() -> None:
     before = handlers()
-    with pytest.raises(Hung, match=r"^0\.1 s of processor time$"), limited(0.1):
+    with pytest.raises(Hung, match=r"^0\.1 s of CPU time$"), limited(0.1):
         wait(LONG_S)
     assert handlers() == before
     assert timers() == [(0.0, 0.0), (0.0, 0.0)]

@@ -106,7 +106,7 @@ def test_a_run_that_does_not_end_is_stopped(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(worker, "LIMIT_S", 0.2)
     (result,) = worker.run_batch(Request(), range(5, 6)).results
     assert (result.outcome, result.at) == (CRASH, 1234)
-    assert result.text == "the run was stopped after 0.2 s of processor time"
+    assert result.text == "the run was stopped after 0.2 s of CPU time"
 
 
 def test_a_worker_that_runs_other_code_refuses() -> None:
@@ -259,7 +259,7 @@ def test_the_time_limit_works_on_a_cluster(scheduler: str, tmp_path: Path, monke
     campaign = Campaign(Request(Options(oracles=("endless:Endless",))), 1)
     with worker.cluster(scheduler, campaign.request) as engine:
         [failure] = run(campaign, engine, quiet).failures
-    assert (failure.oracle, failure.text) == ("hangs", "the run was stopped after 0.5 s of processor time")
+    assert (failure.oracle, failure.text) == ("hangs", "the run was stopped after 0.5 s of CPU time")
 
 
 def test_the_error_without_the_optional_extra_names_it(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -24,7 +24,7 @@ from sim.faults.byzantine.committee import budget, committee, liars, quorum
 from sim.faults.fault import Fault, FaultError
 from sim.virtual.clients.bft_client import BftClient
 from sim.virtual.plan import Load, Plan, dumps
-from sim.virtual.result import Result
+from sim.virtual.result import RunResult
 from sim.virtual.subjects import SubjectError
 from sim.virtual.world import World, observed
 
@@ -47,7 +47,7 @@ def lying(variant: str, node: str = "n2", at: int = 100_000) -> Fault:
     return Fault(0, "byzantine", at, QUICK.duration, {"node": node, "variant": variant})
 
 
-def run(*faults: Fault, seed: int = 5, **changes: Any) -> tuple[Result, World]:
+def run(*faults: Fault, seed: int = 5, **changes: Any) -> tuple[RunResult, World]:
     world = observed(dataclasses.replace(QUICK, seed=seed, schedule=faults, **changes))
     return world.run(), world
 

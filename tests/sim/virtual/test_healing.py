@@ -28,11 +28,11 @@ def begun() -> World:
 def test_a_divergence_that_was_noticed_and_repaired_does_not_count_as_the_detection_of_a_later_one() -> None:
     world = begun()
     first, second = world.hosts["n1"], world.hosts["n2"]
-    world.state_diverged(first, 3, "test")
+    world.note_divergence(first.name, 3, "test")
     second.replica_event("diverged", {"node": "n1", "index": 5, "forked": False})
     assert Healing(world).divergence_is_detected()
     world.diverged.clear()
-    world.state_diverged(second, 9, "test")
+    world.note_divergence(second.name, 9, "test")
     assert not Healing(world).divergence_is_detected()
     assert not world.diverged
 

@@ -18,7 +18,7 @@ from consensus.raft.leader import LeaderState
 from sim.faults.fault import Fault
 from sim.virtual import plan
 from sim.virtual.environment import Running
-from sim.virtual.result import LIVENESS, OK, Result
+from sim.virtual.result import LIVENESS, OK, RunResult
 from sim.virtual.world import observed
 
 # bft-snapshots-that-nobody-else-has-signed: nodes kept only their two newest snapshots, and no node had the one that a quorum had
@@ -45,13 +45,13 @@ PLANS = sorted((Path(__file__).parent / "plans").glob("*.json"))
 
 
 @cache
-def run(name: str) -> Result:
+def run(name: str) -> RunResult:
     """Run a plan by its name. Several tests look at the same run."""
     path = Path(__file__).parent / "plans" / f"{name}.json"
     return observed(plan.loads(path.read_text(encoding="utf-8"), path.name)).run()
 
 
-def run_as_it_failed(name: str) -> Result:
+def run_as_it_failed(name: str) -> RunResult:
     """Run a plan with every read round sent to all peers, as it was when the plan failed. With fewer messages, the same seed
     leads to other events."""
     with pytest.MonkeyPatch.context() as patch:

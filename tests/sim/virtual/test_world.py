@@ -21,7 +21,7 @@ from sim.virtual import final_checks, subjects
 from sim.virtual.host import Host
 from sim.virtual.oracles.oracle import Oracle, Violation
 from sim.virtual.plan import Load, Plan, dumps, loads
-from sim.virtual.result import CRASH, LIVENESS, OK, VIOLATION, Result
+from sim.virtual.result import CRASH, LIVENESS, OK, VIOLATION, RunResult
 from sim.virtual.subjects import KvWorkload, SubjectError
 from sim.virtual.trace import Trace
 from sim.virtual.world import observed
@@ -32,7 +32,7 @@ HERE = __name__
 SHORT = Plan(5, nodes=3, clients=2, duration=1_500_000, quorum=300_000, operations=20)
 
 
-def run(plan: Plan, **more: Any) -> Result:
+def run(plan: Plan, **more: Any) -> RunResult:
     return observed(plan, **more).run()
 
 

@@ -86,7 +86,7 @@ def test_a_single_scenario_is_printed_message_by_message() -> None:
 
 def test_byzzfuzz_finds_a_planted_bug_and_replays_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chain, "why_invalid", lambda *block: "")
-    campaign._players.clear()
+    campaign.player_of.cache_clear()
     result = run(byzzfuzz, "--scope", "any", "--seeds", "50", "--jobs", "1", "--json")
     row = json_of(result)["findings"][0]
     assert result.exit_code == 1

@@ -149,7 +149,7 @@ def test_a_harmful_change_is_caught_and_the_result_says_how() -> None:
 def test_a_mutant_that_hangs_ends_after_its_processor_time() -> None:
     name = named("written_bytes", "end > 0 and data.endswith(zeros, 0, end)", "True")
     (row,) = run_order(Order("raft", [name], {"": range(9)}, stop=1, purpose=ANY, budget=60, timeout_s=2))
-    assert (row["outcome"], row["text"]) == ("hangs", "more than 2.0 s of processor time")
+    assert (row["outcome"], row["text"]) == ("hangs", "more than 2.0 s of CPU time")
     assert row["cpu_s"] < 4
 
 

@@ -25,7 +25,7 @@ from sim.installation import ROOT
 from sim.selfcheck.mutants import runner as mutants_runner
 from sim.selfcheck.mutants.catalogue import Mutant, MutantError, load, pick
 from sim.selfcheck.mutants.findings import Finding, Terms, line, markdown
-from sim.selfcheck.mutants.runner import by_lost_ability, pursue, run_control, run_mutant, seeds
+from sim.selfcheck.mutants.runner import by_lost_ability, by_seeds, pursue, run_control, seeds
 from sim.selfcheck.mutants.worker import Order, plan_of, run_order
 from sim.virtual import plan as plans
 
@@ -50,7 +50,7 @@ def run_harness_mutant(mutant: Mutant, terms: Terms) -> Finding:
 )
 def test_an_easy_mutant_is_caught_by_an_oracle_within_few_seeds(name: str, oracle: str) -> None:
     (mutant,) = pick([name])
-    finding = run_mutant(mutant, Terms(seeds=6, stop=2))
+    finding = pursue(Finding(mutant), [by_seeds], Terms(seeds=6, stop=2))
     assert finding.caught
     assert list(finding.by) == [oracle]
     assert finding.detections == 2
@@ -117,7 +117,7 @@ def test_a_mutant_without_effect_is_not_called_caught(monkeypatch: pytest.Monkey
         return run_order(Order("raft", runs={"": range(2)}))
 
     monkeypatch.setattr("sim.selfcheck.mutants.runner.run_order", control)
-    finding = run_mutant(MUTANTS["votes-twice"], Terms(seeds=2))
+    finding = pursue(Finding(MUTANTS["votes-twice"]), [by_seeds], Terms(seeds=2))
     assert not finding.caught
     assert finding.seeds == 2
     assert "NOT CAUGHT" in line(finding)

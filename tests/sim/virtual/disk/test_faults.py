@@ -74,7 +74,7 @@ MAKERS: dict[str, Callable[[Random], Condition]] = {
     "misdirected write": lambda rng: MisdirectedWrite(rng, 0.3),
     "lying fsync": lambda rng: LyingSync(rng, 0.3),
 }
-"""Name of a fault, as in `MemoryDisk.bites` -> a function that creates it."""
+"""Name of a fault, as in `MemoryDisk.effects` -> a function that creates it."""
 
 
 @settings(max_examples=60, deadline=None, derandomize=True)
@@ -87,7 +87,7 @@ def test_the_same_seed_gives_the_same_damage(ops: list[Op], seed: int, fault: st
         done = play(disk, ops)
         disk.clear()
         loss = disk.cut(Random(seed))
-        return done, loss, contents(disk), disk.bites, disk.damaged
+        return done, loss, contents(disk), disk.effects, disk.damaged
 
     assert run() == run()
 
@@ -132,7 +132,7 @@ def test_after_an_error_every_call_fails_and_what_was_synced_survives_restart_an
     disk.lay(MAKERS[fault](Random(seed)))
     if play(disk, ops):
         return
-    assert disk.bites[fault] == 1
+    assert disk.effects[fault] == 1
     for call in (disk.names, lambda: disk.read("keep"), lambda: disk.perform([Sync("keep")])):
         with pytest.raises(DiskError, match="injected"):
             call()
@@ -166,7 +166,7 @@ def test_a_full_disk_keeps_its_data_and_accepts_more_when_there_is_space_again()
     with pytest.raises(NoSpace, match="no space left"):
         disk.perform([Append("a", b"u" * 200)])
     assert disk.contents("a") == b"s" * 700 + b"t" * 200
-    assert disk.bites == {"full disk": 1}
+    assert disk.effects == {"full disk": 1}
     disk.lift(full)
     disk.perform([Append("a", b"u" * 200)])
     assert disk.contents("a")[900:] == b"u" * 200
@@ -197,7 +197,7 @@ def test_bytes_of_a_failed_fsync_count_as_damaged_when_a_later_fsync_reports_suc
     assert disk.damaged == ["a: bytes 700 to 800: never written: an earlier fsync of them had failed"]
     disk.cut(Random(1))
     assert disk.read("a") == b"s" * 700 + bytes(100)
-    assert disk.bites["acknowledged bytes gone after a cut"] == 1
+    assert disk.effects["acknowledged bytes gone after a cut"] == 1
 
 
 def test_a_failed_fsync_of_the_folder_makes_no_name_durable() -> None:
@@ -219,7 +219,7 @@ def test_a_lying_fsync_counts_as_damage_at_once_but_bytes_are_lost_only_at_a_pow
     disk.perform([Sync("a")])
     assert not disk.damaged, "there was nothing to lie about"
     disk.perform([Append("a", b"u" * 50), Sync("a")])
-    assert len(disk.damaged) == disk.bites["lying fsync"] == 1
+    assert len(disk.damaged) == disk.effects["lying fsync"] == 1
     assert disk.read("a") == b"s" * 700 + b"u" * 50
     disk.cut(Random(1))
     assert disk.read("a") == b"s" * 700 + bytes(50)
@@ -333,7 +333,7 @@ def test_a_fault_affects_only_its_files_reports_its_effects_and_ends_when_lifted
     disk.lift(fault)
     disk.perform([Append("journal-1", b"z")])
     assert disk.read("journal-1") == b"\0z"
-    assert disk.bites == {"lost write": 1}
+    assert disk.effects == {"lost write": 1}
 
 
 def test_several_faults_can_affect_one_operation() -> None:

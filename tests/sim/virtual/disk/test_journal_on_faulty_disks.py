@@ -62,7 +62,7 @@ def test_after_a_failed_fsync_every_call_fails_and_the_unsynced_record_is_lost()
         disk.lay(SyncError(Random(seed)))
         with pytest.raises(DiskError, match="fsync failed"):
             disk.perform(journal.append([(1, b"dirty")])[0])
-        assert disk.bites["failed fsync with dirty bytes"] == 1
+        assert disk.effects["failed fsync with dirty bytes"] == 1
         with pytest.raises(DiskError, match="fsync failed"):
             disk.perform([Sync("journal-0000000000000001.seg")])
         shown.add(b"dirty" in disk.contents("journal-0000000000000001.seg"))
@@ -78,7 +78,7 @@ def test_a_wiped_node_refuses_to_start() -> None:
     disk.perform(Journal.create_ops(ME, 4096))
     disk.wipe()
     assert disk.names() == []
-    assert len(disk.damaged) == disk.bites["wiped"] == 1
+    assert len(disk.damaged) == disk.effects["wiped"] == 1
     with pytest.raises(JournalMissing, match="wiped"):
         Journal.open(disk, ME)
     disk.cut(Random(1))
@@ -99,4 +99,4 @@ def test_what_is_synced_after_a_failed_fsync_and_a_restart_of_the_process_surviv
     disk.perform(read_disk(disk, ME, core, False, 4096).journal.append([(1, b"after")])[0])
     disk.cut(Random(seed))
     assert read_disk(disk, ME, core, False, 4096).recovered.records == [(1, b"before"), (1, b"after")]
-    assert disk.bites["unwritten pages dropped"]
+    assert disk.effects["unwritten pages dropped"]

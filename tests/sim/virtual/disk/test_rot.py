@@ -76,7 +76,7 @@ def test_rot_in_a_journal_is_corruption_or_lies_in_the_documented_window(sector:
         done = rot(node.disk, node.rng, parts, bits=node.rng.choice([1, 2, 8]), sector=sector)
         assert done is not None
         assert node.disk.damaged == [f"{done.name}: bytes {_span(node.disk.damaged[0])}: rot ({done.part})"]
-        assert node.disk.bites == {f"rot: {done.part}": 1}
+        assert node.disk.effects == {f"rot: {done.part}": 1}
         try:
             found = node.open()
         except JournalCorrupt:
@@ -127,7 +127,7 @@ def test_rot_damages_nothing_on_a_disk_without_synced_journals_and_snapshots() -
     disk.perform([*Journal.create_ops(ME, 4096)[:2], Create("other"), Append("other", b"x"), Sync("other")])
     assert rot(disk, Random(1)) is None
     assert places(disk) == []
-    assert disk.bites == {}
+    assert disk.effects == {}
     with pytest.raises(ValueError, match="unknown part of a file 'cable'"):
         places(disk, ["cable"])
 
