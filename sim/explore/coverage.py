@@ -13,12 +13,13 @@ from __future__ import annotations
 import ast
 from collections.abc import Mapping
 from functools import cache
+from math import prod
 from pathlib import Path
 from typing import Final
 
 import consensus
 import node
-from sim.explore.swarm import Options, drawable
+from sim.explore.swarm import Options, drawable, usual_nodes
 from sim.faults.fault import Fault, label
 from sim.virtual.faults import catalogue
 
@@ -37,11 +38,11 @@ def counted_as(fault: Fault) -> str:
 
 def menu(options: Options) -> list[str]:
     """Returns every label that can be drawn with these options: a kind, or a kind with one of its variants."""
-    labels: list[str] = []
-    for name in drawable(options):
-        variants = catalogue.KINDS[name].variants
-        labels += [f"{name} {variant}" for variant in variants] or [name]
-    return labels
+    return [one for name in drawable(options) for one in _labels(name)]
+
+
+def _labels(kind: str) -> list[str]:
+    return [f"{kind} {variant}" for variant in catalogue.KINDS[kind].variants] or [kind]
 
 
 OFTEN: Final = 0.5
@@ -69,20 +70,18 @@ CHANCE: Final = 0.001
 def shares_hold(options: Options) -> bool:
     """Whether `OFTEN` and `SELDOM` apply to a campaign. They were measured with the built-in protocols, the built-in state
     machine and the default number of nodes. No faults beyond what the protocol tolerates were allowed, and there were no themes
-    (the user's own functions that choose all faults of a run)."""
-    usual = {"raft": Options().nodes, "bft": 0}
-    usual_nodes = usual.get(options.protocol) == options.nodes
-    return options.machine == "kv" and usual_nodes and not (options.over_budget or options.themes)
+    of the user's own."""
+    usual = options.protocol in ("raft", "bft") and options.nodes == usual_nodes(options.protocol)
+    return options.machine == "kv" and usual and not (options.over_budget or options.themes)
 
 
 def ineffective(had: Mapping[str, int], effective: Mapping[str, int]) -> list[str]:
     """Returns an error text for every kind of fault that should have had an effect by now but had none. If only some variants of
-    a kind had none, returns a text for each of these. `had`: label of a fault (its kind and variant) -> number of seeds with this
-    fault. `effective`: label -> number of seeds in which it had an effect."""
+    a kind had none, returns a text for each of these. `had`: label of a fault -> number of seeds with this fault. `effective`:
+    label -> number of seeds in which it had an effect."""
     found = []
     for name in sorted(catalogue.SHIPPED):
-        variants = catalogue.KINDS[name].variants
-        labels = [f"{name} {variant}" for variant in variants] or [name]
+        labels = _labels(name)
         if not any(effective.get(label, 0) for label in labels) and _chance(labels, had) < CHANCE:
             found.append(_words(name, labels, had))
             continue
@@ -94,10 +93,7 @@ def ineffective(had: Mapping[str, int], effective: Mapping[str, int]) -> list[st
 
 def _chance(labels: list[str], had: Mapping[str, int]) -> float:
     """Returns the probability that none of these faults has an effect in any of its seeds."""
-    chance = 1.0
-    for one in labels:
-        chance *= (1 - SELDOM.get(one, OFTEN)) ** had.get(one, 0)
-    return chance
+    return prod((1 - SELDOM.get(one, OFTEN)) ** had.get(one, 0) for one in labels)
 
 
 def _words(name: str, labels: list[str], had: Mapping[str, int]) -> str:
@@ -162,8 +158,8 @@ OWN_PLACES: Final[dict[str, tuple[str, ...]]] = {
 """Protocol -> files whose marks only this protocol can reach."""
 OWN_MARKS: Final[dict[str, tuple[str, ...]]] = {
     "raft": (
-        # In Raft only, a leader's clock makes sessions expire, unsigned requests belong to a
-        # connection, and a snapshot comes from a single source.
+        # In Raft only, a leader's clock makes sessions expire, unsigned requests belong to a connection, and a snapshot comes
+        # from a single source.
         "a leader proposes to forget an idle session",
         "an idle session expires",
         "a session expires that is gone already",

@@ -33,7 +33,7 @@ class Summary:
     outcomes: Counter[str] = field(default_factory=Counter)
     failures: list[RunResult] = field(default_factory=list)
     drawn: Counter[str] = field(default_factory=Counter)
-    """Label of a fault (its kind and variant) -> how often it was scheduled."""
+    """Label of a fault -> how often it was scheduled."""
     effects: Counter[str] = field(default_factory=Counter)
     """Label of a fault -> how often it had an effect."""
     seeds_with: Counter[str] = field(default_factory=Counter)

@@ -88,8 +88,7 @@ def _message_us(latency: Latency, regions: Sequence[str], sender: int, receiver:
 
 
 class Experiment:
-    """Jolteon cores in regions. `votes_to_all`: all members receive each vote; otherwise only the next
-    leader does."""
+    """Jolteon cores in regions. `votes_to_all`: all members receive each vote; otherwise only the next leader does."""
 
     def __init__(self, spread: Spread, latency: Latency, votes_to_all: bool, seed: int) -> None:
         self.names = tuple(f"n{number}" for number in range(1, len(spread.regions) + 1))

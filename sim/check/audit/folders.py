@@ -1,5 +1,5 @@
-"""Reads the data folder of a stopped node without changing it. The node's journal is stored there in files called segments. The
-newest one is live; older ones may be kept as archives."""
+"""Reads the data folder of a stopped node without changing it. The newest segment of its journal is live; older ones may be kept
+as archives."""
 
 from __future__ import annotations
 

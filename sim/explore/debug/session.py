@@ -59,10 +59,9 @@ class Session:
     def where(self) -> Answer:
         """Returns the latest event with its time, and the result of the run if it has ended."""
         run = self._run
-        lines = [f"event {run.position:,} at {seconds(run.timeline.now)} s", *self._described(run.position)]
-        data: dict[str, Any] = {"event": run.position, "at": run.timeline.now, "shows": self._described(run.position)}
-        if not run.position:
-            lines = ["before the first event"]
+        shows = self._described(run.position)
+        lines = [f"event {run.position:,} at {seconds(run.timeline.now)} s" if run.position else "before the first event", *shows]
+        data: dict[str, Any] = {"event": run.position, "at": run.timeline.now, "shows": shows}
         if run.result is not None:
             lines += ["the run has ended", *verdict_lines(run.result)]
             data |= {name: getattr(run.result, name) for name in ("outcome", "oracle", "text", "nodes")}

@@ -165,7 +165,7 @@ class EntryLog:
         self._run = run
         self._record = run.world.protocol.entry_record
         self._logs: dict[str, dict[int, Stored]] = {name: {} for name in run.world.names}
-        self._steps: dict[int, list[EntryEvent]] = {}
+        self._events: dict[int, list[EntryEvent]] = {}
         observers = run.world.observers
         observers.recorded.append(self._recorded)
         observers.recovered.append(self._recovered)
@@ -178,7 +178,7 @@ class EntryLog:
 
     def story(self, index: int) -> list[EntryEvent]:
         """Returns everything that happened to the entry at this index, in order."""
-        found = [*self._reached(index), *self._steps.get(index, [])]
+        found = [*self._reached(index), *self._events.get(index, [])]
         acknowledged = Counter(
             (done.returned, done.client)
             for done in self._run.world.history
@@ -220,15 +220,10 @@ class EntryLog:
         for kind, data in records:
             if kind == self._record:
                 entry = _decoded(data)
-                self._store(host.name, entry, "stores it")
-
-    def _store(self, node: str, entry: Stored, text: str) -> None:
-        """Store an entry. The node's old entries from this index on are dropped."""
-        log = self._logs[node]
-        for old in _truncated(log, entry.index):
-            self._add_step(old.index, node, f"drops its entry of term {old.term}, because entry {entry.index} is replaced")
-        log[entry.index] = entry
-        self._add_step(entry.index, node, f"{text}: term {entry.term}, {entry.contents}, {entry.size:,} bytes")
+                for old in _put(self._logs[host.name], entry):
+                    text = f"drops its entry of term {old.term}, because entry {entry.index} is replaced"
+                    self._note(old.index, host.name, text)
+                self._note(entry.index, host.name, f"stores it: term {entry.term}, {entry.contents}, {entry.size:,} bytes")
 
     def _recovered(self, host: Host, records: Sequence[Record]) -> None:
         """A node has restarted: its log is what it has read from its disk."""
@@ -238,15 +233,13 @@ class EntryLog:
         log: dict[int, Stored] = {}
         for kind, data in records:
             if kind == self._record:
-                entry = _decoded(data)
-                _truncated(log, entry.index)
-                log[entry.index] = entry
+                _put(log, _decoded(data))
         self._logs[host.name] = log
         # If the journal has no entries, a snapshot covers those that were durable.
         last = max(log, default=self._durable(host.name))
         for index, old in before.items():
             if index > last:
-                self._add_step(index, host.name, f"restarts without its entry of term {old.term}, which was not on its disk")
+                self._note(index, host.name, f"restarts without its entry of term {old.term}, which was not on its disk")
 
     def _durable(self, node: str) -> int:
         """Returns the last index that the node had on disk, as far as the trace shows."""
@@ -256,18 +249,18 @@ class EntryLog:
     def _entered(self, host: Host, data: bytes) -> None:
         entry = _decoded(data)
         self._logs[host.name][entry.index] = entry
-        self._add_step(entry.index, host.name, f"applies it: term {entry.term}")
+        self._note(entry.index, host.name, f"applies it: term {entry.term}")
 
-    def _add_step(self, index: int, node: str, text: str) -> None:
-        self._steps.setdefault(index, []).append(EntryEvent(self._run.timeline.now, node, text))
+    def _note(self, index: int, node: str, text: str) -> None:
+        self._events.setdefault(index, []).append(EntryEvent(self._run.timeline.now, node, text))
 
 
-def _truncated(log: dict[int, Stored], first: int) -> list[Stored]:
-    """Remove the entries from index `first` on, and return them."""
-    removed = []
-    while first in log:
-        removed.append(log.pop(first))
-        first += 1
+def _put(log: dict[int, Stored], entry: Stored) -> list[Stored]:
+    """Store an entry in place of all from its index on. Returns those."""
+    removed: list[Stored] = []
+    while entry.index + len(removed) in log:
+        removed.append(log.pop(entry.index + len(removed)))
+    log[entry.index] = entry
     return removed
 
 

@@ -1,7 +1,7 @@
 """The behaviour of single nodes as a table: (state, input) -> (next state, output). All states are numbered.
 
-A cluster has very many states, but each of its nodes has few. So the core of a node (its consensus protocol) runs only once for
-each input in each state; after that, the search looks the result up. This makes the search about a hundred times as fast."""
+A cluster has very many states, but each of its nodes has few. So the core of a node runs only once for each input in each state;
+after that, the search looks the result up. This makes the search about a hundred times as fast."""
 
 from __future__ import annotations
 

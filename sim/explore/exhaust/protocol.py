@@ -175,8 +175,7 @@ class Explored:
 
 
 def _make(node: NodeId, members: Sequence[NodeId]) -> Core:
-    core: Core = RaftCore(node, members, NO_CHANCE, _TIMING)
-    return core
+    return RaftCore(node, members, NO_CHANCE, _TIMING)
 
 
 def _reset(core: RaftCore, ticket: int) -> None:

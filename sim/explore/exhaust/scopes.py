@@ -1,5 +1,4 @@
-"""Scopes: what `ridethrough partition exhaust` can search completely. A scope is the first state of a small cluster, with limits
-on what may happen after it. `SCOPES` has the built-in ones."""
+"""Scopes: what `ridethrough partition exhaust` can search completely. `SCOPES` has the built-in ones."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Stores plans in a folder, so that later campaigns and other machines can use them. A plan describes one simulated run.
+"""Stores plans in a folder, so that later campaigns and other machines can use them.
 
 Each plan is a JSON file, as `ridethrough partition replay SEED --save FILE` writes it, so it can also be replayed. Its name is a
 hash of its content. So two folders are merged by copying the files of one into the other.
@@ -24,8 +24,8 @@ from sim.virtual.subjects import SubjectError
 
 def load(folder: Path, request: Request) -> list[Plan]:
     """Read the plans of a folder, ordered by file name. Left out are plans that differ from `request` in the protocol, state
-    machine, number of nodes or clients, or in `over_budget` (whether more nodes may fail than the protocol tolerates), and plans
-    with a kind of fault that it excludes. Returns an empty list if the folder does not exist.
+    machine, number of nodes or clients, or in `over_budget`, and plans with a kind of fault that it excludes. Returns an empty
+    list if the folder does not exist.
 
     Raises ScheduleError if a file cannot be read or its plan is invalid."""
     found = []

@@ -1,4 +1,4 @@
-"""The plans with which a guided campaign begins. A plan describes one simulated run: the cluster, its load and its faults.
+"""The plans with which a guided campaign begins.
 
 Of hundreds of runs, a few dozen reach nearly all coverage marks (`consensus.marks`) that the others reach, and are short. They
 were chosen once, by their marks alone, and are stored in this folder. They were not chosen for finding any particular bug. After

@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from typing import Any, Final
 
-from consensus.bft.block import Block, decode_block, make_block
+from consensus.bft.block import Block, decode_block
 from consensus.bft.chain import extend
 from consensus.bft.committee import Committee
 from consensus.bft.messages import Batch, Blocks, Certificates, Proposal, ReadReply, Timeout, Vote
@@ -104,7 +104,7 @@ class Fuzz(Strategy):
         if type(message) is Timeout:
             return forging.timeout(self.own, max(0, message.round + step), message.high_qc, message.tc)
         block = decode_block(message.block)
-        return self._sign(_with(block, round=max(0, block.round + step)), message.tc)
+        return self._sign(forging.with_fields(block, round=max(0, block.round + step)), message.tc)
 
     def other_payload(self, message: Proposal, rng: random.Random) -> Any:
         """Propose another batch, the same batches in reverse order, or none. Usually also updates the block's other fields, so
@@ -115,7 +115,7 @@ class Fuzz(Strategy):
         parent = self.known.parent(block)
         known = all(digest in self.known.batches for digest in chosen)
         if parent is None or not known or rng.random() < 0.2:
-            return self._sign(_with(block, payload=chosen), message.tc)
+            return self._sign(forging.with_fields(block, payload=chosen), message.tc)
         return self._sign(self._child(parent, block.justify, block.round, chosen), message.tc)
 
     def other_parent(self, message: Proposal, rng: random.Random) -> Any:
@@ -209,7 +209,7 @@ class Fuzz(Strategy):
             new = rng.choice((*self.own.committee.members, "nobody"))
         else:
             new = _any_value(old, rng)
-        return _with(block, **{name: new})
+        return forging.with_fields(block, **{name: new})
 
     def _signed(self, message: Any) -> Any:
         """Sign a changed vote or timeout again. Other messages stay as they are."""
@@ -258,13 +258,6 @@ def _junk(old: bytes, rng: random.Random) -> bytes:
         return old[: rng.randrange(len(old))]
     place = rng.randrange(len(old))
     return old[:place] + bytes((old[place] ^ 1 << rng.randrange(8),)) + old[place + 1 :]
-
-
-def _with(block: Block, **changes: Any) -> Block:
-    """Returns a block with some fields changed. It is encoded again, but its fields may be inconsistent."""
-    values = {entry.name: getattr(block, entry.name) for entry in fields(block)} | changes
-    del values["encoded"], values["digest"]
-    return make_block(**values)
 
 
 # ------------------------------------------------------------------------------------------------------------------------ tests

@@ -1,12 +1,13 @@
-"""Builds forged votes, blocks and certificates (the signed votes of a quorum for a block) for Byzantine strategies, which can
-sign only with their own key. In each round, the leader proposes one block. In an epoch, the members stay the same. `own` is what
-the Byzantine node can use, such as its key, and `known` what it has seen in messages."""
+"""Builds forged votes, blocks and certificates for Byzantine strategies, which can sign only with their own key. In each round,
+the leader proposes one block. In an epoch, the members stay the same. `own` is what the Byzantine node can use, such as its key,
+and `known` what it has seen in messages."""
 
 from __future__ import annotations
 
+import dataclasses
 from typing import Any
 
-from consensus.bft.block import Block
+from consensus.bft.block import Block, make_block
 from consensus.bft.certificates import QuorumCertificate, decode_qc
 from consensus.bft.chain import extend
 from consensus.bft.messages import Proposal, Timeout, Vote
@@ -32,6 +33,13 @@ def timeout(own: Own, round: int, high_qc: bytes, tc: bytes = b"", claimed: int 
     highest it knows. The signature covers the round of this certificate, or the round `claimed` instead if it is given."""
     high = decode_qc(high_qc).round if claimed is None else claimed
     return Timeout(own.committee.epoch, round, high_qc, tc, own.sign(timeout_statement(own.committee, round, high)))
+
+
+def with_fields(block: Block, **changes: Any) -> Block:
+    """Returns a block with some fields changed. It is encoded again, but its fields may be inconsistent."""
+    values = {entry.name: getattr(block, entry.name) for entry in dataclasses.fields(block)} | changes
+    del values["encoded"], values["digest"]
+    return make_block(**values)
 
 
 def sibling(own: Own, known: Knowledge, block: Block) -> Block | None:

@@ -9,7 +9,7 @@ from typing import Any, ClassVar, Final
 
 import msgpack
 
-from consensus.bft.block import MAX_BATCHES, Block, batch_digest, decode_block, genesis_qc, make_block
+from consensus.bft.block import MAX_BATCHES, Block, batch_digest, decode_block, genesis_qc
 from consensus.bft.certificates import CertificateError, TimeoutCertificate, decode_qc, decode_tc
 from consensus.bft.chain import extend
 from consensus.bft.messages import (
@@ -232,7 +232,7 @@ class BadPayload(Strategy):
                 other = self.rng.choice(self.own.peers)
                 return [(dest, Batch(other, message.kind, message.payload))]  # under another member's name
         elif kind is Proposal and self.rng.random() < 0.5:
-            made = self._forged_block(decode_block(message.block), message.block)
+            made = self._forged_block(decode_block(message.block))
             if made is not None:
                 return [(dest, forging.proposal(self.own, made, message.tc))]
         elif kind is Blocks and self.rng.random() < 0.5:
@@ -257,7 +257,7 @@ class BadPayload(Strategy):
             return Batch("nobody", batch.kind, batch.payload)
         return Batch(self.own.node, batch.kind, _altered(batch.payload, self.rng.randrange(1 << 30)))
 
-    def _forged_block(self, block: Block, encoded: bytes) -> Block | None:
+    def _forged_block(self, block: Block) -> Block | None:
         own = self.own
         parent = self.known.parent(block)
         if parent is None:
@@ -378,13 +378,6 @@ class Fabulist(Strategy):
 
     def _changed(self, block: Block) -> Block:
         rng = self.rng
-        values: dict[str, Any] = {
-            name: getattr(block, name)
-            for name in (
-                "epoch", "round", "height", "author", "justify", "payload", "index", "weight", "mark", "marked", "standing",
-                "schedule",
-            )
-        }  # fmt: skip
         own_number = self.own.committee.members.index(self.own.node)
         field, value = rng.choice((
             ("epoch", block.epoch + 1), ("round", block.round + rng.randint(1, 5)), ("height", block.height + 1),
@@ -393,8 +386,7 @@ class Fabulist(Strategy):
             ("schedule", (own_number,) * max(1, len(block.schedule))),
             ("standing", tuple((block.height, 0) for _ in block.standing)),
         ))  # fmt: skip
-        values[field] = value
-        return make_block(**values)
+        return forging.with_fields(block, **{field: value})
 
     def tick(self, now: int) -> list[Send]:
         """Sometimes propose a block in a round that another member may lead."""

@@ -32,9 +32,9 @@ PARTS: Final = (
     "chunk",
     "older snapshot",
 )
-"""The parts that rot can damage. The journal is divided into files called segments, and these into batches of records that were
-written together. A snapshot has a manifest, which describes it, and chunks of the state. Parts without "older" or "archived" in
-their name belong to the newest segment or snapshot."""
+"""The parts that rot can damage. Segments are divided into batches of records that were written together. A snapshot has a
+manifest, which describes it, and chunks of the state. Parts without "older" or "archived" in their name belong to the newest
+segment or snapshot."""
 
 _SEGMENT: Final = re.compile(r"(journal|archive)-(\d{16})\.seg")
 _SNAPSHOT: Final = re.compile(r"snapshot-(\d{16})\.snap")

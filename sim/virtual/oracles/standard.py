@@ -87,7 +87,7 @@ class Monotonic(Oracle):
 
 class OneHistory(Oracle):
     """State machine safety: all nodes that apply an index have the same chain value (a hash of the log up to there) and the same
-    state digest (a hash of the state machine's state)."""
+    state digest."""
 
     name = "state-machine safety"
     listens: ClassVar[tuple[type, ...]] = (DigestReport,)
