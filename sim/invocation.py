@@ -25,7 +25,11 @@ SCRIPTS: Final = {
 }
 """A *tool* is the first word after `ridethrough`. Tool -> its launcher in `scripts/`."""
 
-_QUOTED: Final = re.compile(rf"`(?:{PROGRAM} ({'|'.join(SCRIPTS)}) )?([a-z]+)((?: [^`]*)?)`")
+_VALUE: Final = r"""(?<!\w)'(?:[^'\\\n]|\\.)*+'(?!\w)|(?<!\w)"(?:[^"\\\n]|\\.)*+"(?!\w)"""
+"""A user's value in a message, as `repr` writes it."""
+_QUOTED: Final = re.compile(rf"{_VALUE}|`(?:{PROGRAM} ({'|'.join(SCRIPTS)}) )?([a-z]+)((?: [^`]*)?)`")
+_HIDDEN: Final = "\udbff"
+"""Stands for a user's backquote while a message is searched. No valid text has this character."""
 
 
 def by_script() -> bool:
@@ -49,6 +53,11 @@ def command(tool: str) -> str:
     return f"{_program(called) if called.name == PROGRAM else PROGRAM} {tool}"
 
 
+def line(tool: str, *words: object) -> str:
+    """Returns a shell command that runs a tool with these arguments."""
+    return f"{command(tool)} {shlex.join(map(str, words))}"
+
+
 def python() -> str:
     """Returns the shell word that starts this Python."""
     return _program(Path(sys.executable))
@@ -58,7 +67,13 @@ def runnable(text: str, cluster_commands: Container[str] = (), options: Sequence
     """Returns a message in which each command in backquotes, such as `ridethrough drill list`, begins as `command` says.
 
     `cluster_commands`: commands of the tool `cluster` that may also stand alone, such as `status`. They get `options` at their
-    end, unless they have the first of these already."""
+    end, unless they have the first of these already.
+
+    Backquotes in quoted values, in the arguments of this process and in `options` are the user's, and stay as they are."""
+    for given in (*sys.argv[1:], *options):
+        for part in re.split("[/=]", given):  # a message may have a path in another form
+            if "`" in part:
+                text = text.replace(part, part.replace("`", _HIDDEN))
 
     def completed(found: re.Match[str]) -> str:
         tool, word, rest = found.groups()
@@ -67,7 +82,7 @@ def runnable(text: str, cluster_commands: Container[str] = (), options: Sequence
             return f"`{command('cluster')} {word}{rest}{more}`"
         return found[0] if tool is None else f"`{command(tool)} {word}{rest}`"
 
-    return _QUOTED.sub(completed, text)
+    return _QUOTED.sub(completed, text).replace(_HIDDEN, "`")
 
 
 def _program(path: Path) -> str:

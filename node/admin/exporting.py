@@ -38,6 +38,8 @@ class Exporter:
         self.version = version
         self.rows = stats["users"] + stats["items"]
         """Number of rows to export, as far as known at the beginning."""
+        self.guarded = 0
+        """Number of texts that were changed so that they are no formulas."""
         self._client = client
         self._stats = stats
         self._first_index = index
@@ -56,9 +58,10 @@ class Exporter:
             raise NoVersion(f"there is no version {name!r}; there are: {', '.join(existing)}")
         return cls(client, name, stats, answer.index)
 
-    async def write(self, folder: Path, formats: Sequence[str], watch: Watch) -> dict[str, Any]:
+    async def write(self, folder: Path, formats: Sequence[str], watch: Watch, *, exact: bool = False) -> dict[str, Any]:
         """Write the tables and `model.json`, and return the content of `model.json`. `formats`: some of `table_files.FORMATS`.
-        `watch` is called with the progress. Existing files are replaced. Raises OSError, TableError and QueryFailed."""
+        `watch` is called with the progress. `exact`: see `TableWriter`. Existing files are replaced. Raises OSError, TableError
+        and QueryFailed."""
         folder.mkdir(parents=True, exist_ok=True)
         (folder / MODEL_FILE).unlink(missing_ok=True)  # it is written last, and shows that the export is complete
         counts: dict[str, int] = {}
@@ -67,7 +70,7 @@ class Exporter:
             async with contextlib.aclosing(self._pages(table)) as pages:
                 first = await anext(pages)
                 row = _row_type(table, first.vectors.shape[1])
-                with TableWriter(row, paths) as writer:
+                with TableWriter(row, paths, exact=exact) as writer:
                     page: TableRows | None = first
                     while page is not None:
                         for values in _values(page):
@@ -75,6 +78,7 @@ class Exporter:
                         watch(sum(counts.values()) + writer.count, "")
                         page = await anext(pages, None)
                     counts[table] = writer.count
+                    self.guarded += writer.guarded
         facts = {
             "format": FORMAT,
             "version": self.version,

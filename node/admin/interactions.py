@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import heapq
+import shlex
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext
@@ -254,7 +255,8 @@ class Survey:
             )
         if "time" in file.places and "time" not in self.roles:
             name = file.table.columns[file.places["time"]]
-            self.warnings.append(f"rows are learned in the order of the file, not of their times; --time {name!r} sorts them")
+            option = shlex.join(["--time", name])
+            self.warnings.append(f"rows are learned in the order of the file, not of their times; {option} sorts them")
 
     def _interactions(self, readers: dict[str, Callable[[Any], Any]], step: Step) -> Iterator[tuple[int, Interaction]]:
         file, users, items, titles = self.file, self.users, self.items, self.titles

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import re
+import shlex
 import shutil
 import sys
 from collections.abc import Mapping, Sequence
@@ -30,6 +31,8 @@ DATA: Final = "/var/lib/ridethrough"
 NAMESPACE, CLUSTER_DOMAIN = "default", "cluster.local"
 """What Kubernetes uses unless it is told otherwise."""
 _LABEL: Final = r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
+_IMAGE: Final = re.compile(r"(\[[0-9A-Fa-f:]+\]|[A-Za-z0-9])[A-Za-z0-9._:/@+-]*")
+"""The characters of the name of an image."""
 _USER: Final = 10001
 """User and group of the process in a pod."""
 _NODE_FILES: Final = (CONFIG, *CREDENTIALS, "probe.pem", "probe-key.pem")
@@ -63,6 +66,8 @@ class Kubernetes:
     `domain`: where the pods will run, and the DNS domain of that Kubernetes cluster; None: the default."""
 
     def __init__(self, image: str, namespace: str | None = None, domain: str | None = None) -> None:
+        if not _IMAGE.fullmatch(image):
+            raise ClusterError(f"--image {image!r}: give the name of an image, such as registry.example.org/ridethrough:1")
         self.image, self.namespace, self.domain = image, namespace, domain
 
     def hosts(self, member: Member) -> Sequence[str]:
@@ -144,7 +149,7 @@ The cluster {deployment.cluster}.
 
 Build the image, and make it available to Kubernetes:
 
-    docker build -t {image} image && docker push {image}
+    docker build -t {shlex.quote(image)} image && docker push {shlex.quote(image)}
 
 Then start the cluster:
 

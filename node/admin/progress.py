@@ -7,8 +7,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn
+
+from node.admin.console import Console
 
 EVERY_S: Final = 5.0
 """Seconds between two lines if standard error is not a terminal."""
@@ -42,7 +43,7 @@ def shown(what: str, total: int, done: int = 0, unit: str = "rows") -> Iterator[
             bar.refresh()
         else:
             next_at = now + EVERY_S
-            console.print(text, highlight=False, soft_wrap=True, markup=False)
+            console.print(text, soft_wrap=True)
 
     if not console.is_terminal:
         yield watch

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
@@ -86,4 +87,4 @@ ca/                makes certificates for this cluster. Keep ca-key.pem secret, 
 
 def _target(member: Member) -> str:
     host = member.address.host
-    return f"root@{f'[{host}]' if ':' in host else host}:{HOME}"
+    return shlex.quote(f"root@{f'[{host}]' if ':' in host else host}:{HOME}")

@@ -12,12 +12,15 @@ from pathlib import Path
 from types import NoneType, TracebackType
 from typing import Any, Final, Generic, TypeVar, get_args, get_type_hints
 
+from node import escape
+
 CSV: Final = "csv"
 PARQUET: Final = "parquet"
 FORMATS: Final = (CSV, PARQUET)
 """The formats, which are also the endings of the files."""
 ROW_GROUP: Final = 20_000
 """Number of rows that a Parquet file stores together. Up to this many are kept in memory."""
+EXACT_HELP: Final = "In CSV, put no ' before texts such as =1+1, which a spreadsheet would take as formulas."
 
 Row = TypeVar("Row")
 
@@ -49,13 +52,24 @@ def columns(row: type[Any]) -> dict[str, tuple[type, bool]]:
 class _CsvFile:
     """A table as CSV. Missing values are empty."""
 
-    def __init__(self, path: Path, row: type[Any]) -> None:
-        self._file = path.open("w", encoding="utf-8", newline="")
-        self._writer = csv.writer(self._file, lineterminator="\n")
+    def __init__(self, path: Path, row: type[Any], exact: bool) -> None:
+        self.guarded = 0
+        self._texts = [] if exact else [place for place, (kind, _) in enumerate(columns(row).values()) if kind is str]
+        self._file = path.open("w", encoding="utf-8", errors="backslashreplace", newline="")
+        # `csv` quotes a text with a carriage return only if that is part of the line end. `write` removes it there.
+        self._writer = csv.writer(self, lineterminator="\r\n")
         self._writer.writerow(columns(row))
 
+    def write(self, line: str) -> None:
+        self._file.write(line[:-2] + "\n")
+
     def add(self, values: Sequence[Any]) -> None:
-        self._writer.writerow(values)
+        cells = list(values)
+        for place in self._texts:
+            if isinstance(text := cells[place], str):
+                cells[place] = escape.spreadsheet(text)
+                self.guarded += cells[place] != text
+        self._writer.writerow(cells)
 
     def close(self) -> None:
         self._file.close()
@@ -103,11 +117,11 @@ class TableWriter(Generic[Row]):
 
     If the `with` block ends with an exception, the files are removed, because they would look complete."""
 
-    def __init__(self, row: type[Row], paths: Sequence[Path]) -> None:
-        """Create the files, or replace them. Raises OSError, and TableError if a package is missing."""
+    def __init__(self, row: type[Row], paths: Sequence[Path], *, exact: bool = False) -> None:
+        """Create the files, or replace them. `exact`: also in CSV, write texts that look like formulas unchanged
+        (`escape.spreadsheet`). Raises OSError, and TableError if a package is missing."""
         formats = [path.suffix.removeprefix(".") for path in paths]
         check_formats(formats)
-        kinds: dict[str, type[_CsvFile | _ParquetFile]] = {CSV: _CsvFile, PARQUET: _ParquetFile}
         self.count = 0
         """Number of rows so far."""
         self._paths = paths
@@ -116,10 +130,15 @@ class TableWriter(Generic[Row]):
         self._open = contextlib.ExitStack()
         with contextlib.ExitStack() as opened:
             for kind, path in zip(formats, paths, strict=True):
-                file = kinds[kind](path, row)
+                file = _ParquetFile(path, row) if kind == PARQUET else _CsvFile(path, row, exact)
                 opened.callback(file.close)
                 self._files.append(file)
             self._open = opened.pop_all()
+
+    @property
+    def guarded(self) -> int:
+        """Number of texts so far that were changed so that they are no formulas."""
+        return sum(file.guarded for file in self._files if isinstance(file, _CsvFile))
 
     def add(self, row: Row) -> None:
         """Add a row. Raises OSError. A value of the wrong type for a Parquet file raises TableError, now or in a later call."""

@@ -175,7 +175,8 @@ def _cause(text: str, number: int, column: int, slips: Mapping[str, str]) -> str
     at = line[column - 1 : column]
     near = line[max(0, column - 50) : column + 20]
     if at and not (" " <= at <= "~" or at.isalnum() or at == "\t" or _TYPOGRAPHIC.match(at)):
-        name = {"\xa0": "non-breaking space", "\ufeff": "byte-order mark"}.get(at) or unicodedata.name(at, "control character")
+        known = {"\xa0": "non-breaking space", "\ufeff": "byte-order mark"}
+        name = known[at] if at in known else unicodedata.name(at, "control character")
         advice = f"there is a {name.lower()} (U+{ord(at):04X}); remove it, or type the plain character"
     elif _TYPOGRAPHIC.search(near):
         advice = 'typographic quotation marks do not enclose a text; type straight ones (")'

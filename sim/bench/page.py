@@ -8,7 +8,9 @@ from pathlib import Path
 from statistics import fmean
 from textwrap import fill
 from typing import Any, Final
+from urllib.parse import quote
 
+from node import escape
 from sim.bench.loads import LATENCY
 from sim.bench.machine import Environment
 from sim.bench.results import SHARES, BenchResult, Change, Figure, Run, figures
@@ -110,10 +112,16 @@ def _versions(runs: Sequence[Run]) -> str:
     return ", ".join(dict.fromkeys(f"{run.system} {run.version}" for run in runs))
 
 
+def _list(*items: str) -> str:
+    """Returns a list in Markdown."""
+    return "\n".join(f"- {escape.markdown(item)}" for item in items)
+
+
 def _table(columns: Sequence[str], body: Sequence[Sequence[str]]) -> str:
     """Returns a table in Markdown."""
-    lines = [columns, ["---"] * len(columns), *body]
-    return "\n".join(f"| {' | '.join(line)} |" for line in lines)
+    lines = [columns, *body]
+    head, *rest = (f"| {' | '.join(map(escape.markdown, line))} |" for line in lines)
+    return "\n".join([head, "|" + " --- |" * len(columns), *rest])
 
 
 def render(result: BenchResult, runs: Sequence[Run], images: Sequence[str]) -> str:
@@ -124,19 +132,22 @@ def render(result: BenchResult, runs: Sequence[Run], images: Sequence[str]) -> s
         "# Benchmarks",
         "`make bench` measures these figures and writes this page. [Run a benchmark](../how-to/run-a-benchmark.md) says how they "
         "are measured.",
-        f"- Machine: {settings_text(result['environment'])}\n- Systems: {_versions(runs)}\n"
-        f"- Settings: {settings_text(result['settings'])}",
+        _list(
+            f"Machine: {settings_text(result['environment'])}",
+            f"Systems: {_versions(runs)}",
+            f"Settings: {settings_text(result['settings'])}",
+        ),
         f"{LATENCY} A figure is the mean of all repetitions, ± half of its 95 % confidence interval. "
         "`gap ms` is the longest time without an acknowledgement.",
         "## Targets",
         _table(TARGET_COLUMNS, target_rows(runs)),
-        *(["What limits the missed targets:", "\n".join(f"- {line}" for line in missed)] if missed else []),
+        *(["What limits the missed targets:", _list(*missed)] if missed else []),
         "## Figures",
         _table(COLUMNS, rows(runs)),
-        *(f"![Throughput and latency percentiles of each load]({image})" for image in images),
+        *(f"![Throughput and latency percentiles of each load]({quote(image)})" for image in images),
     ]
     if notes:
-        parts += ["## Notes", "\n".join(f"- {note}" for note in notes)]
+        parts += ["## Notes", _list(*notes)]
     return "\n\n".join(parts) + "\n"
 
 

@@ -18,14 +18,15 @@ from pathlib import Path
 from typing import Any
 
 import click
-from rich.console import Console
 from rich.text import Text
 
+from node.admin.console import Console
+from node.io.terminal import echo
 from sim import invocation
 from sim.check.formats import FORMATS, MODELS, FormatError, Loaded, load
 from sim.check.general import CellVerdict, Op, Outcome, Verdict, check_history, describe
 from sim.check.general.operations import printable, show
-from sim.cli.command_line import HELP, Finite
+from sim.cli.command_line import HELP, Finite, show_error
 from sim.report.linearizability import page, timeline, words
 
 CODES = {Outcome.LINEARIZABLE: 0, Outcome.NOT: 1, Outcome.UNDECIDED: 3}
@@ -139,7 +140,7 @@ def check(loaded: Loaded, budget: float) -> Verdict:
 
 
 def print_verdict(loaded: Loaded, verdict: Verdict) -> None:
-    console = Console(highlight=False)
+    console = Console()
     colour = {Outcome.LINEARIZABLE: "green", Outcome.NOT: "red", Outcome.UNDECIDED: "yellow"}[verdict.outcome]
     heading = f"{printable(loaded.source)}: {verdict.outcome.value}"
     console.print(Text(heading, style=f"bold {colour}"), soft_wrap=True)
@@ -199,15 +200,15 @@ def main(file: str, model: str, form: str | None, budget: float, as_json: bool, 
                 raise FormatError(f"cannot write the picture {picture}: {error.strerror or error}") from None
     except FormatError as error:
         if as_json:
-            click.echo(json.dumps({"error": str(error)}))
-        click.echo(f"check_history: {printable(str(error))}", err=True)
+            echo(json.dumps({"error": str(error)}))
+        echo(f"check_history: {printable(str(error))}", err=True)
         sys.exit(UNREADABLE)
     if as_json:
-        click.echo(json.dumps(verdict_json(loaded, verdict), allow_nan=False))
+        echo(json.dumps(verdict_json(loaded, verdict), allow_nan=False))
     else:
         print_verdict(loaded, verdict)
         if picture is not None:
-            click.echo(f"picture: {printable(str(picture))}")
+            echo(f"picture: {printable(str(picture))}")
     sys.exit(CODES[verdict.outcome])
 
 
@@ -218,11 +219,11 @@ def start() -> None:
         main(prog_name=invocation.name("check-history"), standalone_mode=False, **HELP)
     except click.ClickException as error:
         if "--json" in sys.argv[1:]:
-            click.echo(json.dumps({"error": error.format_message()}))
-        error.show()
+            echo(json.dumps({"error": error.format_message()}))
+        show_error(error)
         sys.exit(UNREADABLE)
     except (click.Abort, KeyboardInterrupt):
-        click.echo("check_history: interrupted", err=True)
+        echo("check_history: interrupted", err=True)
         sys.exit(INTERRUPTED)
     except BrokenPipeError:
         # The reader of our output has closed the pipe. Redirect stdout, so that the interpreter reports no error when it flushes.
@@ -230,5 +231,5 @@ def start() -> None:
         sys.exit(CHECKER_FAILED)
     except Exception:
         traceback.print_exc()
-        click.echo("check_history: this is an error in the checker, not a result", err=True)
+        echo("check_history: this is an error in the checker, not a result", err=True)
         sys.exit(CHECKER_FAILED)

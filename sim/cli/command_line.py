@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import io
 import json
 import math
 import sys
@@ -11,6 +12,7 @@ from typing import Any, Final, NoReturn
 
 import click
 
+from node.io.terminal import echo
 from sim import invocation
 
 INTERRUPTED: Final = 130
@@ -65,23 +67,30 @@ def start(main: click.Command, program: str) -> NoReturn:
         code = main.main(prog_name=program, standalone_mode=False, **HELP)
     except click.ClickException as error:
         if "--json" in sys.argv[1:]:
-            click.echo(json.dumps({"error": " ".join(error.format_message().split())}))
-        error.show()
+            echo(json.dumps({"error": " ".join(error.format_message().split())}))
+        show_error(error)
         sys.exit(error.exit_code)
     except BaseException as error:
         if not interrupted(error):
             raise
-        click.echo(f"{program}: interrupted", err=True)
+        echo(f"{program}: interrupted", err=True)
         sys.exit(INTERRUPTED)
     sys.exit(code if isinstance(code, int) else 0)
+
+
+def show_error(error: click.ClickException) -> None:
+    """Print an error of click, which may quote the arguments."""
+    text = io.StringIO()
+    error.show(text)
+    echo(text.getvalue().removesuffix("\n"), err=True)
 
 
 def fail(program: str, code: int, text: str, as_json: bool) -> NoReturn:
     """Print an error on standard error, with `as_json` also as a JSON object on standard output, and exit with `code`."""
     text = invocation.runnable(text)
     if as_json:
-        click.echo(json.dumps({"error": text, "exit_code": code}))
-    click.echo(f"{program}: {text}", err=True)
+        echo(json.dumps({"error": text, "exit_code": code}))
+    echo(f"{program}: {text}", err=True)
     sys.exit(code)
 
 

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 import click
 from click.shell_completion import get_completion_class
 
+from node.io.terminal import echo, tolerate_any_text
 from sim import invocation
 from sim.cli import command_line
 
@@ -64,7 +65,7 @@ def completion(shell: str) -> None:
     fish:       ridethrough completion fish | source"""
     kind = get_completion_class(shell)
     assert kind is not None
-    click.echo(kind(ridethrough, {}, invocation.PROGRAM, COMPLETE).source())
+    echo(kind(ridethrough, {}, invocation.PROGRAM, COMPLETE).source())
 
 
 def main() -> None:
@@ -79,6 +80,7 @@ def main() -> None:
 
 def launch(tool: str) -> None:
     """Run a tool with the arguments in `sys.argv[1:]`, and exit."""
+    tolerate_any_text()
     module = _load(tool, sys.argv[1:])
     if hasattr(module, "start"):
         module.start()
@@ -97,7 +99,7 @@ def _load(tool: str, words: list[str]) -> ModuleType:
 
         modules = native.use()
         if modules != native.NATIVE and words[:1] == ["check"]:
-            click.echo(f"bench: {modules}", err=True)
+            echo(f"bench: {modules}", err=True)
     with _ended_by_ctrl_c():
         return importlib.import_module(TOOLS[tool].module)
 

@@ -7,9 +7,12 @@ from dataclasses import dataclass
 from typing import Final
 
 from rich import box
-from rich.console import Console, Group
+from rich.console import Group
 from rich.table import Table
 from rich.text import Text
+
+from node import escape
+from node.admin.console import Console
 
 WIDTH: Final = 130
 """Minimum width of tables in characters if the output is not a terminal."""
@@ -72,5 +75,5 @@ def _table(grid: Grid, framed: bool, without: Sequence[str] = ()) -> Table:
         name = grid.columns[place]
         table.add_column(name, justify="right" if name in grid.right else "left", no_wrap=True)
     for number, row in enumerate(grid.rows):
-        table.add_row(*(Text(row[place]) for place in shown), style="dim" if number in grid.dim else None)
+        table.add_row(*(Text(escape.one_line(row[place])) for place in shown), style="dim" if number in grid.dim else None)
     return table

@@ -6,6 +6,7 @@ import contextlib
 import hashlib
 import inspect
 import pickle
+import shlex
 import threading
 import time
 import uuid
@@ -58,7 +59,8 @@ def connected(
         threads = sum(worker["nthreads"] for worker in workers.values())
         if not threads:
             raise EngineError(
-                f"--engine {address}: the scheduler has no workers; where this version is installed, run: dask worker {address}"
+                f"--engine {address}: the scheduler has no workers; where this version is installed, run: "
+                f"dask worker {shlex.quote(address)}"
             )
         by_machine = {worker["host"]: name for name, worker in workers.items()}
         preferred = {"workers": list(by_machine.values()), "allow_other_workers": True} if one_per_machine else {}

@@ -5,12 +5,12 @@ or without protections against overload."""
 from __future__ import annotations
 
 from collections.abc import Sequence
-from html import escape
 from pathlib import Path
 from typing import Final
 
 from markdown_it import MarkdownIt
 
+from node import escape
 from sim.incidents.compare import Outcome
 from sim.incidents.incident import NODE_RANK_PER_S, NODES, ONE_FEED, PATIENCE_MS, RANK_PER_S, RETRIES, SEPARATE, Incident
 from sim.report.svg import Scale, line, path, picture, rect, text, ticks
@@ -73,16 +73,17 @@ def _warned(outcome: Outcome) -> str:
 
 def write_page(folder: Path, incident: Incident, outcomes: Sequence[Outcome], command: str) -> Path:
     """Write the comparison of the configurations as an HTML page. Returns its path."""
-    head = "".join(f"<th>{escape(name)}</th>" for name in HEADINGS)
-    rows = "".join("<tr>" + "".join(f"<td>{escape(cell)}</td>" for cell in row(outcome)) + "</tr>" for outcome in outcomes)
-    charts = "".join(f"<h2>{escape(one.name)}</h2>{_chart(one)}" for one in outcomes)
-    account = "".join(f"<p>{escape(paragraph)}</p>" for paragraph in incident.account())
-    body = f"""<!doctype html><html lang="en"><meta charset="utf-8"><title>{escape(incident.title)}</title><style>{_STYLE}</style>
-<h1>{escape(incident.title)}</h1>{account}<p><b>{escape(incident.lesson)}</b></p>
-<table><tr>{head}</tr>{rows}</table><p>{escape(_load_sentence())}</p><p>{escape(CAVEATS)}</p>{charts}
+    head = "".join(f"<th>{escape.html(name)}</th>" for name in HEADINGS)
+    rows = "".join("<tr>" + "".join(f"<td>{escape.html(cell)}</td>" for cell in row(outcome)) + "</tr>" for outcome in outcomes)
+    charts = "".join(f"<h2>{escape.html(one.name)}</h2>{_chart(one)}" for one in outcomes)
+    account = "".join(f"<p>{escape.html(paragraph)}</p>" for paragraph in incident.account())
+    title = escape.html(incident.title)
+    body = f"""<!doctype html><html lang="en"><meta charset="utf-8"><title>{title}</title><style>{_STYLE}</style>
+<h1>{title}</h1>{account}<p><b>{escape.html(incident.lesson)}</b></p>
+<table><tr>{head}</tr>{rows}</table><p>{escape.html(_load_sentence())}</p><p>{escape.html(CAVEATS)}</p>{charts}
 <p>Light green: users who got their own ranking from a fresh model in time. Dark green: who got another answer in time.
 Grey: nodes without power.</p>
-<p><code>{escape(command)}</code></p></html>
+<p><code>{escape.html(command)}</code></p></html>
 """
     place = folder / PAGE
     place.write_text(body, encoding="utf-8")
@@ -153,14 +154,14 @@ def write_post_mortem(folder: Path, incident: Incident, outcomes: Sequence[Outco
         "Near misses": [_near_misses(protected)],
         "Draft actions": _actions(outcomes),
     }
-    lines = [f"# {incident.title}", "", "\n\n".join(incident.account()), ""]
+    lines = [f"# {escape.markdown(incident.title)}", "", "\n\n".join(map(escape.markdown, incident.account())), ""]
     for heading, body in sections.items():
         lines += [f"## {heading}", "", *body, ""]
-    text = "\n".join([*lines, f"Created by `{command}`.", ""])
+    text = "\n".join([*lines, f"Created by {escape.markdown_code(command)}.", ""])
     place = folder / POST_MORTEM
     place.write_text(text, encoding="utf-8")
-    html = MarkdownIt("commonmark").enable("table").render(text)
-    title = escape(incident.title)
+    html = MarkdownIt("commonmark", {"html": False}).enable("table").render(text)
+    title = escape.html(incident.title)
     page = f'<!doctype html><html lang="en"><meta charset="utf-8"><title>{title}</title><style>{_STYLE}</style>\n{html}</html>\n'
     place.with_suffix(".html").write_text(page, encoding="utf-8")
     return place
@@ -169,8 +170,8 @@ def write_post_mortem(folder: Path, incident: Incident, outcomes: Sequence[Outco
 def _summary(incident: Incident, unprotected: Outcome, protected: Outcome, outcomes: Sequence[Outcome]) -> str:
     lost = ", ".join(f"{one.lost} ({one.name})" for one in outcomes if one.lost)
     return (
-        f"{incident.lesson} In the drill with separate feeds, {unprotected.share:.1%} of rank requests were answered in time "
-        f"without protections, and {protected.share:.1%} with them. "
+        f"{escape.markdown(incident.lesson)} In the drill with separate feeds, {unprotected.share:.1%} of rank requests were "
+        f"answered in time without protections, and {protected.share:.1%} with them. "
         + (f"ACKNOWLEDGED WRITES WERE LOST: {lost}" if lost else "No acknowledged write was lost in any configuration.")
     )  # fmt: skip
 
@@ -183,7 +184,7 @@ def _timeline(incident: Incident, protected: Outcome, began: float, restored: fl
         "|---|---|---|",
         *(
             f"| {began + (event.at_min - incident.first_min(SEPARATE)) * incident.minute_s:.1f} s | minute "
-            f"{event.at_min:g} | {event.part}: {event.note or 'fails'} |"
+            f"{event.at_min:g} | {escape.markdown(event.part)}: {escape.markdown(event.note or 'fails')} |"
             for event in incident.events(SEPARATE)
         ),
         *(f"| {at:.1f} s | | {node} has no power until {until:.1f} s |" for node, at, until in protected.dark),

@@ -10,6 +10,7 @@ import sys
 
 import click
 
+from node.io.terminal import echo
 from sim.native.build import CannotCompile, CompileError, make
 from sim.native.finder import NATIVE, use
 
@@ -25,12 +26,12 @@ def main() -> None:
 def build_() -> None:
     """Compile the present sources."""
     try:
-        click.echo(f"the native build is in {make()}")
+        echo(f"the native build is in {make()}")
     except CannotCompile as error:
-        click.echo(f"not compiled: {error}. Simulations run without it, at half the speed", err=True)
+        echo(f"not compiled: {error}. Simulations run without it, at half the speed", err=True)
         sys.exit(CANNOT_COMPILE)
     except (CompileError, OSError) as error:
-        click.echo(f"not compiled: {error}", err=True)
+        echo(f"not compiled: {error}", err=True)
         sys.exit(FAILED)
     except KeyboardInterrupt:
         sys.exit(INTERRUPTED)
@@ -40,7 +41,7 @@ def build_() -> None:
 def status() -> None:
     """Show whether simulations use the native build, and if not, why."""
     words = use()
-    click.echo(words)
+    echo(words)
     sys.exit(0 if words == NATIVE else FAILED)
 
 

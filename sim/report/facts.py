@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from node import escape
 from sim.virtual.trace import Moment
 
 TEXT_LIMIT: Final = 400
@@ -61,6 +62,11 @@ def clean(value: Any, most: int = TEXT_LIMIT) -> str:
     if text.isprintable():
         return text
     return "".join(one if one.isprintable() else one.encode("unicode_escape").decode("ascii") for one in text)
+
+
+def shown_in_page(value: Any) -> Any:
+    """Jinja's `finalize`: spells the control characters of a text. Markup stays as it is."""
+    return escape.lines(value) if type(value) is str else value
 
 
 def seconds(us: int) -> str:

@@ -17,6 +17,7 @@ from markupsafe import Markup
 from sim.check.run.availability import rates
 from sim.check.verdict import RunVerdict, sentence
 from sim.report.data import Run, load_run
+from sim.report.facts import shown_in_page
 from sim.report.svg import duration
 from sim.report.timeline import CLOSE_PANELS, fault_counts, timeline
 
@@ -37,7 +38,11 @@ def render(run_folder: Path) -> Path:
 
 def page(run: Run) -> str:
     environment = jinja2.Environment(
-        loader=jinja2.FileSystemLoader(_HERE), autoescape=True, undefined=jinja2.StrictUndefined, trim_blocks=True
+        loader=jinja2.FileSystemLoader(_HERE),
+        autoescape=True,
+        undefined=jinja2.StrictUndefined,
+        finalize=shown_in_page,
+        trim_blocks=True,
     )
     verdict = run.verdict
     failed = any(not check["passed"] for check in verdict["checks"])

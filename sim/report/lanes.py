@@ -20,7 +20,7 @@ from markupsafe import Markup
 
 from sim.check.history import Operation
 from sim.faults.fault import Fault
-from sim.report.facts import RunFacts, clean, natural
+from sim.report.facts import RunFacts, clean, natural, shown_in_page
 from sim.report.overview import overview, pack
 from sim.report.story import Story, build_story
 from sim.virtual.trace import Trace
@@ -69,6 +69,7 @@ def page(
         loader=jinja2.FileSystemLoader(_HERE / "lanes_page"),
         autoescape=True,
         undefined=jinja2.StrictUndefined,
+        finalize=shown_in_page,
         trim_blocks=True,
         lstrip_blocks=True,
     )

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from html import escape
 from typing import Final
 
+from node import escape
 from sim.check.general.operations import (
     CAS,
     READ,
@@ -168,8 +168,8 @@ _LEFT: Final = 110
 def page(ops: Sequence[Op], verdict: Verdict, title: str) -> str:
     """Return one self-contained HTML page: the verdict, and a drawing of the failed cell or of the first cells."""
     parts = [
-        f'<!doctype html><html lang="en"><meta charset="utf-8"><title>{escape(title)}</title><style>{_STYLE}</style>'
-        f"<h1>{escape(title)}</h1>"
+        f'<!doctype html><html lang="en"><meta charset="utf-8"><title>{escape.html(title)}</title><style>{_STYLE}</style>'
+        f"<h1>{escape.html(title)}</h1>"
     ]
     kind = ' class="bad"' if verdict.outcome is Outcome.NOT else ""
     parts.append(
@@ -183,8 +183,8 @@ def page(ops: Sequence[Op], verdict: Verdict, title: str) -> str:
     )
     failure = verdict.failure
     for cell in verdict.cells[:10] if failure is None else [failure]:
-        parts.append(f"<h2>{escape('the register' if cell.key is None else 'key ' + show(cell.key))}</h2>")
-        parts += [f"<p>{escape(line)}</p>" for line in words(ops, cell)]
+        parts.append(f"<h2>{escape.html('the register' if cell.key is None else 'key ' + show(cell.key))}</h2>")
+        parts += [f"<p>{escape.html(line)}</p>" for line in words(ops, cell)]
         parts.append(f'<div class="scroll">{drawing(ops, cell)}</div>')
     parts.append(_SCROLL if failure is not None else "")
     return "".join(parts) + "</html>\n"

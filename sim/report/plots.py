@@ -11,6 +11,8 @@ from pathlib import Path
 from textwrap import fill
 from typing import Any, Final
 
+from node import escape
+
 COLOURS: Final = ("#0072b2", "#d55e00", "#009e73", "#cc79a7", "#56b4e9", "#e69f00")
 """Okabe and Ito's colours. People with any kind of colour vision can tell them apart."""
 STYLE: Final[Any] = {
@@ -22,6 +24,7 @@ STYLE: Final[Any] = {
     "grid.linewidth": 0.3,
     "legend.frameon": False,
     "lines.linewidth": 1,
+    "text.parse_math": False,  # a label may have dollar signs
     "svg.fonttype": "none",  # store text as text, not as outlines
     "pdf.fonttype": 42,
     "svg.hashsalt": "bench",  # so that the same figures give the same file
@@ -45,8 +48,19 @@ def plotting(to: Path | StringIO, width: float, height: float, caption: str = ""
 def save(canvas: Any, path: Path | StringIO, caption: str) -> None:
     """Write a plot with a caption in small print below it: to a file, in the format that its name says, or as SVG text. SVG gets
     no date, so that the same figures give the same file. Raises OSError, and ValueError if the file's type is unknown."""
+    from matplotlib.text import Text
+    from matplotlib.ticker import LogFormatter, LogFormatterMathtext
+
+    for axis in (axis for axes in canvas.axes for axis in (axes.xaxis, axes.yaxis)):
+        # The labels of a logarithmic axis are formulas by default, and those are not parsed.
+        if isinstance(axis.get_major_formatter(), LogFormatterMathtext):
+            axis.set_major_formatter("{x:,.12g}")
+        if isinstance(axis.get_minor_formatter(), LogFormatterMathtext):
+            axis.set_minor_formatter(LogFormatter())
+    for text in canvas.findobj(Text):
+        text.set_text(escape.lines(text.get_text()))
     if caption:
-        canvas.supxlabel(fill(caption, int(_LETTERS_AN_INCH * canvas.get_figwidth())), fontsize=5)
+        canvas.supxlabel(fill(escape.lines(caption), int(_LETTERS_AN_INCH * canvas.get_figwidth())), fontsize=5)
     if isinstance(path, StringIO) or path.suffix == ".svg":
         canvas.savefig(path, format="svg", metadata={"Date": None})
     else:

@@ -200,18 +200,20 @@ TABLES: Final[Mapping[str, tuple[type[Any], Callable[[_Files], Iterable[Any]]]]]
 """Name of a table -> the dataclass of its rows, and the function that reads them."""
 
 
-def export(folder: Path, to: Path, formats: Sequence[str], say: Callable[[str], None] = lambda words: None) -> dict[str, int]:
+def export(
+    folder: Path, to: Path, formats: Sequence[str], say: Callable[[str], None] = lambda words: None, *, exact: bool = False
+) -> dict[str, int]:
     """Write all tables of a finished run to the folder `to`, which is created if necessary. Older tables there are replaced.
 
-    `formats`: some of `table_files.FORMATS`. `say` is called with the progress. Returns table -> number of its rows. Raises
-    RunFolderError, HistoryError, TableError or OSError."""
+    `formats`: some of `table_files.FORMATS`. `say` is called with the progress. `exact`: see `TableWriter`. Returns table ->
+    number of its rows. Raises RunFolderError, HistoryError, TableError or OSError."""
     check_formats(formats)
     files = _Files(folder, read_verdict(folder), read_facts(folder))
     to.mkdir(parents=True, exist_ok=True)
     counts = {}
     for name, (row, read) in TABLES.items():
         say(name)
-        with TableWriter(row, [to / f"{name}.{kind}" for kind in formats]) as table:
+        with TableWriter(row, [to / f"{name}.{kind}" for kind in formats], exact=exact) as table:
             try:
                 for one in read(files):
                     table.add(one)

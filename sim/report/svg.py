@@ -6,8 +6,9 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from html import escape
 from typing import Final
+
+from node import escape
 
 HATCH: Final = (
     '<defs><pattern id="hatch" width="6" height="6" patternUnits="userSpaceOnUse" patternTransform="rotate(45)">'
@@ -82,7 +83,7 @@ def picture(
     values = "".join(f' data-{name}="{value}"' for name, value in data.items())
     return (
         f'<svg xmlns="http://www.w3.org/2000/svg"{named} viewBox="0 0 {number(width)} {number(height)}"{size} role="img" '
-        f'aria-label="{escape(label)}"{values}>{"".join(parts)}</svg>'
+        f'aria-label="{escape.html(label)}"{values}>{"".join(parts)}</svg>'
     )
 
 
@@ -93,14 +94,14 @@ def group(parts: Iterable[str], classes: str = "", title: str = "") -> str:
 
 
 def _tooltip(title: str) -> str:
-    return f"<title>{escape(title)}</title>" if title else ""
+    return f"<title>{escape.html(title)}</title>" if title else ""
 
 
 def text(x: float, y: float, content: str, classes: str = "", anchor: str = "start") -> str:
     """Return one line of text."""
     named = f' class="{classes}"' if classes else ""
     placed = "" if anchor == "start" else f' text-anchor="{anchor}"'
-    return f'<text x="{number(x)}" y="{number(y)}"{named}{placed}>{escape(content)}</text>'
+    return f'<text x="{number(x)}" y="{number(y)}"{named}{placed}>{escape.html(content)}</text>'
 
 
 def rect(x: float, y: float, width: float, height: float, classes: str, title: str = "", radius: float = 0) -> str:
@@ -145,6 +146,6 @@ def crosses(points: Iterable[tuple[float, float, str]], classes: str, size: floa
     return "".join(
         f'<path d="M{number(x - size)} {number(y - size)}l{number(2 * size)} {number(2 * size)}'
         f'm0 {number(-2 * size)}l{number(-2 * size)} {number(2 * size)}" class="{classes}">'
-        f"<title>{escape(title)}</title></path>"
+        f"<title>{escape.html(title)}</title></path>"
         for x, y, title in points
     )

@@ -17,6 +17,7 @@ from typing import Annotated, Any, Final, TypeVar
 
 from consensus.bft.committee import Committee, CommitteeError
 from consensus.quorum import majority, most_witnesses
+from node import escape
 from node.formats import take_version
 from node.io.config import config, plugins
 from node.io.config.config import MachineName, ProtocolName
@@ -62,7 +63,9 @@ ScenarioName = Annotated[
     ),
 ]
 """The name becomes part of a run's folder name, so it must not contain a path."""
-_Line = Annotated[str, text_of_form(lambda text: text.isprintable() and len(text) <= 200, "one line of at most 200 characters")]
+_Line = Annotated[
+    str, text_of_form(lambda text: escape.one_line(text) == text and len(text) <= 200, "one line of at most 200 characters")
+]
 _T = TypeVar("_T")
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import click
 
+from node.io.terminal import echo
 from node.ranking import RankingMachine
 from sim.workload import movielens, quality
 from sim.workload.stream import DataError
@@ -35,14 +36,14 @@ def main(ratings: Path | None, synthetic: bool, batches: tuple[int, ...], last: 
         stream = make_synthetic() if synthetic else movielens.load(ratings)
         questions = quality.Questions(stream, last=last)
     except DataError as error:
-        click.echo(f"error: {error}", err=True)
+        echo(f"error: {error}", err=True)
         sys.exit(2)
-    click.echo(f"{stream.report}; {len(stream)} positives, {len(stream.catalogue)} items, {questions.events} questions")
+    echo(f"{stream.report}; {len(stream)} positives, {len(stream.catalogue)} items, {questions.events} questions")
     baseline = quality.popularity(stream, questions)
-    click.echo(f"popularity          HR@10 {baseline.hr_at_10:.4f}   NDCG@10 {baseline.ndcg_at_10:.4f}")
+    echo(f"popularity          HR@10 {baseline.hr_at_10:.4f}   NDCG@10 {baseline.ndcg_at_10:.4f}")
     for batch in batches:
         tally = quality.evaluate(RankingMachine(), stream, questions, batch=batch)
-        click.echo(f"model, batch {batch:3}    HR@10 {tally.hr_at_10:.4f}   NDCG@10 {tally.ndcg_at_10:.4f}")
+        echo(f"model, batch {batch:3}    HR@10 {tally.hr_at_10:.4f}   NDCG@10 {tally.ndcg_at_10:.4f}")
 
 
 if __name__ == "__main__":

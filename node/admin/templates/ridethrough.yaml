@@ -78,7 +78,7 @@ spec:
         # later must not get an empty journal, because it has forgotten its votes. So delete the ConfigMap ridethrough-first-start
         # when all nodes run.
         - name: files
-          image: {{ image }}
+          image: {{ image | tojson }}
           command: [sh, -ec]
           args:
             - |
@@ -104,7 +104,7 @@ spec:
             - {name: data, mountPath: /var/lib/ridethrough}
       containers:
         - name: node
-          image: {{ image }}
+          image: {{ image | tojson }}
           command: [python, -m, node.io, --config, /node/config.toml]
           env:
             # Compiled code, with which a node starts faster after a power failure.

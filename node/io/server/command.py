@@ -18,6 +18,8 @@ from typing import Any, Final, NoReturn
 
 import click
 
+from node.io.terminal import echo
+
 # `node.io.logs` must be imported before all other modules that use structlog, because it makes the import of structlog faster.
 from node.io.logs import set_up_logging, structlog  # isort: skip
 
@@ -42,7 +44,7 @@ REOPEN_SIGNALS: Final = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 
 def fail(code: int, error: BaseException | str) -> NoReturn:
     """Print the error and exit with `code`."""
-    click.echo(f"ridethrough: {error}", err=True)
+    echo(f"ridethrough: {error}", err=True)
     sys.exit(code)
 
 
@@ -106,8 +108,8 @@ def run(path: Path, check: bool = False, make: MakeNode = Node) -> None:
         except NodeFailed as error:
             warnings.append(str(error))  # no error, because the node may be started with another limit
         for warning in warnings:
-            click.echo(f"warning: {warning}")
-        click.echo(f"{path}: valid, {len(warnings)} warnings")
+            echo(f"warning: {warning}")
+        echo(f"{path}: valid, {len(warnings)} warnings")
         return
     try:
         reopen_log = set_up_logging(config.log)

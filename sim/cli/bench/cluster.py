@@ -12,6 +12,7 @@ from typing import Any
 import click
 
 from node.io.config.config import BFT, PROTOCOLS, RAFT, Timing
+from node.io.terminal import echo
 from sim.bench import page, workers
 from sim.bench.apply import apply_cost_us
 from sim.bench.loads import Load
@@ -54,15 +55,15 @@ def cluster(
         fail(1, "; ".join(results.problems), as_json)
     result = describe(contenders, results)
     if as_json:
-        click.echo(json.dumps(result, indent=2))
+        echo(json.dumps(result, indent=2))
     else:
         show_machines(results.machines)
-        console.print(f"applying an update takes {result['apply_us_per_update']} us", highlight=False)
+        console.print(f"applying an update takes {result['apply_us_per_update']} us")
         show_table(page.COLUMNS, page.rows(results.runs), spare=page.SPARE)
         for line in page.warnings(results.runs):
             console.print(line, style="bold red", soft_wrap=True)
     for problem in results.problems:
-        click.echo(f"bench: {problem}", err=True)
+        echo(f"bench: {problem}", err=True)
     sys.exit(1 if results.problems else 0)
 
 

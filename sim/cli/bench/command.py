@@ -6,8 +6,9 @@ import json
 import sys
 
 import click
-from rich.console import Console
 
+from node.admin.console import Console
+from node.io.terminal import echo
 from sim.bench import apply as apply_bench
 from sim.bench import check as check_bench
 from sim.cli.bench.cluster import cluster
@@ -41,7 +42,7 @@ def apply_(interactions: int, batches: tuple[int, ...], seed: int, as_json: bool
     """Measure how many interactions (a user took an item) per second the ranking model applies on one core."""
     result = apply_bench.run(interactions, batches or (1, 4, 16, 64, 256), seed)
     if as_json:
-        click.echo(json.dumps(result, indent=2))
+        echo(json.dumps(result, indent=2))
         return
     show_environment(result["environment"])
     columns = (
@@ -76,11 +77,11 @@ def check(operations: int, seed: int, budget: float, as_json: bool) -> None:
     try:
         result = check_bench.run(operations, seed, budget, Console(stderr=True).print)
     except KeyboardInterrupt:
-        click.echo("bench: interrupted", err=True)
+        echo("bench: interrupted", err=True)
         sys.exit(130)
     problems = check_bench.failures(result)
     if as_json:
-        click.echo(json.dumps({**result, "problems": problems}, indent=2))
+        echo(json.dumps({**result, "problems": problems}, indent=2))
     else:
         show_check(result)
         for problem in problems:

@@ -13,6 +13,7 @@ from typing import Any, Final, NoReturn, TypeVar
 import click
 
 from node.admin.table_files import FORMATS, TableError, check_formats, write_table
+from node.io.terminal import echo
 from sim.bench import page, workers
 from sim.bench.loads import LATENCY
 from sim.bench.results import FORMAT, BenchResult, Run
@@ -134,15 +135,15 @@ class Measurement:
         draw = partial(page.plot, runs, caption=page.caption(result, runs)) if valid else None
         write_files(self.files, text, Run, runs, draw)
         if self.as_json:
-            click.echo(text)
+            echo(text)
         else:
             show_machines(result["machines"])
-            console.print(f"{page.settings_text(result['settings'])}. {LATENCY}", soft_wrap=True, highlight=False)
+            console.print(f"{page.settings_text(result['settings'])}. {LATENCY}", soft_wrap=True)
             show_table(page.COLUMNS, page.rows(runs), spare=page.SPARE)
             for line in page.warnings(runs):
                 console.print(line, style="bold red", soft_wrap=True)
         for line in (*result["missing"].values(), *result["problems"]):
-            click.echo(f"bench: {line}", err=True)
+            echo(f"bench: {line}", err=True)
         sys.exit(1 if result["problems"] or not valid else 0)
 
 

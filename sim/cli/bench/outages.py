@@ -12,6 +12,7 @@ import click
 
 from node.admin.errors import ClusterError
 from node.io.client.types import ClientError
+from node.io.terminal import echo
 from sim.bench import soak, timeouts
 from sim.bench.loads import Load
 from sim.bench.machine import describe_machine
@@ -83,7 +84,7 @@ def timeouts_(
     except (BenchError, ClientError, OSError) as error:
         fail(1, str(error), as_json)
     if as_json:
-        click.echo(json.dumps({"environment": environment, "timeouts": [one.as_json() for one in found]}, indent=2))
+        echo(json.dumps({"environment": environment, "timeouts": [one.as_json() for one in found]}, indent=2))
         return
     show_environment(environment)
     show_table(timeouts.COLUMNS, [one.row() for one in found])
@@ -119,10 +120,10 @@ def soak_(minutes: float, every_s: float, image: Path | None, folder: Path | Non
         fail(1, str(error), as_json)
     if as_json:
         found = {"environment": environment, **asdict(result), "growth": [asdict(one) for one in growth], "problems": problems}
-        click.echo(json.dumps(found, indent=2))
+        echo(json.dumps(found, indent=2))
     else:
         show_environment(environment)
-        console.print(done, soft_wrap=True, highlight=False)
+        console.print(done, soft_wrap=True)
         show_table(("use", "second quarter", "last quarter"), [(one.what, f"{one.second:,}", f"{one.last:,}") for one in growth])
         for problem in problems:
             console.print(problem, style="bold red")
@@ -146,7 +147,7 @@ def recovery(
     except (BenchError, OSError) as error:
         fail(1, str(error), as_json)
     if as_json:
-        click.echo(json.dumps({"environment": environment, "first_update_ms": found}, indent=2))
+        echo(json.dumps({"environment": environment, "first_update_ms": found}, indent=2))
         return
     show_environment(environment)
     rows = [(system, shown(mean_interval(times)), str(len(times))) for system, times in found.items()]
@@ -171,7 +172,7 @@ def staleness(nodes: int, seconds: float, folder: Path | None, as_json: bool) ->
     ages = {node: [percentile(times, share) for share in shares] for node, times in found.items() if times}
     if as_json:
         named = {node: dict(zip(("p50_ms", "p99_ms", "max_ms"), values, strict=True)) for node, values in ages.items()}
-        click.echo(json.dumps({"environment": environment, "nodes": named}, indent=2))
+        echo(json.dumps({"environment": environment, "nodes": named}, indent=2))
         return
     show_environment(environment)
     console.print("age of the answers of each replica; 0 is up to date")

@@ -9,9 +9,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final, NoReturn
 
-import click
-from rich.console import Console
-
+from node.admin.console import Console
+from node.io.terminal import echo
 from sim.cli import tables
 
 console: Final = Console()
@@ -22,8 +21,8 @@ WIDE: Final = 200
 def fail(code: int, text: str, as_json: bool) -> NoReturn:
     """Print an error on standard error, with `as_json` also as a JSON object on standard output, and exit with `code`."""
     if as_json:
-        click.echo(json.dumps({"error": text}))
-    click.echo(f"bench: {text}", err=True)
+        echo(json.dumps({"error": text}))
+    echo(f"bench: {text}", err=True)
     sys.exit(code)
 
 
@@ -50,7 +49,7 @@ def show_machines(machines: Mapping[str, Mapping[str, object]]) -> None:
 
 def say(words: str) -> None:
     """Print a progress message on standard error."""
-    click.echo(words, err=True)
+    echo(words, err=True)
 
 
 def show_table(columns: Sequence[str], rows: Sequence[Sequence[str]], spare: tuple[str, ...] = ()) -> None:

@@ -10,6 +10,7 @@ from typing import Final
 
 import click
 
+from node.io.terminal import echo
 from sim.bench.reproduce import elections, geography, partitions, regions
 from sim.bench.reproduce.comparison import Comparison
 from sim.cli.bench.output import console, fail, show_table
@@ -43,10 +44,10 @@ def reproduce(experiments: Sequence[str], seed: int, picture: Path | None, laten
     except (OSError, geography.LatencyError) as error:
         fail(2, str(error), as_json)
     except KeyboardInterrupt:
-        click.echo("bench: interrupted", err=True)
+        echo("bench: interrupted", err=True)
         sys.exit(130)
     if as_json:
-        click.echo(json.dumps({"seed": seed, "units": UNITS, "results": [row.as_json() for row in rows]}, indent=2))
+        echo(json.dumps({"seed": seed, "units": UNITS, "results": [row.as_json() for row in rows]}, indent=2))
     else:
         show(rows)
     sys.exit(0 if all(row.accounted_for for row in rows) else 1)
@@ -73,7 +74,7 @@ def show(rows: Sequence[Comparison]) -> None:
     """Print a table for each experiment, and below it the explanations of results outside their tolerance."""
     for name in dict.fromkeys(row.experiment for row in rows):
         shown = [row for row in rows if row.experiment == name]
-        console.print(f"\n{name}: {UNITS[name]}", style="bold", highlight=False)
+        console.print(f"\n{name}: {UNITS[name]}", style="bold")
         table = [
             (
                 row.setting,
@@ -89,4 +90,4 @@ def show(rows: Sequence[Comparison]) -> None:
         for row in shown:
             if not row.within:
                 reason = row.reason or "outside the tolerance, and no explanation was confirmed"
-                console.print(f"{row.setting}, {row.variant}: {reason}", soft_wrap=True, highlight=False)
+                console.print(f"{row.setting}, {row.variant}: {reason}", soft_wrap=True)

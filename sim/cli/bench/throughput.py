@@ -14,6 +14,7 @@ import click
 from node.formats import NewerFormat, check_version
 from node.io.config.config import BFT, PROTOCOLS, RAFT
 from node.io.documents import read_json
+from node.io.terminal import echo
 from sim.bench import page
 from sim.bench.loads import MANY, READ, WRITE, Load
 from sim.bench.page import plot
@@ -162,7 +163,7 @@ def targets(measurement: Measurement, long: bool, to: Path | None) -> None:
     if not measurement.as_json:
         show_table(page.TARGET_COLUMNS, rows)
         for line in page.limits(runs, result["environment"]):
-            console.print(line, soft_wrap=True, highlight=False)
+            console.print(line, soft_wrap=True)
     measurement.finish(result, runs)
 
 
@@ -208,7 +209,7 @@ def compare_(old: Path, new: Path, threshold: float, as_json: bool) -> None:
     if not changes:
         fail(2, "the two results have no load in common", as_json)
     if as_json:
-        click.echo(json.dumps([asdict(change) for change in changes], indent=2))
+        echo(json.dumps([asdict(change) for change in changes], indent=2))
     else:
         show_table(page.CHANGE_COLUMNS, page.change_rows(changes))
     sys.exit(1 if any(change.slower for change in changes) else 0)

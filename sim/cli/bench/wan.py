@@ -14,6 +14,7 @@ import click
 
 from consensus.bft.committee import MAX_MEMBERS
 from node.io.config.config import PROTOCOLS
+from node.io.terminal import echo
 from sim.bench.loads import LATENCY
 from sim.bench.page import settings_text
 from sim.bench.reproduce import geography
@@ -136,11 +137,11 @@ def _finish(
     cited = " ".join([caption, *dict.fromkeys(f"{settings_text(one)}." for one in machines.values())])
     write_files(files, text, WanRun, runs, partial(figures.plot, caption=cited) if runs else None)
     if as_json:
-        click.echo(text)
+        echo(text)
     elif runs:
         show_machines(machines)
-        console.print(caption, soft_wrap=True, highlight=False, markup=False)
+        console.print(caption, soft_wrap=True)
         show_table(*figures.table())
     for line in problems:
-        click.echo(f"bench: {line}", err=True)
+        echo(f"bench: {line}", err=True)
     sys.exit(1 if problems else 0)

@@ -13,7 +13,7 @@ from node.admin import deployment, kubernetes, systemd
 from node.admin.deployment import README, Platform
 from node.admin.errors import ClusterError
 from node.io.config.config import MACHINES, RAFT
-from sim.cli.cluster.options import common, say, show, wants_json, warn
+from sim.cli.cluster.options import common, hint, say, show, wants_json, warn
 from sim.cli.tables import Grid
 from sim.local import disaster
 from sim.local.folder import layout, renewing
@@ -128,7 +128,7 @@ def renew(names: tuple[str, ...], namespace: str | None, cluster_domain: str | N
 def revoke(name: str, folder: Path) -> renewing.Revocation:
     """Revoke all certificates of a node or client, and close its connections."""
     result = renewing.revoke(folder, name)
-    say(f"{result['name']} is revoked; `certificates renew {result['name']}` gives it a new key and certificate")
+    hint(f"{result['name']} is revoked; `certificates renew {result['name']}` gives it a new key and certificate")
     _remind(result)
     return result
 
@@ -164,7 +164,7 @@ def backup(target: Path, folder: Path) -> dict[str, Any]:
     `recover` makes a new cluster from it. Raft only."""
     about = disaster.backup(folder, target)
     command = f"`recover {shlex.quote(str(target))} NEW_FOLDER`"
-    say(f"{target}: the state after log entry {about['index']}; make a cluster of it with {command}")
+    hint(f"{target}: the state after log entry {about['index']}; make a cluster of it with {command}")
     return about
 
 
@@ -192,7 +192,7 @@ def recover(
     for node, index in found.found.items():
         say(f"{node}: readable, up to log entry {index}")
     for node, reason in found.lost.items():
-        say(f"{node}: LOST: {reason}")
+        hint(f"{node}: LOST: {reason}")
     entry = found.state.applied_index
     if not found.complete:
         disks = len(found.lost) + len(found.found)
@@ -209,7 +209,7 @@ def recover(
     made = disaster.recover(found, place, count, places)
     _, not_kept = disaster.settings_for(found, places)
     warn([*(f"not kept: {text}" for text in not_kept), *layout.warnings(made)])
-    say(f"{place}: a new cluster with the state after entry {entry}, from {found.source}. Start it with `up`")
+    hint(f"{place}: a new cluster with the state after entry {entry}, from {found.source}. Start it with `up`")
     return {
         "folder": str(made.folder), "cluster": made.cluster, "index": entry, "from": found.source, "complete": found.complete,
         "readable": found.found, "lost": found.lost, "not_kept": not_kept,

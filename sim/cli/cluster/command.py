@@ -9,6 +9,7 @@ from typing import Final
 import click
 
 from node.admin.errors import FAILED, ClusterError
+from node.io.terminal import echo
 from sim import invocation
 from sim.cli import command_line
 
@@ -55,8 +56,8 @@ def start() -> None:
 
 
 def _fail(text: str, code: int) -> None:
-    line = " ".join(text.split())
-    click.echo(f"error: {line}", err=True)
+    line = " ".join(part.strip() for part in text.strip().split("\n"))
+    echo(f"error: {line}", err=True)
     if "--json" in sys.argv[1:]:
-        click.echo(json.dumps({"error": line, "code": code}))
+        echo(json.dumps({"error": line, "code": code}))
     sys.exit(code)

@@ -12,11 +12,13 @@ from typing import Any, Final
 
 import click
 import trio
-from rich.console import Console, Group
+from rich.console import Group
 from rich.live import Live
 from rich.text import Text
 
+from node.admin.console import Console
 from node.admin.errors import NOT_RUNNING, ClusterError
+from node.io.terminal import echo
 from sim.cli import command_line, tables
 from sim.cli.cluster.options import common, runnable, say, wants_json
 from sim.cli.tables import Grid
@@ -67,8 +69,8 @@ def _play_back(run: Path) -> Feed:
         raise ClusterError(f"{run}: no such folder; drills write theirs to runs/")
     if (run / CLUSTER_FILE).exists():
         raise ClusterError(f"{run}: this is a cluster's folder; show it with `dashboard --folder {shlex.quote(str(run))}`")
-    with Console(stderr=True).status(f"reading {run}") as status:
-        return play_back(run, lambda percent: status.update(f"reading {run}: {percent} %"))
+    with Console(stderr=True).working(f"reading {run}") as update:
+        return play_back(run, lambda percent: update(f"reading {run}: {percent} %"))
 
 
 async def _serve(feed: Feed, source: Path | None, port: int | None) -> None:
@@ -84,7 +86,7 @@ async def _serve(feed: Feed, source: Path | None, port: int | None) -> None:
         page = server.Dashboard(feed, live.switch if live is not None else None)
         address = await nursery.start(server.serve, page, listeners)
         if wants_json():
-            click.echo(json.dumps({"url": f"http://{address}"}))
+            echo(json.dumps({"url": f"http://{address}"}))
         say(f"dashboard: http://{address}   (Ctrl-C ends it)")
         sys.stdout.flush()
 
@@ -141,7 +143,7 @@ def _until_interrupted(program: Callable[..., Any], *arguments: Any) -> None:
         if not command_line.interrupted(error):
             raise
         with contextlib.suppress(ValueError):
-            click.echo()
+            echo()
 
 
 # The display of `top`

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from sim.cli.cluster.options import common, say
+from sim.cli.cluster.options import common, hint, say
 from sim.cli.command_line import Finite
 from sim.local import results
 from sim.local.local_cluster import START_SECONDS, LocalCluster
@@ -47,9 +47,9 @@ def restore(domain: str, wait: float, folder: Path) -> results.PowerRestored:
     say(f"{_named(domain)} has power again, after {result.dark_us / 1e6:.3f} s without")
     for node, ready_at in result.ready_at.items():
         if node in result.ended:
-            say(f"{node} {result.ended[node]}")
+            hint(f"{node} {result.ended[node]}")
         elif ready_at is None:
-            say(f"{node} does not serve yet; `status` and `logs {node}` show more")
+            hint(f"{node} does not serve yet; `status` and `logs {node}` show more")
         else:
             say(f"{node} serves after {(ready_at - result.restored_at) / 1000:.0f} ms")
     return result
@@ -67,7 +67,7 @@ def battery(domain: str, off: bool, folder: Path) -> results.BatterySwitched:
     if off:
         say(f"{_named(domain)} has normal power again")
     else:
-        say(f"{_named(domain)} runs on battery power; `battery {domain} --off` ends that")
+        hint(f"{_named(domain)} runs on battery power; `battery {domain} --off` ends that")
     return result
 
 
@@ -77,7 +77,7 @@ def battery(domain: str, off: bool, folder: Path) -> results.BatterySwitched:
 def silence(domain: str, folder: Path) -> results.Silenced:
     """Cut a domain off from the network. Its power stays on."""
     result = LocalCluster(folder).silence(domain)
-    say(f"domain {domain} is cut off from the network; `unsilence {domain}` reconnects it")
+    hint(f"domain {domain} is cut off from the network; `unsilence {domain}` reconnects it")
     return result
 
 
@@ -97,7 +97,7 @@ def unsilence(domain: str, folder: Path) -> results.Unsilenced:
 def kill(node: str, folder: Path) -> results.NodeKilled:
     """Kill a node's process with SIGKILL: a crash, not a power cut."""
     result = LocalCluster(folder).kill(node)
-    say(f"{node} (pid {result.pid}) is killed; `start {node}` starts it again")
+    hint(f"{node} (pid {result.pid}) is killed; `start {node}` starts it again")
     return result
 
 
@@ -119,7 +119,7 @@ def start(node: str, wait: float, folder: Path) -> results.NodeStarted:
     """Start a node that was stopped or killed, or ended by itself. Exit code 1 if it ends again."""
     result = LocalCluster(folder).start(node, wait=wait)
     if result.ready_at is None:
-        say(f"{node} is started (pid {result.pid}), but does not serve yet; `logs {node}` shows more")
+        hint(f"{node} is started (pid {result.pid}), but does not serve yet; `logs {node}` shows more")
     else:
         took = (result.ready_at - result.started_at) / 1000
         say(f"{node} serves after {took:.0f} ms (pid {result.pid})")

@@ -18,12 +18,13 @@ from node.admin.earlier_imports import earlier_rows
 from node.admin.errors import FAILED, ClusterError
 from node.admin.importing import Importer, ImportStopped, NoRoom, check_room, model_stats
 from node.admin.interactions import InteractionFile, Reading, Rows, Survey
-from node.admin.table_files import CSV, FORMATS, TableError, check_formats
+from node.admin.table_files import CSV, EXACT_HELP, FORMATS, TableError, check_formats
 from node.admin.tables.cells import DAY_FIRST, MONTH_FIRST
 from node.admin.tables.delimited import SPACES
 from node.admin.tables.readers import Format
 from node.admin.tables.source import UnreadableTable
 from node.io.client.client import Client
+from node.io.terminal import echo
 from node.ranking.commands import SERVING
 from sim.cli import command_line
 from sim.cli.cluster.options import common, say
@@ -91,12 +92,12 @@ def import_file(file: Path, folder: Path, dry_run: bool, skip_invalid: bool, **o
             job = _Import(file, reading, skip_invalid, stack)
             return job.show() if cluster is None else trio.run(job.run, cluster)
     except (UnreadableTable, NoRoom) as error:
-        raise ClusterError(str(error)) from None
+        raise click.UsageError(str(error)) from None  # no ClusterError, because backquotes in it are the file's
     except ImportStopped as error:
         raise ClusterError(f"{error}; the same command continues where this one stopped", FAILED) from None
     except BaseException as error:
         if command_line.interrupted(error):
-            click.echo("interrupted; the same command continues where this one stopped", err=True)
+            echo("interrupted; the same command continues where this one stopped", err=True)
         raise
 
 
@@ -174,7 +175,7 @@ class _Import:
 
     async def _finish_earlier(self, client: Client, rows: Rows, began: float) -> dict[str, Any]:
         warning = "an earlier release has begun this import, so its rows are taken as that release understood them"
-        click.echo(f"warning: {warning}", err=True)
+        echo(f"warning: {warning}", err=True)
         importer = Importer(client, rows.source)
         await importer.begin()
         return self._facts(rows) | {"warnings": [warning]} | await _send(importer, rows, began)
@@ -183,7 +184,7 @@ class _Import:
         for line in survey.describe():
             say(line)
         for warning in survey.warnings:  # also with --json, because programs' logs are read by people
-            click.echo(f"warning: {warning}", err=True)
+            echo(f"warning: {warning}", err=True)
         return self._facts(survey.rows)
 
     def _facts(self, rows: Rows) -> dict[str, Any]:
@@ -224,8 +225,9 @@ async def _send(importer: Importer, rows: Rows, began: float) -> dict[str, Any]:
     help="a published version, `serving` (the one in use), or `live` (the newest state)",
 )
 @click.option("--format", "formats", type=command_line.Names(FORMATS), default=CSV, show_default=True, help=",".join(FORMATS))
+@click.option("--exact", is_flag=True, help=EXACT_HELP)
 @common
-def export(to: Path, version: str, formats: tuple[str, ...], folder: Path) -> dict[str, Any]:
+def export(to: Path, version: str, formats: tuple[str, ...], exact: bool, folder: Path) -> dict[str, Any]:
     """Write the users and items of a version of the model to files in DIR, with the factors of the model."""
     from node.admin.exporting import Exporter, NoVersion  # imports numpy, which the other commands do not need
 
@@ -235,7 +237,14 @@ def export(to: Path, version: str, formats: tuple[str, ...], folder: Path) -> di
         async with operate.connected(cluster) as client:
             exporter = await Exporter.find(client, version)
             with progress.shown("exporting", exporter.rows) as watch:
-                return await exporter.write(to, formats, watch)
+                facts = await exporter.write(to, formats, watch, exact=exact)
+            if exporter.guarded:
+                echo(
+                    f"warning: {exporter.guarded:,} of the texts in the CSV files got a ' in front, so that no spreadsheet takes "
+                    "them as formulas; --exact and --format parquet write them unchanged",
+                    err=True,
+                )
+            return facts
 
     try:
         check_formats(formats)

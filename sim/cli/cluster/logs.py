@@ -12,8 +12,9 @@ import trio
 
 from consensus.hashing import has_commands
 from node.admin.errors import FAILED
+from node.io.terminal import echo
 from node.state.blocks import SIGNED_COMMANDS, decode_block
-from sim.cli.cluster.options import common, say, wants_json
+from sim.cli.cluster.options import common, hint, say, wants_json
 from sim.local import operate
 from sim.local.local_cluster import LocalCluster
 
@@ -39,13 +40,13 @@ def logs(node: str | None, follow: bool, lines: int, folder: Path) -> None:
 
     def show(name: str, line: str) -> None:
         if not as_json:
-            click.echo(f"{name} {line}")
+            echo(f"{name} {line}")
             return
         try:
             value = json.loads(line)
         except ValueError:
             value = line
-        click.echo(json.dumps({"node": name, "line": value}))
+        echo(json.dumps({"node": name, "line": value}))
 
     if follow:
         trio.run(operate.follow, folder, node, lines, show)
@@ -68,7 +69,7 @@ def verify(proof: Path | None, live: bool, folder: Path) -> dict[str, Any] | Non
         return _verify_proof(folder, proof)
     report = LocalCluster(folder).verify(live=live)
     if wants_json():
-        click.echo(json.dumps(report.as_json()))
+        echo(json.dumps(report.as_json()))
     else:
         _show_report(report)
     if not report.passed:
@@ -83,9 +84,9 @@ def _show_report(report: AuditReport) -> None:
             f"{log.segments} segments"
         )
         for damage in log.damage:
-            say(f"  {damage.kind}: {damage.segment}: {damage.detail}")
+            hint(f"  {damage.kind}: {damage.segment}: {damage.detail}")
         for error in log.errors:
-            say(f"  error: {error}")
+            hint(f"  error: {error}")
     for fork in report.forks:
         say(f"FORK at index {fork.index} between {fork.nodes[0]} and {fork.nodes[1]}")
     for first, last in report.missing:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import shlex
 from pathlib import Path
 
 import click
 
 from consensus.raft.membership import MOST_VOTES
 from node.admin.errors import ClusterError
-from sim.cli.cluster.options import common, say, warn
+from sim.cli.cluster.options import common, hint, say, warn
 from sim.cli.command_line import Finite
 from sim.local import members as changes
 from sim.local import results
@@ -32,7 +33,7 @@ def members(folder: Path) -> results.Members:
     for text in result.members:
         say(f"{text}{'  leads' if text.partition(' ')[0] == result.leader else ''}")
     if result.spare is None or result.spare < 0:
-        say("Nothing can be written: too few of the members that vote are up. `status` shows which are down.")
+        hint("Nothing can be written: too few of the members that vote are up. `status` shows which are down.")
     else:
         say(f"{result.spare} more may fail before writes stop.")
     return result
@@ -54,7 +55,7 @@ def add(
         if witness:
             raise ClusterError("--witness does not work with --host; write `witness = true` in the node's config.toml instead")
         return _invite(folder, host, None, learner, votes)
-    result = LocalCluster(folder).add(domain, learner=learner, witness=witness, votes=votes, wait=wait, progress=say)
+    result = LocalCluster(folder).add(domain, learner=learner, witness=witness, votes=votes, wait=wait, progress=hint)
     say(f"{result.node} is a member.")
     _warn(folder)
     return result
@@ -66,7 +67,7 @@ def add(
 @common
 def remove(folder: Path, node: str, wait: float) -> results.MemberRemoved:
     """Remove NODE from the running cluster. The node may have failed already. Its folder stays."""
-    result = LocalCluster(folder).remove(node, wait=wait, progress=say)
+    result = LocalCluster(folder).remove(node, wait=wait, progress=hint)
     _warn(folder)
     return result
 
@@ -83,7 +84,7 @@ def replace(
     """Replace NODE, whose disk or machine is lost, by a new node with another name."""
     if host is not None:
         return _invite(folder, host, node)
-    result = LocalCluster(folder).replace(node, domain, wait=wait, progress=say)
+    result = LocalCluster(folder).replace(node, domain, wait=wait, progress=hint)
     say(f"{result.node} has taken the place of {node}.")
     _warn(folder)
     return result
@@ -95,7 +96,7 @@ def replace(
 @common
 def promote(folder: Path, node: str, wait: float) -> results.Members:
     """Let the learner NODE vote."""
-    result = LocalCluster(folder).promote(node, wait=wait, progress=say)
+    result = LocalCluster(folder).promote(node, wait=wait, progress=hint)
     say(f"{node} votes.")
     return result
 
@@ -109,10 +110,10 @@ def _warn(folder: Path) -> None:
 def _invite(folder: Path, host: str, replaced: str | None, learner: bool = False, votes: int = 1) -> changes.Invitation:
     result = changes.invite(folder, host, replaced, learner, votes)
     say(f"{result['node']} joins as soon as it runs. Copy its folder to its host, and start it there as its README.txt says:")
-    say(f"  cd {folder} && {result['copy']}")
+    say(f"  cd {shlex.quote(str(folder))} && {result['copy']}")
     if result["replaces_witness"]:
-        say(f"{replaced} is a witness. If {result['node']} is to be one, too, first add `witness = true` to its config.toml.")
+        hint(f"{replaced} is a witness. If {result['node']} is to be one, too, first add `witness = true` to its config.toml.")
     say(f"When it runs, delete {result['folder']}/data here, so that no node ever starts with this empty journal again.")
     if replaced is not None:
-        say(f"Then it takes the place of {replaced}; `members` shows when. Then `remove {replaced}` revokes its certificate.")
+        hint(f"Then it takes the place of {replaced}; `members` shows when. Then `remove {replaced}` revokes its certificate.")
     return result

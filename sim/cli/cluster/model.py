@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import click
 
+from node import escape
 from node.admin.errors import ClusterError
 from node.ranking.ids import EXPECTED, Id, stored
 from sim.cli.cluster.options import common, say
@@ -43,9 +44,10 @@ def rank(user: Id, k: int, consistency: str, folder: Path) -> dict[str, Any]:
     """Ask the model to rank items for a user."""
     result = operate.rank(folder, user, k, consistency)
     age = "age unknown" if result["age_us"] is None else f"age {result['age_us'] / 1000:.1f} ms"
-    say(f"user {user}: {result['source']} of node {result['node']}, {result['tier']}, {age}, index {result['index']}")
+    who = escape.one_line(str(user))
+    say(f"user {who}: {result['source']} of node {result['node']}, {result['tier']}, {age}, index {result['index']}")
     for place, (item, score) in enumerate(zip(result["items"], result["scores"], strict=True), 1):
-        say(f"{place:4}. item {item:<10} score {score}")
+        say(f"{place:4}. item {escape.one_line(str(item)):<10} score {score}")
     return result
 
 

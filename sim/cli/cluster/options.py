@@ -12,6 +12,7 @@ from typing import Any, Final
 import click
 
 from node.admin.errors import ClusterError
+from node.io.terminal import echo
 from sim import invocation
 from sim.cli import tables
 from sim.local.results import JsonResult
@@ -41,7 +42,7 @@ def common(command: Callable[..., Any]) -> Callable[..., Any]:
         except ClusterError as error:
             raise ClusterError(runnable(str(error)), error.code) from None
         if as_json and result is not None:
-            click.echo(json.dumps(result.as_json() if isinstance(result, JsonResult) else result))
+            echo(json.dumps(result.as_json() if isinstance(result, JsonResult) else result))
 
     return run
 
@@ -52,16 +53,21 @@ def wants_json() -> bool:
 
 
 def say(text: str) -> None:
-    """Print a text, unless the user wants JSON. Commands in backquotes are completed so that they can be run as they are."""
+    """Print a text, unless the user wants JSON."""
     if not wants_json():
-        click.echo(runnable(text))
+        echo(text)
+
+
+def hint(text: str) -> None:
+    """Like `say`. Commands in backquotes are completed so that they can be run as they are."""
+    say(runnable(text))
 
 
 def warn(warnings: list[str]) -> None:
     """Print warnings to standard error, unless the user wants JSON."""
     if not wants_json():
         for warning in warnings:
-            click.echo(f"warning: {runnable(warning)}", err=True)
+            echo(f"warning: {runnable(warning)}", err=True)
 
 
 def show(grid: tables.Grid) -> None:

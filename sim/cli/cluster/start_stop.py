@@ -13,7 +13,7 @@ from click.core import ParameterSource
 
 from node.admin.errors import ClusterError
 from node.io.config import config
-from sim.cli.cluster.options import common, say, show, warn
+from sim.cli.cluster.options import common, hint, say, show, warn
 from sim.cli.command_line import Finite
 from sim.cli.tables import Grid
 from sim.local import operate, results
@@ -170,7 +170,7 @@ def up(
     if result.machine == "ranking":
         url = next(node.http for node in result.nodes if node.node not in result.ended)
         say(f"Try:\n  curl -s {url}/v2/models/feed/infer -d '{json.dumps(EXAMPLE_REQUEST)}'")
-    say(f"Supervisor: pid {result.supervisor}. Stop everything with `down`.")
+    hint(f"Supervisor: pid {result.supervisor}. Stop everything with `down`.")
     return result
 
 

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from node.io.monitoring.alarms import Watch
-from sim.cli.cluster.options import common, say, show, wants_json
+from sim.cli.cluster.options import common, hint, show, wants_json
 from sim.cli.tables import Grid
 from sim.local.folder import renewing
 from sim.local.local_cluster import LocalCluster
@@ -24,7 +24,7 @@ def status(links: bool, folder: Path) -> dict[str, Any]:
         show(status_table(result))
         notes = (*unanswered(result), *evidence(result), *alarms(result))
         for words in (*notes, renewing.first_end(folder)):
-            say(words)
+            hint(words)
         if links:
             show(link_table(result["links"]))
     return result

@@ -14,11 +14,12 @@ from pathlib import Path
 from typing import NoReturn
 
 import click
-from rich.console import Console
 from rich.live import Live as RichLive
 
+from node.admin.console import Console
 from node.admin.errors import ClusterError
-from node.admin.table_files import CSV, FORMATS
+from node.admin.table_files import CSV, EXACT_HELP, FORMATS
+from node.io.terminal import echo
 from sim.check.history import HistoryError
 from sim.check.verdict import exit_code
 from sim.cli import command_line
@@ -53,7 +54,7 @@ def list_(as_json: bool) -> None:
     """List the scenarios and incidents that ship with the project."""
     known = {name: scenarios.load(name).title for name in scenarios.names()}
     known |= {name: load_incident(name).title for name in incident_names()}
-    click.echo(json.dumps(known) if as_json else "\n".join(f"{name:16} {title}" for name, title in known.items()))
+    echo(json.dumps(known) if as_json else "\n".join(f"{name:16} {title}" for name, title in known.items()))
 
 
 @main.command()
@@ -126,10 +127,10 @@ def run(
     except (scenarios.ScenarioError, DataError, LinksError, ClusterError) as error:
         fail(2, str(error), as_json)
     about = f"links: {links if world == drills.LOCAL else 'virtual'}" + (f"; {drill.stream.report}" if drill.stream else "")
-    console.print(drill.command, style="bold", markup=False, soft_wrap=True)
-    console.print(f"{drill.scenario.title}; {about}; results go to {drill.folder}", markup=False, soft_wrap=True)
+    console.print(drill.command, style="bold", soft_wrap=True)
+    console.print(f"{drill.scenario.title}; {about}; results go to {drill.folder}", soft_wrap=True)
     for warning in drill.warnings:
-        console.print(warning, style="yellow", markup=False, soft_wrap=True)
+        console.print(warning, style="yellow", soft_wrap=True)
     try:
         result = carry_out(drill)
     except scenarios.ScenarioError as error:
@@ -149,7 +150,7 @@ def run(
 def carry_out(drill: PreparedDrill) -> DrillResult:
     """Run a drill and show its progress."""
     with RichLive(console=console, refresh_per_second=4, transient=True) as live:
-        print_events = event_lines(lambda line: live.console.print(f"  {line}", markup=False))
+        print_events = event_lines(lambda line: live.console.print(f"  {line}"))
 
         def watch(state: Live) -> None:
             print_events(state)
@@ -164,7 +165,7 @@ def show_result(result: DrillResult, as_json: bool) -> None:
     lanes = folder / LANES
     if as_json:
         paths = {"folder": str(folder), "report": str(report), **({"lanes": str(lanes)} if lanes.exists() else {})}
-        click.echo(json.dumps({**verdict, **paths}))
+        echo(json.dumps({**verdict, **paths}))
     else:
         console.print(verdict_table(verdict))
         earlier = difference.earlier_run(folder, verdict)
@@ -172,9 +173,9 @@ def show_result(result: DrillResult, as_json: bool) -> None:
             figures = difference.compare_figures([read_verdict(earlier), verdict])
             changed = [row for row in figures if len(set(row.values)) > 1]
             console.print(figures_table([earlier.name, "this run"], changed))
-    console.print(f"{result.summary}\nreport: {report}", markup=False, soft_wrap=True)
+    console.print(f"{result.summary}\nreport: {report}", soft_wrap=True)
     if lanes.exists():
-        console.print(f"all messages, in a diagram: {lanes}", markup=False, soft_wrap=True)
+        console.print(f"all messages, in a diagram: {lanes}", soft_wrap=True)
 
 
 @main.command()
@@ -231,17 +232,17 @@ def map_(jobs: int | None, as_json: bool) -> None:
         task = progress.add_task("simulating", total=None)
         points = sweep.sweep(jobs or os.cpu_count() or 1, lambda done, of: progress.update(task, completed=done, total=of))
     if as_json:
-        click.echo(json.dumps([dataclasses.asdict(point) for point in points]))
+        echo(json.dumps([dataclasses.asdict(point) for point in points]))
         return
-    click.echo(
+    echo(
         f"share of requests answered in time, {sweep.AFTER_S} s after the power is back; columns: load in percent of the capacity"
     )
     for protected in (False, True):
-        click.echo(f"\n{'with protections' if protected else 'without protections (common defaults)'}")
-        click.echo("\n".join(sweep.table(points, protected)))
-    click.echo("\nwithout protections, if all nodes become slower instead of one losing power:")
-    click.echo("\n".join(sweep.pattern()))
-    click.echo(
+        echo(f"\n{'with protections' if protected else 'without protections (common defaults)'}")
+        echo("\n".join(sweep.table(points, protected)))
+    echo("\nwithout protections, if all nodes become slower instead of one losing power:")
+    echo("\n".join(sweep.pattern()))
+    echo(
         f"\nexpected without protections: collapse above {100 * (sweep.NODES - 1) // sweep.NODES} % (two of three nodes), "
         f"never below {sweep.stable_below():g} % (where the capacity is enough for each request and its three retries)"
     )
@@ -275,13 +276,13 @@ def placement(site: Path, trials: bool, as_json: bool) -> None:
                 grid, nodes, found, os.cpu_count() or 1, lambda done, of: progress.update(task, completed=done, total=of)
             )
     if as_json:
-        click.echo(json.dumps({**dataclasses.asdict(found), "refuted": wrong}))
+        echo(json.dumps({**dataclasses.asdict(found), "refuted": wrong}))
     else:
-        click.echo("\n".join(advice(grid, nodes, found)))
+        echo("\n".join(advice(grid, nodes, found)))
         if wrong == []:
-            click.echo("confirmed by simulation: each set of failures has the effect described above, and no smaller set has it")
+            echo("confirmed by simulation: each set of failures has the effect described above, and no smaller set has it")
         for words in wrong or ():
-            click.echo(f"REFUTED by simulation: {words}")
+            echo(f"REFUTED by simulation: {words}")
     sys.exit(int(found.survives == 0))
 
 
@@ -299,7 +300,7 @@ def compare(runs: tuple[Path, ...], as_json: bool) -> None:
     except ValueError as error:
         fail(2, str(error), as_json)
     if as_json:
-        click.echo(json.dumps({"comparable": not found.obstacles, **dataclasses.asdict(found)}))
+        echo(json.dumps({"comparable": not found.obstacles, **dataclasses.asdict(found)}))
     else:
         Console(width=None if sys.stdout.isatty() else WIDTH).print(comparison(found))
 
@@ -308,23 +309,24 @@ def compare(runs: tuple[Path, ...], as_json: bool) -> None:
 @click.argument("run", type=click.Path(path_type=Path))
 @click.option("--format", "formats", type=command_line.Names(FORMATS), default=CSV, show_default=True, help=",".join(FORMATS))
 @click.option("--out", type=click.Path(path_type=Path), help="folder for the tables (default: RUN/tables)")
+@click.option("--exact", is_flag=True, help=EXACT_HELP)
 @click.option("--json", "as_json", is_flag=True, help="print JSON instead of text")
-def export(run: Path, formats: tuple[str, ...], out: Path | None, as_json: bool) -> None:
+def export(run: Path, formats: tuple[str, ...], out: Path | None, exact: bool, as_json: bool) -> None:
     """Write the data of a finished run as tables, for pandas, DuckDB, R or a spreadsheet.
 
     RUN is the folder of the run."""
     to = out or run / "tables"
     try:
-        with console.status("reading the run") as status:
-            counts = export_tables(run, to, formats, lambda words: status.update(f"writing {words}"))
+        with console.working("reading the run") as update:
+            counts = export_tables(run, to, formats, lambda words: update(f"writing {words}"), exact=exact)
     except ValueError as error:
         fail(2, str(error), as_json)
     except OSError as error:
         fail(2, f"{error.filename or to}: {(error.strerror or str(error)).lower()}", as_json)
     if as_json:
-        click.echo(json.dumps({"folder": str(to), "formats": formats, "rows": counts}))
+        echo(json.dumps({"folder": str(to), "formats": formats, "rows": counts}))
     else:
-        click.echo(f"{', '.join(f'{name} {count:,}' for name, count in counts.items())} rows in {to}")
+        echo(f"{', '.join(f'{name} {count:,}' for name, count in counts.items())} rows in {to}")
 
 
 @main.command()
@@ -335,4 +337,4 @@ def clean(as_json: bool) -> None:
         names = namespaces.clean()
     except LinksError as error:
         fail(2, str(error), as_json)
-    click.echo(json.dumps({"removed": names}) if as_json else "\n".join(names) or "no namespace was left behind")
+    echo(json.dumps({"removed": names}) if as_json else "\n".join(names) or "no namespace was left behind")

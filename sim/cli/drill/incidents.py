@@ -9,10 +9,11 @@ import os
 from pathlib import Path
 from typing import Final
 
-from rich.console import Console
 from rich.progress import Progress
 from rich.table import Table
 
+from node.admin.console import Console
+from node.io.terminal import echo
 from sim import invocation
 from sim.drill import run as drills
 from sim.drill.live import Live
@@ -38,7 +39,7 @@ def replay(
             raise ScenarioError(f"two of the incidents have the name {one.name}; the results of each need a name of their own")
     if world == drills.LOCAL and len(incidents) != 1:
         raise ScenarioError("with --world local, only one incident can be run at a time; name one, or use --world virtual")
-    command = " ".join([invocation.command("drill"), "incidents", *chosen, f"--seed {seed} --world {world}"])
+    command = invocation.line("drill", "incidents", *chosen, "--seed", seed, "--world", world)
     if world == drills.LOCAL:
         (incident,) = incidents.values()
         played = {incident.name: _run_locally(incident, seed, folder, console)}
@@ -50,7 +51,7 @@ def replay(
         write_post_mortem(place, incidents[name], outcomes, command)
     if as_json:
         table = {name: [dataclasses.asdict(one) for one in outcomes] for name, outcomes in played.items()}
-        print(json.dumps(table))
+        echo(json.dumps(table))
     else:
         output = Console()
         for name, outcomes in played.items():
@@ -68,12 +69,12 @@ def _run_locally(incident: Incident, seed: int, folder: Path, console: Console) 
     def watch(configuration: Configuration, live: Live) -> None:
         if configuration.name not in printed:
             printed[configuration.name] = 0
-            console.print(f"[bold]{configuration.name}[/bold]")
+            console.print(configuration.name, style="bold")
         for note in live.notes[printed[configuration.name] :]:
             printed[configuration.name] += 1
             console.print(f"  {live.seconds:6.1f} s  {note}", soft_wrap=True)
 
-    console.print("\n".join([incident.title, *incident.account()]), soft_wrap=True, markup=False)
+    console.print("\n".join([incident.title, *incident.account()]), soft_wrap=True)
     return compare.compare(incident, seed, folder, drills.LOCAL, watch, AFTER_S)
 
 

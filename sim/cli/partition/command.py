@@ -17,10 +17,11 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 import click
-from rich.console import Console
 
+from node.admin.console import Console
 from node.admin.table_files import CSV, FORMATS, TableError, check_formats
 from node.io.config import plugins
+from node.io.terminal import echo
 from sim import invocation, native
 from sim.cli.command_line import HELP, Finite, Names
 from sim.cli.partition import native_choice, output
@@ -188,7 +189,7 @@ def explore(
         try:
             say([f"{save(corpus, summary.kept)} new plans in {corpus}"], as_json)
         except OSError as error:
-            click.echo(f"partition: cannot write to --corpus {corpus}: {error}", err=True)
+            echo(f"partition: cannot write to --corpus {corpus}: {error}", err=True)
     finish(summary, out, as_json)
 
 
@@ -210,11 +211,11 @@ def finish(summary: Summary, out: Path | None, as_json: bool) -> NoReturn:
     except OSError as error:
         if isinstance(error, BrokenPipeError):
             raise
-        click.echo(f"partition: cannot write the results: {error}", err=True)
+        echo(f"partition: cannot write the results: {error}", err=True)
         found = {**summary.as_json(replays, folders), "native": native.active()}
         code = code or EXIT_BAD_INPUT
     if as_json:
-        click.echo(json.dumps({**found, "exit_code": code}))
+        echo(json.dumps({**found, "exit_code": code}))
     sys.exit(code)
 
 
@@ -225,7 +226,7 @@ def _saved(request: Request, out: Path, plan: Plan) -> str:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(plans.dumps(plan) + "\n", encoding="utf-8")
     except OSError as error:
-        click.echo(f"partition: cannot write the plan of seed {plan.seed}: {error}", err=True)
+        echo(f"partition: cannot write the plan of seed {plan.seed}: {error}", err=True)
     return plan_line(request, path)
 
 

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import click
 
+from node.io.terminal import echo
 from sim.cli.partition.output import fail, say
 from sim.engine import cores, why_died
 from sim.explore.summary import EXIT_CRASH
@@ -46,7 +47,7 @@ def disk(cuts: int, seed: int, jobs: int | None, without_fdatasync: bool, as_jso
             if now - last >= EVERY_S:
                 last = now
                 words = f"{result.cuts:,} of {cuts:,} power cuts, {len(result.broken):,} broke a promise"
-                click.echo(f"{now - began:6.0f} s: {words}", err=True)
+                echo(f"{now - began:6.0f} s: {words}", err=True)
     except (Unsupported, OSError) as error:
         fail(str(error), as_json)
     except BrokenProcessPool as error:
@@ -61,7 +62,7 @@ def disk(cuts: int, seed: int, jobs: int | None, without_fdatasync: bool, as_jso
     say(_report(result), as_json)
     if as_json:
         seconds = round(time.perf_counter() - began, 1)
-        click.echo(json.dumps({**_as_json(result), "seconds": seconds, "exit_code": int(failed)}))
+        echo(json.dumps({**_as_json(result), "seconds": seconds, "exit_code": int(failed)}))
     sys.exit(int(failed))
 
 

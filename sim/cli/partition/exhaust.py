@@ -14,6 +14,7 @@ from typing import Final
 import click
 
 from node.io.config.plugins import PluginError, load
+from node.io.terminal import echo
 from sim.cli.command_line import Finite
 from sim.cli.partition.mutants import exit_as_mutant
 from sim.cli.partition.output import fail, say
@@ -45,7 +46,7 @@ def exhaust(
     if mutants:
         exit_as_mutant(mutants, as_json)
     if listed:
-        click.echo(json.dumps({scope.name: scope.text for scope in SCOPES.values()}) if as_json else "\n".join(_list()))
+        echo(json.dumps({scope.name: scope.text for scope in SCOPES.values()}) if as_json else "\n".join(_list()))
         return
     try:
         chosen = names or tuple(SCOPES)
@@ -55,9 +56,9 @@ def exhaust(
         fail(str(error), as_json)
     results, errors = _run(chosen, seconds, jobs, as_json)
     if as_json:
-        click.echo(json.dumps([asdict(found) for found in results]))
+        echo(json.dumps([asdict(found) for found in results]))
     for text in errors:
-        click.echo(f"partition: {text}", err=True)
+        echo(f"partition: {text}", err=True)
     if any(found.violation for found in results):
         sys.exit(EXIT_VIOLATION)
     sys.exit(max(errors.values(), default=EXIT_OK if all(found.complete for found in results) else INCOMPLETE))
@@ -101,7 +102,7 @@ def _search(spec: str, seconds: float) -> Found:
         nonlocal reported
         if time.monotonic() - reported > EVERY_S:
             reported = time.monotonic()
-            click.echo(f"{scope.name}: {states:,} states so far", err=True)
+            echo(f"{scope.name}: {states:,} states so far", err=True)
 
     return Search(scope, watch).run(seconds)
 

@@ -8,6 +8,7 @@ from typing import Final
 
 import click
 
+from node.io.terminal import echo
 from sim.explore import coverage
 from sim.faults import shapes
 from sim.faults.catalogue import IN_PLANS
@@ -77,11 +78,11 @@ def list_(topic: str | None, as_json: bool) -> None:
     the code."""
     found = {name: TOPICS[name]() for name in ([topic] if topic else TOPICS)}
     if as_json:
-        click.echo(json.dumps(found[topic] if topic else found))
+        echo(json.dumps(found[topic] if topic else found))
         return
     for name, rows in found.items():
         if topic is None:
-            click.echo(f"{name} ({len(rows)})")
+            echo(f"{name} ({len(rows)})")
         width = min(max(map(len, rows), default=0), 66)
         for key, words in rows.items():
-            click.echo(f"{'' if topic else '  '}{key:{width}}  {words}".rstrip())
+            echo(f"{'' if topic else '  '}{key:{width}}  {words}".rstrip())

@@ -13,6 +13,7 @@ from typing import Any, Final, NoReturn
 import click
 
 from consensus.bft.committee import Committee, CommitteeError
+from node.io.terminal import echo
 from sim import invocation
 from sim.cli.command_line import Finite
 from sim.cli.partition.output import fail, say
@@ -128,7 +129,7 @@ def twins(
     ]
     totals = {"total": space.total, "total_told_apart": space.plain_total}
     facts = {**asdict(shape), "seed": seed, "first": first, **totals}
-    line = " ".join([invocation.command("partition"), "twins", *map(str, words)])
+    line = invocation.line("partition", "twins", *words)
     asked = Asked(TwinsTask(shape, seed), beginning, facts, line, "scenario", doubled > 0)
     if number is not None:
         run_one(asked, number, as_json)
@@ -186,7 +187,7 @@ def byzzfuzz(
         *options_of_mutants(),
         "--seed",
     ]
-    line = " ".join([invocation.command("partition"), "byzzfuzz", *map(str, words)])
+    line = invocation.line("partition", "byzzfuzz", *words)
     asked = Asked(FuzzTask(shape), beginning, {**asdict(shape), "first": first}, line, "seed", True)
     if number is not None:
         run_one(asked, number, as_json)
@@ -222,7 +223,7 @@ def campaign(
         nonlocal last
         if time.perf_counter() - last >= EVERY_S:
             last = time.perf_counter()
-            click.echo(f"{tally.wall_s:6.0f} s: {_figures(tally, asked.one)}", err=True)
+            echo(f"{tally.wall_s:6.0f} s: {_figures(tally, asked.one)}", err=True)
 
     tally = campaigns.run(asked.task, most, (minutes or 0.0) * 60, jobs or cores(), stop_after, first, watch)
     code = tally.exit_code(asked.liars)
@@ -230,7 +231,7 @@ def campaign(
     if as_json:
         rows = [_row(asked, found) for found in tally.findings]
         facts = {**asked.facts, **tally.as_json(), "findings": rows, "void": tally.void(asked.liars)}
-        click.echo(json.dumps({**facts, "exit_code": code}))
+        echo(json.dumps({**facts, "exit_code": code}))
     sys.exit(code)
 
 
@@ -286,7 +287,7 @@ def run_one(asked: Asked, number: int, as_json: bool) -> NoReturn:
     """Run a single scenario or seed with full output, and exit."""
     player: Player = asked.task.player()
     say([*asked.beginning[:2], f"{asked.one} {number}"], as_json)
-    played = player.play(number, lambda line: click.echo(line, err=as_json))
+    played = player.play(number, lambda line: echo(line, err=as_json))
     tally = Tally()
     tally.add(played)
     # A single run need not contain a Byzantine message, or a commit before the links are healed.
@@ -294,11 +295,11 @@ def run_one(asked: Asked, number: int, as_json: bool) -> NoReturn:
     if as_json:
         counts = asdict(played.counts)
         row = {**_row(asked, played), "lied": played.lied, "evidence": played.evidence, **counts}
-        click.echo(json.dumps({**asked.facts, **row, "exit_code": code}))
+        echo(json.dumps({**asked.facts, **row, "exit_code": code}))
     elif played.oracle:
-        click.echo(f"FAILED: {played.oracle}: {played.text}")
+        echo(f"FAILED: {played.oracle}: {played.text}")
     else:
-        click.echo(
+        echo(
             f"GREEN: every node had committed everything {played.counts.rounds} rounds after the links were healed; "
             f"{played.evidence} pieces of evidence"
         )

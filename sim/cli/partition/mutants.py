@@ -18,6 +18,7 @@ import click
 from click.core import ParameterSource
 
 from node.admin.table_files import CSV, FORMATS, TableError, check_formats, write_table
+from node.io.terminal import echo
 from sim import installation, invocation
 from sim.cli.command_line import Finite, Names
 from sim.cli.partition import options as shared
@@ -153,7 +154,7 @@ def mutants(
             compare(names, protocol, terms, count, corpus, markdown, as_json)
             return
         asked = f"seeds {first} to {first + seeds - 1}, until {stop or 'no'} detections, {budget:g} s each, {count} jobs"
-        click.echo(f"mutants of {protocol}: {f'one probe each, {count} at a time' if local else asked}", err=True)
+        echo(f"mutants of {protocol}: {f'one probe each, {count} at a time' if local else asked}", err=True)
         check_formats(formats)
         (out or Path()).mkdir(parents=True, exist_ok=True)
         table = campaign(names, protocol, terms, count, _progress)
@@ -167,25 +168,25 @@ def mutants(
     except OSError as error:
         fail(f"--out {out}: {error}", as_json)
     lines = findings.markdown(table) if markdown else findings.text(table)
-    click.echo(json.dumps(findings.as_json(table)) if as_json else "\n".join(lines))
+    echo(json.dumps(findings.as_json(table)) if as_json else "\n".join(lines))
     sys.exit(EXIT_OK if table.green else EXIT_UNCAUGHT)
 
 
 def show_mutants(names: Sequence[str], protocol: str) -> None:
     """Print mutants as diffs. Raises MutantError."""
     for mutant in pick(names, protocol):
-        click.echo(f"# {mutant.name}: without {mutant.removes}\n# {mutant.bug}\n{show(mutant)}", nl=False)
+        echo(f"# {mutant.name}: without {mutant.removes}\n# {mutant.bug}\n{show(mutant)}".removesuffix("\n"))
 
 
 def list_mutants(protocol: str, as_json: bool) -> None:
     """Print the names of the mutants, and what each removes. Raises MutantError."""
     listed = load(protocol)
     if as_json:
-        click.echo(json.dumps({name: mutant.removes for name, mutant in listed.items()}))
+        echo(json.dumps({name: mutant.removes for name, mutant in listed.items()}))
         return
     width = max(map(len, listed))
     for name, mutant in listed.items():
-        click.echo(f"{name:{width}}  {mutant.removes}")
+        echo(f"{name:{width}}  {mutant.removes}")
 
 
 def compare(
@@ -193,33 +194,33 @@ def compare(
 ) -> None:
     """Compare random with guided exploration, and print the results. Raises MutantError."""
     ends = f"{terms.stop or 'no'} detections or {terms.budget:g} s of processor time with each kind of exploration"
-    click.echo(f"mutants of {protocol}: {ends}, {jobs} jobs", err=True)
-    found = comparison.compare(names, protocol, terms, jobs, corpus, lambda line: click.echo(line, err=markdown or as_json))
+    echo(f"mutants of {protocol}: {ends}, {jobs} jobs", err=True)
+    found = comparison.compare(names, protocol, terms, jobs, corpus, lambda line: echo(line, err=markdown or as_json))
     folder = Path("runs") / f"{time.strftime('%Y%m%d-%H%M%S')}-mutants"
     try:
         replays = list(comparison.save_plans(folder, found))
     except OSError as error:
         fail(f"cannot write the plans: {error}", as_json)
     if as_json:
-        click.echo(json.dumps({"mutants": [one.as_json() for one in found], "replays": replays}))
+        echo(json.dumps({"mutants": [one.as_json() for one in found], "replays": replays}))
         return
     for line in (
         comparison.markdown(found) if markdown else [*(f"  replay: {line}" for line in replays), comparison.summary(found)]
     ):
-        click.echo(line)
+        echo(line)
 
 
 def _run_random(draw: Draw, jobs: int | None, as_json: bool) -> NoReturn:
     """Test random mutants, print the results and exit. `jobs`: default is one per core."""
     jobs = jobs or cores()
-    click.echo(f"random mutants of {draw.protocol}: draw {draw.draw}, at most {draw.seeds} seeds each, {jobs} jobs", err=True)
-    results = random_changes.campaign(draw, jobs, lambda line: click.echo(line, err=True))
-    click.echo(json.dumps(results.as_json()) if as_json else "\n".join(results.text()))
+    echo(f"random mutants of {draw.protocol}: draw {draw.draw}, at most {draw.seeds} seeds each, {jobs} jobs", err=True)
+    results = random_changes.campaign(draw, jobs, lambda line: echo(line, err=True))
+    echo(json.dumps(results.as_json()) if as_json else "\n".join(results.text()))
     sys.exit(EXIT_OK if results.green else EXIT_UNCAUGHT)
 
 
 def _progress(what: Finding | Control) -> None:
-    click.echo(findings.line(what), err=True)
+    echo(findings.line(what), err=True)
 
 
 # ---------------------------------------------------------------------------------------------------------- the option --mutant
@@ -238,7 +239,7 @@ def run_script(names: Sequence[str], argv: Sequence[str]) -> int:
         code = subprocess.run([*module_command("sim.selfcheck.mutants.import_hook"), *words], check=False).returncode
     finally:
         signal.signal(signal.SIGINT, before)
-    click.echo(f"this was a mutant, without this safeguard: {'; '.join(mutant.removes for mutant in chosen)}", err=True)
+    echo(f"this was a mutant, without this safeguard: {'; '.join(mutant.removes for mutant in chosen)}", err=True)
     return code
 
 

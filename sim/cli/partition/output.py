@@ -8,11 +8,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final, NoReturn
 
-import click
-from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, TextColumn, TimeElapsedColumn
 from rich.progress import Progress as Bar
 
+from node.admin.console import Console
+from node.io.terminal import echo
 from sim.cli import command_line
 from sim.explore.campaign import FOR_EVER, Campaign, Progress
 from sim.explore.replay import seconds
@@ -28,7 +28,7 @@ def fail(text: str, as_json: bool, code: int = EXIT_BAD_INPUT) -> NoReturn:
 def say(lines: Iterable[str], as_json: bool) -> None:
     """Print lines for people. With --json they go to standard error."""
     for line in lines:
-        click.echo(line, err=as_json)
+        echo(line, err=as_json)
 
 
 # -------------------------------------------------------------------------------------------------------------------- campaigns
@@ -88,7 +88,7 @@ def progress(console: Console) -> Iterator[Callable[[Progress], None]]:
             nonlocal last
             if time.perf_counter() - last >= EVERY_S:
                 last = time.perf_counter()
-                console.print(_words(now), highlight=False, soft_wrap=True)
+                console.print(_words(now), soft_wrap=True)
 
         yield line
         return

@@ -16,6 +16,7 @@ import click
 
 from node.io.documents import UnreadableFile
 from node.io.schema import shown
+from node.io.terminal import echo
 from sim.cli.command_line import Finite
 from sim.cli.partition import options as shared
 from sim.cli.partition import output
@@ -117,7 +118,7 @@ def replay_(
         if hash_only:
             result, _ = run_plan(request, plan)
             found = {"seed": plan.seed, "outcome": result.outcome, "trace_hash": result.trace_hash}
-            click.echo(json.dumps(found) if as_json else result.trace_hash)
+            echo(json.dumps(found) if as_json else result.trace_hash)
             sys.exit(EXITS[result.outcome])
         run = replay(request, plan, line)
         if show_trace:
@@ -148,7 +149,7 @@ def _print_result(run: Replayed, report: Path | None, as_json: bool) -> None:
         lines.append(f"report: {report}")
     say(lines, as_json)
     if as_json:
-        click.echo(json.dumps({**run.as_json(), "report": str(report) if report else None}))
+        echo(json.dumps({**run.as_json(), "report": str(report) if report else None}))
 
 
 @click.command()
@@ -167,7 +168,7 @@ def shrink(what: str, out: Path | None, budget: float, as_json: bool, **asked: A
 
     def watch(step: Reduction) -> None:
         faults, parties, us, odd = size(step.plan)
-        click.echo(
+        echo(
             f"{time.perf_counter() - began:6.1f} s, {step.tried:4} runs: {faults:2} faults, {parties:2} nodes and clients, "
             f"{us / 1e6:6.3f} s, {odd:2} non-default settings: {step.words}",
             err=True,
@@ -200,7 +201,7 @@ def shrink(what: str, out: Path | None, budget: float, as_json: bool, **asked: A
                 "differs": list(near.divergence.differs),
             },
         }  # fmt: skip
-        click.echo(json.dumps(found))
+        echo(json.dumps(found))
     sys.exit(EXIT_OK)
 
 
@@ -282,7 +283,7 @@ def _run_script(session: Session, lines: Iterable[str], as_json: bool) -> None:
         for line in lines:
             for text, answer in _carry_out(session, line):
                 if not as_json:
-                    click.echo(f"{PROMPT}{text}")
+                    echo(f"{PROMPT}{text}")
                 _print(text, answer, as_json)
             if session.ended:
                 return
@@ -299,7 +300,7 @@ def _run_interactively(session: Session, as_json: bool) -> None:
     )
     readline.set_completer_delims(" ;")
     readline.parse_and_bind("tab: complete")
-    click.echo("`help` lists all commands.", err=as_json)
+    echo("`help` lists all commands.", err=as_json)
     last = ""
     while not session.ended:
         try:
@@ -307,11 +308,11 @@ def _run_interactively(session: Session, as_json: bool) -> None:
             for text, answer in _carry_out(session, last):
                 _print(text, answer, as_json)
         except CommandError as error:
-            click.echo(str(error), err=True)
+            echo(str(error), err=True)
         except KeyboardInterrupt:
-            click.echo("\n" + "\n".join(session.where().lines), err=as_json)
+            echo("\n" + "\n".join(session.where().lines), err=as_json)
         except EOFError:
-            click.echo()
+            echo()
             return
 
 
@@ -325,7 +326,7 @@ def _carry_out(session: Session, line: str) -> Iterator[tuple[str, Answer]]:
 
 def _print(text: str, answer: Answer, as_json: bool) -> None:
     if as_json:
-        click.echo(json.dumps({"command": text, **answer.data}))
+        echo(json.dumps({"command": text, **answer.data}))
     else:
         for line in answer.lines:
-            click.echo(line)
+            echo(line)

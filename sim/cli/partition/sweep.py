@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from node.io.documents import read_json
+from node.io.terminal import echo
 from sim import installation
 from sim.cli.command_line import Finite
 from sim.cli.partition.output import fail
@@ -111,21 +112,21 @@ def sweep(
         verdicts.append(verdict)
         if len(verdicts) % REPORT_EVERY == 0:
             survived = sum(result_of(one) == SURVIVED for one in verdicts)
-            click.echo(f"{len(verdicts):,} of {len(changes):,} changes, {survived} survived", err=True)
+            echo(f"{len(verdicts):,} of {len(changes):,} changes, {survived} survived", err=True)
 
     try:
         changes = _chosen(protocol, files, again)
-        click.echo(f"{len(changes):,} changes; first all tests run once, to find out which conditions they reach", err=True)
+        echo(f"{len(changes):,} changes; first all tests run once, to find out which conditions they reach", err=True)
         unit_tests.sweep(changes, tests or (*tests_of(protocol), *LEFT_OUT), budget, jobs or cores(), found)
     except MutantError as error:
         fail(str(error), as_json)
     verdicts.sort(key=lambda verdict: (verdict.change.file, verdict.change.span, verdict.change.after))
     counts = Counter(map(result_of, verdicts))
     if as_json:
-        click.echo(json.dumps({"changes": [*map(_row, verdicts)], "counts": {result: counts[result] for result in RESULTS}}))
+        echo(json.dumps({"changes": [*map(_row, verdicts)], "counts": {result: counts[result] for result in RESULTS}}))
     else:
         for verdict in verdicts:
             if result_of(verdict) in (SURVIVED, REFUTED):
-                click.echo(_line(verdict))
-        click.echo(f"{len(verdicts):,} changes: " + ", ".join(f"{counts[result]:,} {result}" for result in RESULTS))
+                echo(_line(verdict))
+        echo(f"{len(verdicts):,} changes: " + ", ".join(f"{counts[result]:,} {result}" for result in RESULTS))
     sys.exit(1 if counts[SURVIVED] or counts[REFUTED] else 0)

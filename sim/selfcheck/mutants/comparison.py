@@ -95,7 +95,7 @@ def save_plans(folder: Path, found: Sequence[Comparison]) -> Iterator[str]:
             folder.mkdir(parents=True, exist_ok=True)
             path = folder / f"{comparison.mutant.name}.json"
             path.write_text(comparison.guided.plan + "\n", encoding="utf-8")
-            yield f"{invocation.command('partition')} replay {path} --on-crash go-on --mutant {comparison.mutant.name}"
+            yield invocation.line("partition", "replay", path, "--on-crash", "go-on", "--mutant", comparison.mutant.name)
 
 
 def summary(found: Sequence[Comparison]) -> str:

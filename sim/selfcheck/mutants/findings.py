@@ -3,11 +3,13 @@ as text, Markdown, JSON and rows of a file."""
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from node import escape
 from sim import invocation
 from sim.explore.statistics import until_first, wilson
 from sim.selfcheck.mutants.catalogue import CORE, HARNESS, LOCAL, Mutant, focus_of, focuses
@@ -81,13 +83,11 @@ class Finding:
     def replay(self) -> str:
         """The command that repeats the first detection. Empty if no seed or scope caught the mutant."""
         if self.scope:
-            return f"{invocation.command('partition')} exhaust {self.scope} --mutant {self.mutant.name}"
+            return invocation.line("partition", "exhaust", self.scope, "--mutant", self.mutant.name)
         if self.first is None:
             return ""
-        names = f"--mutant {self.mutant.name}"
-        if self.mutant.witness:
-            names += f" --mutant {self.mutant.witness}"
-        return f"{invocation.command('partition')} replay {self.first} {names}"
+        witness = ("--mutant", self.mutant.witness) if self.mutant.witness else ()
+        return invocation.line("partition", "replay", self.first, "--mutant", self.mutant.name, *witness)
 
     @property
     def verdict(self) -> str:
@@ -296,14 +296,12 @@ def markdown(table: Table) -> list[str]:
         by = _by(finding) + _remarks(finding) if finding.caught else f"**{finding.verdict}** {_by(finding)}".rstrip()
         first = "" if finding.first_after is None else str(finding.first_after)
         rate = f"{finding.per_1000:.0f} [{low:.0f}, {high:.0f}] of {finding.seeds}"
-        lines.append(
-            f"| `{mutant.name}` | {mutant.removes} | {mutant.bug} | {by} | {first} | {rate} | {mutant.focus or 'general'} |"
-        )
+        lines.append(_row(mutant, _prose(mutant.bug), by, first, rate, mutant.focus or "general"))
     lines += ["", "| mutant of the harness | ability that it loses | which check fails |", "|---|---|---|"]
     for finding in table.findings:
         if finding.mutant.family == HARNESS:
-            words = finding.words if finding.caught else f"**not caught**: {finding.words}"
-            lines.append(f"| `{finding.mutant.name}` | {finding.mutant.removes} | {words} |")
+            words = ("" if finding.caught else "**not caught**: ") + _prose(finding.words)
+            lines.append(_row(finding.mutant, words))
     lines += ["", "| focus | what it is | control |", "|---|---|---|"]
     known = focuses(table.protocol)
     for control in sorted(table.controls, key=lambda item: item.focus):
@@ -319,9 +317,24 @@ def _of_probes(table: Table) -> list[str]:
     lines = ["| mutant | what is removed | stands for | probe | what it says |", "|---|---|---|---|---|"]
     for finding in table.findings:
         mutant = finding.mutant
-        words = finding.words if finding.caught else f"**not caught** {finding.words}".rstrip()
-        lines.append(f"| `{mutant.name}` | {mutant.removes} | {mutant.bug} | `{mutant.probe}` | {words} |")
+        words = (("" if finding.caught else "**not caught** ") + _prose(finding.words)).rstrip()
+        lines.append(_row(mutant, _prose(mutant.bug), _code(mutant.probe), words))
     return lines
+
+
+def _row(mutant: Mutant, *cells: str) -> str:
+    """Returns a row of a table in Markdown that begins with a mutant and what it removes."""
+    return f"| {' | '.join([_code(mutant.name), _prose(mutant.removes), *cells])} |"
+
+
+def _code(text: str) -> str:
+    return escape.markdown_code(text).replace("|", "\\|")
+
+
+def _prose(text: str) -> str:
+    """Returns a cell for a description, in which backquotes enclose code."""
+    parts = re.split(r"( ?)`([^`]+)`( ?)", text)
+    return "".join((escape.markdown, str, _code, str)[place % 4](part) for place, part in enumerate(parts))
 
 
 @dataclass(slots=True, frozen=True)

@@ -8,8 +8,8 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from rich.console import Console
 
+from node.admin.console import Console
 from sim.cli.drill import incidents as command
 from sim.incidents import compare
 from sim.incidents import incident as incidents

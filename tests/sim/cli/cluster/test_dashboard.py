@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import io
 
-from rich.console import Console
-
+from node.admin.console import Console
 from sim.cli.cluster import dashboard
 from sim.dashboard.feed import Feed
 

@@ -6,8 +6,8 @@ import io
 from typing import Any
 
 import pytest
-from rich.console import Console
 
+from node.admin.console import Console
 from sim.cli import tables
 from sim.cli.cluster.status import status_table
 
@@ -27,7 +27,7 @@ def status(nodes: int = 5, **said: Any) -> dict[str, Any]:
 
 def shown(grid: tables.Grid, width: int, terminal: bool = True) -> list[str]:
     file = io.StringIO()
-    tables.show(grid, Console(file=file, width=width, force_terminal=terminal, color_system=None, highlight=False))
+    tables.show(grid, Console(file=file, width=width, force_terminal=terminal, color_system=None))
     return file.getvalue().splitlines()
 
 
