@@ -9,6 +9,7 @@ from schemathesis import Case, GenerationMode, HookContext
 
 from node.io.http.routes import test_model
 from node.io.http.routes.ranking import MAX_CELLS
+from node.io.http.tensors import INTEGERS
 
 
 @schemathesis.hook
@@ -21,7 +22,7 @@ def before_call(context: HookContext, case: Case, kwargs: dict[str, Any]) -> Non
     for tensor in case.body["inputs"]:
         size = test_model.SIZE if "simple" in case.path else len(tensor["data"])
         is_nested = type(tensor["data"][0]) is list
-        if is_nested or tensor["datatype"] == "BYTES":  # a schema limits characters, not bytes
+        if is_nested or tensor["datatype"] not in INTEGERS:  # limits on the bytes of texts, and on floating-point ids
             ids = [str(place) if tensor["datatype"] == "BYTES" else place for place in range(size)]
             tensor["data"] = [ids] if is_nested else ids
         tensor["shape"] = [1, size] if is_nested else [size]

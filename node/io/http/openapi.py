@@ -63,10 +63,8 @@ _PARAMETERS: Final = nullable(ANY_OBJECT)
 
 def _data(element: Schema, least: int, most: int) -> Schema:
     """Returns the schema of a tensor's data: `least` to `most` elements, in a flat list or in nested ones."""
-    row = array(element, 1, most)
-    for _ in range(MAX_DIMENSIONS - 2):
-        row = array({"anyOf": [element, row]}, 1, most)
-    return {"anyOf": [array(element, least, most), array(row, 1, most) | {"description": "lists of equal length"}]}
+    nested = array({"type": "array", "minItems": 1}, 1, most) | {"description": "the same elements in lists of equal length"}
+    return {"anyOf": [array(element, least, most), nested]}
 
 
 def _shape(most: int) -> Schema:
@@ -76,9 +74,10 @@ def _shape(most: int) -> Schema:
 
 def _input(name: str, most: int, *, distinct: bool = False) -> Schema:
     """Returns the schema of an input tensor with at most `most` ids. `distinct`: no id may occur twice."""
-    floats = [([datatype], integer_schema(0, inexact - 1)) for datatype, inexact in FLOATS.items()]
+    exact = ", ".join(f"below {inexact} in {datatype}" for datatype, inexact in FLOATS.items())
+    number = COUNT | {"description": exact}
     kinds = []
-    for datatypes, element in ((list(INTEGERS), COUNT), (["BYTES"], _TEXT_ID), *floats):
+    for datatypes, element in (([*INTEGERS, *FLOATS], number), (["BYTES"], _TEXT_ID)):
         data = _data(element, 1, most) | ({"uniqueItems": True} if distinct else {})
         required = {"name": {"const": name}, "datatype": {"enum": datatypes}, "shape": _shape(most), "data": data}
         kinds.append(table(required, {"parameters": _PARAMETERS}, others=True))

@@ -23,6 +23,7 @@ from structlog.testing import capture_logs
 from node.io.config.config import Address, ConfigError, TlsFiles
 from node.io.http import listen
 from node.io.http.api import Limits, serve_http
+from node.io.http.connection import Connection
 from node.io.http.listen import Acceptor
 from node.io.monitoring.metrics import Metrics
 from node.io.security import certificates
@@ -70,6 +71,54 @@ async def test_the_server_ends_in_time_despite_idle_clients_and_unfinished_reque
                 await trio.sleep(0.005)
             ended = trio.current_time()
         assert trio.current_time() - ended < 2
+
+
+async def test_responses_are_sent_without_delay(monkeypatch: pytest.MonkeyPatch) -> None:
+    options = []
+
+    def connection(accepted: socket.socket) -> Connection:
+        options.append(accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY))
+        return Connection(accepted)
+
+    monkeypatch.setattr(listen, "Connection", connection)
+    async with serving(FakeNode()) as address:
+        await in_thread(lambda: get(address, "/v2/"))
+    assert options == [1]
+
+
+_POST = b"POST %b HTTP/1.1\r\nhost: a\r\n" % INFER.encode()
+
+
+@pytest.mark.parametrize(
+    ("start", "status"),
+    [
+        (b"GET /", 431),
+        (_POST + b"x: ", 431),
+        (_POST + b"content-length: 200000000\r\n\r\n", 413),
+        (_POST + b"transfer-encoding: chunked\r\n\r\nbebc200\r\n", 413),
+        (_POST + b"transfer-encoding: chunked\r\n\r\n", 400),
+        (_POST + b"connection: close\r\ncontent-length: 100000\r\n\r\n" + b"[" * 100_000, 400),
+        (_POST + b"connection: close\r\ncontent-length: 500000\r\n\r\n" + b'{"a":' * 100_000, 400),
+    ],
+    ids=["first line", "header", "body", "chunk", "chunk size", "nested lists", "nested objects"],
+)
+async def test_200_megabytes_are_refused_long_before_their_end_and_the_server_goes_on(start: bytes, status: int) -> None:
+    def send(address: Address) -> tuple[int, bytes]:
+        megabytes = 0
+        with socket.create_connection((address.host, address.port), timeout=10) as client:
+            client.sendall(start + b"a" * 20_000)
+            answer = client.recv(12)
+            with suppress(ConnectionError):
+                while megabytes < 200:
+                    client.sendall(b"a" * 1_000_000)
+                    megabytes += 1
+        return megabytes, answer
+
+    async with serving(FakeNode()) as address:
+        megabytes, answer = await in_thread(lambda: send(address))
+        assert answer == b"HTTP/1.1 %d" % status
+        assert megabytes < 100
+        await in_thread(lambda: get(address, "/livez"))
 
 
 async def test_a_port_in_use_is_reported() -> None:
