@@ -1,19 +1,20 @@
 """Check whether a history of a register or of a key-value store is linearizable.
 
-FILE is a log of Jepsen, a history in EDN (Jepsen, Knossos, Porcupine) or JSON lines, or this project's history.jsonl. `-`
-reads standard input.
+FILE is a history in EDN (Jepsen, Maelstrom, Knossos, Porcupine) or JSON lines, Jepsen's history.txt or log, this project's
+history.jsonl, or the folder of a test. It may be packed. `-` reads standard input.
 
-Exit codes: 0 linearizable, 1 not linearizable, 2 unreadable input or no client operation in it, 3 undecided within the limits of
-time and memory, 4 an error in the checker itself.
+Exit codes: 0 linearizable, 1 not linearizable, 2 unreadable or ambiguous input, or no client operation in it, 3 undecided
+within the limits of time and memory, 4 an error in the checker itself.
 """
 
 from __future__ import annotations
 
+import contextlib
 import json
 import math
-import os
 import sys
 import traceback
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -21,12 +22,16 @@ import click
 from rich.text import Text
 
 from node.admin.console import Console
+from node.admin.tables.source import listed
 from node.io.terminal import echo
 from sim import invocation
-from sim.check.formats import FORMATS, MODELS, FormatError, Loaded, load
-from sim.check.general import CellVerdict, Op, Outcome, Verdict, check_history, describe
+from sim.check.formats import FORMATS, MODELS, ORDERS, FormatError, Loaded, load
+from sim.check.formats.edn import EdnError, Symbol, read_all
+from sim.check.formats.files import read_file
+from sim.check.formats.times import outcome_by_time
+from sim.check.general import READ, CellVerdict, Op, Outcome, Verdict, check_history, describe
 from sim.check.general.operations import printable, show
-from sim.cli.command_line import HELP, Finite, show_error
+from sim.cli.command_line import HELP, Finite, outlive_closed_pipes, show_error
 from sim.report.linearizability import page, timeline, words
 
 CODES = {Outcome.LINEARIZABLE: 0, Outcome.NOT: 1, Outcome.UNDECIDED: 3}
@@ -35,14 +40,42 @@ CHECKER_FAILED = 4
 INTERRUPTED = 130
 
 
-def read_input(name: str) -> bytes:
-    """Returns the contents of a file or of standard input. Raises FormatError."""
-    if name == "-":
-        return sys.stdin.buffer.read()
+def read(file: str, model: str, form: str | None, order: str | None) -> Loaded:
+    """Raises FormatError."""
     try:
-        return Path(name).read_bytes()
-    except OSError as error:
-        raise FormatError(f"{name}: {error.strerror or error}") from None
+        data, name = read_file(Path(file))
+        return load(data, model, name, form, order=order)
+    except MemoryError:
+        pass  # the message is built when the traceback has let go of the data
+    raise FormatError(f"{file}: there is not enough memory to read it; check the history of each key by itself")
+
+
+def initial_value(written: str | None, loaded: Loaded) -> Any:
+    """Convert the text of --initial to a value as the history has them. Raises FormatError."""
+    if written is None:
+        return None
+    if loaded.model == "mutex":
+        raise FormatError("--initial is for the models cas-register and kv; a mutex is free at first")
+    if any(type(op.key) is bytes for op in loaded.ops):
+        return written.encode("utf-8", "surrogateescape")  # this project's own history has only bytes
+    try:
+        (value,) = [value for _, value in read_all(written)] if written else [""]
+        hash(value)
+    except (EdnError, ValueError, TypeError):
+        raise FormatError(
+            f"""--initial {written!r:.60}: expected one value, such as 0, nil, '"some text"' or '[1 2]'"""
+        ) from None
+    if type(value) is Symbol and not any(type(op.value) is Symbol for op in loaded.ops):
+        value = None if written.strip() == "null" else str(value)
+    return None if loaded.model == "kv" and value == "" else value
+
+
+@contextlib.contextmanager
+def working(text: str) -> Iterator[None]:
+    """Show on a terminal what takes time."""
+    console = Console(stderr=True)
+    with console.status(Text(printable(text))) if sys.stderr.isatty() else contextlib.nullcontext():
+        yield
 
 
 def operation_json(ops: list[Op], number: int) -> dict[str, Any]:
@@ -93,7 +126,7 @@ def cell_json(ops: list[Op], cell: CellVerdict) -> dict[str, Any]:
     return row
 
 
-def verdict_json(loaded: Loaded, verdict: Verdict) -> dict[str, Any]:
+def verdict_json(loaded: Loaded, verdict: Verdict, notes: list[str]) -> dict[str, Any]:
     """Returns the complete verdict as JSON data. Operations are numbered from 0, in the order in which they were invoked."""
     failure = verdict.failure
     return {
@@ -108,6 +141,8 @@ def verdict_json(loaded: Loaded, verdict: Verdict) -> dict[str, Any]:
         "empty_appends": loaded.empty_appends,
         "passed_over_events": loaded.passed_over,
         "passed_over_lines": loaded.other_lines,
+        "passed_over_fields": loaded.other_fields,
+        "notes": notes,
         "seconds": round(verdict.seconds, 6),
         "failed": operation_json(loaded.ops, failure.failed) if failure and failure.failed is not None else None,
         "cells": [cell_json(loaded.ops, cell) for cell in verdict.cells],
@@ -121,12 +156,15 @@ def passed_over(loaded: Loaded) -> str:
         (loaded.other_lines, "log line without an event", "log lines without an event"),
         (loaded.empty_appends, "empty append", "empty appends"),
     )
-    return ", ".join(f"{count:,} {one if count == 1 else many}" for count, one, many in counted if count)
+    parts = [f"{count:,} {one if count == 1 else many}" for count, one, many in counted if count]
+    if names := loaded.other_fields:
+        parts.append(f"the field{'s' if len(names) > 1 else ''} {printable(listed(names))}")
+    return ", ".join(parts)
 
 
-def check(loaded: Loaded, budget: float) -> Verdict:
-    """Check the history for at most `budget` seconds. Raises FormatError if it contains no operations, or values that the checker
-    rejects."""
+def check(loaded: Loaded, budget: float, initial: Any) -> tuple[Verdict, list[str]]:
+    """Check the history for at most `budget` seconds. Returns the verdict and notes on it. Raises FormatError if the history has
+    no operations or values that the checker rejects, or if it is linearizable only against its own times."""
     if not (loaded.ops or loaded.failed or loaded.empty_appends):
         left_out = passed_over(loaded)
         raise FormatError(
@@ -134,12 +172,34 @@ def check(loaded: Loaded, budget: float) -> Verdict:
             f"is this the right file, and is its format {loaded.format}?"
         )
     try:
-        return check_history(loaded.ops, budget)
+        verdict = check_history(loaded.ops, budget, initial=initial)
     except ValueError as error:
         raise FormatError(f"{loaded.source}: {error}") from None
+    notes = []
+    failure = verdict.failure
+    if failure is not None and failure.failed is not None and initial is None and None in failure.values:
+        op = loaded.ops[failure.failed]
+        needed = op.value if op.kind == READ else op.expected
+        if loaded.model != "mutex" and not any(other.kind != READ and other.value == needed for other in loaded.ops):
+            notes.append(f"nobody wrote {show(needed)}; if that is the value at the beginning, give it with --initial")
+    if loaded.by_time is None or loaded.step_back is None or verdict.outcome is Outcome.UNDECIDED:
+        return verdict, notes
+    other = outcome_by_time(loaded.by_time, verdict, max(budget - verdict.seconds, 0), initial)
+    if other is verdict.outcome:
+        return verdict, notes
+    conflict = (
+        f"the times contradict the order of the lines (the time goes back from line {loaded.step_back[0]} to line "
+        f"{loaded.step_back[1]}): by its lines the history is {verdict.outcome.value}, by its times it is {other.value}; "
+        "say which is the order of events, with --order lines or --order time"
+    )
+    if verdict.outcome is Outcome.LINEARIZABLE:
+        if other is Outcome.NOT:
+            raise FormatError(f"{loaded.source}: {conflict}")
+        verdict.outcome = Outcome.UNDECIDED
+    return verdict, [*notes, conflict]
 
 
-def print_verdict(loaded: Loaded, verdict: Verdict) -> None:
+def print_verdict(loaded: Loaded, verdict: Verdict, notes: list[str]) -> None:
     console = Console()
     colour = {Outcome.LINEARIZABLE: "green", Outcome.NOT: "red", Outcome.UNDECIDED: "yellow"}[verdict.outcome]
     heading = f"{printable(loaded.source)}: {verdict.outcome.value}"
@@ -152,7 +212,9 @@ def print_verdict(loaded: Loaded, verdict: Verdict) -> None:
         soft_wrap=True,
     )
     if left_out := passed_over(loaded):
-        console.print(f"ignored: {left_out}", soft_wrap=True)
+        console.print(Text(f"ignored: {left_out}"), soft_wrap=True)
+    for note in notes:
+        console.print(Text(note, style="yellow"), soft_wrap=True)
     if not loaded.answered:
         console.print("Nothing was checked: no operation completed with :ok.", style="yellow")
     if verdict.failure is not None:
@@ -178,6 +240,12 @@ def print_verdict(loaded: Loaded, verdict: Verdict) -> None:
 @click.argument("file")
 @click.option("--model", type=click.Choice(list(MODELS)), required=True, help="the data type that the clients used")
 @click.option("--format", "form", type=click.Choice(FORMATS), help="format of FILE (default: detected)")
+@click.option("--initial", metavar="VALUE", help="first value of the register, or of every key, in EDN or JSON (default: nil)")
+@click.option(
+    "--order",
+    type=click.Choice(ORDERS),
+    help="what gives the order of events (default: the lines, but the times must not change the verdict)",
+)
 @click.option(
     "--budget",
     default=60.0,
@@ -187,14 +255,24 @@ def print_verdict(loaded: Loaded, verdict: Verdict) -> None:
 )
 @click.option("--json", "as_json", is_flag=True, help="print one JSON object on standard output")
 @click.option("--picture", type=click.Path(path_type=Path, dir_okay=False), help="also draw the history, to this HTML file")
-def main(file: str, model: str, form: str | None, budget: float, as_json: bool, picture: Path | None) -> None:
-    name = "<stdin>" if file == "-" else file
+def main(
+    file: str,
+    model: str,
+    form: str | None,
+    initial: str | None,
+    order: str | None,
+    budget: float,
+    as_json: bool,
+    picture: Path | None,
+) -> None:
     try:
-        loaded = load(read_input(file), model, name, form)
-        verdict = check(loaded, budget)
+        with working(f"reading {file}") if file != "-" else contextlib.nullcontext():
+            loaded = read(file, model, form, order)
+        with working(f"checking {len(loaded.ops):,} operations, for at most {budget:g} s"):
+            verdict, notes = check(loaded, budget, initial_value(initial, loaded))
         if picture is not None:
             try:
-                title = f"{printable(name)}: {verdict.outcome.value}"
+                title = f"{printable(loaded.source)}: {verdict.outcome.value}"
                 picture.write_text(page(loaded.ops, verdict, title), encoding="utf-8")
             except OSError as error:
                 raise FormatError(f"cannot write the picture {picture}: {error.strerror or error}") from None
@@ -204,9 +282,9 @@ def main(file: str, model: str, form: str | None, budget: float, as_json: bool, 
         echo(f"check_history: {printable(str(error))}", err=True)
         sys.exit(UNREADABLE)
     if as_json:
-        echo(json.dumps(verdict_json(loaded, verdict), allow_nan=False))
+        echo(json.dumps(verdict_json(loaded, verdict, notes), allow_nan=False))
     else:
-        print_verdict(loaded, verdict)
+        print_verdict(loaded, verdict, notes)
         if picture is not None:
             echo(f"picture: {printable(str(picture))}")
     sys.exit(CODES[verdict.outcome])
@@ -215,6 +293,7 @@ def main(file: str, model: str, form: str | None, budget: float, as_json: bool, 
 def start() -> None:
     """Run `main` with exit codes that cannot be mistaken for a verdict. Without this, an interrupt and an exception would
     give exit code 1, which means "not linearizable"."""
+    outlive_closed_pipes()
     try:
         main(prog_name=invocation.name("check-history"), standalone_mode=False, **HELP)
     except click.ClickException as error:
@@ -225,10 +304,6 @@ def start() -> None:
     except (click.Abort, KeyboardInterrupt):
         echo("check_history: interrupted", err=True)
         sys.exit(INTERRUPTED)
-    except BrokenPipeError:
-        # The reader of our output has closed the pipe. Redirect stdout, so that the interpreter reports no error when it flushes.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        sys.exit(CHECKER_FAILED)
     except Exception:
         traceback.print_exc()
         echo("check_history: this is an error in the checker, not a result", err=True)

@@ -6,6 +6,8 @@ import importlib
 import io
 import json
 import math
+import os
+import stat
 import sys
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NoReturn
@@ -60,9 +62,35 @@ class LazyGroup(click.Group):
         return next(one for one in found if isinstance(one, click.Command) and one.name == cmd_name)
 
 
+class _Pipe(io.FileIO):
+    """A pipe that drops what is written to it after its reader has gone."""
+
+    def write(self, data: Any, /) -> int:
+        try:
+            return super().write(data)
+        except (BrokenPipeError, ConnectionResetError):
+            return len(data)
+
+
+def outlive_closed_pipes() -> None:
+    """Let the command go on to its verdict if the reader of its output leaves, as `head` does. Otherwise click and rich would
+    exit with 1, which means that a check has failed."""
+    for name in ("stdout", "stderr"):
+        stream = getattr(sys, name)
+        if stream is None or stream is not getattr(sys, f"__{name}__"):
+            continue
+        mode = os.fstat(stream.fileno()).st_mode
+        if stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode):
+            stream.flush()
+            pipe = io.BufferedWriter(_Pipe(stream.fileno(), "w", closefd=False))
+            by_line = stream.line_buffering or stream.write_through
+            setattr(sys, name, io.TextIOWrapper(pipe, stream.encoding, stream.errors, line_buffering=by_line))
+
+
 def start(main: click.Command, program: str) -> NoReturn:
     """Run a script's `main` and exit with the code that it returns. With the option `--json`, a wrong option is also reported as
     a JSON object on standard output."""
+    outlive_closed_pipes()
     try:
         code = main.main(prog_name=program, standalone_mode=False, **HELP)
     except click.ClickException as error:

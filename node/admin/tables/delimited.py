@@ -11,17 +11,13 @@ from typing import Final
 
 import charset_normalizer
 
-from node.admin.tables.source import Source, UnreadableTable
+from node.admin.tables.source import Source, UnreadableTable, unicode_encoding
 
 MAX_LINE: Final = 1 << 20
 """Maximum characters of a row."""
 SPACES: Final = " "
 SEPARATORS: Final = ("\t", "::", ";", "|", ",", "\x01")
 """The likeliest first, if several fit equally: fields often contain commas, and seldom tabs."""
-_MARKS: Final = (
-    (codecs.BOM_UTF32_LE, "utf-32"), (codecs.BOM_UTF32_BE, "utf-32"), (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"), (codecs.BOM_UTF8, "utf-8-sig"),
-)  # fmt: skip
 _BLOCK: Final = 1 << 20
 _WESTERN: Final = re.compile(r"[À-ÿœŒšß‘’“”„–—…€•™\xa0¡¿«»°£§©®´·½²³ºª]{1,3}")
 """What western European text has between two ASCII characters. Other encodings, read as Windows-1252, give longer runs or rarer
@@ -35,12 +31,8 @@ def find_encoding(source: Source, watch: Callable[[float], None]) -> str:
     """Return the encoding of a text. Reads all of it, because the only byte that is not ASCII may be the last. Raises
     UnreadableTable."""
     head = source.head
-    for mark, encoding in _MARKS:
-        if head.startswith(mark):
-            return encoding
-    for zeros, encoding in ((head[1::2], "utf-16-le"), (head[::2], "utf-16-be")):
-        if len(head) // 4 < zeros.count(0) >= 0.9 * head.count(0):
-            return encoding
+    if encoding := unicode_encoding(head):
+        return encoding
     if head.count(0) > len(head) // 50:
         raise UnreadableTable(f"{source.name}: this is binary data, and none of CSV, JSON Lines, Parquet and xlsx")
     decoder = codecs.getincrementaldecoder("utf-8")("surrogateescape")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import bz2
+import codecs
 import gzip
 import lzma
 import shutil
@@ -14,7 +15,7 @@ import zlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path, PurePosixPath
-from typing import IO, Any, Final
+from typing import IO, Any, ClassVar, Final
 
 if sys.version_info >= (3, 14):
     from compression import zstd
@@ -39,6 +40,10 @@ _UNSUPPORTED: Final = {
     b"ARROW1": "an Arrow (Feather) file; save it as Parquet",
     b"%PDF-": "a PDF document, not a table",
 }
+_MARKS: Final = (
+    (codecs.BOM_UTF32_LE, "utf-32"), (codecs.BOM_UTF32_BE, "utf-32"), (codecs.BOM_UTF16_LE, "utf-16"),
+    (codecs.BOM_UTF16_BE, "utf-16"), (codecs.BOM_UTF8, "utf-8-sig"),
+)  # fmt: skip
 _USUAL_MEMBERS: Final = ("ratings.csv", "ratings.dat", "u.data", "bx-book-ratings.csv", "events.csv", "user_artists.dat")
 """The files with the interactions in the archives of well-known data sets."""
 
@@ -54,6 +59,9 @@ class UnreadableTable(ValueError):
 
 class Source:
     """The unpacked bytes of a file, which can be read several times. Temporary copies are closed by `stack`."""
+
+    unsupported: ClassVar[dict[bytes, str]] = _UNSUPPORTED
+    """First bytes of files that are refused, and what such a file is."""
 
     def __init__(self, path: Path, member: str | None, stack: ExitStack) -> None:
         """`member`: the file to take from an archive. Raises UnreadableTable."""
@@ -77,7 +85,7 @@ class Source:
         while self._unwrap(member):
             if len(self._layers) > MAX_LAYERS:
                 raise UnreadableTable(f"{self.name}: packed more than {MAX_LAYERS} times; unpack it first")
-        for magic, what in _UNSUPPORTED.items():
+        for magic, what in self.unsupported.items():
             if self.head.startswith(magic):
                 raise UnreadableTable(f"{self.name}: this is {what}")
 
@@ -135,7 +143,7 @@ class Source:
         if self.head[257:262] == b"ustar":
             with self.opened() as stream, tarfile.open(fileobj=stream, mode="r:") as archive:
                 found = {info.name: info for info in archive if info.isfile()}
-            info = found[self._choose(list(found), member)]
+            info = found[self.choose_member(list(found), member)]
             self._layers.append(("tar", lambda stream: tarfile.TarFile(fileobj=stream).extractfile(info)))
             return True
         return False
@@ -149,14 +157,15 @@ class Source:
                 return False
             if "xl/workbook.bin" in names or {"mimetype", "content.xml"} <= set(names):
                 raise UnreadableTable(f"{self.name}: this is a spreadsheet as .ods or .xlsb; save it as .xlsx or CSV")
-            name = self._choose(names, member)
+            name = self.choose_member(names, member)
             archive.open(name).close()
         except (*_DAMAGE, RuntimeError, UnicodeDecodeError) as error:  # RuntimeError: a password, or an unknown compression
             raise UnreadableTable(f"{self.name}: this zip archive or workbook cannot be read: {error}") from None
         self._layers.append(("zip", lambda _: archive.open(name)))
         return True
 
-    def _choose(self, names: Sequence[str], wanted: str | None) -> str:
+    def choose_member(self, names: Sequence[str], wanted: str | None) -> str:
+        """Return the file of an archive that is to be read."""
         # macOS adds hidden files to archives.
         files = {name: PurePosixPath(name).name for name in names if not PurePosixPath(name).name.startswith(".")}
         if wanted is not None and self.member is None:
@@ -172,6 +181,17 @@ class Source:
         self.member = found[0]
         self.name = f"{self.name} ({self.member})"
         return self.member
+
+
+def unicode_encoding(head: bytes) -> str | None:
+    """Return the encoding that the first bytes of a text show by a byte-order mark, or by the zeros of UTF-16."""
+    for mark, encoding in _MARKS:
+        if head.startswith(mark):
+            return encoding
+    for zeros, encoding in ((head[1::2], "utf-16-le"), (head[::2], "utf-16-be")):
+        if len(head) // 4 < zeros.count(0) >= 0.9 * head.count(0):
+            return encoding
+    return None
 
 
 def listed(names: Sequence[object]) -> str:

@@ -1,10 +1,11 @@
 """Reads histories written by other tools for the general checker (`sim.check.general`).
 
-Start with `load` in `readers.py`.
+Start with `load` in `readers.py`. `files.py` unpacks a file, `edn.py` and `log.py` parse text, and `events.py` joins events to
+operations.
 """
 
 from sim.check.formats.events import MODELS, Event, FormatError, Loaded, pair
 from sim.check.formats.own import convert
-from sim.check.formats.readers import FORMATS, detect, load
+from sim.check.formats.readers import FORMATS, ORDERS, detect, load
 
-__all__ = ["FORMATS", "MODELS", "Event", "FormatError", "Loaded", "convert", "detect", "load", "pair"]
+__all__ = ["FORMATS", "MODELS", "ORDERS", "Event", "FormatError", "Loaded", "convert", "detect", "load", "pair"]

@@ -1,8 +1,10 @@
-"""A reader for the parts of EDN (Clojure's data notation) that occur in histories. Errors name the line.
+"""A reader for EDN (Clojure's data notation), and for what Clojure prints beyond it. Errors name the line.
 
-Supports numbers, strings, characters, nil, true, false, keywords, symbols, lists, vectors, maps, sets, tagged values, comments,
-metadata and `#_`, which removes the next value. Lists and vectors become tuples, sets become `Set`, keywords `Keyword` and exact
-decimals (`1.5M`) `Exact`. Tags are dropped, because histories do not need them.
+Lists and vectors become tuples, sets become `Set`, keywords `Keyword` and exact decimals (`1.5M`) `Exact`. Tags and metadata are
+dropped, because histories do not need them.
+
+Clojure prints much that it cannot read again, such as Java objects and keywords with spaces. As long as brackets and quotation
+marks match, such text becomes an `Unreadable`, which is an error only in a field that the check needs.
 """
 
 from __future__ import annotations
@@ -10,6 +12,7 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
 from decimal import Decimal, DecimalException
 from typing import Any, Final
 
@@ -20,6 +23,14 @@ class EdnError(ValueError):
     def __init__(self, line: int, text: str) -> None:
         super().__init__(text)
         self.line = line
+
+
+@dataclass(frozen=True, slots=True)
+class Unreadable:
+    """Stands for a value that is invalid or contains an invalid one."""
+
+    line: int
+    reason: str
 
 
 class Keyword(str):
@@ -41,7 +52,7 @@ class Keyword(str):
 
 
 class Symbol(Keyword):
-    """A symbol, such as `foo`. Ratios, such as `1/3`, are also read as symbols."""
+    """A symbol, such as `foo`. Ratios (`1/3`), vars (`#'a/b`) and regular expressions are also read as symbols."""
 
     __slots__ = ()
 
@@ -82,26 +93,38 @@ class Set(tuple[Any, ...]):
 
 DEPTH: Final = 100
 """Deeper nesting is rejected."""
+MAX_VALUE: Final = 4 << 20
+"""Maximum characters of an event or another top-level value."""
+TOO_LARGE: Final = f"an event is longer than {MAX_VALUE >> 20} MiB; is a bracket or a quotation mark not closed?"
 TOO_LONG: Final = f"an integer has more than {sys.get_int_max_str_digits():,} digits"
 """Error text for integers with more digits than Python converts."""
 
+# The quantifiers are possessive, because `re` otherwise needs memory for each repetition.
+_SKIP: Final = re.compile(r"[\s,\ufeff]*+(?:;[^\r\n]*+[\s,]*+)*+")
 _TOKEN: Final = re.compile(
-    r"""(?P<skip>[\s,]+|;[^\r\n]*)
-    |(?P<string>"(?:[^"\\]|\\.)*")
-    |(?P<dispatch>\#_|\#\{|\#\^|\#\#-?[A-Za-z]+|\#[A-Za-z][^\s,;"()\[\]{}]*|\#")
-    |(?P<bracket>[()\[\]{}])
-    |(?P<character>\\(?:[a-zA-Z0-9]+|.))
-    |(?P<meta>\^)
-    |(?P<atom>[^\s,;"()\[\]{}\\^\#][^\s,;"()\[\]{}]*)
-    """,
+    _SKIP.pattern
+    + r"""(?:(?P<atom>(?:\#'|[^\s,;"()\[\]{}\\^\#])[^\s,;"()\[\]{}]*+)
+    |(?P<opening>[(\[{]|\#\{)
+    |(?P<closing>[)\]}])
+    |(?P<string>\#?"[^"\\]*+(?:\\.[^"\\]*+)*+")
+    |(?P<dropped>\#_|\#?\^)
+    |(?P<dispatch>\#[<=]|\#(?!")[^\s,;"()\[\]{}]*+)
+    |(?P<character>\\(?:[a-zA-Z0-9]++|.))
+    |(?P<end>\Z)
+    |(?P<invalid>.))""",
     re.X | re.S,
 )
-_NUMBER: Final = re.compile(r"[+-]?(?:\d+(?:N|(?:\.\d*)?(?:[eE][+-]?\d+)?M?)|\d+/\d+)\Z", re.A)
+_ANGLE: Final = re.compile(r"\#<|(?<!-)>(?=[\s,)\]}>]|\Z)")
+_HEXADECIMAL: Final = re.compile(r"[+-]?0[xX][0-9a-fA-F]{1,64}\Z")
+_NUMBER: Final = re.compile(r"[+-]?\d++(?:N|/\d++|(?:\.\d*+)?(?:[eE][+-]?\d++)?M?)\Z", re.A)
 _DIGITS: Final = frozenset("0123456789")
-_ESCAPE: Final = re.compile(r"\\(u[0-9a-fA-F]{4}|.)", re.S)
+_ESCAPE: Final = re.compile(r"\\(u[0-9a-fA-F]{4}|[0-3][0-7]{2}|.)", re.S)
 _ESCAPES: Final = {"t": "\t", "r": "\r", "n": "\n", "b": "\b", "f": "\f", '"': '"', "\\": "\\"}
 _CLOSING: Final = {"(": ")", "[": "]", "{": "}", "#{": "}"}
-_CHARACTERS: Final = {"newline": "\n", "space": " ", "tab": "\t", "return": "\r"}
+_CHARACTERS: Final = {"newline": "\n", "space": " ", "tab": "\t", "return": "\r", "formfeed": "\f", "backspace": "\b"}
+_CONSTANTS: Final = {"nil": None, "true": True, "false": False}
+_OBJECT: Final = "a Java object is printed without its contents, so it cannot be compared"
+_SHORTENED: Final = "a value was shortened by *print-length* or *print-level*"
 
 
 def real(text: str) -> float | Exact:
@@ -128,165 +151,255 @@ def exact(text: str) -> Exact:
         raise OverflowError(f"the exponent of {text:.60} is too large") from None
 
 
-def read_all(text: str, line: int = 1, closing: str = "") -> Iterator[tuple[int, Any]]:
-    """Yield every top-level value of a text with the line on which it begins.
+def read_all(text: str, line: int = 1) -> Iterator[tuple[int, Any]]:
+    """Yield every top-level value of a text with the line on which it begins. `line` is the number of the text's first line.
+    Raises EdnError at the first mistake, after yielding the values before it."""
+    for begins, value in _Reader(text, line).values():
+        yield begins, _readable(value)
 
-    `line` is the number of the text's first line. `closing`: the bracket that must follow the last value, if the text is the
-    inside of a list. Raises EdnError at the first mistake, after yielding the values before it.
-    """
+
+def read_first(text: str, line: int) -> tuple[Any, str]:
+    """Return the first value of a text, and the text after it. Raises EdnError."""
     reader = _Reader(text, line)
-    count = 0
-    while (found := reader.next_value(top=not closing)) is not None:
-        yield found
-        count, line = count + 1, found[0]
+    return _readable(reader.required_value("the function")), text[reader.at :]
+
+
+def read_records(text: str) -> Iterator[tuple[int, Any]]:
+    """Like `read_all`, for maps that may stand in one list or vector. Each map is a list of (key, value), in which a value may be
+    `Unreadable`."""
+    reader = _Reader(text, 1, records=True)
+    kind, opening = reader.token()
+    closing = _CLOSING[opening] if kind == "opening" and opening in "([" else ""
+    if not closing:
+        reader = _Reader(text, 1, records=True)
+    count, line = 0, reader.line()
+    for line, value in reader.values(closing):
+        yield line, _readable(value)
+        count += 1
     if reader.closed != closing:
         raise EdnError(line, f"the list is never closed by {closing!r}: is the file cut off? ({count} values were read)")
-    if closing and reader.token() is not None:
-        raise reader.fail(f"there is text after the {closing!r} that ends the list", reader.began)
+    if reader.token()[0] != "end":
+        raise EdnError(reader.line(), f"there is text after the {closing!r} that ends the list")
+
+
+def _readable(value: Any) -> Any:
+    if type(value) is Unreadable:
+        raise EdnError(value.line, value.reason)
+    return value
+
+
+_NOTHING: Final = object()
 
 
 class _Reader:
-    """Reads values from a text. Every method raises EdnError if the text is invalid."""
+    """Reads values from a text. Every method raises EdnError if it cannot tell where a value ends."""
 
-    def __init__(self, text: str, line: int) -> None:
+    def __init__(self, text: str, line: int, records: bool = False) -> None:
         self.text, self.at = text, 0
-        self.line = line
-        """Line of the position `at`."""
-        self.depth = 0
+        self.began = 0
+        """Position of the latest token."""
+        self.closed = ""
+        """The bracket at which `next_value` found nothing; empty at the end of the text."""
+        self._records = records
+        """Whether a map at this place is a record."""
+        self._line, self._counted = line, 0
+        self._limit = MAX_VALUE
+        self._depth = 0
         """Current nesting depth. Tags, metadata and `#_` count, too."""
 
-    def fail(self, text: str, line: int | None = None) -> EdnError:
-        return EdnError(line or self.line, text)
+    def line(self) -> int:
+        """Return the line of the latest token."""
+        self._line += self.text.count("\n", self._counted, self.began)
+        self._counted = self.began
+        return self._line
 
-    def token(self) -> tuple[str, str] | None:
-        """Return (kind, text) of the next token, or None at the end of the text."""
-        while self.at < len(self.text):
-            match = _TOKEN.match(self.text, self.at)
-            if match is None:
-                if self.text[self.at] == '"':
-                    raise self.fail("a string has no closing quote")
-                raise self.fail(f"cannot read {self.text[self.at : self.at + 20]!r}")
-            self.at = match.end()
-            kind, found = match.lastgroup or "", match.group()
-            before = self.line
-            self.line += found.count("\n")
-            if kind != "skip":
-                self.began = before
-                return kind, found
-        return None
+    def token(self) -> tuple[str, str]:
+        """Return the kind and the text of the next token."""
+        match = _TOKEN.match(self.text, self.at)
+        assert match is not None
+        kind = match.lastgroup or ""
+        self.began, self.at = match.span(kind)
+        if self.at > self._limit:
+            raise EdnError(self.line(), TOO_LARGE)
+        return kind, match[kind]
 
-    def next_value(self, top: bool = False) -> tuple[int, Any] | None:
-        """Return the next value and its line. Returns None at the end or at a closing bracket, which is then in `closed`. `top`:
-        no bracket is open, so a closing one is an error."""
+    def values(self, closing: str = "") -> Iterator[tuple[int, Any]]:
+        """Yield values with their lines, up to the end of the text or, with `closing`, a closing bracket."""
         while True:
-            token = self.token()
-            if token is None:
-                self.closed = ""
-                return None
-            kind, found = token
-            line = self.began
-            if kind == "bracket" and found in ")]}":
-                if top:
-                    raise self.fail(f"{found!r} has no opening bracket", line)
-                self.closed = found
-                return None
-            if found == "#_":
-                self.required_value("#_")
-                continue
-            if kind == "meta" or found == "#^":
-                self.required_value("^")
-                continue
-            return line, self.value(kind, found, line)
+            skipped = _SKIP.match(self.text, self.at)
+            assert skipped is not None
+            self.began = self.at = skipped.end()
+            self._limit = self.at + MAX_VALUE
+            line = self.line()
+            if (value := self.next_value()) is _NOTHING:
+                break
+            yield line, value
+        if self.closed and not closing:
+            raise EdnError(self.line(), f"{self.closed!r} has no opening bracket")
+
+    def next_value(self) -> Any:
+        """Return the next value, or `_NOTHING` at a closing bracket or the end."""
+        kind, found = self.token()
+        while kind == "dropped":
+            self.required_value(found)
+            kind, found = self.token()
+        if kind == "opening":
+            return self.collection(found)
+        if kind in ("closing", "end"):
+            self.closed = found
+            return _NOTHING
+        if kind == "dispatch":
+            return self.dispatched(found)
+        if kind == "invalid":
+            raise EdnError(self.line(), "the text ends after a backslash" if found == "\\" else "a string has no closing quote")
+        try:
+            return _atom(found) if kind == "atom" else _string(found) if kind == "string" else _character(found)
+        except (ValueError, OverflowError) as error:
+            return Unreadable(self.line(), str(error))
 
     def required_value(self, what: str) -> Any:
-        """Return the next value, which must follow `what`. Raises EdnError if there is none."""
-        self.enter(self.began)
-        found = self.next_value()
-        self.depth -= 1
-        if found is None:
-            raise self.fail(f"there is no value after {what}")
-        return found[1]
+        """Return the next value, which must follow `what`."""
+        self.enter()
+        value = self.next_value()
+        self._depth -= 1
+        if value is _NOTHING:
+            raise EdnError(self.line(), f"there is no value after {what:.60}")
+        return value
 
-    def enter(self, line: int) -> None:
-        """Increase the nesting depth. The caller must decrease it again. Raises EdnError if it is too deep."""
-        self.depth += 1
-        if self.depth > DEPTH:
-            raise self.fail(f"nested deeper than {DEPTH}", line)
+    def enter(self) -> None:
+        """Increase the nesting depth. The caller must decrease it again."""
+        self._depth += 1
+        if self._depth > DEPTH:
+            raise EdnError(self.line(), f"nested deeper than {DEPTH}")
 
-    def value(self, kind: str, found: str, line: int) -> Any:
-        if kind == "atom":
-            return self.atom(found, line)
-        if kind == "string":
-            return self.string(found, line)
-        if kind == "bracket" or found == "#{":
-            return self.collection(found, line)
-        if kind == "character":
-            name = found[1:]
-            if len(name) == 1 or name in _CHARACTERS:
-                return _CHARACTERS.get(name, name)
-            if re.fullmatch(r"u[0-9A-Fa-f]{4}", name):
-                return chr(int(name[1:], 16))
-            raise self.fail(f"unknown character {found}", line)
+    def dispatched(self, found: str) -> Any:
+        """Return the value that begins with `#`."""
+        line = self.line()
+        if found in ("##Inf", "##-Inf", "##NaN"):
+            return float(found[2:])
         if found.startswith("##"):
-            if found[2:] in ("Inf", "-Inf", "NaN"):
-                return float(found[2:].lower())
-            raise self.fail(f"unknown symbolic value {found}", line)
-        if found == '#"':
-            raise self.fail("regular expressions are not supported", line)
-        return self.required_value(f"the tag {found}")
+            return Unreadable(line, f"unknown symbolic value {found:.60}")
+        if found == "#":
+            return Unreadable(line, _SHORTENED)
+        if found == "#<":
+            self.skip_angles(line)
+            return Unreadable(line, _OBJECT)
+        value = self.required_value(f"the tag {found}")
+        if found == "#object":
+            return Unreadable(line, _OBJECT)
+        if found[1] == ":" and type(value) is dict:
+            return {_qualified(found[2:], key): each for key, each in value.items()}
+        return value
 
-    def collection(self, opening: str, line: int) -> Any:
-        self.enter(line)
+    def skip_angles(self, line: int) -> None:
+        """Move past `#<Class text>`, as pprint and old versions of Clojure write objects."""
+        depth = 1
+        for match in _ANGLE.finditer(self.text, self.at, self._limit):
+            depth += 1 if match[0] == "#<" else -1
+            if not depth:
+                self.at = match.end()
+                return
+        raise EdnError(line, "'#<' is never closed")
+
+    def collection(self, opening: str) -> Any:
+        line = self.line()
+        self.enter()
+        records, self._records = self._records, False
         items: list[Any] = []
-        while (item := self.next_value()) is not None:
-            items.append(item[1])
-        self.depth -= 1
+        while (item := self.next_value()) is not _NOTHING:
+            items.append(item)
+        self._records = records
+        self._depth -= 1
         if self.closed != _CLOSING[opening]:
             closed = f"is closed by {self.closed!r}" if self.closed else "is never closed"
-            raise self.fail(f"{opening!r} {closed}", line)
-        if opening == "{":
-            if len(items) % 2:
-                raise self.fail("a map has a key without a value", line)
-            try:
-                return dict(zip(items[::2], items[1::2], strict=True))
-            except TypeError:
-                raise self.fail("a map has a map as its key, which cannot be read", line) from None
-        return Set(items) if opening == "#{" else tuple(items)
-
-    def atom(self, found: str, line: int) -> Any:
-        if found[0] == ":":
-            if len(found) == 1:
-                raise self.fail("a keyword has no name", line)
-            return Keyword(found[1:])
-        if found in ("nil", "true", "false"):
-            return {"nil": None, "true": True, "false": False}[found]
-        if found[0] in _DIGITS or (found[0] in "+-" and found[1:2] in _DIGITS):
-            if not _NUMBER.match(found):
-                raise self.fail(f"{found!r:.60} is not a number", line)
-            return self.number(found, line)
-        return Symbol(found)
-
-    def number(self, found: str, line: int) -> Any:
-        if "/" in found:
-            return Symbol(found)
-        body = found.rstrip("NM")
+            raise EdnError(line, f"{opening!r} {closed}")
+        if records and opening == "{":
+            return _record(items, line)
+        for item in items:
+            if type(item) is Unreadable:
+                return item
+        if opening != "{":
+            return Set(items) if opening == "#{" else tuple(items)
+        if len(items) % 2:
+            return Unreadable(line, "a map has a key without a value")
         try:
-            if found[-1] == "M":
-                return exact(body)
-            return int(body) if body.lstrip("+-").isdigit() else real(body)
-        except OverflowError as error:
-            raise self.fail(str(error), line) from None
-        except ValueError:
-            raise self.fail(TOO_LONG, line) from None
+            return dict(zip(items[::2], items[1::2], strict=True))
+        except TypeError:
+            return Unreadable(line, "a map has a map as its key, which cannot be read")
 
-    def string(self, found: str, line: int) -> str:
-        def escape(match: re.Match[str]) -> str:
-            name = match.group(1)
-            if len(name) == 5:
-                return chr(int(name[1:], 16))
-            if name not in _ESCAPES:
-                raise self.fail(f"unknown escape \\{name} in a string", line)
-            return _ESCAPES[name]
 
-        body = found[1:-1]
-        return _ESCAPE.sub(escape, body) if "\\" in body else body
+def _record(items: list[Any], line: int) -> list[tuple[Any, Any]] | Unreadable:
+    pairs: list[tuple[Any, Any]] = []
+    rest = iter(items)
+    for key in rest:
+        if pairs and type(key) in (Symbol, Unreadable):
+            # A further word of the value before it: the keyword of "no leader" is printed as `:no leader`.
+            pairs[-1] = (pairs[-1][0], Unreadable(line, "several words stand in the place of one value"))
+        elif (value := next(rest, _NOTHING)) is _NOTHING:
+            return Unreadable(line, "a map has a key without a value")
+        else:
+            pairs.append((key, value))
+    return pairs
+
+
+def _qualified(namespace: str, key: Any) -> Any:
+    """Return a key of the map `#:namespace{...}` with its full name."""
+    if not isinstance(key, Keyword):
+        return key
+    return type(key)(key.removeprefix("_/") if "/" in key else f"{namespace}/{key!s}")
+
+
+def _atom(found: str) -> Any:
+    if found[0] == ":":
+        if len(found) == 1:
+            raise ValueError("a keyword has no name")
+        return Keyword(found[1:])
+    if found[0] in _DIGITS or (found[0] in "+-" and found[1:2] in _DIGITS):
+        return _number(found)
+    if found == "...":
+        raise ValueError(_SHORTENED)
+    return _CONSTANTS[found] if found in _CONSTANTS else Symbol(found)
+
+
+def _number(found: str) -> Any:
+    if not _NUMBER.match(found):
+        if _HEXADECIMAL.match(found):
+            return int(found, 16)
+        raise ValueError(f"{found!r:.60} is not a number")
+    if "/" in found:
+        return Symbol(found)
+    body = found.rstrip("NM")
+    if found[-1] == "M":
+        return exact(body)
+    try:
+        return int(body) if body.lstrip("+-").isdigit() else real(body)
+    except ValueError:
+        raise ValueError(TOO_LONG) from None
+
+
+def _character(found: str) -> str:
+    name = found[1:]
+    if len(name) == 1 or name in _CHARACTERS:
+        return _CHARACTERS.get(name, name)
+    if re.fullmatch(r"u[0-9A-Fa-f]{4}|o[0-7]{1,3}", name):
+        return chr(int(name[1:], 16 if name[0] == "u" else 8))
+    raise ValueError(f"unknown character {found:.60}")
+
+
+def _string(found: str) -> str:
+    if found[0] == "#":
+        return Symbol(found)
+    body = found[1:-1]
+    if "\\" not in body:
+        return body
+    # As in Java, a character beyond U+FFFF is escaped as two halves.
+    return _ESCAPE.sub(_escaped, body).encode("utf-16-le", "surrogatepass").decode("utf-16-le", "surrogatepass")
+
+
+def _escaped(match: re.Match[str]) -> str:
+    name = match[1]
+    if len(name) > 1:
+        return chr(int(name[1:], 16) if name[0] == "u" else int(name, 8))
+    if name not in _ESCAPES:
+        raise ValueError(f"unknown escape \\{name} in a string")
+    return _ESCAPES[name]

@@ -171,6 +171,34 @@ def test_the_exit_code_is_two_if_the_picture_cannot_be_written(tmp_path: Path) -
     assert "cannot write the picture" in done.stderr
 
 
+@pytest.mark.parametrize(
+    ("read", "initial", "code"),
+    [("0", "0", 0), ("0", "1", 1), ("nil", "0", 1), ("nil", "null", 0), ('"a"', "a", 0), ("[1 2]", "[1,2]", 0), ("0", "[", 2)],
+)
+def test_the_first_value_can_be_given(read: str, initial: str, code: int) -> None:
+    text = f"0 :invoke :read nil\n0 :ok :read {read}\n"
+    assert run("-", "--model", "cas-register", "--initial", initial, text=text).returncode == code
+    assert ("--initial" in run("-", "--model", "cas-register", text=text).stdout) == (read != "nil")
+
+
+@pytest.mark.parametrize(("read", "codes"), [("nil", [2, 0, 1]), ("3", [1, 1, 0])])
+def test_times_that_would_change_the_verdict_are_reported(read: str, codes: list[int]) -> None:
+    text = f"""{{:process 0 :type :invoke :f :read :time 30}} {{:process 0 :type :ok :f :read :value {read} :time 40}}
+    {{:process 1 :type :invoke :f :write :value 3 :time 10}} {{:process 1 :type :ok :f :write :value 3 :time 20}}"""
+    done = [run("-", "--model", "cas-register", *order, text=text) for order in ((), ("--order", "lines"), ("--order", "time"))]
+    assert [each.returncode for each in done] == codes
+    assert "the time goes back from line 1 to line 2" in done[0].stdout + done[0].stderr
+
+
+@pytest.mark.parametrize(("text", "code"), [(GOOD, 0), ("what?", 2)], ids=["linearizable", "unreadable"])
+def test_the_exit_code_is_the_verdict_if_nobody_reads_the_output(text: str, code: int) -> None:
+    reading, writing = os.pipe()
+    os.close(reading)
+    with open(writing, "wb") as pipe:
+        done = subprocess.run([*COMMAND, "-", "--model", "cas-register"], input=text.encode(), stdout=pipe, stderr=pipe)
+    assert done.returncode == code
+
+
 @pytest.mark.skipif(os.name != "posix", reason="sends a signal")
 def test_an_interrupted_check_ends_without_a_verdict_and_without_a_traceback() -> None:
     with subprocess.Popen(

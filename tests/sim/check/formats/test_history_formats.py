@@ -174,7 +174,7 @@ def test_keys_in_values_are_recognised_also_without_reads(model: str, operations
         (b"", "is empty"),
         (b"hello there\n", "unknown format; give --format"),
         (b"INFO jepsen.util - all is well\n", "contains no operation"),
-        (b"\xff\xfe\x00", "h.log:1: not UTF-8 text"),
+        (b"\xff\xfe\x00", "h.log: not valid utf-16"),
         (b"[{:process 0, :type :invoke, :f :read, :value nil}\n", r"h.log:1: the list is never closed by '\]'.*cut off"),
         (b"[{:process 0, :type :invoke, :f :read, :value nil}]\n[]", r"h.log:2: there is text after the '\]'"),
         (b"[{:process 0, :type :invoke, :f :read, :value nil})", r"h.log:1: the list is never closed"),

@@ -158,10 +158,10 @@ def test_a_json_array_may_have_several_lines_and_errors_are_reported_with_their_
     loaded = load(json.dumps(events, indent=1).encode(), "cas-register")
     assert [(op.value, op.line) for op in loaded.ops] == [((1, "]"), 2)]
     for data, words in (
-        (b'[\n{"process": 0}\n', "h:3: not valid JSON: the array is not closed"),
-        (b'[{"process": 0},\n{"process": }]', "h:2: not valid JSON: Expecting value"),
-        (b'[{"process": 0}]\n1', "h:1: not valid JSON: there is text after the array"),
-        (b'[{"process": 0},\n7]', "h:2: expected an object, got 7"),
+        (b'[\n{"process": 0, "type": "ok", "f": "read"}\n', "h:3: not valid JSON: the array is not closed"),
+        (b'[{"process": 0, "type": "ok", "f": "read"},\n{"process": }]', "h:2: not valid JSON: Expecting value"),
+        (b'[{"process": 0, "type": "ok", "f": "read"}]\n1', "h:1: not valid JSON: there is text after the array"),
+        (b'[{"process": 0, "type": "ok", "f": "read"},\n7]', "h:2: expected an object, got 7"),
     ):
         assert words in refused(data)
     assert "contains no operation" in refused(b"[]", form="jsonl")
