@@ -32,7 +32,7 @@ MISSING: Final = object()
 """The value of an event that has none, which is not the same as nil."""
 
 _FIELDS: Final = frozenset({"process", "type", "f", "value", "key", "time"})
-_CLOCKS: Final = ("time", "timestamp", "ts", "time_ns", "time_us", "time_ms", "t")
+_CLOCKS: Final = ("time", "timestamp", "ts", "time_ns", "time_us", "time_ms")
 """Names of the field with an event's time. The first that the event has is used."""
 _LIKE_KEY: Final = frozenset({"k", "keys", "key_id", "keyid", "key_name", "register", "reg", "object", "cell", "lock", "mutex"})
 _LIKE_VALUE: Final = frozenset({"v", "val", "values", "result", "output", "out", "ret", "return", "returned", "response", "data"})

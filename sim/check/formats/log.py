@@ -16,6 +16,9 @@ _JSON_LOG: Final = re.compile(r'\s*+\{[^\n]*"logger_name"\s*:')
 _BARE: Final = re.compile(r"^[ \t]*+\S++[ \t]++:(?:invoke|ok|fail|info)[ \t]++\S", re.M | re.I)
 """A line of history.txt."""
 _STRAY: Final = re.compile(r"\d[ \t]++:(?:invoke|ok|fail|info)[ \t]++:\w")
+"""An event in a line of another layout."""
+_DAMAGED: Final = re.compile(r"(?:\d++[\s,]++:?|:)(?:invoke|ok|fail|info)\b", re.I)
+"""An event without its process, or with other signs."""
 _EVENT: Final = re.compile(r"(?P<process>\S++)\s++:(?P<type>[\w-]++)\s++(?P<f>[:\"]\S++)(?:\s++(?P<value>.*))?\Z", re.S)
 _INTEGER: Final = re.compile(r"-?[0-9]++\Z")
 _EVENT_START: Final = re.compile(r"(?P<process>\S++)(?:\s++:(?P<type>[^\s:]*+)(?P<more>\s.*)?)?\Z", re.S)
@@ -45,6 +48,8 @@ def read_log(text: str, source: str) -> tuple[list[Event], int]:
     processes: dict[str, Hashable] = {}
     keywords: set[Any] = set()
     """Those that were written or expected. Any other keyword in an answer is the name of an error."""
+    free_text = True
+    """Whether history.txt may have a line without an event here: at its top, and where the message of an error goes on."""
     for number, line, last in _lines(text, source):
         logger = None if bare else _LOGGER.search(line)
         rest = line.strip() if bare else line[logger.end() :].strip() if logger else ""
@@ -54,6 +59,7 @@ def read_log(text: str, source: str) -> tuple[list[Event], int]:
         kind = plain_name(kind)
         if rest and is_nemesis(rest.split(None, 1)[0]):
             events.append(Event(number, None, INFO, "", None))
+            free_text = True
         elif name is not None and (kind in TYPES or _is_process(name, processes)):
             if kind not in TYPES:
                 raise FormatError(f"{where}: unknown type :{kind:.60}; known are :{', :'.join(TYPES)}")
@@ -65,11 +71,11 @@ def read_log(text: str, source: str) -> tuple[list[Event], int]:
                 keywords.update(each for each in (value if type(value) is tuple else (value,)) if type(each) is Keyword)
             elif type(value) is Keyword and value not in keywords:
                 raise FormatError(f"{where}: an answer of :ok has the keyword {value!r:.60}, which nobody wrote; is it an error?")
+            free_text = kind not in (INVOKE, OK) or "\t" in (written or "")
             stamp = _STAMP.search(line, 0, logger.start()) if logger else None
             events.append(Event(number, processes[name], kind, plain_name(f), value, time=stamp[0] if stamp else None))
         elif line.strip():
-            # In history.txt, only the message of an error goes on in further lines.
-            unexpected = bare and bool(events) and events[-1].type == INVOKE and rest[0] not in ";#"
+            unexpected = (bare and not free_text and rest[0] not in ";#") or _DAMAGED.match(rest)
             cut = _is_cut(rest, processes, last) if bare or logger else last and _LINE_CUT_OFF.search(line)
             if unexpected or cut or _STRAY.search(line):
                 hint = "; the last line is cut off: is the file complete? If not, remove that line" if last and cut else ""

@@ -128,6 +128,8 @@ def lines(rows: list[Row], names: str = "process type f value", **more: list[Any
         (b"0 :invoke :write\n0 :ok :write\n", "h:1: the invocation of write has no value"),
         (b"0 :invoke :read [1 2]\n0 :ok :read [1 2]\n", "a key with a value, or one value"),
         (b"0 :invoke :read nil\n0 ok read 1\n", "h:2: expected PROCESS"),
+        (b"0 :invoke :read nil\n0 :ok :read nil\nread 4\n", "h:3: expected PROCESS"),
+        (b"I jepsen.util - 0 :invoke :read nil\nI jepsen.util - :ok :read 1\n", "h:2: expected PROCESS"),
         (b"0 :invoke :read nil\n0 :ok :read :timed-out\n", "h:2: .* which nobody wrote"),
         (b"I jepsen.util - 0 :invoke :read nil\nI jepsen.other - 0 :ok :read 1\n", "h:2: expected PROCESS"),
         (b'{:process 0 :type :invoke :f :write :value #object["[B" 0x1 "x"]}', "'value' cannot be read: a Java object"),
