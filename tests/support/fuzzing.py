@@ -30,7 +30,7 @@ def seeded(count: int) -> Iterator[Random]:
 
 def damage_value(rng: Random, value: Any, others: Sequence[Any]) -> Any:
     """Returns a copy of nested lists and dictionaries with one change. `others`: values to put in."""
-    if isinstance(value, list | dict) and value and rng.random() < 0.9:
+    if isinstance(value, list | dict) and value and rng.random() < 0.8:
         copy = value.copy()
         key = rng.choice(list(value)) if isinstance(value, dict) else rng.randrange(len(value))
         if rng.random() < 0.85:
@@ -43,7 +43,7 @@ def damage_value(rng: Random, value: Any, others: Sequence[Any]) -> Any:
             copy[str(rng.choice(others))] = value[key]
         return copy
     if rng.random() < 0.8:
-        return rng.choice(others)
+        return rng.choice([[], [[]], [None], [{}]] if isinstance(value, list) and rng.random() < 0.5 else others)
     for _ in range(rng.choice((1, 1, 2, 4, 200))):
         value = [value]
     return value
