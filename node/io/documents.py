@@ -149,7 +149,9 @@ def parse_json(text: str) -> Any:
 
 
 _BACKSLASH: Final = r'"[^"]*\\(?:[^"\\/bfnrtu]|u(?![0-9a-fA-F]{4}))'
+_FENCE: Final = {"^```": "this is a fence of Markdown; remove it, and the one at the end"}
 _TOML_SLIPS: Final = {
+    **_FENCE,
     _BACKSLASH + r'|\\"\s*$': "a backslash between double quotation marks begins an escape; in paths write /, elsewhere \\\\",
     r"=\s*(True|TRUE|False|FALSE)\b": "write true and false in lower case",
     r"=\s*-?\d+,\d": "write numbers with a decimal point, and without commas",
@@ -159,6 +161,7 @@ _TOML_SLIPS: Final = {
     r"=\s*(?!true|false|inf|nan)[A-Za-z/]": "texts need quotation marks",
 }
 _JSON_SLIPS: Final = {
+    **_FENCE,
     _BACKSLASH: "a backslash begins an escape; in paths write /, elsewhere \\\\",
     r"(^|\s)(//|/\*|#)": "JSON has no comments",
     r"(^|[:,\[{])\s*'": "JSON needs double quotation marks",

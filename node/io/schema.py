@@ -276,6 +276,10 @@ class Reader:
             return wrong
         if re.search(r"[\x00-\x1f]", value):
             return f"{shown(value)} has a control character, because a backslash begins an escape; write / between folders"
+        try:
+            os.fsencode(value)
+        except UnicodeEncodeError:
+            return f"{shown(value)} has characters that file names cannot have in this locale; set LC_ALL=C.UTF-8"
         path = self._base / value
         if "\\" in value and any("\\" in part.name and not os.path.lexists(part) for part in (path, *path.parents)):
             return f"{shown(value)} has a backslash; write / between folders"

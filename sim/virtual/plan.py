@@ -262,7 +262,9 @@ def _plan(values: Any, where: str) -> Plan:
     if type(given) is int and given > FORMAT:
         raise ScheduleError(newer(f"{where}: the plan", given, FORMAT))
     if type(given) is not int or given != FORMAT:
-        raise ScheduleError(f"{where}: not a plan of format {FORMAT}; `ridethrough partition replay SEED --save FILE` writes one")
+        cause = "" if given is None else f" (format {must_be(f'the integer {FORMAT}', given)})"
+        advice = "`ridethrough partition replay SEED --save FILE` writes one"
+        raise ScheduleError(f"{where}: not a plan of format {FORMAT}{cause}; {advice}")
     reader = Reader(json=True)
     schedule = fault.read_schedule(values.get("schedule", []), reader)
     plan = reader.read(Plan, values, given={"schedule": schedule}, apart=["schedule"])

@@ -89,3 +89,9 @@ def test_commands_in_a_message_are_completed_so_that_they_can_be_run(monkeypatch
         ("`up --folder c`", f"`{program} up --folder c`"),
     ):
         assert invocation.runnable(text, ("start", "up"), ["--folder", "a b"]) == expected
+
+
+def test_backquotes_in_a_users_text_are_not_completed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "argv", ["ridethrough", "--folder=./my `up` folder/"])
+    users = """/tmp/my `up` folder: the node's id 'a `up` b' or "it's `up`"; the user's fix:"""
+    assert invocation.runnable(f"{users} `up`", ("up",)) == f"{users} `{invocation.command('cluster')} up`"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import html
 from contextlib import nullcontext
 from pathlib import Path
@@ -135,6 +136,19 @@ def test_the_reports_keep_what_was_published_apart_from_what_is_assumed(
         assert f"What the model assumes: {incident.assumed}" in words
         assert all(source in words for source in incident.sources)
         assert "not a replay of its causes" in words
+
+
+def test_the_reports_show_markup_as_text(outcomes: dict[str, Outcome], tmp_path: Path) -> None:
+    text = "<b>x</b> | *y* [z](a)"
+    incident = incidents.load("tiktok-2026")
+    failures = tuple(dataclasses.replace(event, note=text) for event in incident.failures)
+    incident = dataclasses.replace(incident, title=text, happened=text, lesson=text, failures=failures)
+    for write in (write_page, write_post_mortem):
+        page = write(tmp_path, incident, list(outcomes.values()), f"run `{text}`").with_suffix(".html").read_text()
+        assert "<b>x" not in page
+        assert f"<h1>{html.escape(text)}</h1>" in page
+        assert f"<code>run `{html.escape(text)}`</code>" in page
+    assert f": {html.escape(text)}</td>" in page
 
 
 def one_process(jobs: int, method: str) -> nullcontext[SimpleNamespace]:
