@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from sim.check.formats.edn import Keyword, Unreadable
-from sim.check.formats.times import Time, ranks, to_time
+from sim.check.formats.times import Time, ranks, to_times
 from sim.check.general.operations import APPEND, CAS, READ, WRITE, Op, same
 
 INVOKE: Final = "invoke"
@@ -153,15 +153,15 @@ def pair(events: Iterable[Event], model: str, source: str, form: str, order: str
 def _add_times(loaded: Loaded, events: list[Event], required: bool) -> None:
     """Set `by_time` and `step_back`. An event without a time has that of the event before it."""
     times: list[Time] = []
-    for event in events:
+    for event, stated in zip(events, to_times([event.time for event in events]), strict=True):
         where = f"{loaded.source}:{event.line}"
         if event.time is None and required:
             raise FormatError(f"{where}: this event has no time, which --order time needs")
-        time = (times[-1] if times else float("-inf")) if event.time is None else to_time(event.time)
+        time = (times[-1] if times else float("-inf")) if event.time is None else stated
         if time is None:
             raise FormatError(
-                f"{where}: the time {event.time!r:.60} is neither a number nor a date of ISO 8601, so it cannot be compared with "
-                "the order of the lines; --order lines ignores the times"
+                f"{where}: the time {event.time!r:.60} is neither a number nor an unambiguous date, so it cannot be compared "
+                "with the order of the lines; --order lines ignores the times"
             )
         times.append(time)
     back = [place for place in range(1, len(times)) if times[place] < times[place - 1]]
@@ -348,6 +348,8 @@ def fields(pairs: Iterable[tuple[Any, Any]], line: int, source: str, unused: set
                 f"{', '.join(row) or 'no field':.200}"
             )
     process = row["process"]
+    if type(process) is float and process.is_integer():
+        process = int(process)  # as data frames write a column with gaps
     if isinstance(process, str) and is_nemesis(process):
         return Event(line, None, INFO, "", None)
     kind = plain_name(row["type"]) if isinstance(row["type"], str) else None

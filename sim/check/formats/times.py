@@ -2,18 +2,35 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Hashable, Sequence
 from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Any
 
+from node.admin.tables.source import UnreadableTable
 from sim.check.general import Op, Outcome, Verdict, check_history, verify
 from sim.check.general.operations import typed
 
 Time = int | float
 
 
-def to_time(written: Any) -> Time | None:
+def to_times(written: Sequence[Any]) -> list[Time | None]:
+    """Convert the times of a history. None for one that is missing, or neither a number nor an unambiguous date."""
+    times = [_to_time(each) for each in written]
+    dates = {place: each for place, each in enumerate(written) if times[place] is None and type(each) is str and len(each) < 100}
+    if dates:
+        from node.admin.tables import cells  # slow to import, and seldom needed
+
+        texts = list(dates.values())
+        with contextlib.suppress(cells.BadCell, UnreadableTable):
+            microseconds = cells.Times("", texts[:100], None, lambda: texts)
+            for place, text in dates.items():
+                times[place] = microseconds(text) / 1e6
+    return times
+
+
+def _to_time(written: Any) -> Time | None:
     """Convert a number, a number in a string, or a date of ISO 8601. Returns None for anything else."""
     if type(written) is str:
         for convert in (int, float, _seconds):

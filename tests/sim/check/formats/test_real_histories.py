@@ -124,6 +124,7 @@ def lines(rows: list[Row], names: str = "process type f value", **more: list[Any
         (lines(STALE, k=[1, 1, 2, 2]), "h:3: is the field 'k' the key"),
         (lines(STALE, key=[1, 1, None, None]), "h:3: read has no key, but the write on line 1 has one"),
         (lines(STALE, Value=[1, 1, 1, 1]), "the field 'value' is there twice"),
+        (lines(STALE, time=["02/01/2026 10:00"] * 4), "unambiguous date"),
         (lines(STALE, time=["noon"] * 4), "the time 'noon' .* --order lines"),
         (b"0 :invoke :write\n0 :ok :write\n", "h:1: the invocation of write has no value"),
         (b"0 :invoke :read [1 2]\n0 :ok :read [1 2]\n", "a key with a value, or one value"),
@@ -152,6 +153,7 @@ def test_a_file_that_is_not_understood_is_refused(data: bytes, words: str) -> No
     [
         ([30, 40, 10, 20], Outcome.NOT),
         ([f"2026-01-02T10:00:0{second}Z" for second in (3, 4, 1, 2)], Outcome.NOT),
+        ([f"2 Jan 2026 10:00:0{second}" for second in (3, 4, 1, 2)], Outcome.NOT),
         ([10, 21, 20, 30], Outcome.LINEARIZABLE),
         ([11, 10, 20, 30], Outcome.LINEARIZABLE),
     ],
@@ -206,7 +208,8 @@ def fuzz(seed: int) -> bool:
     if rng.random() < 0.5:
         rows = [(*row[:3], [7, row[3]]) for row in rows]
     text = written(rows, rng.choice(list(LAYOUTS)), rng.choice(PRINTED)).encode()
-    data = bytearray(text if rng.random() < 0.8 else lines(rows, time=[rng.randrange(9) for _ in rows]))
+    clock = rng.choice(("%d", "2026-01-02T10:00:0%d", "31.01.2026 10:0%d", "1%d Jan 2026 2:00 PM"))
+    data = bytearray(text if rng.random() < 0.8 else lines(rows, time=[clock % rng.randrange(9) for _ in rows]))
     for _ in range(rng.choice((1, 1, 2, 5))):
         at, other = rng.randrange(len(data) + 1), rng.randrange(len(data) + 1)
         data[at : at + rng.choice((0, 0, 1, 4, 30))] = rng.choice((b"", rng.choice(PIECES), data[other : other + 20]))
