@@ -57,8 +57,10 @@ class Ids:
         """Raises BadCell."""
         if type(cell) is not str:
             cell = self._typed(cell)
-        elif not self._exact and not cell.isdigit():
-            cell = self._cleaned(cell)
+        elif not cell.isdigit():
+            cell = cell if self._exact else self._cleaned(cell)
+        elif len(cell) < 7 and "1" <= cell[0] <= "9" and cell.isascii():  # the commonest ids, and none that looks damaged
+            return int(cell)
         found = stored(cell)
         if found is None:
             if isinstance(cell, str) and re.search("[\udc80-\udcff]", cell):
@@ -145,13 +147,14 @@ class Numbers:
         self._said = mark
         self._mark = mark or (shown.pop() if len(shown) == 1 else None)
         self._has_integers = any(text.isdigit() for text in texts)
+        self._normal = lru_cache(maxsize=64)(self._in_python_form)  # ratings have few different values
 
     def __call__(self, cell: Any) -> float:
         """Raises BadCell, and UnreadableTable if the number can be read in two ways."""
         if type(cell) is str:
             if cell.isdigit() and cell.isascii():
                 return float(cell)
-            cell = self._normal(cell.strip(_BLANKS))
+            cell = self._normal(cell)
         try:
             number = math.nan if isinstance(cell, bytes) else float(cell)
         except (TypeError, ValueError, OverflowError):
@@ -160,7 +163,8 @@ class Numbers:
             raise BadCell("is not a number")
         return number
 
-    def _normal(self, text: str) -> str | None:
+    def _in_python_form(self, cell: str) -> str | None:
+        text = cell.strip(_BLANKS)
         marks = self._said or ".,"
         if two_ways := _TWO_WAYS.fullmatch(text):
             marks = self._mark or self._likely(text, two_ways[1])
@@ -219,9 +223,12 @@ class Times:
     def __call__(self, cell: Any) -> int:
         """Raises BadCell, and UnreadableTable if a date can be read in two ways."""
         if self._numeric and self._pattern is None:
-            if isinstance(cell, str) and _ROUNDED.fullmatch(cell) and len(cell) <= len("1.23457E+09"):
+            if type(cell) is str and cell.isdigit() and cell.isascii():
+                number: float | None = float(cell)
+            elif isinstance(cell, str) and _ROUNDED.fullmatch(cell) and len(cell) <= len("1.23457E+09"):
                 raise BadCell("was rounded by a spreadsheet")
-            number = self._number(cell)
+            else:
+                number = self._number(cell)
             if number is None or abs(number * self._unit) >= 1 << 62:
                 raise BadCell("is not a number like the other times")
             return round(number * self._unit)

@@ -1,7 +1,7 @@
 """Test protocols in simulated clusters. A seed determines a whole run with all its faults.
 
 Exit codes: 0 all checks passed, 1 a check failed, 2 bad input, 3 the cluster made no progress, 4 void (the runs prove nothing,
-for example because no fault had an effect), 5 a crash, 130 interrupted, 141 standard output of `list` or `debug` was closed.
+for example because no fault had an effect), 5 a crash, 130 interrupted, 141 standard output was closed.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from node.admin.table_files import CSV, FORMATS, TableError, check_formats
 from node.io.config import plugins
 from node.io.terminal import echo
 from sim import invocation, native
-from sim.cli.command_line import HELP, Finite, Names, outlive_closed_pipes
+from sim.cli.command_line import HELP, Finite, Names
 from sim.cli.partition import native_choice, output
 from sim.cli.partition import options as shared
 from sim.cli.partition.disk import disk
@@ -254,8 +254,6 @@ def write_results(
 
 def start() -> None:
     """Run the command line. `Interruptible` handles what click does not."""
-    if sys.argv[1:2] not in (["list"], ["debug"]):  # these have no verdict to wait for
-        outlive_closed_pipes()
     main(prog_name=invocation.name("partition"), **HELP)
 
 
