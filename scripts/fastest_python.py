@@ -1,7 +1,7 @@
 """Prints the Python with which `make` sets up the virtual environment. `make PYTHON=...` names another one.
 
 Usually this is `python3`, which runs this script. But pyenv and a plain `./configure` build Python without profile-guided
-optimisation, and nodes then need up to a fifth more processor time. Linux distributions optimise theirs. So in that case the
+optimisation, and nodes then need up to a fifth more CPU time. Linux distributions optimise theirs. So in that case the
 system's Python is taken, if it has the same minor version and everything that the project needs.
 """
 

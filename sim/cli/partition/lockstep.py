@@ -244,7 +244,7 @@ def _figures(tally: Tally, one: str) -> str:
     speed = tally.played / max(tally.wall_s, 1e-9)
     core = tally.played / max(tally.core_s, 1e-9)
     return (
-        f"{tally.played:,} {one}s, {speed:,.0f} per second ({core:,.0f} per second of processor time), "
+        f"{tally.played:,} {one}s, {speed:,.0f} per second ({core:,.0f} per second of CPU time), "
         f"{sum(tally.found.values()):,} failures"
     )
 

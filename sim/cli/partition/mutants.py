@@ -193,7 +193,7 @@ def compare(
     names: Sequence[str], protocol: str, terms: Terms, jobs: int, corpus: Path | None, markdown: bool, as_json: bool
 ) -> None:
     """Compare random with guided exploration, and print the results. Raises MutantError."""
-    ends = f"{terms.stop or 'no'} detections or {terms.budget:g} s of processor time with each kind of exploration"
+    ends = f"{terms.stop or 'no'} detections or {terms.budget:g} s of CPU time with each kind of exploration"
     echo(f"mutants of {protocol}: {ends}, {jobs} jobs", err=True)
     found = comparison.compare(names, protocol, terms, jobs, corpus, lambda line: echo(line, err=markdown or as_json))
     folder = Path("runs") / f"{time.strftime('%Y%m%d-%H%M%S')}-mutants"

@@ -162,7 +162,7 @@ def _figures(summary: Summary) -> list[str]:
     lines = [
         f"{summary.seeds:,} seeds in {summary.wall_s:.1f} s: {rates['seeds_per_second']:.1f} per second; per second of processor "
         f"time: {rates['seeds_per_core_second']:.1f}",
-        f"simulated time: {summary.virtual_us / 1e6:,.0f} s in {summary.core_s:.1f} s of processor time "
+        f"simulated time: {summary.virtual_us / 1e6:,.0f} s in {summary.core_s:.1f} s of CPU time "
         f"({rates['virtual_over_real']:,.0f} times faster than real time)",
         f"messages: {summary.messages:,}, {rates['messages_per_second']:,.0f} per second; dropped {summary.dropped:,}",
         f"client operations per seed: minimum {min(operations):,}, mean {sum(operations) / len(operations):,.1f}; acknowledged "

@@ -1,5 +1,5 @@
 """Tests of a drill with a hostile client (fault `hostile`), and of its comparison with a harmless program that uses as much
-processor time (fault `busy`)."""
+CPU time (fault `busy`)."""
 
 from __future__ import annotations
 

@@ -245,7 +245,7 @@ def test_an_interrupted_campaign_prints_its_results_so_far_and_leaves_no_process
 
 
 def worked(pid: int) -> bool:
-    """Returns whether a process has used half a second of processor time, which is enough for a seed."""
+    """Returns whether a process has used half a second of CPU time, which is enough for a seed."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except OSError:
