@@ -8,6 +8,7 @@ docs/how-to/write-a-scenario.md with them.
 from __future__ import annotations
 
 import dataclasses
+import os
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -16,6 +17,7 @@ from typing import Annotated, Any, Final, TypeVar
 
 from consensus.bft.committee import Committee, CommitteeError
 from consensus.quorum import majority, most_witnesses
+from node import escape
 from node.formats import take_version
 from node.io.config import config, plugins
 from node.io.config.config import MachineName, ProtocolName
@@ -61,7 +63,9 @@ ScenarioName = Annotated[
     ),
 ]
 """The name becomes part of a run's folder name, so it must not contain a path."""
-_Line = Annotated[str, text_of_form(lambda text: text.isprintable() and len(text) <= 200, "one line of at most 200 characters")]
+_Line = Annotated[
+    str, text_of_form(lambda text: escape.one_line(text) == text and len(text) <= 200, "one line of at most 200 characters")
+]
 _T = TypeVar("_T")
 
 
@@ -455,7 +459,7 @@ def source(name_or_path: str) -> str:
 
 def _path(name_or_path: str) -> Path:
     path = Path(name_or_path)
-    if path.suffix == ".toml" or "/" in name_or_path:
+    if path.suffix.lower() == ".toml" or "/" in name_or_path or (name_or_path not in names() and os.path.isfile(path)):
         return path
     if name_or_path not in names():
         hint = suggest(name_or_path, names())

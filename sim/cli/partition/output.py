@@ -8,16 +8,16 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final, NoReturn
 
-import click
-from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, TextColumn, TimeElapsedColumn
 from rich.progress import Progress as Bar
 
+from node.admin.console import Console
+from node.io.terminal import echo
 from sim.cli import command_line
 from sim.explore.campaign import FOR_EVER, Campaign, Progress
 from sim.explore.replay import seconds
 from sim.explore.summary import EXIT_BAD_INPUT, Summary
-from sim.virtual.result import OK, Result
+from sim.virtual.result import OK, RunResult
 
 
 def fail(text: str, as_json: bool, code: int = EXIT_BAD_INPUT) -> NoReturn:
@@ -28,7 +28,7 @@ def fail(text: str, as_json: bool, code: int = EXIT_BAD_INPUT) -> NoReturn:
 def say(lines: Iterable[str], as_json: bool) -> None:
     """Print lines for people. With --json they go to standard error."""
     for line in lines:
-        click.echo(line, err=as_json)
+        echo(line, err=as_json)
 
 
 # -------------------------------------------------------------------------------------------------------------------- campaigns
@@ -88,7 +88,7 @@ def progress(console: Console) -> Iterator[Callable[[Progress], None]]:
             nonlocal last
             if time.perf_counter() - last >= EVERY_S:
                 last = time.perf_counter()
-                console.print(_words(now), highlight=False, soft_wrap=True)
+                console.print(_words(now), soft_wrap=True)
 
         yield line
         return
@@ -117,7 +117,7 @@ def _words(now: Progress) -> str:
     return f"{now.seconds:6.0f} s: {now.seeds:,}{of} seeds, {_rate(now)}"
 
 
-def window(result: Result, around_ms: float, at_s: float | None) -> str:
+def window(result: RunResult, around_ms: float, at_s: float | None) -> str:
     """Returns which part of a run `--around` has shown, and why."""
     lasted = result.at / 1e6
     if at_s is not None:
@@ -138,7 +138,7 @@ def ending(summary: Summary, replays: Mapping[int, str]) -> list[str]:
 def _faults(summary: Summary) -> list[str]:
     lines = ["faults that took effect: number of effects, number of times scheduled"]
     lines += [f"  {name:32} {n:>12,} {summary.drawn[name]:>9,}" for name, n in summary.faults().items() if n]
-    never = summary.never_bit()
+    never = summary.without_effect()
     lines.append(f"faults without any effect: {', '.join(never) if never else 'none'}")
     return lines
 
@@ -162,7 +162,7 @@ def _figures(summary: Summary) -> list[str]:
     lines = [
         f"{summary.seeds:,} seeds in {summary.wall_s:.1f} s: {rates['seeds_per_second']:.1f} per second; per second of processor "
         f"time: {rates['seeds_per_core_second']:.1f}",
-        f"simulated time: {summary.virtual_us / 1e6:,.0f} s in {summary.core_s:.1f} s of processor time "
+        f"simulated time: {summary.virtual_us / 1e6:,.0f} s in {summary.core_s:.1f} s of CPU time "
         f"({rates['virtual_over_real']:,.0f} times faster than real time)",
         f"messages: {summary.messages:,}, {rates['messages_per_second']:,.0f} per second; dropped {summary.dropped:,}",
         f"client operations per seed: minimum {min(operations):,}, mean {sum(operations) / len(operations):,.1f}; acknowledged "

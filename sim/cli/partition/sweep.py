@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from node.io.documents import read_json
+from node.io.terminal import echo
 from sim import installation
 from sim.cli.command_line import Finite
 from sim.cli.partition.output import fail
@@ -58,10 +60,10 @@ def _chosen(protocol: str, files: Sequence[str], again: Path | None) -> list[Cha
     if again is None:
         return changes
     try:
-        rows = json.loads(again.read_text(encoding="utf-8"))["changes"]
+        rows = read_json(again, pipe=True)["changes"]
         open_ = {tuple(row[name] for name in _NAMING) for row in rows if row["result"] == SURVIVED}
-    except (OSError, ValueError, KeyError, TypeError) as error:
-        raise MutantError(f"{again} is not the output of `sweep --json`: {error!r}") from None
+    except (ValueError, KeyError, TypeError) as error:
+        raise MutantError(f"{again} is not the output of `sweep --json`: {error}") from None
     chosen = [change for change in changes if tuple(getattr(change, name) for name in _NAMING) in open_]
     if not files and len(chosen) < len(open_):
         raise MutantError(f"{len(open_) - len(chosen)} survivors in {again} are not among the changes; is --protocol the same?")
@@ -110,21 +112,21 @@ def sweep(
         verdicts.append(verdict)
         if len(verdicts) % REPORT_EVERY == 0:
             survived = sum(result_of(one) == SURVIVED for one in verdicts)
-            click.echo(f"{len(verdicts):,} of {len(changes):,} changes, {survived} survived", err=True)
+            echo(f"{len(verdicts):,} of {len(changes):,} changes, {survived} survived", err=True)
 
     try:
         changes = _chosen(protocol, files, again)
-        click.echo(f"{len(changes):,} changes; first all tests run once, to find out which conditions they reach", err=True)
+        echo(f"{len(changes):,} changes; first all tests run once, to find out which conditions they reach", err=True)
         unit_tests.sweep(changes, tests or (*tests_of(protocol), *LEFT_OUT), budget, jobs or cores(), found)
     except MutantError as error:
         fail(str(error), as_json)
     verdicts.sort(key=lambda verdict: (verdict.change.file, verdict.change.span, verdict.change.after))
     counts = Counter(map(result_of, verdicts))
     if as_json:
-        click.echo(json.dumps({"changes": [*map(_row, verdicts)], "counts": {result: counts[result] for result in RESULTS}}))
+        echo(json.dumps({"changes": [*map(_row, verdicts)], "counts": {result: counts[result] for result in RESULTS}}))
     else:
         for verdict in verdicts:
             if result_of(verdict) in (SURVIVED, REFUTED):
-                click.echo(_line(verdict))
-        click.echo(f"{len(verdicts):,} changes: " + ", ".join(f"{counts[result]:,} {result}" for result in RESULTS))
+                echo(_line(verdict))
+        echo(f"{len(verdicts):,} changes: " + ", ".join(f"{counts[result]:,} {result}" for result in RESULTS))
     sys.exit(1 if counts[SURVIVED] or counts[REFUTED] else 0)
