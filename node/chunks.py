@@ -1,32 +1,54 @@
-"""The chunks of a snapshot that is too large to be held in memory beside the state."""
+"""Sequences for snapshots that are too large to be held in memory beside the state."""
 
 from __future__ import annotations
 
+import mmap
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any
+from typing import Any, TypeVar
+
+Element = TypeVar("Element")
 
 
-class LazyChunks(Sequence[bytes]):
-    """`count` chunks, each of which is made by `make(number)` whenever it is asked for."""
+class Lazy(Sequence[Element]):
+    """`count` elements, each of which is made by `make(number)` whenever it is asked for."""
 
-    def __init__(self, count: int, make: Callable[[int], bytes]) -> None:
+    def __init__(self, count: int, make: Callable[[int], Element]) -> None:
         self._numbers = range(count)
         self._make = make
 
     def __len__(self) -> int:
         return len(self._numbers)
 
-    def __iter__(self) -> Iterator[bytes]:
+    def __iter__(self) -> Iterator[Element]:
         return map(self._make, self._numbers)
 
     def __getitem__(self, place: Any) -> Any:
         numbers = self._numbers[place]
         if isinstance(numbers, range):
-            return LazyChunks(len(numbers), lambda number: self._make(numbers[number]))
+            return Lazy(len(numbers), lambda number: self._make(numbers[number]))
         return self._make(numbers)
 
 
-def joined(first: Sequence[bytes], second: Sequence[bytes]) -> Sequence[bytes]:
-    """Return the chunks of `first` and then those of `second`, without asking for any of them."""
+def joined(first: Sequence[Element], second: Sequence[Element]) -> Sequence[Element]:
+    """Return the elements of `first` and then those of `second`. If one of them is `Lazy`, so is the result."""
+    if not isinstance(first, Lazy) and not isinstance(second, Lazy):
+        return [*first, *second]
     count = len(first)
-    return LazyChunks(count + len(second), lambda number: first[number] if number < count else second[number - count])
+    return Lazy(count + len(second), lambda number: first[number] if number < count else second[number - count])
+
+
+class Collected:
+    """Chunks of `size` bytes in total, in memory that returns to the system when they are dropped. The allocator would keep that
+    of single chunks, and the state that is restored from them would come on top."""
+
+    def __init__(self, size: int) -> None:
+        self._memory = mmap.mmap(-1, max(1, size), flags=mmap.MAP_PRIVATE)
+        self._starts = [0]
+
+    def append(self, chunk: bytes) -> None:
+        self._memory.write(chunk)
+        self._starts.append(self._memory.tell())
+
+    def chunks(self) -> Sequence[bytes]:
+        """Return those that have been appended so far."""
+        return Lazy(len(self._starts) - 1, lambda number: self._memory[self._starts[number] : self._starts[number + 1]])

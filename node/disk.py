@@ -103,7 +103,7 @@ class Job:
 
     __slots__ = ("_ops", "lane", "number")
 
-    def __init__(self, lane: int, number: int, ops: list[Op] | Callable[[], list[Op]]) -> None:
+    def __init__(self, lane: int, number: int, ops: Sequence[Op] | Callable[[], Sequence[Op]]) -> None:
         """`ops`: the operations, or a function that returns them. The function is called by the thread that performs the job, so
         that slow preparation delays nothing else."""
         self.lane = lane
@@ -111,11 +111,12 @@ class Job:
         self._ops = ops
 
     @property
-    def ops(self) -> list[Op]:
-        """The operations."""
-        if not isinstance(self._ops, list):
-            self._ops = self._ops()
-        return self._ops
+    def ops(self) -> Sequence[Op]:
+        """The operations. Those of a snapshot may be made one by one when they are asked for (`node.chunks.Lazy`)."""
+        ops = self._ops
+        if callable(ops):
+            ops = self._ops = ops()
+        return ops
 
 
 class DiskError(Exception):

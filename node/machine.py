@@ -81,6 +81,14 @@ class HasLazySnapshots(Protocol):
         The function is called at most once."""
 
 
+class HasCostlyCommands(Protocol):
+    """Optional addition to `Machine`, for a machine in which one command may take as long as hundreds of others."""
+
+    def cost(self, commands: Sequence[bytes]) -> int:
+        """Return for how many small commands these count. A node takes snapshots by this sum, because it says how long a restart
+        takes (`node.settings.Settings.snapshot_commands`)."""
+
+
 class HasCheaperQueries(Protocol):
     """Optional addition to `Machine`, for a machine that can give cheaper answers under overload."""
 
@@ -114,6 +122,8 @@ class MachineAbilities:
         self.size_limit: LargeMachine | None = offering(machine, "limit")
         self.freezing: LargeMachine | None = offering(machine, "freeze")
         self.gradual_digest: HasGradualDigest | None = offering(machine, "begin_digest")
+        self.lazy_snapshots: HasLazySnapshots | None = offering(machine, "freeze_lazily")
+        self.costly_commands: HasCostlyCommands | None = offering(machine, "cost")
         self.cheaper_queries: HasCheaperQueries | None = offering(machine, "cheaper")
         self.formats: HasFormats | None = offering(machine, "format_of")
 

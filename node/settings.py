@@ -57,7 +57,7 @@ class Settings:
     snapshot_commands: int = 5_000
     """A snapshot is also taken after this many commands, because a node that starts must apply all commands since the last
     snapshot again. That takes 0.2 s for 5,000. For large states the number is higher, by one for each `SNAPSHOT_BYTES_A_COMMAND`
-    bytes of the last snapshot."""
+    bytes of the last snapshot. A costly command counts for several (`node.machine.HasCostlyCommands`)."""
     snapshot_rest: int = 5_000_000
     """Minimum time between two snapshots that are taken because of `snapshot_commands`. Without it, they would reduce throughput
     under full load."""

@@ -23,7 +23,16 @@ from typing import Any, Final, Protocol
 
 from consensus.hashing import BLAKE3, SHA256
 from node.admin.errors import FAILED, ClusterError
-from node.admin.folder import CONFIG, DEFAULT_CLIENT, ClusterFolder, all_or_nothing, member_tables, require_empty, with_model
+from node.admin.folder import (
+    CONFIG,
+    DEFAULT_CLIENT,
+    MODEL_LIMITS,
+    ClusterFolder,
+    all_or_nothing,
+    member_tables,
+    require_empty,
+    with_model,
+)
 from node.io import documents
 from node.io.client import file as client_file
 from node.io.client.file import CLIENT_FILE
@@ -205,7 +214,7 @@ def _node_config(made: Deployment, member: Member) -> dict[str, Any]:
         "http_tls": _TLS,
         "members": member_tables(made.members),
         **({} if made.hash == SHA256 else {"storage": {"hash": made.hash}}),  # older versions do not know the key
-        **({} if made.ranking is None else {"ranking": dict(made.ranking)}),
+        **({} if made.ranking is None else {"limits": MODEL_LIMITS, "ranking": dict(made.ranking)}),
     }
 
 

@@ -146,6 +146,11 @@ def with_hash(settings: Mapping[str, Mapping[str, Any]]) -> dict[str, Mapping[st
     return {**settings, "storage": storage}
 
 
+MODEL_LIMITS: Final = {"max_state_bytes": 2 << 30}
+"""The table `limits` of a new cluster with model 2, which takes 1.3 GB with the default numbers of users, items and versions. The
+nodes' own default must stay: in a BFT cluster it is part of the state."""
+
+
 def with_model(settings: Mapping[str, Mapping[str, Any]], machine: str) -> dict[str, Mapping[str, Any]]:
     """Return the settings of a new cluster. A ranking cluster gets the newest model, unless the table `ranking` names model 1.
     That table is then left out, because older versions do not know it. Raises ClusterError if it is wrong."""
@@ -156,9 +161,11 @@ def with_model(settings: Mapping[str, Mapping[str, Any]], machine: str) -> dict[
             raise ClusterError(f"only the state machine 'ranking' has settings of a model, and this cluster has {machine!r}")
         return tables
     try:
-        return {**tables, "ranking": {MODEL_KEY: MODEL, **given}} if first_command(given) else tables
+        if not first_command(given):
+            return tables
     except ValueError as error:
         raise ClusterError(str(error)) from None
+    return {**tables, "limits": {**MODEL_LIMITS, **tables.get("limits", {})}, "ranking": {MODEL_KEY: MODEL, **given}}
 
 
 def write_text(path: Path, text: str) -> None:

@@ -37,6 +37,8 @@ from node.ranking.settings import FIXED, RankingSettings
 from node.ranking.state import ITEMS, USERS, Image, State, Version, bytes_of_rows
 from node.ranking.store import RESERVED_ROWS
 
+_ROW_BYTES: Final = 8
+"""Bytes of an interaction with integer ids in a command."""
 MAX_IMPORTS: Final = 1024
 """Maximum number of sources from which rows can be imported. For each, the state contains the number of rows recorded so far."""
 
@@ -117,6 +119,10 @@ class RankingMachine:
         if fields[0] not in _INTERACTIONS:
             self._learner.flush()
         return self._handlers[fields[0]](fields)
+
+    def cost(self, commands: Sequence[bytes]) -> int:
+        """Return about how many rows these commands have (`node.machine.HasCostlyCommands`)."""
+        return sum(len(command) // _ROW_BYTES or 1 for command in commands)
 
     def limit(self, most: int) -> None:
         """Limit the state to about `most` bytes (`node.machine.LargeMachine`)."""
@@ -422,6 +428,7 @@ class RankingMachine:
                 "revision": state.extra.get(_REVISION, 0),
                 "settings": {name: value for name, value in state.settings.to_table().items() if name != "static"},
                 "hidden": state.extra.get(_HIDDEN, 0),
+                "bytes": state.size(),
             }
         )
         return data

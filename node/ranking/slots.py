@@ -11,7 +11,7 @@ import numpy as np
 from node.ranking import compiled
 from node.ranking.ids import FIRST_TEXT, Id, stored
 from node.ranking.layout import BLOCK, BLOCK_SHIFT, Bytes, Int64s
-from node.ranking.store import grown
+from node.ranking.store import Array, grown
 
 IN_DICTIONARY: Final = 1 << 15
 """The ids of the first rows are in a dictionary after all, because that is faster for a single id."""
@@ -104,7 +104,8 @@ class Slots:
         """The ids of the first slots, and texts whose key is that of another text."""
         self._rows = 0
         salts = [(hash(word) & 0x3FFFFFFF) | 1 << 29 for word in ("low half", "high half")]
-        self._index = [np.zeros(0, np.int64), np.zeros(0, np.int32), np.zeros(0, np.int32), np.array([1, 0, *salts], np.int64)]
+        self._index: list[Array] = [np.zeros(0, kind) for kind in (np.int64, np.int32, np.int32)]
+        self._index.append(np.array([1, 0, *salts], np.int64))
         """The arguments `keys`, `heads`, `links` and `shape` of `node.ranking.store_loops.find_slots`."""
 
     def find(self, ids: Sequence[Id]) -> list[int]:
@@ -188,7 +189,7 @@ class Slots:
             keys[slot] = _key(text)
         first = min(len(codes), IN_DICTIONARY)
         slots._first = {identity: slot for slot, identity in enumerate(slots.ids(codes[:first], 0)) if identity != -1}
-        twice = len(slots._first) < np.count_nonzero(codes[:first] >= 0)
+        twice = len(slots._first) < int(np.count_nonzero(codes[:first] >= 0))
         slot = first
         while (slot := compiled.link_slots(slot, len(codes), *slots._index)) < len(codes):
             (identity,) = slots.ids(codes[slot : slot + 1], slot)

@@ -20,7 +20,7 @@ from typing import Any, Final
 import msgpack
 import numpy as np
 
-from node.chunks import LazyChunks
+from node.chunks import Lazy
 from node.formats import check_version
 from node.ranking import layout
 from node.ranking.commands import LIVE
@@ -86,7 +86,7 @@ def write(image: Image) -> Sequence[bytes]:
             start = end
         return b"".join(pieces)
 
-    return LazyChunks(1 + -(-starts[-1] // CHUNK), chunk)
+    return Lazy(1 + -(-starts[-1] // CHUNK), chunk)
 
 
 def _constant(array: Array) -> FrozenColumn:
@@ -139,7 +139,7 @@ def _read(manifest: dict[str, Any], chunks: Sequence[bytes], settings: RankingSe
     state.titles = _texts(arrays, "title", np.arange(rows[ITEMS]), rows[ITEMS])
     for source, count in manifest.get("imports", []):
         state.count_import(source, count)
-    extras = manifest["extra"] if state.model > 1 else [None] * len(manifest["versions"])
+    extras: list[Any] = manifest["extra"] if state.model > 1 else [None] * len(manifest["versions"])
     if state.model > 1:
         state.extra = dict(extras[0])
         state.pool[: layout.MAX_PAGE] = manifest["pool"]

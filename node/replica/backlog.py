@@ -9,7 +9,7 @@ from typing import Final
 from consensus.core import EntryKind, entry_kind, entry_position
 from consensus.marks import sometimes
 from node.replica.digests import DigestWatch
-from node.state.state import ReplicatedState
+from node.state.state import Prepared, ReplicatedState
 
 LONG_ENTRY: Final = 16 << 10
 """From this many bytes on, applying an entry takes much longer than another turn of the main loop."""
@@ -110,7 +110,7 @@ class Backlog:
         self._count_again(0)
         return sum(map(len, self._beginning))
 
-    def restore(self, index: int, chunks: Sequence[bytes], chain: bytes | None = None) -> bool:
+    def restore(self, index: int, chunks: Sequence[bytes] | Prepared, chain: bytes | None = None) -> bool:
         """Replace the state by a snapshot that was taken after entry `index`, and drop the entries that it covers. Returns
         whether the core had delivered that entry before. `chain`: the expected hash of all entries up to `index`. Raises
         ValueError, and changes nothing, if the snapshot is malformed or does not match `index` and `chain` (`chain` None: neither

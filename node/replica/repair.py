@@ -18,6 +18,7 @@ from node.protocol import DigestReport, StateWanted
 from node.replica.backlog import Backlog
 from node.replica.digests import DigestWatch
 from node.replica.snapshots import PACE, SnapshotSearch
+from node.state.state import Prepared
 from node.storage.compaction import Compaction
 
 FILE: Final = "quarantine"
@@ -89,7 +90,7 @@ class Repair:
         elif leader in self._search.peers:
             effects.peers.append((leader, StateWanted(0)))
 
-    def restore(self, index: int, chunks: Sequence[bytes], chain: bytes) -> bool:
+    def restore(self, index: int, chunks: Sequence[bytes] | Prepared, chain: bytes) -> bool:
         """Replace the state by a snapshot of entry `index`. `chain`: the expected hash of the log up to there. Returns whether
         the core had already reported that entry as committed. Raises ValueError if the snapshot is not what was announced; the
         old state then stays."""

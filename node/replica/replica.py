@@ -66,7 +66,9 @@ __all__ = ["Connection", "Effects", "Replica", "Settings"]
 
 APPLY_BYTES_A_TURN: Final = 32 << 10
 """When a turn has applied this many bytes of committed entries, it leaves the others to the next turn. The limit keeps heartbeats
-on time."""
+on time. It is lower for a machine that needs long for so many (`node.machine.LargeMachine.block_bytes`)."""
+DIGEST_HASTE: Final = 4
+"""While the log waits for a digest, each turn hashes this many portions, and there are no pauses."""
 
 ROLLED_BACK: Final = "this node lacks an entry that it had acknowledged: it runs on an older copy of its disk"
 LOG_CONFLICT: Final = (
@@ -135,14 +137,17 @@ class Replica:
         self.digests = digests = (ByzantineDigestWatch if signed else DigestWatch)(node, view.members)
         digests.set_members(view.members, view.quorums)
         self._gate = gate = Gate(journal, disk)
+        large = state if state.abilities.lazy_snapshots is not None else None
         self._compaction = compaction = Compaction(
-            identity, disk, meta, settings.snapshot_growth, signed, settings.snapshot_commands
+            identity, disk, meta, settings.snapshot_growth, signed, settings.snapshot_commands, large
         )
         compaction.rotate = recovered.outdated
         self.space = Space(disk, gate, compaction, settings.snapshot_bytes)
         at_checkpoints = abilities.snapshots_at_checkpoints
         self._backlog = backlog = Backlog(state, beginning, digests, view.last_index, at_checkpoints)
         self._to_apply = backlog.entries
+        sized = state.abilities.block_size
+        self._apply_bytes = APPLY_BYTES_A_TURN if sized is None else min(APPLY_BYTES_A_TURN, sized.block_bytes // 2 + 1)
         self._search = search = SnapshotSearch(digests, backlog, compaction)
         self._repair = repair = Repair(disk, digests, backlog, compaction, search)
         members_at = abilities.past_members.members_at if abilities.past_members is not None else lambda index: view.members
@@ -560,9 +565,13 @@ class Replica:
             return
         # If a query must be answered from the state after one particular entry, apply no later entry before that is done.
         last = self.queries.pinned.entry
-        budget = APPLY_BYTES_A_TURN
+        budget = self._apply_bytes
         # Applying a digest mark may reveal that this state has diverged. `halted` is then set, and nothing more is applied.
         while queue and budget > 0 and state.applied_index < last and not self._repair.halted:
+            if state.waits_for_digest(queue[0]):
+                sometimes("a digest mark waits for the digest of an earlier one")
+                self._handle(state.continue_digest(DIGEST_HASTE), now)
+                break
             entry = queue.popleft()
             budget -= len(entry)
             self._handle(state.apply(entry, backlog.note_next(entry)), now)

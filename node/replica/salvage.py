@@ -68,4 +68,4 @@ def snapshot_ops(state: ReplicatedState, identity: Identity, members: Sequence[N
     """Return the operations that write this state as a snapshot into the data folder of a new node."""
     chunks = state.snapshot()
     manifest = snapshot.make_manifest(identity, state.applied_index, state.applied_term, state.chain, members, chunks)
-    return snapshot.write_ops(manifest, chunks)
+    return list(snapshot.write_ops(manifest, chunks))

@@ -162,7 +162,7 @@ class SnapshotSchedule:
         grown = self._requested or self._gate.journal_bytes >= self._space.snapshot_at
         if self._backlog.state.witness:
             return grown and now >= self._asks_at
-        if not grown and (self._backlog.state.commands_applied <= self._compaction.due_at_commands or now < self._rested_at):
+        if not grown and (self._backlog.state.work <= self._compaction.due_at_commands or now < self._rested_at):
             return False
         # A quarantined replica takes no snapshots, because its state is wrong. After a snapshot, the journal may continue in a
         # new file, which must repeat every entry that the snapshot does not cover. So a snapshot waits until all committed

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import reprlib
 from collections.abc import Callable, Sequence
+from functools import partial
 from hashlib import sha256
 from typing import Final
 
@@ -16,6 +17,7 @@ import msgpack
 from consensus.core import EntryKind, entry_kind, entry_payload, entry_position
 from consensus.hashing import has_commands, hash_of
 from consensus.marks import sometimes
+from node.chunks import joined
 from node.formats import check_version, newer
 from node.limits import DEFAULT, Limits
 from node.machine import ApplyFailed, Machine, MachineAbilities
@@ -72,17 +74,31 @@ class LimitsSet:
 
 
 class StateCopy:
-    """A replicated state as it was after entry `index`, for a snapshot. `commands`: how many had been applied. `chunks`: see
+    """A replicated state as it was after entry `index`, for a snapshot. `work`, `chunks`: see `ReplicatedState.work` and
     `ReplicatedState.freeze`."""
 
-    __slots__ = ("chain", "chunks", "commands", "index", "term")
+    __slots__ = ("chain", "chunks", "index", "term", "work")
 
     def __init__(self, state: ReplicatedState) -> None:
         self.index = state.applied_index
         self.term = state.applied_term
         self.chain = state.chain
-        self.commands = state.commands_applied
+        self.work = state.work
         self.chunks = state.freeze()
+
+
+class Prepared:
+    """A snapshot that has been decoded and checked, so that it can replace the state quickly (`ReplicatedState.prepare`)."""
+
+    def __init__(self, problem: str = "") -> None:
+        self.problem = problem
+        """Why it cannot be restored. Empty if it can."""
+        self.position = (0, 0, GENESIS)
+        """Index, term and chain value."""
+        self.limits = DEFAULT
+        self.sessions: Sessions | None = None
+        """None on a witness."""
+        self.restore_machine: Callable[[], None] | None = None
 
 
 class DigestDue:
@@ -148,6 +164,8 @@ class ReplicatedState:
         self.applied_term = 0
         self.chain = GENESIS
         self.commands_applied = 0
+        self.work = 0
+        """Like `commands_applied`, but a costly command counts for several (`node.machine.HasCostlyCommands`)."""
         self.digest_parts = 1 << 30
         """How many changed parts of the state machine `apply` and `continue_digest` hash for a digest, at first (`_GROWTH`)."""
         self._unfinished: _Unfinished | None = None
@@ -187,11 +205,18 @@ class ReplicatedState:
         """Whether `continue_digest` has more to do."""
         return self._unfinished is not None
 
-    def continue_digest(self) -> list[Applied]:
-        """Hash more of the state as it was at the last DIGEST or CHECKPOINT entry. Returns the digest if it is complete now."""
+    def waits_for_digest(self, entry: bytes) -> bool:
+        """Whether `entry` should not be applied yet, because it would complete the unfinished digest of a large state at once."""
+        if self._unfinished is None or self.abilities.lazy_snapshots is None:
+            return False
+        return entry_kind(entry) in (_DIGEST, _CHECKPOINT)
+
+    def continue_digest(self, haste: int = 1) -> list[Applied]:
+        """Hash more of the state as it was at the last DIGEST or CHECKPOINT entry, at least `haste` times `digest_parts`. Returns
+        the digest if it is complete now."""
         due = self._unfinished
         assert due is not None
-        found = due.advance(self.digest_parts * (1 + due.portions // _GROWTH))
+        found = due.advance(self.digest_parts * max(haste, 1 + due.portions // _GROWTH))
         due.portions += 1
         if found is None:
             return []
@@ -251,6 +276,8 @@ class ReplicatedState:
 
     def _apply_commands(self, commands: Sequence[bytes]) -> list[bytes]:
         self.commands_applied += len(commands)
+        costly = self.abilities.costly_commands
+        self.work += len(commands) if costly is None else costly.cost(commands)
         try:
             return self.machine.apply(commands)
         except Exception as error:
@@ -277,33 +304,55 @@ class ReplicatedState:
 
     def snapshot(self) -> list[bytes]:
         """Return the state as chunks of at most 1 MiB."""
-        return self.freeze()()
+        return list(self.freeze()())
 
-    def freeze(self) -> Callable[[], list[bytes]]:
+    def freeze(self) -> Callable[[], Sequence[bytes]]:
         """Return a function that returns the chunks of a snapshot of the state as it is now. The function may be called only
         once, but at any later time and in any thread."""
         position = [self.applied_index, self.applied_term, self.chain]
         limits = self.limits.fields()
         table_of = self.sessions.freeze()
-        if self.abilities.freezing is not None:
+        machine: Callable[[], Sequence[bytes]]
+        if self.abilities.lazy_snapshots is not None:
+            machine = self.abilities.lazy_snapshots.freeze_lazily()
+        elif self.abilities.freezing is not None:
             machine = self.abilities.freezing.freeze()
         else:
             chunks = self.machine.snapshot()
             machine = chunks.copy
 
-        def write() -> list[bytes]:
+        def write() -> Sequence[bytes]:
             table = table_of()
             pieces = [table[start : start + CHUNK] for start in range(0, len(table), CHUNK)]
-            return [msgpack.packb([VERSION, *position, len(pieces), *limits]), *pieces, *machine()]
+            return joined([msgpack.packb([VERSION, *position, len(pieces), *limits]), *pieces], machine())
 
         return write
 
-    def restore(self, chunks: Sequence[bytes], expected: tuple[int, bytes] | None = None) -> None:
+    def restore(self, chunks: Sequence[bytes] | Prepared, expected: tuple[int, bytes] | None = None) -> None:
         """Replace the state by a snapshot. On a witness, only the position in the log changes, and never backwards. `expected`:
         (index, chain value) that the snapshot must have; None: any. Raises ValueError if the snapshot is malformed; the old state
         then stays."""
+        prepared = chunks if isinstance(chunks, Prepared) else self.prepare(chunks, expected)
+        if prepared.problem:
+            raise ValueError(prepared.problem)
+        index, term, chain = prepared.position
+        table = prepared.sessions
+        if table is None or prepared.restore_machine is None:
+            if index > self.applied_index:
+                self.applied_index, self.applied_term, self.chain = index, term, chain
+            return
+        prepared.restore_machine()
+        self.sessions = table
+        self.limits = prepared.limits
+        self._limit_machine()
+        self._unfinished = None
+        self.applied_index, self.applied_term, self.chain = index, term, chain
+
+    def prepare(self, chunks: Sequence[bytes], expected: tuple[int, bytes] | None = None) -> Prepared:
+        """Do as much of `restore` as is possible without changing the state. May be called in any thread. Raises ValueError."""
+        head = chunks[0] if chunks else b""
         try:
-            version, *fields = msgpack.unpackb(chunks[0], raw=False)
+            version, *fields = msgpack.unpackb(head, raw=False)
         except Exception as error:
             raise ValueError(f"not a snapshot of a replicated state: {error}") from None
         check_version("the snapshot's state", version, VERSION)
@@ -314,19 +363,16 @@ class ReplicatedState:
             raise ValueError(
                 f"the snapshot of entry {index} is not the announced one of entry {expected[0]}: its index or chain value differs"
             )
+        prepared = Prepared()
+        prepared.position = (index, term, chain)
         if self.witness:
-            if index > self.applied_index:
-                self.applied_index, self.applied_term, self.chain = index, term, chain
-            return
-        limits = Limits.read(fields[4:]) if version == VERSION else self._first_limits
-        table = Sessions(limits)
+            return prepared
+        prepared.limits = Limits.read(fields[4:]) if version == VERSION else self._first_limits
+        prepared.sessions = table = Sessions(prepared.limits)
         table.load(b"".join(chunks[1 : 1 + pieces]))
-        self.machine.restore(chunks[1 + pieces :])
-        self.sessions = table
-        self.limits = limits
-        self._limit_machine()
-        self._unfinished = None
-        self.applied_index, self.applied_term, self.chain = index, term, chain
+        lazy, rest = self.abilities.lazy_snapshots, chunks[1 + pieces :]
+        prepared.restore_machine = partial(self.machine.restore, rest) if lazy is None else lazy.prepare_restore(rest)
+        return prepared
 
 
 class WatchedState(ReplicatedState):

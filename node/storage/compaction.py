@@ -16,14 +16,16 @@ from typing import Final
 
 from consensus.core import NEVER, NodeId, SnapshotMeta
 from consensus.marks import sometimes
-from node.disk import SNAPSHOT, Disk, Job, Op, Remove, Reserve, Sync, SyncDirectory
+from node.disk import SNAPSHOT, Disk, DiskError, Job, Op, Remove, Reserve, Sync, SyncDirectory
 from node.effects import Effects
 from node.protocol import Chunk, ChunkRequest, StateOffer
 from node.settings import SNAPSHOT_BYTES_A_COMMAND
-from node.state.state import ReplicatedState, StateCopy
+from node.state.state import Prepared, ReplicatedState, StateCopy
 from node.storage import snapshot
 from node.storage.segment import Identity
 from node.storage.transfer import Transfer
+
+UNREADABLE: Final = "the fetched snapshot cannot be read from this disk"
 
 UNSIGNED: Final = 4
 MAX_UNSIGNED: Final = 64
@@ -39,7 +41,31 @@ class Written:
     None if this node took the snapshot itself."""
 
     meta: SnapshotMeta
-    chunks: list[bytes] | None
+    chunks: Sequence[bytes] | Prepared | None
+
+
+class FetchedSnapshot:
+    """A large snapshot from a peer. After it is written, the snapshot's thread reads it again and prepares a state from it. So
+    the fetched chunks and that state are never in memory together."""
+
+    def __init__(self, meta: SnapshotMeta, disk: Disk, state: ReplicatedState) -> None:
+        self.meta = meta
+        self.prepared: Prepared | None = None
+        """Set by `ops`."""
+        self._disk = disk
+        self._state = state
+
+    def ops(self) -> Sequence[Op]:
+        """Prepare the state. There are no operations."""
+        meta = self.meta
+        try:
+            self.prepared = self._state.prepare(snapshot.chunks_on_disk(self._disk, meta.index), (meta.index, meta.chain))
+        except ValueError as error:
+            self.prepared = Prepared(str(error))
+        except (snapshot.SnapshotError, DiskError) as error:
+            # After a DiskError, the next operation stops the node.
+            self.prepared = Prepared(f"{UNREADABLE}: {error}")
+        return []
 
 
 class OwnSnapshot:
@@ -52,7 +78,7 @@ class OwnSnapshot:
         self._identity = identity
         self._members = sorted(members)
 
-    def ops(self) -> list[Op]:
+    def ops(self) -> Sequence[Op]:
         """Return the operations that write the snapshot. This takes seconds for a large state, so it must not run on the thread
         that sends heartbeats."""
         state = self.state
@@ -74,10 +100,12 @@ class Compaction:
         growth: int,
         distrust: bool = False,
         commands: int = 1 << 62,
+        large: ReplicatedState | None = None,
     ) -> None:
         """`newest`: the newest snapshot on `disk`. `growth`: the space reserved for the next snapshot includes this many bytes
         for the growth of the state. If it is 0, no space is reserved at all. `distrust`: peers may be Byzantine (`Transfer`).
-        `commands`: after how many commands a snapshot is due (after more if the last one was large)."""
+        `commands`: after how many commands a snapshot is due (after more if the last one was large). `large`: the replica's
+        state, if its machine has lazy snapshots (`FetchedSnapshot`)."""
         self.newest = newest
         """The newest durable snapshot."""
         self.rotate = False
@@ -91,13 +119,14 @@ class Compaction:
         self._reserving = 0  # number of the running job that reserves space, 0 if there is none
         self._identity = identity
         self._disk = disk
-        self._transfer = Transfer(disk, identity, distrust)
+        self._transfer = Transfer(disk, identity, distrust, large is not None)
+        self._large = large
         self._distrust = distrust
         self._number = 0
-        self._writing: tuple[int, Written | OwnSnapshot] | None = None
+        self._writing: tuple[int, Written | OwnSnapshot | FetchedSnapshot] | None = None
         self._next_checkpoint: OwnSnapshot | None = None  # waits until the running snapshot is written
         self.due_at_commands = 0
-        """A snapshot is due when `ReplicatedState.commands_applied` exceeds this number. The limit keeps restarts short: a node
+        """A snapshot is due when `ReplicatedState.work` exceeds this number. The limit keeps restarts short: a node
         that starts applies all commands since its last snapshot again."""
         self._commands = commands
         self._early = False  # if True, the journal is not rotated after the snapshot that is being written
@@ -227,16 +256,16 @@ class Compaction:
             self._next_checkpoint = OwnSnapshot(self._identity, state, members)
 
     def _schedule_next(self, covered: int) -> None:
-        """Set `due_at_commands`. `covered`: number of commands that the current snapshot covers."""
+        """Set `due_at_commands`. `covered`: `ReplicatedState.work` at the current snapshot."""
         size = self.newest.size if self.newest is not None else 0
         self.due_at_commands = covered + self._commands + size // SNAPSHOT_BYTES_A_COMMAND
 
     def _write(self, own: OwnSnapshot, effects: Effects) -> None:
-        self._schedule_next(own.state.commands)
+        self._schedule_next(own.state.work)
         self._early = False
         self._writing = (self._job(own.ops, effects), own)
 
-    def _job(self, ops: list[Op] | Callable[[], list[Op]], effects: Effects) -> int:
+    def _job(self, ops: Sequence[Op] | Callable[[], Sequence[Op]], effects: Effects) -> int:
         self._number += 1
         effects.jobs.append(Job(SNAPSHOT, self._number, ops))
         return self._number
@@ -312,8 +341,13 @@ class Compaction:
             sometimes("a fetched snapshot is thrown away: the log has come further")
             return
         ops = snapshot.write_ops(assembly.manifest, assembly.chunks)
-        self._writing = (self._job(ops, effects), Written(assembly.meta, assembly.chunks))
         self._early = False
+        if self._large is not None:
+            self._job(ops, effects)
+            fetched = FetchedSnapshot(assembly.meta, self._disk, self._large)
+            self._writing = (self._job(fetched.ops, effects), fetched)
+            return
+        self._writing = (self._job(ops, effects), Written(assembly.meta, assembly.chunks))
 
     def offer(self, peer: NodeId, index: int, effects: Effects) -> bool:
         """Offer the newest snapshot to a peer that wants one of entry `index` or later. Returns False if there is no such
@@ -339,6 +373,9 @@ class Compaction:
         if isinstance(written, OwnSnapshot):
             assert written.meta is not None
             return Written(written.meta, None)
+        if isinstance(written, FetchedSnapshot):
+            assert written.prepared is not None
+            return Written(written.meta, written.prepared)
         return written
 
     def signed(self, index: int) -> None:

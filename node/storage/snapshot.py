@@ -21,6 +21,7 @@ import msgpack
 
 from consensus.core import NodeId, SnapshotMeta
 from consensus.marks import sometimes
+from node.chunks import Collected, Lazy, joined
 from node.disk import Append, Create, Disk, Op, Remove, Rename, Sync, SyncDirectory, Truncate
 from node.storage.segment import Identity
 
@@ -29,6 +30,9 @@ MAX_CHUNK: Final = 1 << 20
 """Maximum bytes of a chunk."""
 MAX_MANIFEST: Final = 4 << 20
 """Maximum bytes of a manifest: enough for about 100,000 chunks."""
+
+SYNC_CHUNKS: Final = 4
+"""A large file is synced after every so many chunks. Otherwise a sync of the journal could wait behind the whole file."""
 
 SPARE: Final = "for-next-snapshot"
 """The file that reserves the space of the next snapshot."""
@@ -101,11 +105,13 @@ def make_manifest(
     its limit, or if `chain` has the wrong length."""
     if len(chain) != 32:
         raise ValueError(f"the hash of the log up to the snapshot must have 32 bytes, not {len(chain)}")
+    sizes, hashes = [], []
     for number, chunk in enumerate(chunks):
         if len(chunk) > MAX_CHUNK:
             raise ValueError(f"chunk {number} has {len(chunk)} bytes; the limit is {MAX_CHUNK}")
-    sizes, hashes = tuple(map(len, chunks)), tuple(sha256(chunk).digest() for chunk in chunks)
-    manifest = Manifest(identity.cluster, index, term, chain, tuple(members), sizes, hashes)
+        sizes.append(len(chunk))
+        hashes.append(sha256(chunk).digest())
+    manifest = Manifest(identity.cluster, index, term, chain, tuple(members), tuple(sizes), tuple(hashes))
     if len(manifest.encode()) > MAX_MANIFEST:
         raise ValueError(f"{len(chunks)} chunks make a manifest above {MAX_MANIFEST} bytes; use longer chunks")
     return manifest
@@ -158,19 +164,35 @@ def snapshot_indexes(names: Iterable[str]) -> list[int]:
     return sorted(int(match[1]) for match in found if match and match[2] is None)
 
 
-def write_ops(manifest: Manifest, chunks: Sequence[bytes]) -> list[Op]:
+def write_ops(manifest: Manifest, chunks: Sequence[bytes]) -> Sequence[Op]:
     """Return the operations that write a snapshot file. It is durable when the last one is done. A file of an interrupted earlier
-    attempt is replaced. Raises ValueError if the sizes of the chunks differ from those in the manifest."""
-    if tuple(map(len, chunks)) != manifest.sizes:
+    attempt is replaced. Raises ValueError if the sizes of the chunks differ from those in the manifest. If the chunks are
+    `Lazy`, so are the operations, and each checks its chunk when it is made."""
+    lazy = isinstance(chunks, Lazy)
+    if len(chunks) != len(manifest.sizes) or not (lazy or tuple(map(len, chunks)) == manifest.sizes):
         raise ValueError("the chunks are not those of the manifest")
     name = snapshot_name(manifest.index)
     partial = name + ".partial"
     piece = manifest.encode()
     head = _FILE.pack(_MAGIC, VERSION, len(piece), sha256(piece).digest())
-    size = len(head) + len(piece) + sum(_LENGTH.size + len(chunk) for chunk in chunks)
+    size = len(head) + len(piece) + _LENGTH.size * len(chunks) + sum(manifest.sizes)
     ops: list[Op] = [Remove(partial), Create(partial, size, SPARE), Append(partial, head + piece)]
-    ops += [Append(partial, _LENGTH.pack(len(chunk)) + chunk) for chunk in chunks]
-    return [*ops, Truncate(partial, size), Sync(partial), Rename(partial, name), SyncDirectory()]
+    end: list[Op] = [Truncate(partial, size), Sync(partial), Rename(partial, name), SyncDirectory()]
+
+    def append(number: int) -> Op:
+        chunk = chunks[number]
+        # This chunk was made anew. If it differed, the file would replace a part of the journal, and fail at the next start.
+        if lazy and sha256(chunk).digest() != manifest.hashes[number]:
+            raise ValueError(f"chunk {number} of snapshot {manifest.index} has changed since it was hashed")
+        return Append(partial, _LENGTH.pack(len(chunk)) + chunk)
+
+    def step(number: int) -> Op:
+        group, place = divmod(number, SYNC_CHUNKS + 1)
+        return Sync(partial) if place == SYNC_CHUNKS else append(group * SYNC_CHUNKS + place)
+
+    if not lazy:
+        return [*ops, *map(append, range(len(chunks))), *end]
+    return joined(joined(ops, Lazy(len(chunks) + len(chunks) // SYNC_CHUNKS, step)), end)
 
 
 def clean_ops(names: Iterable[str], keep: Collection[int]) -> list[Op]:
@@ -265,6 +287,12 @@ def pieces(disk: Disk, index: int) -> Pieces:
     return Pieces(disk, snapshot_name(index))
 
 
+def chunks_on_disk(disk: Disk, index: int) -> Sequence[bytes]:
+    """Return the chunks of the snapshot at `index`. Each is read when it is asked for. Raises as `pieces` does, also later."""
+    source = pieces(disk, index)
+    return Lazy(len(source) - 1, lambda number: source[number + 1])
+
+
 def read(disk: Disk, name: str) -> tuple[Manifest, list[bytes]]:
     """Return the manifest and the chunks of a snapshot file, after checking every byte. Raises SnapshotCorrupt, SnapshotVersion,
     FileNotFoundError, DiskError."""
@@ -309,14 +337,16 @@ def newest(disk: Disk, identity: Identity, notes: list[str] | None = None) -> tu
 class Assembly:
     """A snapshot that is being received, piece by piece. The pieces may come from different peers."""
 
-    __slots__ = ("_cluster", "_manifest", "chunks", "meta")
+    __slots__ = ("_cluster", "_collected", "_manifest", "chunks", "meta")
 
-    def __init__(self, meta: SnapshotMeta, identity: Identity) -> None:
-        """`meta`: the announced description. Its `root` must be trusted, because all pieces are checked against it."""
+    def __init__(self, meta: SnapshotMeta, identity: Identity, lazy: bool = False) -> None:
+        """`meta`: the announced description. Its `root` must be trusted, because all pieces are checked against it. `lazy`: the
+        snapshot may be large, so keep the chunks in `Collected`."""
         self.meta = meta
         self._cluster = identity.cluster
         self._manifest: Manifest | None = None
-        self.chunks: list[bytes] = []
+        self._collected: Collected | list[bytes] | None = None if lazy else []
+        self.chunks: Sequence[bytes] = []
         """The chunks received so far, in order. Their hashes are correct."""
 
     @property
@@ -354,7 +384,10 @@ class Assembly:
             raise SnapshotCorrupt(f"snapshot {self.meta.index}, piece {piece}: {len(data)} bytes instead of {size}")
         if sha256(data).digest() != self._manifest.hashes[place]:
             raise SnapshotCorrupt(f"snapshot {self.meta.index}, piece {piece}: the chunk does not match its hash")
-        self.chunks.append(data)
+        if self._collected is None:
+            self._collected = Collected(self.meta.size)
+        self._collected.append(data)
+        self.chunks = self._collected.chunks() if isinstance(self._collected, Collected) else self._collected
         return True
 
     def _check_manifest(self, data: bytes) -> Manifest:

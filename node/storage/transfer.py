@@ -36,11 +36,12 @@ requests in that time are ignored. Without this limit, a peer could keep the dis
 class Transfer:
     """The snapshot that is being received, and the one that is being sent."""
 
-    def __init__(self, disk: Disk, identity: Identity, distrust: bool = False) -> None:
+    def __init__(self, disk: Disk, identity: Identity, distrust: bool = False, lazy: bool = False) -> None:
         """`distrust`: peers may be Byzantine, and a quorum has signed the snapshot's root. After a bad reply of one peer, the
         pieces received so far are kept, and the core names another peer. Without `distrust`, a bad reply
-        ends the transfer."""
+        ends the transfer. `lazy`: see `Assembly`."""
         self._disk = disk
+        self._lazy = lazy
         self._distrust = distrust
         self._identity = identity
         self.assembly: snapshot.Assembly | None = None
@@ -94,7 +95,7 @@ class Transfer:
         if self.assembly is not None:
             sometimes("a half fetched snapshot is given up for a newer one")
             self._piece_time = min(2 * self._piece_time, STALLED)
-        self.assembly = snapshot.Assembly(meta, self._identity)
+        self.assembly = snapshot.Assembly(meta, self._identity, self._lazy)
         self._asked.clear()
         self._asked_at = now
         self._stalled_at = now + STALLED

@@ -56,7 +56,7 @@ _BAD_PIECE: Final = "a snapshot's piece was not what had been announced"
 BY_ITSELF: Final = "of its own accord"
 """Key in `Lies.counts` for messages that replace no message of the replica."""
 
-JobPosition = tuple[int, int, list[Op], int, int, int]
+JobPosition = tuple[int, int, Sequence[Op], int, int, int]
 """Where a job continues: (number of the process, lane, operations, index of the next operation, number of the job, time at which
 the last operation began)."""
 
@@ -815,6 +815,7 @@ class DiskLanes:
         """Begin the next job of a lane. For the journal, first merge all queued jobs into one, so that they share a sync."""
         queue = self._queues[lane]
         self._working[lane] = True
+        ops: Sequence[Op]
         if lane == JOURNAL and len(queue) > 1:
             ops = merge([job.ops for job in queue])
             number = queue[-1].number

@@ -52,6 +52,7 @@ SMALLER: Final = {
     r"bench (throughput|failover|targets).*": r"\g<0> --seconds 1 --repeat 1",
     r"bench wan.*": r"\g<0> --seconds 2 --repeat 1",
     r"bench apply$": r"\g<0> --interactions 10000",
+    r"bench size$": r"\g<0> --users 3000 --items 1000 --seconds 0.5",
     r"bench check$": r"\g<0> --operations 10000",
     r"bench soak --minutes 60": "bench soak --minutes 0.5 --cut-every 5",
     r"cat /dev/zero > (\S+);": r"head -c 61M /dev/zero > \1 || true;",

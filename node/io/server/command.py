@@ -32,7 +32,7 @@ from node.io.security.certificates import CertificateError
 from node.io.server.ports import client_limits
 from node.io.server.recovery import NodeFailed
 from node.io.server.server import Node
-from node.io.server.tuning import ask_for_short_slices, keep_free_memory
+from node.io.server.tuning import ask_for_short_slices, keep_free_memory, return_free_memory
 from node.storage.journal import JournalError
 from node.storage.snapshot import SnapshotError
 
@@ -49,6 +49,7 @@ def fail(code: int, error: BaseException | str) -> NoReturn:
 def settle() -> None:
     """Turn on the garbage collector, but exclude all objects that exist now. Called when the node has loaded everything. Scanning
     these objects would block the node for as long as an election timeout."""
+    return_free_memory()
     gc.freeze()
     gc.enable()
 

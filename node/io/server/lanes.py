@@ -11,7 +11,7 @@ import functools
 import queue
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import structlog
@@ -25,8 +25,8 @@ SPACE_RETRY_S: Final = 0.25
 
 
 class Lane:
-    """Performs the jobs of one lane in order, in a thread. If several jobs wait, their consecutive appends to a file become one
-    write with one fsync.
+    """Performs the jobs of one lane in order, in a thread. If several jobs of the journal wait, their consecutive appends to a
+    file become one write with one fsync.
 
     If the disk is full, the lane waits until there is space. After any other failure, the thread ends and performs no more jobs.
     A job is reported as done only if it was performed."""
@@ -84,7 +84,7 @@ class Lane:
                 self._token.run_sync_soon(self.ended.set)
 
     def _work_once(self) -> bool:
-        """Wait for jobs and perform all that are in the queue. Returns False if the thread must end."""
+        """Wait for jobs and perform them. Returns False if the thread must end."""
         jobs, stop = self._collect()
         if not jobs:
             return not stop
@@ -96,13 +96,10 @@ class Lane:
             self._report(self._failed, error)
             return False
         took = time.perf_counter() - began
-        # The replica expects a report for each snapshot job. For journal jobs, the last number is enough: it covers all earlier
-        # ones.
-        for job in jobs if self._lane == SNAPSHOT else jobs[-1:]:
-            self._report(self._job_done, job.number, took)
+        self._report(self._job_done, jobs[-1].number, took)  # the last number covers all earlier ones
         return not stop
 
-    def _perform(self, ops: list[Op]) -> bool:
+    def _perform(self, ops: Sequence[Op]) -> bool:
         """Perform operations. Repeats them while the disk has no space. Returns False if the lane was stopped while it waited for
         space, and one more attempt failed."""
         waiting, last_attempt = "", False
@@ -123,12 +120,13 @@ class Lane:
             return True
 
     def _collect(self) -> tuple[list[Job], bool]:
-        """Wait for a job. Returns (all jobs in the queue, whether `stop` was called after them)."""
+        """Wait for a job. Returns (the jobs to perform together, whether `stop` was called after them)."""
         jobs: list[Job] = []
         job = self._queue.get()
         while job is not None:
             jobs.append(job)
-            if self._queue.empty():
+            # Snapshot jobs stay apart: the replica expects a report for each, and joining would hold a whole file in memory.
+            if self._lane == SNAPSHOT or self._queue.empty():
                 return jobs, False
             job = self._queue.get()
         return jobs, True

@@ -30,6 +30,13 @@ def keep_free_memory() -> bool:
     return mallopt is not None and bool(mallopt(_MMAP_THRESHOLD, KEPT_BYTES // 2) and mallopt(_TRIM_THRESHOLD, KEPT_BYTES))
 
 
+def return_free_memory() -> None:
+    """Ask the allocator to give all free memory back, such as that of the snapshot from which the node has started."""
+    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
+    if trim is not None:
+        trim(0)
+
+
 def ask_for_short_slices() -> bool:
     """Ask for short time slices for this thread, and for all threads and processes that it starts later. Returns whether the
     kernel accepted. Kernels before Linux 6.12 accept this, but do not change anything."""

@@ -20,6 +20,7 @@ import msgpack
 from consensus.bft.messages import Blocks, Certificates, CheckpointVote, Proposal, ReadReply, Timeout, Vote
 from consensus.core import EntryKind, Record, entry_payload, entry_position
 from node.protocol import Answer, DigestReport
+from node.storage.compaction import UNREADABLE
 from sim.check.history import Operation
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.host import Host
@@ -286,7 +287,7 @@ class Checkpoints(Oracle):
             self.violated(
                 f"{host.name} takes a snapshot at index {fields['index']}, where the log does not ask for one", host.name
             )
-        elif name == "bad_snapshot" and not host.lied:
+        elif name == "bad_snapshot" and not host.lied and not fields["reason"].startswith(UNREADABLE):
             # A quorum has signed the hash of its manifest, which contains the hashes of all its parts.
             self.violated(f"{host.name} has fetched a snapshot that cannot be restored: {fields['reason']}", host.name)
 

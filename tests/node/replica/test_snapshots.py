@@ -432,7 +432,7 @@ def test_a_snapshot_waits_for_unapplied_entries_unless_the_journal_has_its_full_
 def test_commands_cause_a_snapshot_if_they_exceed_the_limit_and_the_rest_is_over(commands: int, now: int, due: bool) -> None:
     parts = Parts()
     parts.take()
-    parts.state.commands_applied = commands
+    parts.state.work = commands
     assert parts.schedule.is_due(now, "") is due
 
 
