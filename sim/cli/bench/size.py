@@ -9,6 +9,7 @@ from pathlib import Path
 
 import click
 
+from node.io.terminal import echo
 from sim.bench import workers
 from sim.bench.machine import describe_machine
 from sim.cli.bench.measurement import folder_option, json_option
@@ -42,7 +43,7 @@ def size(users: int, items: int, seconds: float, folder: Path | None, as_json: b
     except (ClusterError, ClientError, ImportStopped, OSError) as error:
         fail(1, str(error), as_json)
     if as_json:
-        click.echo(json.dumps({"environment": machine, "models": [asdict(model) for model in models]}, indent=2))
+        echo(json.dumps({"environment": machine, "models": [asdict(model) for model in models]}, indent=2))
     else:
         show_environment(machine)
         for model in models:
