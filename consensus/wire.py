@@ -291,7 +291,7 @@ def _unpack_long(body: bytes, accepted: Collection[int]) -> Any:
     lists = _lists_of[value[0]]
     if lists is None:
         raise WireError(f"a message of kind {value[0]} may have at most {SHORT} bytes, got {len(body)}")
-    for is_list in lists:
+    for is_list in lists[: length - 1]:  # a sender of an older version leaves out the last fields
         if is_list:
             count = unpacker.read_array_header()
             if count > LONGEST_LIST:

@@ -54,6 +54,10 @@ class Code(IntEnum):
     """This node is a witness: it votes and stores the log, but does not apply it. Ask another one."""
 
 
+NOT_ALL_UPGRADED: Final = "every member must run a release that knows this command"
+"""The reason of a refusal with BAD_COMMAND begins with this if the command is valid, but too new (`node.requests.formats`)."""
+
+
 class Consistency(IntEnum):
     """How up to date the answer to a query must be."""
 

@@ -16,7 +16,8 @@ PUBLIC = {
     "consensus": "Core CoreView NEVER Out Record Refusal RefusalCode Role SnapshotMeta encode_entry reached_by_majority register",
     "node": "Consistency Disk Machine QueryError",
     "node.io.client": (
-        "BadCommand BadQuery Client ClientError Declined Feed NoDiskSpace NotDone OutcomeUnknown Overloaded QueryFailed Ranking "
+        "BadCommand BadQuery Changed Client ClientError Declined Feed NoDiskSpace NotDone OutcomeUnknown Overloaded QueryFailed "
+        "Ranking "
         "SessionLost Settings Signing SyncClient SyncFeed open_client open_feed"
     ),
     "node.kv": "KvMachine append cas get put",

@@ -16,7 +16,7 @@ from node.admin.table_files import TableWriter
 from node.io.client.client import Client
 from node.io.client.types import QueryResult
 from node.protocol import Consistency
-from node.ranking import RankingSettings, queries
+from node.ranking import queries, switching
 from node.ranking.commands import LIVE, SERVING
 from node.ranking.rows import TABLES, TableRows, decode_rows
 from node.ranking.settings import ONE
@@ -51,7 +51,7 @@ class Exporter:
         """Return an exporter for a published version, for `live` (the state that learns), or for `serving` (the version that
         answers rank requests now). Raises NoVersion."""
         answer = await _ask(client, queries.stats(), 0)
-        stats = queries.decode_stats(answer.result)
+        stats = switching.model_of(queries.decode_stats(answer.result))
         name = stats["serving"] if version == SERVING else version
         existing = [LIVE, *stats["versions"]]
         if name not in existing:
@@ -69,7 +69,7 @@ class Exporter:
             paths = [folder / f"{table}.{ending}" for ending in formats]
             async with contextlib.aclosing(self._pages(table)) as pages:
                 first = await anext(pages)
-                row = _row_type(table, first.vectors.shape[1])
+                row = _row_type(table, self._stats["settings"]["factors"])
                 with TableWriter(row, paths, exact=exact) as writer:
                     page: TableRows | None = first
                     while page is not None:
@@ -89,7 +89,8 @@ class Exporter:
             "frozen": self._stats["frozen"],
             "interactions": self._stats["recorded"],
             **counts,
-            "settings": RankingSettings().to_table(),
+            "model": self._stats["model"],
+            "settings": {"static": [], **self._stats["settings"]},
         }
         (folder / MODEL_FILE).write_text(json.dumps(facts, indent=2) + "\n", encoding="utf-8")
         return facts
@@ -98,13 +99,15 @@ class Exporter:
         """Yield the rows of a table. There is always a first page, which may be empty."""
         done = 0
         while True:
+            # Nodes of an earlier release, which only a cluster with model 1 can have, know no details.
+            query = queries.rows(table, self.version, done, details=self._stats["model"] > 1)
             # A node that lags behind the last answer might not have these rows yet.
-            answer = await _ask(self._client, queries.rows(table, self.version, done), self._index)
+            answer = await _ask(self._client, query, self._index)
             self._index = max(self._index, answer.index)
             page = decode_rows(answer.result)
             yield page
-            done += len(page.ids)
-            if done >= page.total or not page.ids:
+            before, done = done, page.next or done + len(page.ids)
+            if done >= page.total or done == before:
                 return
 
 
@@ -122,7 +125,8 @@ def _row_type(table: str, factors: int) -> type[Any]:
     letters = "u" if table == "users" else "vp"
     numbers = [(f"{letter}{number}", float) for letter in letters for number in range(factors)]
     own = [("interactions", int)] if table == "users" else [("title", str), ("popularity", int), ("bias", float)]
-    return dataclasses.make_dataclass(table, [("id", str), *own, *numbers], slots=True)
+    last = [] if table == "users" else [("recent_popularity", float), ("hidden", bool)]
+    return dataclasses.make_dataclass(table, [("id", str), *own, *numbers, *last], slots=True)
 
 
 def _values(page: TableRows) -> Iterator[tuple[Any, ...]]:
@@ -133,8 +137,10 @@ def _values(page: TableRows) -> Iterator[tuple[Any, ...]]:
             yield identity, count, *vector
         return
     columns = (ids, page.titles, page.counts.tolist(), _real(page.biases), _real(page.vectors), _real(page.history))
-    for identity, title, count, bias, vector, history in zip(*columns, strict=True):
-        yield identity, title, count, bias, *vector, *history
+    recent = [0.0] * len(page.ids) if page.recent is None else _real(page.recent)
+    hidden = page.hidden or [False] * len(page.ids)
+    for identity, title, count, bias, vector, history, *last in zip(*columns, recent, hidden, strict=True):
+        yield identity, title, count, bias, *vector, *history, *last
 
 
 def _real(numbers: Any) -> list[Any]:

@@ -23,7 +23,7 @@ from node.io.client.commands import Pending
 from node.io.client.feed import Declined, Feed
 from node.io.client.types import BadCommand, BadQuery, ClientError, QueryFailed, QueryResult
 from node.protocol import Consistency
-from node.ranking import RankingSettings, commands, queries
+from node.ranking import commands, queries, switching
 from node.ranking.batches import batches
 from node.ranking.ids import Id
 
@@ -46,26 +46,27 @@ class NoRoom(Exception):
 
 
 async def model_stats(client: Client) -> dict[str, Any]:
-    """Return the numbers of users, items and interactions in the model. Raises QueryFailed."""
-    return queries.decode_stats((await _query(client, queries.stats())).result)
+    """Return the numbers of users, items and interactions in the model, and its settings. Raises QueryFailed."""
+    return switching.model_of(queries.decode_stats((await _query(client, queries.stats())).result))
 
 
 async def check_room(client: Client, users: set[Id], items: set[Id]) -> None:
     """Raise NoRoom if the model would pass a limit with these ids. Raises QueryFailed."""
-    stats, limits = await model_stats(client), RankingSettings()
-    for table, ids, limit in (("users", users, limits.max_users), ("items", items, limits.max_items)):
-        new, seen = len(ids), 0
+    stats = await model_stats(client)
+    for table, ids in (("users", users), ("items", items)):
+        new, limit, first, total = len(ids), stats["settings"][f"max_{table}"], 0, stats[table]
         # Ids that the model has already need no room.
-        while stats[table] + new > limit and seen < stats[table]:
+        while stats[table] + new > limit and first < total:
             from node.ranking.rows import decode_rows  # imports numpy, which most imports do not need
 
-            page = decode_rows((await _query(client, queries.rows(table, commands.LIVE, seen))).result).ids
-            new -= len(ids.intersection(page))
-            seen += len(page) or stats[table]
+            query = queries.rows(table, commands.LIVE, first, details=stats["model"] > 1)
+            page = decode_rows((await _query(client, query)).result)
+            new -= len(ids.intersection(page.ids))
+            first, total = page.next or first + len(page.ids), page.total
         if stats[table] + new > limit:
             raise NoRoom(
                 f"the model has {stats[table]:,} {table}, and the file has {new:,} others; the limit is {limit:,}. "
-                "Nothing was imported. Import a part of the file, or into a new cluster"
+                f"Nothing was changed. The setting max_{table} of `ridethrough cluster configure` raises the limit"
             )
 
 

@@ -21,7 +21,6 @@ from node.admin.columns import Chosen, find_columns, knows_header, missing
 from node.admin.tables.cells import BadCell, Ids, Numbers, Times
 from node.admin.tables.readers import Format, open_table
 from node.admin.tables.source import UnreadableTable, listed
-from node.ranking import RankingSettings
 from node.ranking.commands import MAX_TITLE, MAX_VALUE
 from node.ranking.ids import Id
 
@@ -36,6 +35,8 @@ CHUNK: Final = 4096
 """Maximum number of interactions in a chunk."""
 SORTED_RUN: Final = 200_000
 """Number of rows that are sorted in memory."""
+MAX_IDS: Final = 1 << 24
+"""The highest limit on users or items that a model can have."""
 EXAMPLES: Final = 3
 """How many line numbers are shown for each reason to skip rows."""
 
@@ -58,6 +59,10 @@ class Reading:
     time_format: str | None = None
     decimal: str | None = None
     exact_ids: bool = False
+    negative: bool = False
+    """Whether the model takes negative values."""
+    max_users: int = MAX_IDS
+    max_items: int = MAX_IDS
 
 
 @dataclass(slots=True)
@@ -106,7 +111,7 @@ class InteractionFile:
         if role == "time":
             cells = (row[1] for _, row in self.table.rows((self.places["user"], self.places[role])) if not isinstance(row, str))
             return Times(where, sample, self.reading.time_format, lambda: cells)
-        return _title if role == "title" else Numbers(where, sample, self.table.separator, self.reading.decimal)
+        return title_of if role == "title" else Numbers(where, sample, self.table.separator, self.reading.decimal)
 
     def rows(self, readers: dict[str, Callable[[Any], Any]], step: Step = _unwatched) -> Iterator[list[Any]]:
         """Yield what `readers` (role -> function) make of each row. Rows that they refuse go to `skipped`."""
@@ -156,7 +161,7 @@ class InteractionFile:
         return [*self.table.notes, *(note for ids in self._ids for note in ids.notes.values())]
 
 
-def _title(cell: Any) -> str:
+def title_of(cell: Any) -> str:
     """Return a title that a command accepts: a text, cut off at the maximum length."""
     if isinstance(cell, float):
         cell = None if cell != cell else int(cell) if cell.is_integer() else cell
@@ -219,6 +224,8 @@ class Survey:
         self.titles: dict[Id, str] = {}
         self.below_least = 0
         self.below_rating = 0
+        self.dislikes = 0
+        """Number of negative values."""
         self.warnings: list[str] = []
         wanted = file.reading
         needed = {
@@ -265,7 +272,7 @@ class Survey:
         )
         if value:
             readers["value"] = partial(self._value, readers["value"])
-        min_rating, limits = file.reading.min_rating, RankingSettings()
+        min_rating, limits = file.reading.min_rating, file.reading
         same_titles = other_titles = 0
         for row in file.rows(readers, step):
             user, item = row[0], row[1]
@@ -280,7 +287,7 @@ class Survey:
                     role, limit = ("user", limits.max_users) if len(users) > limits.max_users else ("item", limits.max_items)
                     raise UnreadableTable(
                         f"{file.table.name}: {file.column(role)} has more than {limit:,} different {role}s, the model's limit. "
-                        f"Nothing was imported. Import a part of the file, or check --{role}"
+                        f"Nothing was imported. Check --{role}, or raise max_{role}s with `ridethrough cluster configure`"
                     )
                 if title and row[title]:
                     if item not in titles:
@@ -303,15 +310,19 @@ class Survey:
         value = number(cell)
         if least is not None and value < least:
             return None
-        scaled = min(max(value * scale, -1.0), MAX_VALUE + 1.0)
+        scaled = min(max(value * scale, -MAX_VALUE - 1.0), MAX_VALUE + 1.0)
         whole, times = round(scaled), f"times {scale} " if scale != 1 else ""
         if abs(scaled - whole) > 1e-6:
             raise BadCell(
                 f"{times}is not an integer; --scale 2 is for steps of 0.5, --scale 10 for one decimal place, "
                 "--decimal comma for points between thousands"
             )
-        if not 1 <= whole <= MAX_VALUE:
-            raise BadCell(f"{times}is not from 1 to {MAX_VALUE:,}")
+        if not 1 <= abs(whole) <= MAX_VALUE:
+            raise BadCell(f"{times}is not from 1 to {MAX_VALUE:,}{' or its negative' if self.file.reading.negative else ''}")
+        if whole < 0:
+            if not self.file.reading.negative:
+                raise BadCell(f"{times}is not from 1 to {MAX_VALUE:,}; only model 2 takes negative values")
+            self.dislikes += 1
         return whole
 
     def describe(self) -> list[str]:
@@ -329,4 +340,6 @@ class Survey:
         ):
             if count:
                 lines.append(f"{count:,} other rows are left out, because their {role} is below {limit:g}")
+        if self.dislikes:
+            lines.append(f"{self.dislikes:,} rows have a negative value, and are learned as dislikes")
         return lines + file.reasons()

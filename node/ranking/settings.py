@@ -162,3 +162,8 @@ class ModelSettings:
             if name not in _MODEL_BOUNDS:
                 raise ValueError(f"there is no model setting {reprlib.repr(name)}; there are: {', '.join(self.to_table())}")
         return replace(self, **changes)
+
+
+def model_bounds(name: str) -> tuple[int, int]:
+    """Return the lowest and the highest value of a setting of model 2."""
+    return _MODEL_BOUNDS[name]

@@ -16,12 +16,10 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from consensus.core import NodeId
-from node.protocol import Code
+from node.protocol import NOT_ALL_UPGRADED, Code
 from node.state import blocks
 from node.state.state import ReplicatedState
 
-NOT_ALL_UPGRADED: Final = "every member must run a release that knows this command"
-"""The reason of a refusal begins with this."""
 LEAD_IN_GROUPS: Final = 2
 """Maximum number of groups that `FormatGate.lead_in` returns."""
 _REMEMBERED: Final = 1024

@@ -17,9 +17,11 @@ import trio
 from consensus.quorum import has_majority, is_quorum
 from consensus.raft.membership import read_texts
 from node import ranking
+from node.admin import deployment
 from node.admin.errors import FAILED, NOT_RUNNING, USAGE, ClusterError
 from node.admin.folder import DEFAULT_CLIENT
 from node.formats import NewerFormat
+from node.io.client import file as client_file
 from node.io.client.client import Client, open_client
 from node.io.client.file import ClusterAddress
 from node.io.client.types import BadCommand, BadQuery, ClientError, NodeUnavailable
@@ -30,7 +32,7 @@ from node.io.net import host_names
 from node.io.security import keys
 from node.io.security.certificates import CertificateError
 from node.protocol import Consistency
-from node.ranking import commands, queries
+from node.ranking import commands, queries, switching
 from node.ranking.batches import observe_batches
 from node.ranking.ids import LARGEST_ID, Id
 from node.replica import finality
@@ -89,7 +91,7 @@ async def connected_to(where: ClusterAddress) -> AsyncIterator[Client]:
         ) as client:
             yield client
     except (BadCommand, BadQuery) as error:
-        raise ClusterError(str(error), USAGE) from None
+        raise ClusterError(switching.explained(str(error)), FAILED if switching.is_for_upgraded(str(error)) else USAGE) from None
     except ClientError as error:
         raise ClusterError(str(error), NOT_RUNNING) from None
     except CertificateError as error:
@@ -292,8 +294,11 @@ def parse_consistency(text: str) -> tuple[Consistency, int]:
 
 
 def parse_interaction(text: str) -> tuple[int, int, int]:
-    """Parse `USER:ITEM` or `USER:ITEM:VALUE`, all integers. USER and ITEM are at least 0. VALUE is at least 1, the default."""
+    """Parse `USER:ITEM` or `USER:ITEM:VALUE`, all integers. USER and ITEM are at least 0. VALUE is not 0; by default 1."""
     parts = text.split(":")
+    dislike = len(parts) == 3 and parts[2].startswith("-")
+    if dislike:
+        parts[2] = parts[2][1:]
     if len(parts) not in (2, 3) or not all(part.isascii() and part.isdigit() for part in parts):
         raise ClusterError(
             f"{text!r} is not an interaction; write USER:ITEM or USER:ITEM:VALUE with non-negative integers, for example 42:7. "
@@ -304,28 +309,48 @@ def parse_interaction(text: str) -> tuple[int, int, int]:
     if max(user, item) > LARGEST_ID or not 1 <= value <= commands.MAX_VALUE:
         raise ClusterError(
             f"{text if len(text) < 80 else text[:76] + '...'}: users and items go from 0 to {LARGEST_ID}, values from 1 to "
-            f"{commands.MAX_VALUE}"
+            f"{commands.MAX_VALUE}, or from -1 to -{commands.MAX_VALUE} for a dislike"
         )
-    return user, item, value
+    return user, item, -value if dislike else value
 
 
 def load_ranking(folder: Path) -> Cluster:
     """Read the folder of a cluster. Raises ClusterError if its state machine is not the ranking model."""
     cluster = layout.load(folder)
-    if cluster.machine != "ranking":
-        raise ClusterError(f"{folder}: this command needs the state machine 'ranking', and this cluster has {cluster.machine!r}")
+    _require_ranking(folder, cluster.machine)
     return cluster
 
 
-def rank(folder: Path, user: Id, k: int = 10, consistency: str = "any", patience_ms: int = 2000) -> dict[str, Any]:
+def _require_ranking(folder: Path, machine: str) -> None:
+    if machine != "ranking":
+        raise ClusterError(f"{folder}: this command needs the state machine 'ranking', and this cluster has {machine!r}")
+
+
+def connected_to_model(folder: Path) -> contextlib.AbstractAsyncContextManager[Client]:
+    """Like `connected`, for the folder of a ranking cluster, also one that `deploy` has made. Raises ClusterError."""
+    deployed = deployment.load(folder)
+    if deployed is None:
+        return connected(load_ranking(folder))
+    _require_ranking(folder, deployed.machine)
+    return connected_to(client_file.load(deployed.client_folder(deployment.OPERATOR)))
+
+
+def rank(
+    folder: Path, user: Id | None, k: int = 10, consistency: str = "any", patience_ms: int = 2000, *, session: Sequence[Id] = (),
+    exclude: Sequence[Id] = (), exclude_seen: bool = False, similar_to: Id | None = None, version: str = commands.SERVING,
+) -> dict[str, Any]:  # fmt: skip
     """Ask the model for the best `k` items for a user. `consistency`: see `parse_consistency`. `patience_ms`: how long to wait
-    for an answer."""
+    for an answer. `similar_to`: ask for the items that are most like this one instead. For the others, see `Feed.rank`."""
     wanted, max_age = parse_consistency(consistency)
-    cluster = load_ranking(folder)
+    connection = connected_to_model(folder)
+    if similar_to is None:
+        query = queries.rank(user, k, session=session, exclude=exclude, exclude_seen=exclude_seen, version=version)
+    else:
+        query = queries.similar(similar_to, k, exclude=exclude, version=version)
 
     async def ask() -> dict[str, Any]:
-        async with connected(cluster) as client:
-            answer = await client.query(queries.rank(user, k), wanted, max_age_ms=max_age, patience_ms=patience_ms)
+        async with connection as client:
+            answer = await client.query(query, wanted, max_age_ms=max_age, patience_ms=patience_ms)
         found = queries.decode_ranking(answer.result)
         return {
             "user": user,
@@ -349,11 +374,11 @@ def observe(folder: Path, interactions: Sequence[tuple[Id, Id, int]], deadline_s
     quorum. Returns how many were recorded (`observed`), how many the model learned from, and the log index of the last."""
     if not interactions:
         raise ClusterError("no interaction was given; write USER:ITEM, or --user and --item")
-    cluster = load_ranking(folder)
+    connection = connected_to_model(folder)
     rows = observe_batches(interactions)
 
     async def submit() -> dict[str, Any]:
-        async with connected(cluster) as client:
+        async with connection as client:
             results = await client.submit_many(rows, deadline_s=deadline_s)
         done = [commands.decode_result(result.result) for result in results]
         for result in done:

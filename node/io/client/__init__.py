@@ -10,7 +10,7 @@ from consensus.lazy_exports import export_lazily
 
 if TYPE_CHECKING:
     from node.io.client.client import Client, open_client
-    from node.io.client.feed import Declined, Feed, Ranking, SyncFeed, open_feed
+    from node.io.client.feed import Changed, Declined, Feed, Ranking, SyncFeed, open_feed
     from node.io.client.sync import SyncClient
     from node.io.client.types import (
         BadCommand,
@@ -27,9 +27,9 @@ if TYPE_CHECKING:
     )
 
 __all__ = [
-    "BadCommand", "BadQuery", "Client", "ClientError", "Declined", "Feed", "NoDiskSpace", "NotDone", "OutcomeUnknown",
-    "Overloaded", "QueryFailed", "Ranking", "SessionLost", "Settings", "Signing", "SyncClient", "SyncFeed", "open_client",
-    "open_feed",
+    "BadCommand", "BadQuery", "Changed", "Client", "ClientError", "Declined", "Feed", "NoDiskSpace", "NotDone",
+    "OutcomeUnknown", "Overloaded", "QueryFailed", "Ranking", "SessionLost", "Settings", "Signing", "SyncClient", "SyncFeed",
+    "open_client", "open_feed",
 ]  # fmt: skip
 
 export_lazily(__name__)

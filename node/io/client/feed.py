@@ -14,23 +14,31 @@ options.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
-from typing import Self
+from typing import Any, Final, Self
+
+import trio
 
 from node.io.client import file as client_file
 from node.io.client.client import Client, open_client
 from node.io.client.file import ClusterAddress
 from node.io.client.sync import SyncClient
-from node.io.client.types import ClientError
+from node.io.client.types import BadCommand, ClientError
 from node.protocol import Consistency
-from node.ranking import commands, queries
-from node.ranking.batches import batches, observe_batches
+from node.ranking import commands, queries, switching
+from node.ranking.batches import batches, factor_batches, observe_batches
 from node.ranking.commands import SERVING, Status
 from node.ranking.ids import Id
+
+Ids = Id | Iterable[Id]
+"""One id, or any number of them."""
+
+_CONNECTING_S: Final = 1.5
+"""A member that has just started may need this long to connect to the others. The switch to model 2 waits for that."""
 
 
 class Declined(ClientError):
@@ -65,11 +73,26 @@ class Ranking:
     """The node that answered."""
 
 
+@dataclass(frozen=True, slots=True)
+class Changed:
+    """The result of hiding, deleting or forgetting."""
+
+    changed: int
+    """For how many of the ids that changed anything."""
+    unknown: int
+    """How many of the ids the model does not have."""
+    index: int
+    """The log entry of the write."""
+
+
 class Feed:
     """The ranking model of a cluster, for trio programs. Many tasks may use it at the same time.
 
     Every write waits until a majority of the nodes has it on disk, and returns the index of its log entry. It raises Declined if
-    the model does not carry it out. The other errors are those of `Client.submit`."""
+    the model does not carry it out. The other errors are those of `Client.submit`.
+
+    Negative values, `hide`, `delete_items`, `forget_users`, `set_factors` and `reset` need model 2. New clusters have it;
+    `configure` switches older ones."""
 
     def __init__(self, client: Client, *, read_own_writes: bool = True) -> None:
         """`read_own_writes`: a ranking includes all writes that this object has completed before."""
@@ -79,7 +102,8 @@ class Feed:
         self._read_own_writes = read_own_writes
 
     async def observe(self, user: Id, item: Id, value: int = 1) -> int:
-        """Record that a user took an item, and learn from it. `value` (1 to 1,000,000) counts for the popularity of the item."""
+        """Record that a user took an item, and learn from it. `value` is its weight, from 1 to 1,000,000. A negative one
+        says that the user dislikes the item."""
         return await self._write([commands.observe([(user, item, value)])])
 
     async def observe_many(self, interactions: Iterable[tuple[Id, Id] | tuple[Id, Id, int]]) -> int:
@@ -98,10 +122,57 @@ class Feed:
         unless this version serves now."""
         return await self._write([commands.publish(version, expected)])
 
-    async def rollback(self, version: str, *, expected: str | None = None) -> int:
+    async def rollback(self, version: str, *, expected: str | None = None, reset: bool = False) -> int:
         """Let an existing version serve. `version`: a published version, or `live`, the one that learns. `expected`: see
-        `publish`."""
-        return await self._write([commands.rollback(version, expected)])
+        `publish`. `reset`: also set the model that learns, and popularity, back to this published version."""
+        return await self._write([commands.rollback(version, expected, reset=reset)])
+
+    async def hide(self, items: Ids) -> Changed:
+        """Keep items out of all rankings, until `unhide`."""
+        return await self._change(commands.hide, items)
+
+    async def unhide(self, items: Ids) -> Changed:
+        """Let hidden items be ranked again."""
+        return await self._change(commands.unhide, items)
+
+    async def delete_items(self, items: Ids) -> Changed:
+        """Remove items from all versions. A later interaction with such an id creates a new item."""
+        return await self._change(commands.delete_items, items)
+
+    async def forget_users(self, users: Ids) -> Changed:
+        """Remove users from all versions. Copies stay on the disks for some time (docs/how-to/manage-the-model.md)."""
+        return await self._change(commands.forget_users, users)
+
+    async def set_factors(self, table: str, rows: Mapping[Id, Sequence[float]]) -> int:
+        """Replace rows of the model that learns by factors that were trained elsewhere. `table`: `user`, `item`, `history` or
+        `bias` (one number in each row). Unknown users and items are created."""
+        return await self._write(factor_batches(table, rows))
+
+    async def configure(self, **changes: int) -> int:
+        """Change settings and limits of the model, such as `max_users=5_000_000`. `model=2` switches a cluster of an earlier
+        release, for good. Returns 0 if nothing had to be changed. Raises BadCommand if a name or value is wrong, or unless all
+        members are upgraded and running."""
+        try:
+            command = switching.change_command(await self.stats(), changes)
+        except ValueError as error:
+            raise BadCommand(str(error)) from None
+        give_up_at = trio.current_time() + _CONNECTING_S
+        while True:
+            try:
+                return await self._write([command] if command else [])
+            except BadCommand as error:
+                if not switching.is_for_upgraded(str(error)) or trio.current_time() > give_up_at:
+                    raise
+            await trio.sleep(_CONNECTING_S / 5)
+
+    async def stats(self) -> dict[str, Any]:
+        """Return the number of the `model`, its `settings`, how many `users` and `items` it has, its `versions`, and more
+        (`node.ranking.queries.stats`). Without a quorum, they may be old. Raises QueryFailed."""
+        answer = await self.client.query(
+            queries.stats(), Consistency.LINEARIZABLE, fallback=Consistency.ANY, fallback_after_ms=2000, patience_ms=10_000,
+            min_index=self.written,
+        )  # fmt: skip
+        return switching.model_of(queries.decode_stats(answer.result))
 
     async def freeze(self) -> int:
         """Stop learning. Interactions are still recorded."""
@@ -117,6 +188,8 @@ class Feed:
         k: int = 10,
         candidates: Sequence[Id] | None = None,
         *,
+        session: Ids | None = None,
+        exclude: Ids | None = None,
         exclude_seen: bool = False,
         version: str = SERVING,
         consistency: Consistency = Consistency.ANY,
@@ -127,12 +200,32 @@ class Feed:
         """Return the `k` items that fit a user best, out of `candidates` or of all items. If the user is None or unknown, these
         are the most popular ones.
 
-        `exclude_seen`: leave out the user's last 64 items. `version` of the model: the one that serves (`SERVING`), the one that
-        learns (`live`), or a published one.
+        `session`: items that the visitor has just taken, the latest last. They count like the end of the user's history, but are
+        not recorded; so they also give a visitor without an id a ranking of their own. `exclude`: items to leave out.
+        `exclude_seen`: leave out the items of the session and of the user's last interactions: 64 in model 1, and as many as
+        the setting `max_seen` says in model 2. `version` of the model: the one that serves (`SERVING`), the one that learns
+        (`live`), or a published one.
         `min_index`: the ranking must include this log entry, for example a write of another client. `prefer`: the node or power
         domain to ask first. `consistency`: see docs/how-to/use-the-client.md. Raises QueryFailed if no node answers within
         `patience_ms`."""
-        query = queries.rank(user, k, candidates, exclude_seen=exclude_seen, version=version)
+        query = queries.rank(
+            user, k, candidates, exclude_seen=exclude_seen, version=version, exclude=_listed(exclude), session=_listed(session)
+        )
+        return await self._ranking(query, consistency, min_index, prefer, patience_ms)
+
+    async def similar(
+        self, item: Id, k: int = 10, candidates: Sequence[Id] | None = None, *, exclude: Ids | None = None,
+        version: str = SERVING, consistency: Consistency = Consistency.ANY, min_index: int = 0, prefer: str | None = None,
+        patience_ms: int = 2000,
+    ) -> Ranking:  # fmt: skip
+        """Return the `k` other items that are most like `item`, judged by who takes them. The arguments are those of `rank`.
+        Raises BadQuery if the item is unknown."""
+        query = queries.similar(item, k, candidates, exclude=_listed(exclude), version=version)
+        return await self._ranking(query, consistency, min_index, prefer, patience_ms)
+
+    async def _ranking(
+        self, query: bytes, consistency: Consistency, min_index: int, prefer: str | None, patience_ms: int
+    ) -> Ranking:
         if self._read_own_writes:
             min_index = max(min_index, self.written)
         answer = await self.client.query(query, consistency, min_index=min_index, prefer=prefer, patience_ms=patience_ms)
@@ -144,14 +237,35 @@ class Feed:
 
     async def _write(self, batch: Sequence[bytes]) -> int:
         """Submit commands and return the highest index of their entries, or 0 without commands."""
-        results = await self.client.submit_many(batch)
+        return (await self._submit(batch))[0]
+
+    async def _change(self, encode: Callable[[Sequence[Id]], bytes], given: Ids) -> Changed:
+        ids = _listed(given)
+        index, done = await self._submit([made for _, made in batches(len(ids), lambda start, stop: encode(ids[start:stop]))])
+        return Changed(sum(one.fields[0] for one in done), sum(one.fields[1] for one in done), index)
+
+    async def _submit(self, batch: Sequence[bytes]) -> tuple[int, list[commands.Result]]:
+        try:
+            results = await self.client.submit_many(batch)
+        except BadCommand as error:
+            raise BadCommand(switching.explained(str(error))) from None
         index = max((result.index for result in results), default=0)
         self.written = max(self.written, index)
-        for result in results:
-            done = commands.decode_result(result.result)
+        decoded = [commands.decode_result(result.result) for result in results]
+        for result, done in zip(results, decoded, strict=True):
             if not done.ok:
                 raise Declined(done.status, done.text, result.index)
-        return index
+        return index, decoded
+
+
+def _listed(ids: Ids | None) -> list[Id]:
+    """Return ids as a list. A text is one id, not a sequence of letters."""
+    if ids is None:
+        return []
+    given: object = ids
+    if isinstance(given, bytes | bytearray):  # each byte would be taken as an id
+        raise TypeError("ids are integers or texts, not bytes; decode them first")
+    return [ids] if isinstance(ids, str) or not isinstance(ids, Iterable) else list(ids)
 
 
 @asynccontextmanager
@@ -202,9 +316,37 @@ class SyncFeed:
         """See `Feed.publish`."""
         return self.client.run(lambda _: self._feed.publish(version, expected=expected))
 
-    def rollback(self, version: str, *, expected: str | None = None) -> int:
+    def rollback(self, version: str, *, expected: str | None = None, reset: bool = False) -> int:
         """See `Feed.rollback`."""
-        return self.client.run(lambda _: self._feed.rollback(version, expected=expected))
+        return self.client.run(lambda _: self._feed.rollback(version, expected=expected, reset=reset))
+
+    def hide(self, items: Ids) -> Changed:
+        """See `Feed.hide`."""
+        return self.client.run(lambda _: self._feed.hide(items))
+
+    def unhide(self, items: Ids) -> Changed:
+        """See `Feed.unhide`."""
+        return self.client.run(lambda _: self._feed.unhide(items))
+
+    def delete_items(self, items: Ids) -> Changed:
+        """See `Feed.delete_items`."""
+        return self.client.run(lambda _: self._feed.delete_items(items))
+
+    def forget_users(self, users: Ids) -> Changed:
+        """See `Feed.forget_users`."""
+        return self.client.run(lambda _: self._feed.forget_users(users))
+
+    def set_factors(self, table: str, rows: Mapping[Id, Sequence[float]]) -> int:
+        """See `Feed.set_factors`."""
+        return self.client.run(lambda _: self._feed.set_factors(table, rows))
+
+    def configure(self, **changes: int) -> int:
+        """See `Feed.configure`."""
+        return self.client.run(lambda _: self._feed.configure(**changes))
+
+    def stats(self) -> dict[str, Any]:
+        """See `Feed.stats`."""
+        return self.client.run(lambda _: self._feed.stats())
 
     def freeze(self) -> int:
         """See `Feed.freeze`."""
@@ -220,6 +362,8 @@ class SyncFeed:
         k: int = 10,
         candidates: Sequence[Id] | None = None,
         *,
+        session: Ids | None = None,
+        exclude: Ids | None = None,
         exclude_seen: bool = False,
         version: str = SERVING,
         consistency: Consistency = Consistency.ANY,
@@ -231,6 +375,19 @@ class SyncFeed:
         return self.client.run(
             lambda _: self._feed.rank(
                 user, k, candidates, exclude_seen=exclude_seen, version=version, consistency=consistency, min_index=min_index,
+                prefer=prefer, patience_ms=patience_ms, exclude=exclude, session=session,
+            )
+        )  # fmt: skip
+
+    def similar(
+        self, item: Id, k: int = 10, candidates: Sequence[Id] | None = None, *, exclude: Ids | None = None,
+        version: str = SERVING, consistency: Consistency = Consistency.ANY, min_index: int = 0, prefer: str | None = None,
+        patience_ms: int = 2000,
+    ) -> Ranking:  # fmt: skip
+        """See `Feed.similar`."""
+        return self.client.run(
+            lambda _: self._feed.similar(
+                item, k, candidates, exclude=exclude, version=version, consistency=consistency, min_index=min_index,
                 prefer=prefer, patience_ms=patience_ms,
             )
         )  # fmt: skip

@@ -21,7 +21,7 @@ from node.io.http.limits import Limits
 from node.io.http.listen import HttpServer
 from node.io.http.origin import Origins, host_names
 from node.io.http.overload import Overload
-from node.io.http.routes import models, ranking, raw, status, test_model
+from node.io.http.routes import manage, models, ranking, raw, status, test_model
 from node.io.http.slots import Busy, RequestSlots
 from node.io.http.wire import OPENAPI, HttpError, Response, bad_request, compress, split_path, unavailable, unpack_body
 from node.io.monitoring.metrics import Metrics
@@ -76,7 +76,7 @@ async def serve_http(
 def _routes_of(backend: Backend) -> list[Route]:
     """Returns the routes that a node has with its machine and protocol. Of two that match a path, the first one counts."""
     if backend.machine == "ranking":
-        of_machine = [*test_model.ROUTES, *ranking.ROUTES, *models.ROUTES]
+        of_machine = [*test_model.ROUTES, *ranking.ROUTES, *manage.ROUTES, *models.ROUTES]
     else:
         of_machine = [*(raw.PLUGIN_ROUTES if plugins.is_plugin(backend.machine) else raw.KV_ROUTES)]
     return [*of_machine, *(status.BFT_ROUTES if backend.protocol == BFT else ()), *status.ROUTES]

@@ -14,15 +14,16 @@ from typing import Any, Final
 from node.io.config.config import BFT
 from node.io.http.calls import UNMEASURED
 from node.io.http.parameters import CONSISTENCY, MAX_INDEX, SCHEMAS, integer_schema
-from node.io.http.routes import ranking, test_model
+from node.io.http.routes import manage, ranking, test_model
 from node.io.http.routes.models import MODELS
 from node.io.http.routes.status import own_version
 from node.io.http.tensors import FLOATS, HEADER_LENGTH, INTEGERS, MAX_DIMENSIONS
 from node.io.http.wire import BINARY, JSON, OPENAPI
 from node.io.monitoring.metrics import CONTENT_TYPE
-from node.ranking.commands import LIVE, MAX_BIAS, MAX_ROWS, MAX_TITLE, MAX_VALUE, SERVING
+from node.ranking.batches import LARGEST_FACTOR
+from node.ranking.commands import LIVE, MAX_BIAS, MAX_ROWS, MAX_TITLE, MAX_VALUE, SERVING, TABLE_NAMES
 from node.ranking.ids import MAX_ID
-from node.ranking.queries import MAX_CANDIDATES
+from node.ranking.settings import ModelSettings, model_bounds
 
 Schema = dict[str, Any]
 
@@ -81,6 +82,9 @@ def _input(name: str, most: int, *, distinct: bool = False) -> Schema:
         data = _data(element, 1, most) | ({"uniqueItems": True} if distinct else {})
         required = {"name": {"const": name}, "datatype": {"enum": datatypes}, "shape": _shape(most), "data": data}
         kinds.append(table(required, {"parameters": _PARAMETERS}, others=True))
+    if name in ranking.MAY_BE_EMPTY:
+        empty = {"name": {"const": name}, "shape": {"enum": [[0], [1, 0], [0, 1]]}}
+        kinds.append(table(empty, {"data": {"enum": [None, [], [[]]]}, "datatype": {}}, others=True))
     return {"anyOf": kinds}
 
 
@@ -95,9 +99,20 @@ def _exactly(*items: Schema) -> Schema:
 
 
 IDENTITY: Final = {"type": ["string", "null"], "description": "repeated in the response"}
-_USER: Final = _input("user", ranking.MAX_USERS)
-_CANDIDATES: Final = _input("candidates", MAX_CANDIDATES, distinct=True)
 _BINARY_DATA: Final = BOOLEAN | {"description": "send the data as bytes after the JSON object"}
+
+
+def _inputs() -> Schema:
+    """Returns the schema of `inputs` in a rank request."""
+
+    def has(*names: str) -> Schema:
+        return {"contains": {"type": "object", "properties": {"name": {"enum": list(names)}}, "required": ["name"]}}
+
+    tensors = [_input(name, most, distinct=name == "candidates") for name, most in ranking.INPUTS.items()]
+    once = [has(name) | {"minContains": 0, "maxContains": 1} for name in ranking.INPUTS]
+    subject = {"oneOf": [has("user", "session"), has("item")]}
+    meaning = "each input at most once; `user` or `session` or both for a ranking, or `item` for similar items"
+    return array({"anyOf": tensors}, 1, len(tensors)) | {"allOf": [*once, subject], "description": meaning}
 
 
 def _outputs(names: Iterable[str]) -> Schema:
@@ -109,7 +124,7 @@ def _outputs(names: Iterable[str]) -> Schema:
 
 
 INFERENCE_REQUEST: Final = table(
-    {"inputs": {"anyOf": [_exactly(_USER), _exactly(_USER, _CANDIDATES), _exactly(_CANDIDATES, _USER)]}},
+    {"inputs": _inputs()},
     {
         "id": IDENTITY,
         "parameters": _optional(SCHEMAS),
@@ -237,7 +252,8 @@ INDEX: Final = array(table({"name": MODEL_NAME, "version": TEXT, "state": {"cons
 
 DEADLINE: Final = integer_schema(1, 10_000, 2000, "limits how long the node tries, in milliseconds")
 _DEADLINE: Final = {"deadline_ms": DEADLINE}
-_INTERACTION: Final = table({"user": _ID, "item": _ID}, {"value": integer_schema(1, MAX_VALUE, 1)})
+_VALUE: Final = integer_schema(-MAX_VALUE, MAX_VALUE, 1, "the weight; negative for a dislike") | {"not": {"const": 0}}
+_INTERACTION: Final = table({"user": _ID, "item": _ID}, {"value": _VALUE})
 _ITEM: Final = table(
     {"item": _ID},
     {
@@ -255,8 +271,27 @@ OBSERVE: Final = table({"interactions": array(_INTERACTION, 1, MAX_ROWS)}, _DEAD
 ITEMS: Final = table({"items": array(_ITEM, 1, MAX_ROWS)}, _DEADLINE)
 _EXPECTED: Final = {"expected": nullable(_VERSION) | {"description": "the request fails unless this version serves now"}}
 PUBLISH: Final = table({"version": _VERSION | {"not": {"enum": [LIVE, SERVING]}}}, {**_EXPECTED, **_DEADLINE})
-ROLLBACK: Final = table({"version": _VERSION | {"not": {"const": SERVING}}}, {**_EXPECTED, **_DEADLINE})
+_RESET: Final = BOOLEAN | {"description": "also set the model that learns, and popularity, back to this published version"}
+ROLLBACK: Final = table({"version": _VERSION | {"not": {"const": SERVING}}}, {**_EXPECTED, "reset": _RESET, **_DEADLINE})
 SWITCH: Final = table({}, _DEADLINE)
+OF_ITEMS: Final = table({"items": array(_ID, 1, MAX_ROWS)}, _DEADLINE)
+OF_USERS: Final = table({"users": array(_ID, 1, MAX_ROWS)}, _DEADLINE)
+_FACTOR: Final = {"type": "number", "minimum": -LARGEST_FACTOR, "maximum": LARGEST_FACTOR}
+
+
+def _factors(tables: list[str], most: int) -> Schema:
+    row = table({"id": _ID, "factors": array(_FACTOR, 1, most)})
+    return table({"table": {"enum": tables}, "rows": array(row, 1, MAX_ROWS)}, _DEADLINE)
+
+
+FACTORS: Final = {
+    "anyOf": [_factors([name for name in TABLE_NAMES if name != "bias"], manage.MAX_FACTORS), _factors(["bias"], 1)]
+}
+_SETTINGS: Final = {"model": {"enum": [1, 2]}} | {
+    name: integer_schema(*model_bounds(name)) for name in ModelSettings().to_table()
+}
+CONFIGURE: Final = table({}, {"settings": nullable(table({}, _SETTINGS)), **_DEADLINE})
+SETTINGS: Final = table({"revision": COUNT | {"description": "how often they were set"}, "settings": table({}, _SETTINGS)})
 
 POSITION: Final = {"index": COUNT, "place": COUNT, "chain": CHAIN, "attempts": COUNT, "visible": BOOLEAN}
 
@@ -271,6 +306,9 @@ UPSERTED: Final = written(new_items=COUNT)
 PUBLISHED: Final = written(serving=TEXT, dropped=nullable(TEXT))
 ROLLED_BACK: Final = written(serving=TEXT)
 SWITCHED: Final = written(changed=BOOLEAN)
+COUNTED: Final = written(count=COUNT | {"description": "ids for which this changed anything"}, unknown=COUNT)
+FACTORS_SET: Final = written(count=COUNT, new=COUNT)
+CONFIGURED: Final = written(model_before=COUNT, revision=COUNT) | {"required": ["result"]}
 
 # --------------------------------------------------------------------------------------------------------- status
 
@@ -289,7 +327,7 @@ ERRORS: Final[dict[int, tuple[str, tuple[str, ...]]]] = {
     404: ("there is no such page, model, version, key or proof", ("not_found", "unknown", "no_proof")),
     405: ("the page does not exist for this method", ("method_not_allowed",)),
     408: ("the body did not arrive in time", ("too_slow",)),
-    409: ("another version serves, or the version exists", ("conflict", "exists")),
+    409: ("another version serves, the version exists, or the model or a member does not allow this", ("conflict", "exists")),
     413: ("the body is too long", ("too_large",)),
     415: ("the body is compressed in an unknown way", ("unknown_coding",)),
     421: ("the node does not answer to this name", ("wrong_host",)),
@@ -375,12 +413,19 @@ _OPERATIONS: Final = {
     "POST /v2/models/{name}/versions/{version}/infer": _RANK,
     f"POST /v2/models/{test_model.NAME}/infer": _TEST,
     f"POST /v2/models/{test_model.NAME}/versions/{{version}}/infer": _TEST,
-    "POST /v2/models/{name}/observe": _write("Record interactions", OBSERVE, OBSERVED),
+    "POST /v2/models/{name}/observe": _write("Record interactions", OBSERVE, OBSERVED, 409),
     "POST /v2/models/{name}/items": _write("Add or change items", ITEMS, UPSERTED),
     "POST /v2/models/{name}/publish": _write("Publish the live version under a new name", PUBLISH, PUBLISHED, 409),
     "POST /v2/models/{name}/rollback": _write("Let an existing version serve", ROLLBACK, ROLLED_BACK, 409),
     "POST /v2/models/{name}/freeze": _write("Stop learning", SWITCH, SWITCHED, required=()),
     "POST /v2/models/{name}/unfreeze": _write("Resume learning", SWITCH, SWITCHED, required=()),
+    "POST /v2/models/{name}/hide": _write("Keep items out of all rankings", OF_ITEMS, COUNTED, 409),
+    "POST /v2/models/{name}/unhide": _write("Let hidden items be ranked again", OF_ITEMS, COUNTED, 409),
+    "POST /v2/models/{name}/delete": _write("Remove items from all versions", OF_ITEMS, COUNTED, 409),
+    "POST /v2/models/{name}/forget": _write("Remove users from all versions", OF_USERS, COUNTED, 409),
+    "POST /v2/models/{name}/factors": _write("Set factors that were trained elsewhere", FACTORS, FACTORS_SET, 409),
+    "POST /v2/models/{name}/configure": _write("Change settings, or switch to model 2", CONFIGURE, CONFIGURED, 409),
+    "GET /v2/models/{name}/settings": _Operation("The model's settings and limits", SETTINGS, (404,)),
     "GET /v2/models/{name}": _MODEL,
     "GET /v2/models/{name}/versions/{version}": _MODEL,
     "GET /v2/models/{name}/ready": _MODEL_READY,
@@ -490,7 +535,7 @@ def _describe(method: str, template: str, operation: _Operation, unverified: boo
 def _parameters(template: str, operation: _Operation) -> list[dict[str, Any]]:
     """Returns the parameters in the path and in the query string."""
     in_path = {
-        "name": MODEL_NAME if operation.body is None else {"const": ranking.NAME},
+        "name": MODEL_NAME if operation.body is None and operation.response is not SETTINGS else {"const": ranking.NAME},
         "version": TEXT | {"minLength": 1, "examples": ["live"]},
         "key": TEXT | {"minLength": 1},
     }

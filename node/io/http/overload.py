@@ -134,6 +134,8 @@ def _accepts_popular_items(wanted: Inference) -> bool:
         parameters.fallback
         and parameters.consistency[0] == Consistency.ANY
         and wanted.candidates is None
+        and not wanted.exclude
+        and not wanted.similar
         and not parameters.exclude_seen
         and not parameters.strict
         and not parameters.min_index

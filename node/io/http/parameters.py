@@ -205,7 +205,7 @@ class RankParameters:
     consistency: tuple[Consistency, int] = _parameter((Consistency.ANY, 0), read_consistency, CONSISTENCY)
     patience_ms: int = _integer(500, 1, MAX_TIMEOUT_MS, "how long the request may wait before the node refuses it")
     timeout: int = _integer(0, 0, _UINT64, "like `patience_ms`, but in microseconds; the shorter time counts; 0: not given")
-    exclude_seen: bool = _boolean(False, "leave out the items of the user's last 64 interactions")
+    exclude_seen: bool = _boolean(False, "leave out what the user has taken, as far back as the setting `max_seen`")
     strict: bool = _boolean(False, "refuse the request if a user is unknown, instead of ranking popular items")
     fallback: bool = _boolean(True, "accept popular items when the node has no time to rank")
     ids: str = _parameter(

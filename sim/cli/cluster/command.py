@@ -19,6 +19,7 @@ COMMANDS: Final = {
     "sim.cli.cluster.dashboard": "dashboard top",
     "sim.cli.cluster.faults": "cut restore battery silence unsilence kill stop start",
     "sim.cli.cluster.model": "rank observe",
+    "sim.cli.cluster.manage": "configure publish rollback hide unhide delete forget load",
     "sim.cli.cluster.members": "members add remove replace promote",
     "sim.cli.cluster.import_export": "import export",
     "sim.cli.cluster.logs": "logs verify",

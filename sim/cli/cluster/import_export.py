@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -21,6 +22,8 @@ from node.admin.tables.source import UnreadableTable
 from node.io.client.client import Client
 from node.io.terminal import echo
 from node.ranking.commands import SERVING
+from node.ranking.settings import ModelSettings
+from node.ranking.switching import NEEDS_MODEL_2
 from sim.cli import command_line
 from sim.cli.cluster.options import common, say
 from sim.cli.cluster.reading import read, reading_of, reading_options
@@ -46,7 +49,7 @@ def import_file(file: Path, folder: Path, dry_run: bool, skip_invalid: bool, **o
     cluster = None if dry_run else operate.load_ranking(folder)
     try:
         with ExitStack() as stack:
-            job = _Import(file, reading, skip_invalid, stack)
+            job = _Import(file, _for_model(reading, cluster), skip_invalid, stack)
             return job.show() if cluster is None else trio.run(job.run, cluster)
     except (UnreadableTable, NoRoom) as error:
         raise click.UsageError(str(error)) from None  # no ClusterError, because backquotes in it are the file's
@@ -56,6 +59,21 @@ def import_file(file: Path, folder: Path, dry_run: bool, skip_invalid: bool, **o
         if command_line.interrupted(error):
             echo("interrupted; the same command continues where this one stopped", err=True)
         raise
+
+
+def _for_model(reading: Reading, cluster: Cluster | None) -> Reading:
+    """Add what the cluster's model takes, so that a file with more is refused early. If the cluster does not answer now, the file
+    is compared with it later."""
+
+    async def ask(cluster: Cluster) -> Reading | None:
+        with suppress(ClusterError), trio.move_on_after(3):
+            async with operate.connected(cluster) as client:
+                stats = await model_stats(client)
+                limits = {name: stats["settings"][name] for name in ("max_users", "max_items")}
+                return replace(reading, negative=stats["model"] > 1, **limits)
+        return None
+
+    return (cluster and trio.run(ask, cluster)) or replace(reading, negative=True)
 
 
 class _Import:
@@ -92,6 +110,10 @@ class _Import:
         if self._refusal is not None:
             raise self._refusal
         say(f"{len(survey.users):,} users, {len(survey.items):,} items; nothing was imported (--dry-run)")
+        usual = ModelSettings()
+        for table, count, limit in (("users", len(survey.users), usual.max_users), ("items", len(survey.items), usual.max_items)):
+            if count > limit:
+                say(f"that needs a cluster whose setting max_{table} is above its default of {limit:,}")
         return {**facts, "first_rows": first}
 
     async def run(self, cluster: Cluster) -> dict[str, Any]:
@@ -117,6 +139,8 @@ class _Import:
                     return await self._finish_earlier(client, rows, began)
             if before < survey.rows.count:
                 await check_room(client, survey.users, survey.items)
+            if survey.dislikes and (await model_stats(client))["model"] == 1:
+                raise ClusterError(f"the file has negative values: {NEEDS_MODEL_2}")
             if survey.titles:
                 await importer.set_titles(survey.titles)
             return facts | await _send(importer, survey.rows, began)

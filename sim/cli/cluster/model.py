@@ -9,6 +9,7 @@ import click
 
 from node import escape
 from node.admin.errors import ClusterError
+from node.ranking.commands import MAX_VALUE, SERVING
 from node.ranking.ids import EXPECTED, Id, stored
 from sim.cli.cluster.options import common, say
 from sim.local import operate
@@ -31,7 +32,14 @@ ID: Final = IdType()
 
 
 @click.command()
-@click.option("--user", type=ID, required=True)
+@click.option("--user", type=ID)
+@click.option(
+    "--session", type=ID, multiple=True, metavar="ITEM", help="An item just taken, not recorded. Repeat it, the latest last."
+)
+@click.option("--similar-to", type=ID, metavar="ITEM", help="Rank the items that are most like this one instead.")
+@click.option("--exclude", type=ID, multiple=True, metavar="ITEM", help="An item to leave out. May be given several times.")
+@click.option("--exclude-seen", is_flag=True, help="Leave out what the user has taken.")
+@click.option("--version", default=SERVING, show_default=True, help="A published version, `serving` or `live`.")
 @click.option("--k", type=click.IntRange(1, 1000), default=10, show_default=True, help="Number of items.")
 @click.option(
     "--consistency",
@@ -40,12 +48,17 @@ ID: Final = IdType()
     help="any, linearizable, or bounded:MILLISECONDS (the largest allowed age).",
 )
 @common
-def rank(user: Id, k: int, consistency: str, folder: Path) -> dict[str, Any]:
-    """Ask the model to rank items for a user."""
-    result = operate.rank(folder, user, k, consistency)
+def rank(user: Id | None, k: int, consistency: str, folder: Path, **options: Any) -> dict[str, Any]:
+    """Ask the model to rank items for a user or an anonymous session, or for items that are similar to one."""
+    similar_to = options["similar_to"]
+    if similar_to is None and user is None and not options["session"]:
+        raise ClusterError("give --user, --session or --similar-to")
+    if similar_to is not None and (user is not None or options["session"] or options["exclude_seen"]):
+        raise ClusterError("similar items depend on no user; leave out --user, --session and --exclude-seen")
+    result = operate.rank(folder, user, k, consistency, **options)
+    who = f"like item {similar_to}" if similar_to is not None else "session" if user is None else f"user {user}"
     age = "age unknown" if result["age_us"] is None else f"age {result['age_us'] / 1000:.1f} ms"
-    who = escape.one_line(str(user))
-    say(f"user {who}: {result['source']} of node {result['node']}, {result['tier']}, {age}, index {result['index']}")
+    say(f"{escape.one_line(who)}: {result['source']} of node {result['node']}, {result['tier']}, {age}, index {result['index']}")
     for place, (item, score) in enumerate(zip(result["items"], result["scores"], strict=True), 1):
         say(f"{place:4}. item {escape.one_line(str(item)):<10} score {score}")
     return result
@@ -55,13 +68,19 @@ def rank(user: Id, k: int, consistency: str, folder: Path) -> dict[str, Any]:
 @click.argument("interactions", nargs=-1, metavar="[USER:ITEM[:VALUE]]...")
 @click.option("--user", type=ID, help="The user who took the items in --item.")
 @click.option("--item", "items", type=ID, multiple=True, help="An item that the user took. May be given several times.")
+@click.option("--value", type=click.IntRange(-MAX_VALUE, MAX_VALUE), help="The weight of the items in --item  [default: 1]")
 @common
-def observe(interactions: tuple[str, ...], user: Id | None, items: tuple[Id, ...], folder: Path) -> dict[str, Any]:
-    """Send interactions (a user took an item) for the model to learn from. VALUE is their weight, by default 1."""
+def observe(
+    interactions: tuple[str, ...], user: Id | None, items: tuple[Id, ...], value: int | None, folder: Path
+) -> dict[str, Any]:
+    """Send interactions (a user took an item) for the model to learn from. VALUE is their weight, by default 1; a negative
+    one is a dislike."""
+    if value == 0 or (value is not None and not items):
+        raise ClusterError("--value is the weight of the items in --item: positive for a like, negative for a dislike")
     if (user is None) != (not items):
         raise ClusterError("give --user and --item together")
     rows: list[tuple[Id, Id, int]] = [operate.parse_interaction(text) for text in interactions]
-    rows += [(user, item, 1) for item in items if user is not None]
+    rows += [(user, item, value or 1) for item in items if user is not None]
     result = operate.observe(folder, rows)
     say(f"{result['observed']} observed, {result['learned']} learned from; durable at index {result['index']}")
     return result

@@ -40,7 +40,7 @@ _OPTIONS: Final = (
     click.option("--user", metavar="COLUMN", help="Column with the ids of users: its name, or its number from 1."),
     click.option("--item", metavar="COLUMN", help="Column with the ids of items."),
     click.option("--title", metavar="COLUMN", help="Column with the titles of items."),
-    click.option("--value", metavar="COLUMN", help="Column with integers, which are added to the popularity of items."),
+    click.option("--value", metavar="COLUMN", help="Column with weights: integers, negative for a dislike."),
     click.option("--scale", type=click.IntRange(1, 1000), default=1, show_default=True, help="Multiply values by this."),
     click.option("--least", type=Finite(0), help="Leave out rows with a lower value (before --scale)."),
     click.option("--min-rating", type=Finite(-1e9), help="Leave out rows with a lower rating."),

@@ -30,7 +30,7 @@ def _tensor(name: str, datatype: str, *shape: int) -> dict[str, Any]:
 MODELS: Final = {
     ranking.NAME: Model(
         "ridethrough_fism",
-        [_tensor("user", "INT64", -1), {**_tensor("candidates", "INT64", -1), "optional": True}],
+        [{**_tensor(name, "INT64", -1), "optional": True} for name in ranking.INPUTS],
         [
             _tensor(name, datatype, *([-1, -1] if name in ("items", "scores") else [-1]))
             for name, datatype in ranking.OUTPUTS.items()

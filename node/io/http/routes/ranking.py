@@ -3,6 +3,7 @@ interactions, change items, publish or roll back versions, and freeze learning; 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import chain, islice
 from typing import Any, Final
@@ -14,6 +15,7 @@ from node.io.http.parameters import (
     SCHEMAS,
     TEXT_IDS,
     RankParameters,
+    check_boolean,
     check_id,
     check_integer,
     check_text,
@@ -35,10 +37,10 @@ from node.io.http.tensors import (
 )
 from node.io.http.wire import HttpError, Response, bad_request, json_response
 from node.protocol import Answer, Consistency
-from node.ranking import commands, queries
+from node.ranking import commands, queries, switching
 from node.ranking.commands import MAX_BIAS, MAX_ROWS, MAX_TITLE, MAX_VALUE, SERVING, Status
 from node.ranking.ids import Id
-from node.ranking.queries import MAX_CANDIDATES, MODEL, Ranking
+from node.ranking.queries import MAX_CANDIDATES, MAX_EXCLUDED, MAX_SESSION, MODEL, Ranking
 
 NAME: Final = "feed"
 """Name of the ranking model."""
@@ -61,6 +63,15 @@ MODEL_SCALE: Final = 1 << 32
 INFER_PATH: Final = f"/v2/models/{NAME}/infer"
 """Path of rank requests that name no version."""
 
+INPUTS: Final = {
+    "user": MAX_USERS,
+    "candidates": MAX_CANDIDATES,
+    "exclude": MAX_EXCLUDED,
+    "session": MAX_SESSION,
+    "item": MAX_USERS,
+}
+"""Input tensor -> the largest number of ids in it."""
+MAY_BE_EMPTY: Final = ("exclude", "session")
 OUTPUTS: Final = {"items": "INT64", "scores": "INT64", "count": "INT64", "source": "BYTES", "applied_index": "INT64"}
 """Output tensor -> its datatype. `items` is BYTES if it has text ids."""
 _OUTPUT_NAMES: Final = tuple(OUTPUTS)
@@ -87,12 +98,16 @@ class Inference:
 
     identity: str | None
     """`id` of the request, which the response repeats."""
-    users: list[Id]
+    users: Sequence[Id | None]
+    """What the rows of the response are for: users, None for an anonymous session, or items if `similar` is set."""
     candidates: list[Id] | None
     parameters: RankParameters
     ignored: tuple[str, ...]
     """Names of the parameters and keys that have no effect."""
     outputs: Outputs
+    exclude: list[Id] | None = None
+    session: list[Id] | None = None
+    similar: bool = False
 
 
 # ---------------------------------------------------------------------------------------------- parsing requests
@@ -106,11 +121,7 @@ def read_inference(table: dict[str, Any], binary: BinaryData | None = None) -> I
         raise bad_request(f'{min(misplaced)} is a parameter; put it into the object "parameters"')
     parameters, unknown = read_rank_parameters(table.get("parameters"))
     inputs = _read_inputs(table.get("inputs"), binary)
-    if "user" not in inputs:
-        raise bad_request("input user is missing: a tensor [n] of user ids, INT64 or BYTES")
-    users = inputs["user"]
-    if len(users) > MAX_USERS:
-        raise bad_request(f"input user has {len(users)} users; at most {MAX_USERS} are allowed in one request")
+    users = _subjects(inputs)
     candidates = inputs.get("candidates")
     if candidates is not None and len(set(candidates)) != len(candidates):
         raise bad_request(f"input candidates contains item {first_duplicate(candidates)} twice")
@@ -119,7 +130,23 @@ def read_inference(table: dict[str, Any], binary: BinaryData | None = None) -> I
         raise bad_request(text)
     outputs = read_outputs(table.get("outputs"), _OUTPUT_NAMES, parameters.binary_data_output)
     ignored = tuple(islice(chain(unknown, ignored_keys(table, NAME)), MAX_IGNORED))
-    return Inference(identity, users, candidates, parameters, ignored, outputs)
+    exclude, session = inputs.get("exclude"), inputs.get("session")
+    return Inference(identity, users, candidates, parameters, ignored, outputs, exclude, session, "item" in inputs)
+
+
+def _subjects(inputs: dict[str, list[Id]]) -> Sequence[Id | None]:
+    """Returns `Inference.users`. Raises HttpError 400 if the inputs do not fit together."""
+    name = "item" if "item" in inputs else "user"
+    if name == "item" and ("user" in inputs or "session" in inputs):
+        raise bad_request("input item asks for similar items, which depend on no user or session; send it without these")
+    if name not in inputs:
+        if "session" in inputs:
+            return [None]
+        raise bad_request("input user is missing: a tensor [n] of user ids, INT64 or BYTES; or give session or item instead")
+    subjects = inputs[name]
+    if len(subjects) > MAX_USERS:
+        raise bad_request(f"input {name} has {len(subjects)} {name}s; at most {MAX_USERS} are allowed in one request")
+    return subjects
 
 
 def _read_inputs(inputs: Any, binary: BinaryData | None) -> dict[str, list[Id]]:
@@ -132,14 +159,23 @@ def _read_inputs(inputs: Any, binary: BinaryData | None) -> dict[str, list[Id]]:
         if type(tensor) is not dict:
             raise bad_request(f"{where} must be an object, not {show(tensor)}")
         name = tensor.get("name")
-        if name not in ("user", "candidates"):
-            raise bad_request(f"{where}.name is {show(name)}; the inputs are user and candidates")
+        if type(name) is not str or name not in INPUTS:
+            raise bad_request(f"{where}.name is {show(name)}; the inputs are {', '.join(INPUTS)}")
         if name in found:
             raise bad_request(f"{where}: input {name} occurs twice")
-        found[name] = read_ids(tensor, where, MAX_CANDIDATES, binary)
+        if name in MAY_BE_EMPTY and _is_empty(tensor):
+            found[name] = []
+        else:
+            found[name] = read_ids(tensor, where, MAX_SESSION if name == "session" else MAX_CANDIDATES, binary)
     if binary is not None:
         binary.check_end()
     return found
+
+
+def _is_empty(tensor: dict[str, Any]) -> bool:
+    parameters = tensor.get("parameters")
+    has_bytes = type(parameters) is dict and parameters.get("binary_data_size")
+    return tensor.get("shape") in ([0], [1, 0], [0, 1]) and tensor.get("data") in (None, [], [[]]) and not has_bytes
 
 
 # ------------------------------------------------------------------------------------------------------ inference
@@ -213,17 +249,22 @@ async def _rank_all(call: Call, wanted: Inference, version: str) -> list[tuple[A
     return rows
 
 
-async def _rank(call: Call, wanted: Inference, user: Id, version: str) -> tuple[Answer, Ranking]:
+async def _rank(call: Call, wanted: Inference, user: Id | None, version: str) -> tuple[Answer, Ranking]:
     parameters = wanted.parameters
-    query = queries.rank(
-        user,
-        parameters.k,
-        wanted.candidates,
-        exclude_seen=parameters.exclude_seen,
-        version=version,
-        strict=parameters.strict,
-        fallback=parameters.fallback,
-    )
+    if wanted.similar and user is not None:
+        query = queries.similar(user, parameters.k, wanted.candidates, exclude=wanted.exclude, version=version)
+    else:
+        query = queries.rank(
+            user,
+            parameters.k,
+            wanted.candidates,
+            exclude_seen=parameters.exclude_seen,
+            version=version,
+            strict=parameters.strict and user is not None,
+            fallback=parameters.fallback,
+            exclude=wanted.exclude,
+            session=wanted.session,
+        )
     answer = await ask(call, query, *parameters.consistency, parameters.timeout_us, parameters.min_index)
     return answer, queries.decode_ranking(answer.result)
 
@@ -326,7 +367,7 @@ async def require_version(call: Call, version: str) -> dict[str, Any]:
 # ------------------------------------------------------------------------------------------------------ commands
 
 
-def _rows(table: dict[str, Any], key: str, what: str) -> list[dict[str, Any]]:
+def objects_at(table: dict[str, Any], key: str, what: str) -> list[dict[str, Any]]:
     """Returns the list of objects at `key`. `what`: what its elements are called in error messages. Raises HttpError 400 if there
     is no such list, or if it is empty or too long."""
     rows = table.get(key)
@@ -344,13 +385,15 @@ async def _observe(call: Call) -> Response:
     reject_unknown_keys(table, ("interactions", "deadline_ms"))
     deadline_ms = read_deadline_ms(table)
     users, items, values = [], [], []
-    for place, row in enumerate(_rows(table, "interactions", "interactions")):
+    for place, row in enumerate(objects_at(table, "interactions", "interactions")):
         where = f"interactions[{place}]."
         reject_unknown_keys(row, ("user", "item", "value"), where)
         users.append(check_id(row.get("user"), f"{where}user"))
         items.append(check_id(row.get("item"), f"{where}item"))
-        values.append(check_integer(row.get("value", 1), f"{where}value", 1, MAX_VALUE))
-    return await _submit(call, commands.observe_columns(users, items, values), deadline_ms, _OBSERVED)
+        values.append(check_integer(row.get("value", 1), f"{where}value", -MAX_VALUE, MAX_VALUE))
+        if not values[-1]:
+            raise bad_request(f"{where}value must not be 0; it is positive for a like, and negative for a dislike")
+    return await submit_command(call, commands.observe_columns(users, items, values), deadline_ms, _OBSERVED)
 
 
 async def _upsert(call: Call) -> Response:
@@ -358,7 +401,7 @@ async def _upsert(call: Call) -> Response:
     reject_unknown_keys(table, ("items", "deadline_ms"))
     deadline_ms = read_deadline_ms(table)
     items: list[tuple[Id, int | None, str | None]] = []
-    for place, row in enumerate(_rows(table, "items", "items")):
+    for place, row in enumerate(objects_at(table, "items", "items")):
         where = f"items[{place}]."
         reject_unknown_keys(row, ("item", "bias", "title"), where)
         bias, title = row.get("bias"), row.get("title")
@@ -367,7 +410,7 @@ async def _upsert(call: Call) -> Response:
         if title is not None:
             _check_title(title, f"{where}title")
         items.append((check_id(row.get("item"), f"{where}item"), bias, title))
-    return await _submit(call, commands.upsert_items(items), deadline_ms, _NEW)
+    return await submit_command(call, commands.upsert_items(items), deadline_ms, _NEW)
 
 
 def _check_title(title: Any, where: str) -> None:
@@ -378,20 +421,21 @@ def _check_title(title: Any, where: str) -> None:
 
 
 async def _publish(call: Call) -> Response:
-    version, expected, deadline_ms = _read_version_change(call)
-    return await _submit(call, commands.publish(version, expected), deadline_ms, _PUBLISHED)
+    version, expected, deadline_ms = _read_version_change(call.json_object())
+    return await submit_command(call, commands.publish(version, expected), deadline_ms, _PUBLISHED)
 
 
 async def _rollback(call: Call) -> Response:
-    version, expected, deadline_ms = _read_version_change(call)
-    return await _submit(call, commands.rollback(version, expected), deadline_ms, _SERVING)
+    table = call.json_object()
+    version, expected, deadline_ms = _read_version_change(table, "reset")
+    reset = check_boolean(table.get("reset", False), "reset")
+    return await submit_command(call, commands.rollback(version, expected, reset=reset), deadline_ms, _SERVING)
 
 
-def _read_version_change(call: Call) -> tuple[str, str | None, int]:
+def _read_version_change(table: dict[str, Any], *other_keys: str) -> tuple[str, str | None, int]:
     """Parse a request that changes the serving version. Returns (new version, expected version, deadline in ms). The command
     fails if the version that serves now is not the expected one. If the expected version is None, any version may serve now."""
-    table = call.json_object()
-    reject_unknown_keys(table, ("version", "expected", "deadline_ms"))
+    reject_unknown_keys(table, ("version", "expected", *other_keys, "deadline_ms"))
     expected = table.get("expected")
     version = _version(table.get("version"), "version")
     return version, None if expected is None else _version(expected, "expected"), read_deadline_ms(table)
@@ -415,13 +459,18 @@ async def _unfreeze(call: Call) -> Response:
 async def _switch(call: Call, command: bytes) -> Response:
     table = call.json_object(if_empty={})
     reject_unknown_keys(table, ("deadline_ms",))
-    return await _submit(call, command, read_deadline_ms(table), _CHANGED)
+    return await submit_command(call, command, read_deadline_ms(table), _CHANGED)
 
 
-async def _submit(call: Call, command: bytes, deadline_ms: int, names: tuple[str, ...]) -> Response:
+async def submit_command(call: Call, command: bytes, deadline_ms: int, names: tuple[str, ...]) -> Response:
     """Submit a command, and return its log position and its result as JSON. `names`: names of the fields in the result. Raises
     HttpError if the command was not applied, or if it was applied but the model rejected it."""
-    done = await submit(call, command, deadline_ms)
+    try:
+        done = await submit(call, command, deadline_ms)
+    except HttpError as error:
+        if error.code == "bad_command" and switching.is_for_upgraded(str(error)):
+            raise HttpError(409, switching.explained(str(error)), "conflict") from None
+        raise
     result = commands.decode_result(done.result)
     position = {
         "index": done.index,
@@ -431,6 +480,8 @@ async def _submit(call: Call, command: bytes, deadline_ms: int, names: tuple[str
         "node": call.backend.node,
         "visible": await is_visible(call, done.index, queries.stats()),
     }
+    if result.needs_switch:
+        raise HttpError(409, result.text, "conflict", extra=position)
     if not result.ok:
         status = _HTTP_STATUS[result.status]
         raise HttpError(status, result.text, result.status.name.lower(), extra=position)
@@ -442,7 +493,7 @@ async def _submit(call: Call, command: bytes, deadline_ms: int, names: tuple[str
     return json_response({**position, "result": values})
 
 
-def _checked(handler: Handler) -> Handler:
+def checked(handler: Handler) -> Handler:
     """Returns `handler` with a check that the path names the ranking model."""
 
     async def check_and_handle(call: Call) -> Response:
@@ -455,10 +506,10 @@ def _checked(handler: Handler) -> Handler:
 ROUTES: Final = (
     Route("POST", "/v2/models/{name}/infer", _infer, "reads"),
     Route("POST", "/v2/models/{name}/versions/{version}/infer", _infer, "reads"),
-    Route("POST", "/v2/models/{name}/observe", _checked(_observe), "waits"),
-    Route("POST", "/v2/models/{name}/items", _checked(_upsert), "waits"),
-    Route("POST", "/v2/models/{name}/publish", _checked(_publish), "waits"),
-    Route("POST", "/v2/models/{name}/rollback", _checked(_rollback), "waits"),
-    Route("POST", "/v2/models/{name}/freeze", _checked(_freeze), "waits"),
-    Route("POST", "/v2/models/{name}/unfreeze", _checked(_unfreeze), "waits"),
+    Route("POST", "/v2/models/{name}/observe", checked(_observe), "waits"),
+    Route("POST", "/v2/models/{name}/items", checked(_upsert), "waits"),
+    Route("POST", "/v2/models/{name}/publish", checked(_publish), "waits"),
+    Route("POST", "/v2/models/{name}/rollback", checked(_rollback), "waits"),
+    Route("POST", "/v2/models/{name}/freeze", checked(_freeze), "waits"),
+    Route("POST", "/v2/models/{name}/unfreeze", checked(_unfreeze), "waits"),
 )

@@ -1,0 +1,163 @@
+"""Loads factors that were trained elsewhere, or that `export` has written, into the live version of the ranking model."""
+
+from __future__ import annotations
+
+import re
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from itertools import islice
+from pathlib import Path
+from typing import Any, Final
+
+import msgpack
+
+from node import escape
+from node.admin.interactions import Step, title_of
+from node.admin.progress import Watch
+from node.admin.table_files import CSV, PARQUET
+from node.admin.tables.cells import BadCell, Ids
+from node.admin.tables.readers import Format, open_table
+from node.admin.tables.source import UnreadableTable, listed
+from node.io.client.feed import Feed
+from node.ranking.batches import LARGEST_FACTOR
+from node.ranking.ids import Id
+
+USERS, ITEMS = "users", "items"
+CHUNK: Final = 8192
+"""Number of rows that are sent without waiting for an answer."""
+_VECTOR: Final = ("factors", "features", "embedding", "vector")
+"""Names of a column whose cells are lists. It replaces the numbered columns `u0`... or `v0`..."""
+
+
+def files_in(folder: Path) -> dict[str, Path]:
+    """Return table -> file for a folder that `export` has written. Raises UnreadableTable if it has no such file."""
+    paths = {table: folder / f"{table}.{ending}" for ending in (CSV, PARQUET) for table in (USERS, ITEMS)
+             if (folder / f"{table}.{ending}").is_file()}  # fmt: skip
+    if not paths:
+        raise UnreadableTable(
+            f"{folder}: this is no folder with {USERS}.{PARQUET}, {ITEMS}.{PARQUET} or such CSV files",
+            "name single files with --users and --items",
+        )
+    return paths
+
+
+class FactorFile:
+    """The rows of one table, checked and kept in a temporary file. So nothing is sent unless the whole file is valid."""
+
+    def __init__(self, table: str, path: Path, stack: ExitStack, step: Step) -> None:
+        """`table`: USERS or ITEMS. Raises UnreadableTable, and OSError if there is no room for the temporary file."""
+        self.table = table
+        self.ids: set[Id] = set()
+        self.width = 0
+        """Number of factors in a row."""
+        self._source = source = open_table(path, Format(header=True), lambda names: "id" in names, stack, lambda share: None)
+        self.name = source.name
+        self._file = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+        names = source.columns
+        letter = "u" if table == USERS else "v"
+        self._vector = self._numbered(letter) or [name for name in _VECTOR if name in names][:1]
+        if "id" not in names or not self._vector:
+            raise UnreadableTable(
+                f"{self.name}: {table} need the column id, and their factors in {letter}0, {letter}1, ... or as lists in "
+                f"a column {' or '.join(_VECTOR)}; the columns are: {listed(names)}"
+            )
+        self._history = self._numbered("p") if table == ITEMS else []
+        others = [name for name in ("bias", "title") if name in names and table == ITEMS]
+        self._used = ["id", *self._vector, *self._history, *others]
+        self.ignored = [name for name in names if name not in self._used]
+        with step(f"reading {table}") as watch:
+            pack = msgpack.Packer().pack
+            for count, row in enumerate(self._rows()):
+                self._file.write(pack(row))
+                if not count % CHUNK:
+                    watch(source.share_read)
+
+    def _numbered(self, letter: str) -> list[str]:
+        found = [name for name in self._source.columns if re.fullmatch(f"{letter}[0-9]+", name)]
+        wanted = [f"{letter}{number}" for number in range(len(found))]
+        if missing := [name for name in wanted if name not in found]:
+            raise UnreadableTable(f"{self.name}: the column {missing[0]} is missing; factors are numbered from 0, without gaps")
+        return wanted
+
+    def _rows(self) -> Iterator[tuple[Id, list[float], list[float], float, str]]:
+        """Yield (id, factors, history factors, bias, title)."""
+        source = self._source
+        identity_of = Ids("id", (), exact=True)
+        for number, cells in source.rows([source.columns.index(name) for name in self._used]):
+            try:
+                if isinstance(cells, str):
+                    raise BadCell(source.malformed)
+                row = dict(zip(self._used, cells, strict=True))
+                try:
+                    identity = identity_of(self._unguarded(row["id"]))
+                except BadCell as error:
+                    raise BadCell(f"the id {error}") from None
+                if identity in self.ids:
+                    raise BadCell(f"the id {identity!r} has an earlier row, too")
+                vector = self._factors(row)
+                history = [_number(name, row[name]) for name in self._history]
+                bias = _number("bias", row.get("bias", 0))
+            except BadCell as error:
+                raise UnreadableTable(f"{self.name}, {source.row_name} {number}: {error}. Nothing was loaded") from None
+            self.ids.add(identity)
+            yield identity, vector, history, bias, title_of(self._unguarded(row.get("title")))
+
+    def _unguarded(self, cell: Any) -> Any:
+        """Remove what `export` puts before a text in CSV that a spreadsheet would take as a formula."""
+        return cell[1:] if self._source.separator and cell and escape.spreadsheet(cell[1:]) == cell else cell
+
+    def _factors(self, row: dict[str, Any]) -> list[float]:
+        name = self._vector[0]
+        if name not in _VECTOR:
+            vector = [_number(name, row[name]) for name in self._vector]
+        elif isinstance(row[name], list) and row[name]:
+            vector = [_number(name, cell) for cell in row[name]]
+        else:
+            raise BadCell(f"{name} is not a list of numbers")
+        if self.width not in (0, len(vector)):
+            raise BadCell(f"there are {len(vector)} factors, but {self.width} in the rows before")
+        self.width = len(vector)
+        return vector
+
+    @property
+    def widest(self) -> int:
+        """How many factors the model must have."""
+        return max(self.width, len(self._history))
+
+    async def send(self, feed: Feed, watch: Watch) -> None:
+        """Replace the rows in the model. What the file lacks becomes zero, because learned values would not fit the others.
+        Sending again does no harm. Raises what `Feed.set_factors` raises."""
+        self._file.seek(0)
+        rows, done = iter(msgpack.Unpacker(self._file)), 0
+        while chunk := list(islice(rows, CHUNK)):
+            await feed.set_factors("user" if self.table == USERS else "item", {row[0]: row[1] for row in chunk})
+            if self.table == ITEMS:
+                await feed.set_factors("history", {row[0]: row[2] or [0] for row in chunk})
+                await feed.set_factors("bias", {row[0]: [row[3]] for row in chunk})
+                await feed.set_titles({row[0]: row[4] for row in chunk if row[4]})
+            done += len(chunk)
+            watch(done, "")
+
+
+def _number(column: str, cell: Any) -> float:
+    try:
+        number = float(cell)
+    except (TypeError, ValueError, OverflowError):
+        raise BadCell(f"{column} is {'missing' if cell in (None, '') else f'not a number ({cell!r:.40})'}") from None
+    if not abs(number) <= LARGEST_FACTOR:
+        raise BadCell(f"{column} is {number:g}, but factors go from -{LARGEST_FACTOR} to {LARGEST_FACTOR}; scale them down")
+    return number
+
+
+def check_fit(files: Sequence[FactorFile], factors: int) -> None:
+    """Raises UnreadableTable unless the files fit each other and a model with this many factors."""
+    if len({file.width for file in files if file.ids}) > 1:
+        widths = " and ".join(f"{file.name} has {file.width}" for file in files)
+        raise UnreadableTable(f"users and items need the same number of factors, but {widths}. Nothing was loaded")
+    for file in files:
+        if file.widest > factors:
+            raise UnreadableTable(
+                f"{file.name} has {file.widest} factors, and the model only {factors}. Nothing was loaded",
+                f"the setting factors={file.widest} is possible while a model has no users and no items",
+            )

@@ -1,0 +1,181 @@
+"""Commands that change the ranking model other than by interactions: its settings, versions, items, users and factors."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import ExitStack
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any, TypeVar
+
+import click
+
+from node.admin import progress
+from node.admin.errors import FAILED, ClusterError
+from node.io.client.feed import Changed, Declined, Feed
+from node.ranking.ids import Id
+from node.ranking.switching import NEEDS_MODEL_2
+from sim.cli.cluster.model import ID
+from sim.cli.cluster.model_settings import parse
+from sim.cli.cluster.options import common, say, show
+from sim.cli.tables import Grid
+from sim.local import blocking, operate
+
+T = TypeVar("T")
+
+
+def _with_feed(folder: Path, use: Callable[[Feed], Awaitable[T]]) -> T:
+    connection = operate.connected_to_model(folder)
+
+    async def run() -> T:
+        async with connection as client:
+            try:
+                return await use(Feed(client))
+            except Declined as error:
+                raise ClusterError(str(error), FAILED) from None
+
+    return blocking.run(run)
+
+
+@click.command()
+@click.argument("assignments", nargs=-1, metavar="[NAME=VALUE]...")
+@common
+def configure(assignments: tuple[str, ...], folder: Path) -> dict[str, Any]:
+    """Show the model's settings and limits, or change some, such as max_users=5000000.
+
+    model=2 switches a cluster of an earlier release to model 2. It keeps what was learned, and cannot be undone. All members must
+    be upgraded and running."""
+    changes = parse(assignments)
+
+    async def change(feed: Feed) -> dict[str, Any]:
+        if changes:
+            await feed.configure(**changes)
+        return await feed.stats()
+
+    stats = _with_feed(folder, change)
+    rows = [(name, f"{value:,}") for name, value in stats["settings"].items()]
+    show(Grid(f"model {stats['model']}", ("setting", "value"), rows, right=frozenset({"value"})))
+    say(f"{stats['users']:,} users, {stats['items']:,} items; versions: {', '.join(['live', *stats['versions']])}")
+    say(f"Version {stats['serving']} serves.")
+    return stats
+
+
+_expected = click.option("--expected", metavar="VERSION", help="Do nothing unless this version serves now.")
+
+
+@click.command()
+@click.argument("version")
+@_expected
+@common
+def publish(version: str, expected: str | None, folder: Path) -> dict[str, Any]:
+    """Copy the model that learns to a new VERSION that never changes, and let it serve."""
+    index = _with_feed(folder, lambda feed: feed.publish(version, expected=expected))
+    say(f"version {version} is published and serves; durable at index {index}")
+    return {"serving": version, "index": index}
+
+
+@click.command()
+@click.argument("version")
+@_expected
+@click.option("--reset", is_flag=True, help="Also set the model that learns, and popularity, back to VERSION.")
+@common
+def rollback(version: str, expected: str | None, reset: bool, folder: Path) -> dict[str, Any]:
+    """Let an existing VERSION serve, or `live`, the one that learns.
+
+    After bad data, use --reset. Without it, the next `publish` brings back what was learned from that data."""
+    index = _with_feed(folder, lambda feed: feed.rollback(version, expected=expected, reset=reset))
+    say(f"version {version} serves{', and learning goes on from it' if reset else ''}; durable at index {index}")
+    return {"serving": version, "reset": reset, "index": index}
+
+
+def _change(folder: Path, use: Callable[[Feed], Awaitable[Changed]], what: str, done: str) -> dict[str, Any]:
+    result = _with_feed(folder, use)
+    unknown = f", {result.unknown} unknown" if result.unknown else ""
+    say(f"{result.changed} {what}{'s' * (result.changed != 1)} {done}{unknown}; durable at index {result.index}")
+    return asdict(result)
+
+
+_items = click.argument("items", nargs=-1, required=True, type=ID, metavar="ITEM...")
+
+
+@click.command()
+@_items
+@common
+def hide(items: tuple[Id, ...], folder: Path) -> dict[str, Any]:
+    """Keep items out of all rankings, until `unhide`."""
+    return _change(folder, lambda feed: feed.hide(items), "item", "hidden")
+
+
+@click.command()
+@_items
+@common
+def unhide(items: tuple[Id, ...], folder: Path) -> dict[str, Any]:
+    """Let hidden items be ranked again."""
+    return _change(folder, lambda feed: feed.unhide(items), "item", "no longer hidden")
+
+
+@click.command()
+@_items
+@common
+def delete(items: tuple[Id, ...], folder: Path) -> dict[str, Any]:
+    """Remove items from all versions of the model."""
+    return _change(folder, lambda feed: feed.delete_items(items), "item", "deleted")
+
+
+@click.command()
+@click.argument("users", nargs=-1, required=True, type=ID, metavar="USER...")
+@common
+def forget(users: tuple[Id, ...], folder: Path) -> dict[str, Any]:
+    """Remove users from all versions of the model."""
+    result = _change(folder, lambda feed: feed.forget_users(users), "user", "forgotten")
+    say("Journals, older snapshots and backups still have copies; docs/how-to/manage-the-model.md says for how long.")
+    return result
+
+
+@click.command()
+@click.argument("source", required=False, type=click.Path(path_type=Path), metavar="[DIR]")
+@click.option("--users", type=click.Path(path_type=Path), metavar="FILE", help="Table with the columns id, u0, u1, ...")
+@click.option(
+    "--items", type=click.Path(path_type=Path), metavar="FILE",
+    help="Table with the columns id, v0, v1, ..., and perhaps p0, p1, ..., bias and title.",
+)  # fmt: skip
+@common
+def load(source: Path | None, users: Path | None, items: Path | None, folder: Path) -> dict[str, Any]:
+    """Load factors from Parquet or CSV into the model that learns: those that `export` has written to DIR, or others.
+
+    Unknown users and items are created. If it is interrupted, run the same command again."""
+    # These take long to import, and the other commands do not need them.
+    from node.admin import factors
+    from node.admin.importing import NoRoom, check_room
+    from node.admin.tables.source import UnreadableTable
+    from sim.cli.cluster.reading import step
+
+    named = {table: path for table, path in ((factors.USERS, users), (factors.ITEMS, items)) if path is not None}
+    if (source is None) == (not named):
+        raise ClusterError("give a folder that `export` has written, or else files with --users and --items")
+    stats = _with_feed(folder, lambda feed: feed.stats())
+    if stats["model"] == 1:
+        raise ClusterError(NEEDS_MODEL_2, FAILED)
+
+    async def send(feed: Feed) -> int:
+        ids = {file.table: file.ids for file in files}
+        await check_room(feed.client, ids.get(factors.USERS, set()), ids.get(factors.ITEMS, set()))
+        for file in files:
+            with progress.shown(f"loading {file.table}", len(file.ids)) as watch:
+                await file.send(feed, watch)
+        return feed.written
+
+    try:
+        with ExitStack() as stack:
+            paths = named if source is None else factors.files_in(source)
+            files = [factors.FactorFile(table, path, stack, step) for table, path in paths.items()]
+            factors.check_fit(files, stats["settings"]["factors"])
+            index = _with_feed(folder, send)
+    except (UnreadableTable, NoRoom) as error:
+        raise click.UsageError(str(error)) from None  # no ClusterError, because backquotes in it are the file's
+    for file in files:
+        unused = f"; columns that are not used: {', '.join(file.ignored)}" if file.ignored else ""
+        say(f"{file.name}: {len(file.ids):,} {file.table} with {file.width} factors{unused}")
+    serves = "which serves" if stats["serving"] == "live" else "which does not serve until it is published"
+    say(f"loaded into version live, {serves}; durable at index {index}")
+    return {"users": 0, "items": 0, **{file.table: len(file.ids) for file in files}, "index": index}

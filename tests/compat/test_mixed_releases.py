@@ -1,0 +1,118 @@
+"""Runs real nodes of the release 360b5e8b beside those of this one, up to the switch to model 2 and after it."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import subprocess
+import sys
+import urllib.request
+from pathlib import Path
+
+import pytest
+
+from node.admin.errors import ClusterError
+from node.io.client import BadCommand
+from sim.local import LocalCluster
+from sim.local.cluster import create_journals
+
+ROOT = Path(__file__).parents[2]
+ROWS = [(number % 37, number * number % 101) for number in range(600)]
+
+
+@pytest.fixture(scope="module")
+def released(tmp_path_factory):
+    done = subprocess.run(["git", "archive", "360b5e8b", "consensus", "node"], cwd=ROOT, capture_output=True, check=False)
+    if done.returncode:
+        pytest.skip("needs a clone with the commit of the release")
+    folder = tmp_path_factory.mktemp("released")
+    subprocess.run(["tar", "-x"], input=done.stdout, cwd=folder, check=True)
+    subprocess.run([sys.executable, "-c", "import node.ranking.compiled"], cwd=folder, check=True)
+    return folder
+
+
+class Mixed(LocalCluster):
+    """A cluster of model 1 whose nodes all begin with the release."""
+
+    def __init__(self, folder, released, **options):
+        super().__init__(folder / "c", settings={"ranking": {"model": 1}}, **options)
+        self.programs, self.released = folder, released
+        made = self.init()
+        create_journals(released, made)
+        self.names = [place.id for place in made.nodes]
+        for name in self.names:
+            (folder / name).symlink_to(released)
+        self.up(
+            node_command=["env", f"PYTHONPATH={folder}/{{node}}", sys.executable, "-P", "-m", "node.io", "--config", "{config}"]
+        )
+
+    def install(self, name, program):
+        (self.programs / name).unlink()
+        (self.programs / name).symlink_to(program)
+
+    def upgrade(self, name):
+        self.stop(name)
+        self.install(name, ROOT)
+        self.start(name, wait=60)
+
+    def log(self, name):
+        return (self.folder / "nodes" / name / "log.jsonl").read_text()
+
+
+def rankings(cluster, feed, names):
+    """Returns what each of the nodes answers by itself, after the writes of `feed`."""
+
+    body = {"inputs": [{"name": "user", "shape": [3], "datatype": "INT64", "data": [1, 5, 999]}]}
+    body["parameters"] = {"min_index": feed.observe(1, 1), "patience_ms": 10_000}
+    found = []
+    for name in names:
+        with urllib.request.urlopen(f"{cluster.http_url(name)}/v2/models/feed/infer", json.dumps(body).encode(), 20) as answer:
+            found.append([output["data"] for output in json.load(answer)["outputs"][:2]])
+    return found
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [{"nodes": 3, "witnesses": 1}, {"nodes": 4, "protocol": "bft"}], ids=["raft", "bft"])
+def test_a_cluster_is_switched_only_without_old_members_and_refuses_them_afterwards(tmp_path, released, options):
+    with Mixed(tmp_path, released, **options) as cluster, cluster.feed() as feed:
+        *first, last = cluster.names
+        serving = first if "witnesses" in options else cluster.names
+        for name in first:
+            feed.observe_many(ROWS)
+            with pytest.raises(BadCommand, match="every member must run a release"):
+                feed.configure(model=2)
+            cluster.upgrade(name)
+            answers = rankings(cluster, feed, serving)
+            assert answers == [answers[0]] * len(serving)
+        with pytest.raises(BadCommand, match=r"older"):
+            feed.hide(1)
+        cluster.stop(last)
+        with pytest.raises(BadCommand, match=f"does not hear {last}"):
+            feed.configure(model=2)
+        cluster.install(last, ROOT)
+        cluster.start(last, wait=60)
+        before = feed.stats()
+        assert before["model"] == 1
+        assert not any("diverged" in cluster.log(name) for name in cluster.names)
+
+        feed.configure(model=2, max_users=99)
+        after = feed.stats()
+        assert (after["model"], after["settings"]["max_users"], after["recorded"]) == (2, 99, before["recorded"])
+        assert feed.hide(1).changed == 1
+        rankings(cluster, feed, serving)
+
+        # The old release on a disk that has the switch.
+        cluster.stop("n1")
+        cluster.install("n1", released)
+        with contextlib.suppress(ClusterError):
+            cluster.start("n1", wait=5)
+        signs = ("limits are four integers", "machine.format=2 at n1")
+        cluster.wait_for(lambda _: any(sign in cluster.log("n1") for sign in signs))
+        feed.observe_many(ROWS)
+        with contextlib.suppress(ClusterError):
+            cluster.kill("n1")
+        cluster.install("n1", ROOT)
+        cluster.start("n1", wait=60)
+        answers = rankings(cluster, feed, serving)
+        assert answers == [answers[0]] * len(serving)
+        assert not any("diverged" in cluster.log(name) for name in cluster.names)
