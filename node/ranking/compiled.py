@@ -6,7 +6,7 @@ power failure, while clients wait.
 
 An array is passed to the machine code as the address of its numpy object, from which the code reads the address and shape of the
 data. The layout of this object is checked when loading. If it is not the expected one, each call passes stand-ins that have the
-expected layout. That is slower, but runs the same machine code. The code runs without Python's global interpreter lock."""
+expected layout. That is slower, but runs the same machine code. Long loops run without Python's global interpreter lock."""
 
 from __future__ import annotations
 
@@ -33,6 +33,9 @@ Code = list[tuple[str, str, list[bool], bytes, list[str]]]
 """For each loop: (name, symbol, which arguments are arrays, object file, external names that it refers to)."""
 
 _SOURCES: Final = ("blend_loops.py", "compiled.py", "layout.py", "loops.py", "store_loops.py")
+_SHORT: Final = ("initialise", "touch_row", "undo", "find_slots", "link_slots", "unlink_slot", "list_seen")
+"""Loops that keep the interpreter lock. They are called for single rows, and while a snapshot is made, getting the lock back may
+take half a millisecond each time."""
 _MAX_FILES: Final = 8
 """Maximum number of cached files in a folder. Several are useful if the folder is shared by different machines or Python
 versions."""
@@ -161,9 +164,9 @@ def _link(code: Code) -> dict[str, Loop]:
     engine.finalize_object()
     _engines.append(engine)
     made = {}
-    kind = ctypes.CFUNCTYPE(ctypes.c_int64, ctypes.c_char_p)
     wrap = _packing_arguments if _layout_is_as_expected() else _packing_stand_ins
     for loop, symbol, arrays, _, _ in code:
+        kind = (ctypes.PYFUNCTYPE if loop in _SHORT else ctypes.CFUNCTYPE)(ctypes.c_int64, ctypes.c_char_p)
         made[loop] = wrap(kind(engine.get_function_address(symbol)), arrays)
     return made
 

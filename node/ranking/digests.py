@@ -6,10 +6,11 @@ the digests of both models."""
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Generator, Iterable
 from dataclasses import dataclass
 from hashlib import sha256
-from typing import Final
+from typing import Any, Final
 
 import msgpack
 import numpy as np
@@ -22,6 +23,8 @@ Steps = Generator[int, None, bytes]
 
 PART: Final = 2048
 """Bytes that count as one part."""
+_WITH_LOCK: Final = 2047
+"""hashlib releases the interpreter lock for more bytes than this."""
 GROUP: Final = 256
 """In model 2, the hashes of this many blocks are hashed together."""
 
@@ -84,7 +87,7 @@ class BlockHashes:
         starts = blocks * table.block
         rows = (starts[:, None] + np.arange(length)).reshape(-1)
         joined = np.hstack([as_bytes(column.take(rows)).reshape(len(blocks), -1) for column in table.columns.values()])
-        seals = [sha256(block) for block in joined]
+        seals = _begin_hashes(joined)
         size = joined.size
         for texts in table.texts:
             for seal, start in zip(seals, starts.tolist(), strict=True):
@@ -94,6 +97,21 @@ class BlockHashes:
                 size += len(ended)
         self._blocks[blocks] = np.frombuffer(b"".join([seal.digest() for seal in seals]), np.uint8).reshape(-1, 32)
         return size // PART + 1
+
+
+def _begin_hashes(blocks: Bytes) -> list[Any]:
+    """Return a hash object for each row of `blocks`."""
+    if threading.current_thread() is not threading.main_thread():
+        return [sha256(block) for block in blocks]
+    # The main thread of a node must not wait for the interpreter lock after every block.
+    data, size = blocks.reshape(-1).data, blocks.shape[1]
+    seals = []
+    for start in range(0, len(data), size):
+        seal, block = sha256(), data[start : start + size]
+        for piece in range(0, size, _WITH_LOCK):
+            seal.update(block[piece : piece + _WITH_LOCK])
+        seals.append(seal)
+    return seals
 
 
 def hash_tables(model: int, tables: Iterable[FrozenTable]) -> Generator[int, None, list[bytes]]:

@@ -56,8 +56,8 @@ class RankingMachine:
     arithmetic uses integers, so all replicas have the same state. The state does not depend on how interactions are grouped into
     commands, only on their order."""
 
-    block_bytes = 16 << 10
-    """Maximum bytes of commands in a log entry. That is about 6,000 interactions."""
+    block_bytes = 4 << 10
+    """Maximum bytes of commands in a log entry. That is at most 2,000 interactions, and usually 500."""
 
     def __init__(self, settings: RankingSettings | None = None) -> None:
         self.settings = settings if settings is not None else RankingSettings()

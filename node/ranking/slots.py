@@ -15,6 +15,8 @@ from node.ranking.store import Array, grown
 
 IN_DICTIONARY: Final = 1 << 15
 """The ids of the first rows are in a dictionary after all, because that is faster for a single id."""
+_AT_ONCE: Final = 4096
+"""Slots that are entered in one call, which keeps the interpreter lock."""
 _NO_TEXTS: Final = bytes(BLOCK)
 
 
@@ -191,11 +193,14 @@ class Slots:
         slots._first = {identity: slot for slot, identity in enumerate(slots.ids(codes[:first], 0)) if identity != -1}
         twice = len(slots._first) < int(np.count_nonzero(codes[:first] >= 0))
         slot = first
-        while (slot := compiled.link_slots(slot, len(codes), *slots._index)) < len(codes):
-            (identity,) = slots.ids(codes[slot : slot + 1], slot)
-            twice = twice or identity in slots
-            slots._first[identity] = slot
-            slot += 1
+        while slot < len(codes):
+            stop = min(len(codes), slot + _AT_ONCE)
+            slot = compiled.link_slots(slot, stop, *slots._index)
+            if slot < stop:
+                (identity,) = slots.ids(codes[slot : slot + 1], slot)
+                twice = twice or identity in slots
+                slots._first[identity] = slot
+                slot += 1
         if first < len(codes):
             # An id of the dictionary must not be in the index, too.
             twice = twice or slots._search(list(slots._first), list(slots._first.values())) != list(slots._first.values())

@@ -61,6 +61,9 @@ class Backlog:
         self._gave_way = False
         if self._bft:
             return self._note_bft_entry(entry)
+        if self.state.abilities.lazy_snapshots is not None:
+            # A new member that hashed a large state at every old mark would hardly catch up.
+            return not self.can_skip_mark(entry)
         return self.state.applied_index >= self._replay_to or not self.can_skip_mark(entry)
 
     def _note_bft_entry(self, entry: bytes) -> bool:
@@ -80,7 +83,7 @@ class Backlog:
     def can_skip_mark(self, entry: bytes) -> bool:
         """Return whether `entry`, the next one to apply, is a digest mark whose digest is useless: a later mark is already
         committed, and no member has reported a digest for this one. Such a mark is skipped while old entries are applied again
-        after a start."""
+        after a start, and always if the state may be large."""
         if entry_kind(entry) != _MARK or self._digests.knows(self.state.applied_index + 1):
             return False
         if any(entry_kind(later) == _MARK for later in self.entries):
