@@ -114,6 +114,14 @@ class HasFormats(Protocol):
         """Return whether the state is still that of a new cluster, to which this well-formed first command is applied."""
 
 
+class WatchesSurges(Protocol):
+    """Optional addition to `Machine`, for a machine that learns from its commands, and so can be misled by a flood of them."""
+
+    def surge_percent(self, now: int) -> int:
+        """Return how much of the recent data is unusual, from 0 to 100, for the node's status. It need not be the same on all
+        replicas, and must not affect the state."""
+
+
 class MachineAbilities:
     """Which of the optional members a machine has. Each field is the machine itself, or None if it lacks that member."""
 
@@ -126,6 +134,7 @@ class MachineAbilities:
         self.costly_commands: HasCostlyCommands | None = offering(machine, "cost")
         self.cheaper_queries: HasCheaperQueries | None = offering(machine, "cheaper")
         self.formats: HasFormats | None = offering(machine, "format_of")
+        self.surges: WatchesSurges | None = offering(machine, "surge_percent")
 
 
 class ApplyFailed(Exception):

@@ -120,6 +120,15 @@ groups:
         annotations:
           summary: "A node will soon have no disk space for new log entries."
           description: "Free disk space, or give the node a larger disk."
+      - alert: ItemsSurge
+        expr: "ridethrough_model_surge_percent > 30"
+        for: 0ms
+        keep_firing_for: 1m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "Suddenly, many interactions go to items that hardly had any. The model learns to recommend them."
+          description: "Look at the most popular items. If the interactions are fake, stop their source, then roll back with reset."
       - alert: CertificateEnds
         expr: "ridethrough_server_certificate_days_left < 14"
         for: 0ms

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import hashlib
 import heapq
+import operator
 import shlex
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import islice
+from itertools import groupby, islice
 from operator import itemgetter
 from pathlib import Path
+from random import Random
 from typing import IO, Any, Final
 
 import msgpack
@@ -41,7 +43,7 @@ EXAMPLES: Final = 3
 """How many line numbers are shown for each reason to skip rows."""
 
 
-def _unwatched(what: str) -> AbstractContextManager[Watch]:
+def unwatched(what: str) -> AbstractContextManager[Watch]:
     return nullcontext(lambda share: None)
 
 
@@ -63,6 +65,9 @@ class Reading:
     """Whether the model takes negative values."""
     max_users: int = MAX_IDS
     max_items: int = MAX_IDS
+    for_prediction: bool = False
+    """The order must not give away what comes next. So a column of times is used even if it was only recognised, and rows with
+    the same time are shuffled if the file has them in the order of their items."""
 
 
 @dataclass(slots=True)
@@ -113,7 +118,7 @@ class InteractionFile:
             return Times(where, sample, self.reading.time_format, lambda: cells)
         return title_of if role == "title" else Numbers(where, sample, self.table.separator, self.reading.decimal)
 
-    def rows(self, readers: dict[str, Callable[[Any], Any]], step: Step = _unwatched) -> Iterator[list[Any]]:
+    def rows(self, readers: dict[str, Callable[[Any], Any]], step: Step = unwatched) -> Iterator[list[Any]]:
         """Yield what `readers` (role -> function) make of each row. Rows that they refuse go to `skipped`."""
         with step("reading") as watch:
             yield from self._rows(readers, watch)
@@ -198,7 +203,7 @@ def _unpacked(file: IO[bytes]) -> Iterator[Any]:
     return iter(msgpack.Unpacker(file, use_list=False, read_size=16 << 10))
 
 
-def _by_time(rows: Iterator[tuple[int, Interaction]], step: Step) -> Iterator[Interaction]:
+def _by_time(rows: Iterator[tuple[int, Interaction]], step: Step) -> Iterator[tuple[int, Interaction]]:
     """Sort by merging runs on disk. Rows with the same time keep their order."""
     with ExitStack() as stack:
         runs, total, pack = [], 0, msgpack.Packer().pack
@@ -207,17 +212,48 @@ def _by_time(rows: Iterator[tuple[int, Interaction]], step: Step) -> Iterator[In
             runs[-1].writelines(map(pack, run))
             total += len(run)
         watch = stack.enter_context(step("sorting"))
-        for count, (_, interaction) in enumerate(heapq.merge(*map(_unpacked, runs), key=itemgetter(0))):
+        for count, row in enumerate(heapq.merge(*map(_unpacked, runs), key=itemgetter(0))):
             if not count % CHUNK:
                 watch(count / total)
-            yield interaction
+            yield row
+
+
+class _Ties:
+    """Rows of one user with the same time. Exports often sort them by item, which a model of sequences would learn."""
+
+    def __init__(self) -> None:
+        self._pairs = self._rising = 0
+
+    def counted(self, rows: Iterator[tuple[int, Interaction]]) -> Iterator[tuple[int, Interaction]]:
+        """Yield the rows of the file, and note the order of such rows."""
+        last: tuple[Any, ...] = (None, None, None)
+        for row in rows:
+            time, (user, item, _) = row
+            if time == last[0] and user == last[1] and item != last[2] and type(item) is type(last[2]):
+                self._pairs += 1
+                self._rising += operator.lt(last[2], item)
+            last = time, user, item
+            yield row
+
+    @property
+    def by_item(self) -> bool:
+        return self._pairs >= 20 and not 0.05 < self._rising / self._pairs < 0.95
+
+    def shuffled(self, rows: Iterator[tuple[int, Interaction]]) -> Iterator[tuple[int, Interaction]]:
+        """Yield the sorted rows; those with the same time in a random order, if they are sorted by item."""
+        rng = Random(1)
+        for _, group in groupby(rows, itemgetter(0)):
+            if self.by_item:
+                yield from sorted(group, key=lambda row: rng.random())
+            else:
+                yield from group
 
 
 class Survey:
     """What a file would add to the model. Reads the whole file. Raises UnreadableTable, and OSError if there is no room for
     temporary files."""
 
-    def __init__(self, file: InteractionFile, stack: ExitStack, step: Step = _unwatched) -> None:
+    def __init__(self, file: InteractionFile, stack: ExitStack, step: Step = unwatched) -> None:
         self.file = file
         self.users: set[Id] = set()
         self.items: set[Id] = set()
@@ -233,7 +269,9 @@ class Survey:
             "item": True,
             "value": "value" in file.places or wanted.scale != 1 or wanted.least is not None,
             "rating": wanted.min_rating is not None,
-            "time": wanted.columns.get("time") is not None or wanted.time_format is not None,
+            "time": wanted.columns.get("time") is not None
+            or wanted.time_format is not None
+            or (wanted.for_prediction and "time" in file.places),
             "title": "title" in file.places,
         }
         if wanted.min_rating is not None and "rating" not in file.places and wanted.columns.get("value"):
@@ -242,8 +280,12 @@ class Survey:
         """The roles whose columns are used."""
         readers = {role: file.reader(role) for role in self.roles}
         self._advise()
-        rows = self._interactions(readers, step)
-        self.rows = Rows(_by_time(rows, step) if needed["time"] else map(itemgetter(1), rows), stack)
+        rows, ties = self._interactions(readers, step), _Ties()
+        if needed["time"]:
+            rows = ties.shuffled(_by_time(ties.counted(rows), step)) if wanted.for_prediction else _by_time(rows, step)
+        self.rows = Rows(map(itemgetter(1), rows), stack)
+        if ties.by_item:
+            self.warnings.append("rows with the same time are sorted by item, which gives the next item away; they are shuffled")
         self.warnings[:0] = file.notes()
 
     @property

@@ -36,6 +36,7 @@ from node.ranking.rows import encode_rows
 from node.ranking.settings import FIXED, RankingSettings
 from node.ranking.state import ITEMS, USERS, Image, State, Version, bytes_of_rows
 from node.ranking.store import RESERVED_ROWS
+from node.ranking.surge import Surge
 
 _ROW_BYTES: Final = 8
 """Bytes of an interaction with integer ids in a command."""
@@ -63,6 +64,7 @@ class RankingMachine:
         self.settings = settings if settings is not None else RankingSettings()
         """The settings of model 1. Those of model 2 are part of the state."""
         self._most = 1 << 62  # maximum bytes of the state
+        self._surge = Surge()
         self._use(State(self.settings))
         self._handlers: dict[int, Callable[[list[Any]], bytes]] = {
             Kind.OBSERVE: self._observe,
@@ -174,6 +176,7 @@ class RankingMachine:
             user_slots = _with_new(users, user_slots, state.add_user)
         self._learner.users += user_slots
         self._learner.items += item_slots
+        self._surge.add(item_slots)
         self._learner.values += values if values is not None else [1] * len(users)
         return None
 
@@ -247,6 +250,7 @@ class RankingMachine:
         if fields[0] == Kind.RESET:
             state, published = self._state, self._state.versions[version]
             state.reset(published)
+            self._surge.clear()
             state.counters[LEARNED], state.extra[recent.CLOCK] = published.learned, recent.clock(published)
         self._state.serving = version
         return encode_result(Status.OK, version)
@@ -407,6 +411,10 @@ class RankingMachine:
         if wanted.strict or wanted.exclude_seen or wanted.exclude or not wanted.fallback:
             return None
         return rank(None, wanted.k, version=wanted.version)
+
+    def surge_percent(self, now: int) -> int:
+        """Return the level of `node.ranking.surge` (`node.machine.WatchesSurges`)."""
+        return self._surge.percent(now)
 
     def title(self, item: Id) -> str | None:
         """Return the title of an item, or None if the item is unknown."""

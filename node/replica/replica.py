@@ -459,6 +459,8 @@ class Replica:
             "on_battery": self.on_battery,
             **self.process_status,
         }
+        if state.abilities.surges is not None and not state.witness:
+            fields["surge_percent"] = state.abilities.surges.surge_percent(now)
         if core.facts:
             fields["facts"] = core.facts
         return fields

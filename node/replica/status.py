@@ -20,6 +20,8 @@ class OptionalFields(TypedDict, total=False):
     """Why this node knows that it is not a member of the cluster; None if it is one. Raft only."""
     facts: dict[str, Any]
     """Fields that only exist for the protocol in use."""
+    surge_percent: int
+    """From a machine that learns (`node.machine.WatchesSurges`)."""
 
 
 class StatusFields(OptionalFields):

@@ -100,6 +100,9 @@ class Requirements:
     """Largest allowed difference between the ranking quality with and without power cuts (see `Quality`)."""
     max_quality_below_reference: Share = 0.01
     """How far the ranking quality may be below the published value."""
+    min_quality_restored: Share = 0.9
+    """After a fault of kind `poison` and the rollback, NDCG@10 must be this share of that of a model which was not
+    attacked, but learned nothing during the attack."""
 
 
 @dataclass(slots=True)
@@ -191,6 +194,9 @@ class RunVerdict(TypedDict):
     versions: dict[str, str]
     machine: dict[str, Any]
     begin_us: int
+    full_hr_at_10: NotRequired[dict[str, Any] | None]
+    """Like `hr_at_10`, which ranks 100 sampled items, but among all items."""
+    full_ndcg_at_10: NotRequired[dict[str, Any] | None]
     alarms: NotRequired[AlarmsJson]
     hypothesis: NotRequired[str]
     quality_command: NotRequired[str]

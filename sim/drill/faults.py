@@ -17,10 +17,11 @@ from node.io.client.types import ClientError, NodeUnavailable
 from node.io.config.plugins import ProtocolDescription
 from sim.drill.live import Live
 from sim.drill.outages import leader_of
+from sim.drill.poison import Poisoner
 from sim.drill.world import Attacks, DiskDamage, HangingDisks, SlowLinks, Upgrades, World, require
 from sim.faults.shapes import Pair, reach
 from sim.scenario import targets
-from sim.scenario.scenario import BY_CLIENTS, MEMBERS, ON_LINKS, FaultPlan
+from sim.scenario.scenario import BY_CLIENTS, MEMBERS, ON_LINKS, POISON, FaultPlan, ScenarioError
 from sim.scenario.targets import stopped_by_partition
 from sim.workload.hostile import idle_ways
 
@@ -48,10 +49,12 @@ class Faults:
         seed: int,
         quorum: Callable[[FaultPlan], bool] | None = None,
         protocol: ProtocolDescription | None = None,
+        poisoner: Poisoner | None = None,
     ) -> None:
         """`client`: is asked for the leader. `live`: the progress display, which shows the active faults. `quorum(plan)` returns
         whether a fault leaves a quorum, whatever targets are chosen. If `quorum` is None, a majority counts as a quorum.
-        `protocol`: the plugin protocol, if the nodes run one. It tells which faults stop it."""
+        `protocol`: the plugin protocol, if the nodes run one. It tells which faults stop it. `poisoner`: None if the load
+        does not train a ranking model."""
         self.records: list[dict[str, Any]] = []
         self._world = world
         self._domains = {node.id: node.domain for node in world.nodes}
@@ -60,6 +63,7 @@ class Faults:
         self._seed = seed
         self._quorum = quorum
         self._protocol = protocol
+        self._poisoner = poisoner
         self.removed: set[str] = set()
         """Nodes that an operator has removed, or is removing. Their processes end."""
         self._busy = 0.0
@@ -86,6 +90,10 @@ class Faults:
                 await self._on_links(plan, record, rng)
             elif plan.kind in BY_CLIENTS:
                 await self._by_clients(plan, record)
+            elif plan.kind == POISON:
+                if self._poisoner is None:
+                    raise ScenarioError("poison needs the ranking model")
+                await self._poisoner.run(plan, record, rng)
             elif plan.kind == MEMBERS:
                 await self._change_members(plan, record)
             else:

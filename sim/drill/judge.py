@@ -8,7 +8,7 @@ import os
 import platform
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from importlib import metadata
 from pathlib import Path
 from typing import Any, Final
@@ -17,9 +17,6 @@ from node.io.config.config import EPOCH
 from node.io.config.plugins import ProtocolDescription
 from node.io.security import keys
 from node.io.server.recovery import make_machine
-from node.ranking import RankingMachine, RankingSettings, commands
-from node.state.state import ReplicatedState
-from sim.check.audit.audit import ArchivedLog
 from sim.check.audit.bft_promises import Signatures, check_evidence, check_signed_messages
 from sim.check.audit.sources import source_of
 from sim.check.formats import convert
@@ -41,20 +38,19 @@ from sim.check.run.goodput import Goodput, as_json, check_goodput, goodput
 from sim.check.run.replicated import NodeState
 from sim.check.run.under_attack import check_under_attack
 from sim.check.verdict import Check, Cut, Quality, Requirements, RunFacts, RunVerdict, write_verdict
+from sim.drill.poison import check_recovery
+from sim.drill.quality import Replays, measure_quality
 from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
 from sim.local.folder.layout import load as load_cluster
 from sim.report.run_folder import read_facts
-from sim.scenario.scenario import MEMBERS, ON_DISKS, ON_NODES, Scenario, Served, plugin_of
-from sim.workload.quality import Questions, evaluate, prequential
-from sim.workload.stream import Pair, Stream
+from sim.scenario.scenario import MEMBERS, ON_DISKS, ON_NODES, POISON, Scenario, Served, plugin_of
+from sim.workload.stream import Stream
 
 ROUNDING_S: Final = 0.01
 """A cut that is planned to last until the end may end this much earlier, because planned times are rounded."""
 GENERAL_S: Final = 20.0
 """Time limit in seconds for the general linearizability checker, which searches for a valid order of the operations. A few
 thousand operations on a few keys take far less."""
-REFERENCE: Final = {"hr_at_10": 0.6675, "ndcg_at_10": 0.4076}
-"""Published results of this model on MovieLens ml-latest-small, with floating point and an update after every interaction."""
 
 
 @dataclass(slots=True, frozen=True)
@@ -141,18 +137,26 @@ def judge(
         signatures = signatures or _signatures_of(Path(facts["cluster"]))
         more += check_signed_messages(run.data_folders, signatures, run.byzantine)
         more.append(check_evidence(facts["evidence"], signatures, run.byzantine))
-    qualities: tuple[Quality | None, Quality | None] = (None, None)
+    qualities: dict[str, Quality] = {}
+    void = reasons_for_void(run, scenario)
     if facts.get("attached"):
         # The cluster was running before the drill. Its log also contains commands of other clients, which would distort the
         # ranking quality and the values of keys. So neither is checked.
         say("writing the verdict")
     elif stream is not None:
         say("measuring the ranking quality, with and without power cuts")
-        qualities = measure_quality(checked.log, stream, scenario, facts["interactions_sent"])
+        replays = Replays(checked.log, stream.head(facts["interactions_sent"]), scenario.writes.batch)
+        qualities = measure_quality(replays, scenario)
+        recovery, harmless = check_recovery(facts["faults"], operations, replays, scenario.require)
+        more += recovery
+        void += harmless
     elif facts["machine"] == "kv":
         say("checking linearizability without the log, key by key")
         more.append(check_without_log(operations))
-    verdict = _verdict(run, scenario, checked, more, qualities)
+    verdict = _verdict(run, scenario, checked, more, qualities, void)
+    verdict["full_hr_at_10"], verdict["full_ndcg_at_10"] = (
+        asdict(qualities[name]) if name in qualities else None for name in ("full_hr_at_10", "full_ndcg_at_10")
+    )
     verdict["alarms"] = alarms.as_json(_alarms(folder, scenario, run))
     _describe(verdict, run, scenario, served)
     write_verdict(verdict, folder)
@@ -169,7 +173,8 @@ def _verdict(
     scenario: Scenario,
     checked: Checked,
     more: Sequence[Check],
-    qualities: tuple[Quality | None, Quality | None],
+    qualities: Mapping[str, Quality],
+    void: Sequence[str],
 ) -> RunVerdict:
     facts, operations, cuts = run.facts, run.operations, run.cuts
     # Leave out what was written before the load began: the catalogue of items, and the first part of the training data.
@@ -198,13 +203,13 @@ def _verdict(
         availability=rank_availability(operations, {n: place["domain"] for n, place in facts["nodes"].items()}),
         outages=write_outages(writes, [cut.at_us for cut in cuts], load_end_us),
         cuts=cuts,
-        hr_at_10=qualities[0],
-        ndcg_at_10=qualities[1],
+        hr_at_10=qualities.get("hr_at_10"),
+        ndcg_at_10=qualities.get("ndcg_at_10"),
         required=scenario.require,
         more=more,
         reads=check_reads(operations, scenario) if scenario.workload.machine != "ranking" else None,
         faults=facts["faults"],
-        void_reasons=reasons_for_void(run, scenario),
+        void_reasons=void,
         stopping=stopping_cuts(run, plugin) if plugin is not None else None,
     )
 
@@ -424,6 +429,7 @@ def reasons_for_void(run: RecordedRun, scenario: Scenario) -> list[str]:
 def faults_without_effect(faults: Sequence[Mapping[str, Any]], planned: int) -> list[str]:
     """Returns a text for each fault that had no effect, and one if fewer faults happened than were planned."""
     effects = {"partition": "no byte or packet was dropped", MEMBERS: "the change was not finished in time"}
+    effects[POISON] = "no interaction of a fake user was acknowledged"
     effects |= dict.fromkeys(ON_NODES, "its node had no power")
     found = [
         f"{_described(fault)} had no effect: {effects.get(fault['kind'], 'no byte or packet was delayed')}"
@@ -443,65 +449,3 @@ def inactive_byzantine_nodes(byzantine: Mapping[str, str], lies: Mapping[str, Ma
         for node, strategy in byzantine.items()
         if not sum(lies[node].values())
     ]
-
-
-# Did power cuts make the model rank worse? One model is trained in the order of the cluster's log, another one in the original
-# order of the training data.
-
-
-class _CommandLog:
-    """A state machine that only records the commands that take effect, in order."""
-
-    def __init__(self) -> None:
-        self.commands: list[bytes] = []
-
-    def check(self, command: bytes) -> str | None:
-        return None
-
-    def apply(self, batch: Sequence[bytes]) -> list[bytes]:
-        self.commands += batch
-        return [b""] * len(batch)
-
-    def query(self, query: bytes) -> bytes:
-        return b""
-
-    def digest(self) -> bytes:
-        return b""
-
-    def snapshot(self) -> list[bytes]:
-        return []
-
-    def restore(self, chunks: Sequence[bytes]) -> None:
-        self.commands = []
-
-
-def _observed_batches(log: ArchivedLog) -> list[list[Pair]]:
-    """Returns the interactions (user, item) of each OBSERVE command (which trains the model) that took effect, in log order. If a
-    client sent a command twice, `ReplicatedState` applies it only once."""
-    applied = _CommandLog()
-    state = ReplicatedState(applied)
-    for entry in log:
-        state.apply(entry)
-    settings = RankingSettings()
-    decoded = (commands.decode(command, settings) for command in applied.commands)
-    return [list(zip(fields[1], fields[2], strict=True)) for fields in decoded if fields[0] == commands.Kind.OBSERVE]
-
-
-def measure_quality(log: ArchivedLog, stream: Stream, scenario: Scenario, sent: int) -> tuple[Quality, Quality]:
-    """Returns the quality of the model's rankings as two measures. HR@10 is how often the right item is among the first ten.
-    NDCG@10 also counts how high it stands there.
-
-    `log`: the agreed log of the cluster. `stream`: the training data. `sent`: how many of its interactions were sent. For
-    comparison, they are also learned in their original order, always `scenario.writes.batch` at a time.
-    """
-    head = stream.head(sent)
-    questions = Questions(head, last=scenario.evaluate_last)
-    machine = RankingMachine()
-    machine.apply(head.catalogue_commands())
-    with_cuts = prequential(machine, _observed_batches(log), questions)
-    without = evaluate(RankingMachine(), head, questions, batch=scenario.writes.batch)
-    compare = scenario.compare_with_reference
-    return (
-        Quality(with_cuts.hr_at_10, without.hr_at_10, REFERENCE["hr_at_10"] if compare else None),
-        Quality(with_cuts.ndcg_at_10, without.ndcg_at_10, REFERENCE["ndcg_at_10"] if compare else None),
-    )

@@ -25,6 +25,7 @@ from sim.drill.faults import Faults
 from sim.drill.live import Live, Watcher
 from sim.drill.load import KvLoad, Load, OperationRecorder, RankingLoad
 from sim.drill.outages import Outages
+from sim.drill.poison import Poisoner
 from sim.drill.world import Cluster, Member
 from sim.report import run_folder
 from sim.report.run_folder import sample
@@ -212,9 +213,13 @@ class Drill:
         if not self.live.load_s and self._stream is not None:
             self.live.load_s = len(self._stream) / scenario.writes.batch / scenario.writes.per_s
         outages = self._outages = Outages(cluster, client, self.live, random.Random(f"{self.seed}/drill"))
+        poisoner = None
+        if isinstance(load, RankingLoad) and self._stream is not None:
+            poisoner = Poisoner(client, recorder, load.writer, self._stream, self._alarms.is_raised, self.live.notes.append)
         faults = self._faults = Faults(
-            cluster, client, self.live, self.seed, lambda fault: fault.leaves_quorum(scenario), plugin_of(scenario.cluster)
-        )
+            cluster, client, self.live, self.seed, lambda fault: fault.leaves_quorum(scenario), plugin_of(scenario.cluster),
+            poisoner,
+        )  # fmt: skip
         self._show_progress(UNDER_LOAD)
         disturbed = trio.CancelScope()
 

@@ -44,7 +44,7 @@ from sim.faults.rules import (
     whole,
 )  # fmt: skip
 
-Target = Literal["links", "power", "process", "disk", "clock", "clients", "members"]
+Target = Literal["links", "power", "process", "disk", "clock", "clients", "members", "data"]
 
 
 @dataclass(slots=True, frozen=True)
@@ -334,6 +334,13 @@ ENTRIES: Final = (
         scenario=InScenarios("busy", "as much as the hostile client before it, for comparison"),
     ),
     # ------------------------------------------------------------------------------------------------------------- others
+    Entry(
+        "poison", "data", "fake users promote items in the ranking model",
+        scenario=InScenarios(
+            "poison", "an operator publishes a version before, and rolls back to it at the end if a node has raised the alarm",
+            ("users", "rollback"),
+        ),
+    ),
     Entry(
         "other limits", "process", "a node is configured with other limits for the replicated state",
         {"node": NODE, "sessions": whole(1, 1_000_000), "bytes": required(whole(1, 1 << 40), "memory for results")},

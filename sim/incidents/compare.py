@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from itertools import pairwise
 from pathlib import Path
+from statistics import fmean
 from typing import Final
 
 from node.ranking import queries
@@ -24,15 +25,20 @@ from sim.drill.live import Live, Watcher
 from sim.engine import processes
 from sim.incidents.incident import AFTER_S, CONFIGURATIONS, SEPARATE, Configuration, Incident, longest_scenario, scenario_of
 from sim.scenario.scenario import Scenario
-from sim.workload.quality import DEPTH
+from sim.workload.quality import GAINS, ndcg
 from sim.workload.stream import Stream
-from sim.workload.synthetic import synthetic
+from sim.workload.synthetic import trending
 
 COMPARISON: Final = "comparison.json"
 LEAST_EVENTS: Final = 14_000
 """Least number of interactions in the training data. Short incidents all have the same data."""
 SPARE_S: Final = 60.0
 """How much longer than planned the load can last. It continues until the last power cut has ended."""
+NEXT: Final = 3
+"""A ranking is good if it has the items that its user takes next: this many."""
+MIN_ANSWERS: Final = 30
+"""A tier with fewer answers gets no figure of its own."""
+OLD_S: Final = 10
 HARM: Final = frozenset({"writes_in_log", "exactly_once", "results_match", "folders_agree", "replicas_complete"})
 """Checks that fail if an acknowledged write was lost or a reply was wrong."""
 
@@ -67,6 +73,9 @@ class Outcome:
     """When the load began, on the same clock as the times in `alarms`."""
     folder: str
     """The folder with the files of the run."""
+    ndcg_by_tier: dict[str, float] = dataclasses.field(default_factory=dict)
+    """Tier (`fresh`, `stale`, `popularity`) -> `ndcg` of its answers that came in time. `old`: that of the fresh ones, had
+    they been given `OLD_S` seconds later. `random`: that of random items."""
 
     @property
     def name(self) -> str:
@@ -80,7 +89,7 @@ class Outcome:
 
 @lru_cache(maxsize=2)
 def _stream(seed: int, events: int) -> Stream:
-    return synthetic(seed=seed, events=events)
+    return trending(events, seed=seed)
 
 
 def training_data(incident: Incident, seed: int, after_s: float) -> Stream:
@@ -119,6 +128,7 @@ def run_one(
         for cut in facts["cuts"]
         for node in cut["nodes"]
     )
+    overall, by_tier = served_ndcg(operations, stream, scenario, begin)
     return Outcome(
         configuration.layout,
         configuration.protected,
@@ -128,13 +138,14 @@ def run_one(
         verdict["acked_updates"],
         verdict["acked_updates_lost"] + len(HARM.intersection(failed)),
         _leader_changes(folder),
-        round(served_ndcg(operations, stream, scenario, begin), 4),
+        overall,
         round(_all_dark(dark, len(facts["nodes"])), 2),
         dark,
         verdict["goodput"],
         verdict["alarms"],
         begin,
         str(folder),
+        by_tier,
     )
 
 
@@ -235,9 +246,11 @@ def protected(outcomes: Sequence[Outcome]) -> Outcome:
     return next(one for one in outcomes if one.protected and one.layout == SEPARATE)
 
 
-def served_ndcg(operations: Sequence[Operation], stream: Stream, scenario: Scenario, begin_us: int) -> float:
-    """Returns the mean NDCG@10 over the rank requests of users who took another item later, from 0 to 1. It is high if the items
-    that the user took later stand at the top of the ranking. A request that was not answered in time counts 0.
+def served_ndcg(
+    operations: Sequence[Operation], stream: Stream, scenario: Scenario, begin_us: int
+) -> tuple[float, dict[str, float]]:
+    """Returns `Outcome.ndcg` and `Outcome.ndcg_by_tier`. NDCG@10 is high if the `NEXT` items that the user takes stand at the top
+    of the ranking.
 
     `stream`: all interactions (user, item), in the order in which the model learns them. `begin_us`: when the load began. By
     then, the model had learned the first `scenario.writes.before` interactions."""
@@ -246,7 +259,13 @@ def served_ndcg(operations: Sequence[Operation], stream: Stream, scenario: Scena
         places.setdefault(user, []).append(place)
     written = sorted(o.invoke for o in operations if o.op == "write" and o.invoke >= begin_us)
     timeout_us = scenario.patience_us
-    asked, gain = 0, 0.0
+
+    def items_from(own: list[int], first: int) -> set[int]:
+        return {stream.items[place] for place in own[first : first + NEXT]}
+
+    asked = 0
+    old: list[float] = []
+    gains: dict[str, list[float]] = {}
     for operation in operations:
         if operation.op != "query" or operation.query is None or operation.invoke < begin_us:
             continue
@@ -261,11 +280,13 @@ def served_ndcg(operations: Sequence[Operation], stream: Stream, scenario: Scena
         asked += 1
         in_time = operation.outcome == "ok" and (operation.returned or 0) - operation.invoke <= timeout_us
         if in_time and operation.result is not None:
-            liked = {stream.items[place] for place in own[following:]}
-            found = [item in liked for item in queries.decode_ranking(operation.result).items[:DEPTH]]
-            gain += _discounted(found) / _discounted([True] * min(DEPTH, len(liked)))
-    return gain / asked if asked else 0.0
-
-
-def _discounted(found: Sequence[bool]) -> float:
-    return sum(1 / math.log2(place + 2) for place, hit in enumerate(found) if hit)
+            ranked = queries.decode_ranking(operation.result).items
+            gains.setdefault(operation.tier or "", []).append(ndcg(ranked, items_from(own, following)))
+            later = bisect_left(own, learned + OLD_S * scenario.writes.per_s * scenario.writes.batch)
+            if operation.tier == "fresh" and later < len(own):
+                old.append(ndcg(ranked, items_from(own, later)))
+    by_tier = {
+        tier: round(fmean(values), 4) for tier, values in sorted({**gains, "old": old}.items()) if len(values) >= MIN_ANSWERS
+    }
+    by_tier["random"] = round(sum(GAINS) * NEXT / len(stream.catalogue) / sum(GAINS[:NEXT]), 4)
+    return round(sum(map(sum, gains.values())) / max(1, asked), 4), by_tier

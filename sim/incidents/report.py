@@ -11,7 +11,7 @@ from typing import Final
 from markdown_it import MarkdownIt
 
 from node import escape
-from sim.incidents.compare import Outcome
+from sim.incidents.compare import OLD_S, Outcome
 from sim.incidents.incident import NODE_RANK_PER_S, NODES, ONE_FEED, PATIENCE_MS, RANK_PER_S, RETRIES, SEPARATE, Incident
 from sim.report.svg import Scale, line, path, picture, rect, text, ticks
 
@@ -27,8 +27,8 @@ HEADINGS: Final = (
 
 CAVEATS: Final = (
     "Alert lead times (warned) come from the drill's own evaluation of the alarms, many times a second; Prometheus adds its "
-    "scrape and evaluation intervals. NDCG@10 counts an unanswered request as 0 and is measured on synthetic data, on which "
-    "the model ranks no better than chance: it does not show the quality of the model."
+    "scrape and evaluation intervals. NDCG@10 says how well an answer predicts the user's next three items, and counts an "
+    "unanswered request as 0. The data is synthetic, with trends that last some ten seconds."
 )
 
 _STYLE: Final = """
@@ -80,7 +80,8 @@ def write_page(folder: Path, incident: Incident, outcomes: Sequence[Outcome], co
     title = escape.html(incident.title)
     body = f"""<!doctype html><html lang="en"><meta charset="utf-8"><title>{title}</title><style>{_STYLE}</style>
 <h1>{title}</h1>{account}<p><b>{escape.html(incident.lesson)}</b></p>
-<table><tr>{head}</tr>{rows}</table><p>{escape.html(_load_sentence())}</p><p>{escape.html(CAVEATS)}</p>{charts}
+<table><tr>{head}</tr>{rows}</table><p>{escape.html(staleness(outcomes))}</p>
+<p>{escape.html(_load_sentence())}</p><p>{escape.html(CAVEATS)}</p>{charts}
 <p>Light green: users who got their own ranking from a fresh model in time. Dark green: who got another answer in time.
 Grey: nodes without power.</p>
 <p><code>{escape.html(command)}</code></p></html>
@@ -88,6 +89,15 @@ Grey: nodes without power.</p>
     place = folder / PAGE
     place.write_text(body, encoding="utf-8")
     return place
+
+
+def staleness(outcomes: Sequence[Outcome]) -> str:
+    """Returns a sentence on how good each kind of answer was in the configuration that must pass."""
+    tiers = next((one.ndcg_by_tier for one in outcomes if one.judged), {})
+    words = {"fresh": "fresh ones", "old": f"the same {OLD_S} s later", "stale": "stale ones"}
+    words |= {"popularity": "popular items", "random": "random items"}
+    figures = ", ".join(f"{text} {tiers[tier]:.3f}" for tier, text in words.items() if tier in tiers)
+    return figures and f"NDCG@10 of the answers with separate feeds and protections: {figures}."
 
 
 def _load_sentence() -> str:
@@ -133,6 +143,8 @@ def write_post_mortem(folder: Path, incident: Incident, outcomes: Sequence[Outco
             "| " + " | ".join(HEADINGS) + " |",
             "|" + "---|" * len(HEADINGS),
             *("| " + " | ".join(row(one)) + " |" for one in outcomes),
+            "",
+            staleness(outcomes),
             "",
             _load_sentence(),
             "",

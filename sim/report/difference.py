@@ -86,6 +86,7 @@ _FIGURES: Final[tuple[tuple[str, str, int, int], ...]] = (
     ("age_p50_ms", "age of the state in answers, median, ms", 1, -1),
     ("age_max_ms", "age of the state in answers, highest, ms", 1, -1),
     ("fresh_again_s", "fresh again after the last restore, s", 1, -1),
+    ("full_ndcg_at_10", "NDCG@10 among all items", 1, 1),
     ("ndcg_at_10", "NDCG@10", 1, 1),
     ("alarms_missed", "disturbances without an alarm", 1, -1),
     ("alarms_false", "false alarms", 1, -1),

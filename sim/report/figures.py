@@ -56,6 +56,8 @@ class RunFigures:
     ndcg_at_10: float | None
     alarms_missed: int | None
     alarms_false: int | None
+    full_hr_at_10: float | None
+    full_ndcg_at_10: float | None
 
 
 def figures_of(verdict: RunVerdict, facts: Mapping[str, Any] | None = None) -> RunFigures:
@@ -106,6 +108,8 @@ def figures_of(verdict: RunVerdict, facts: Mapping[str, Any] | None = None) -> R
         ndcg_at_10=(verdict.get("ndcg_at_10") or {}).get("with_cuts"),
         alarms_missed=len(alarms["missed"]) if alarms and "missed" in alarms else None,
         alarms_false=len(alarms["false"]) if alarms and "false" in alarms else None,
+        full_hr_at_10=(verdict.get("full_hr_at_10") or {}).get("with_cuts"),
+        full_ndcg_at_10=(verdict.get("full_ndcg_at_10") or {}).get("with_cuts"),
     )
 
 

@@ -101,14 +101,14 @@ def _cards(verdict: RunVerdict) -> list[dict[str, Any]]:
         ),
         _card("Unsynced bytes dropped", f"{verdict['unsynced_bytes_dropped']:,}", "by the cuts; none had been acknowledged"),
     ]
-    if verdict["hr_at_10"]:
-        quality = verdict["hr_at_10"]
+    full = verdict.get("full_ndcg_at_10")
+    if quality := full or verdict["hr_at_10"]:
         cards.append(
             _card(
-                "HR@10 with cuts",
+                "NDCG@10 with cuts" if full else "HR@10 with cuts",
                 f"{quality['with_cuts']:.4f}",
-                f"{quality['without_cuts']:.4f} without",
-                checks.get("hr_at_10", True),
+                f"{quality['without_cuts']:.4f} without{', among all items' if full else ''}",
+                checks.get("ndcg_at_10" if full else "hr_at_10", True),
             )
         )
     return cards
@@ -204,7 +204,12 @@ def _shares(availability: Mapping[str, Any]) -> list[dict[str, str]]:
 
 def _quality(verdict: RunVerdict) -> list[dict[str, str]]:
     rows = []
-    for name, quality in (("HR@10", verdict.get("hr_at_10")), ("NDCG@10", verdict.get("ndcg_at_10"))):
+    for name, quality in (
+        ("NDCG@10, all items", verdict.get("full_ndcg_at_10")),
+        ("HR@10, all items", verdict.get("full_hr_at_10")),
+        ("NDCG@10, 100 sampled items", verdict.get("ndcg_at_10")),
+        ("HR@10, 100 sampled items", verdict.get("hr_at_10")),
+    ):
         if quality:
             reference = quality["reference"]
             rows.append(

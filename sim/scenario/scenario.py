@@ -51,6 +51,7 @@ BY_CLIENTS: Final = catalogue.scenario_kinds("clients")
 """Additional load from another program. The nodes and the network work as usual."""
 MEMBERS: Final = "members"
 """Not a fault: an operator changes the members of the cluster."""
+POISON: Final = "poison"
 KINDS: Final = tuple(catalogue.IN_SCENARIOS)
 OUTSIDE: Final = "outside"
 """In a direction such as `outside>n3`: every process that is not a node of the cluster, such as a client."""
@@ -251,10 +252,16 @@ class FaultPlan:
     """Throttling only: the share of CPU time that the process loses."""
     progress: bool = True
     """Whether the run fails if writes stop during the fault. Only checked for faults that leave a connected majority."""
+    users: Annotated[int, Whole(0, 100_000)] = 0
+    """Poison only: the number of fake users."""
+    rollback: str = ""
+    """Poison only: `reset` (the default) also resets the learning model and popularity; `plain` does not."""
 
     @property
     def what(self) -> str:
         """A short description of the affected links or process."""
+        if self.kind == POISON:
+            return f"by {self.users:,} users"
         if self.kind in BY_CLIENTS:
             return "client" if self.kind == "hostile" else "program"
         return self.shape or ", ".join(self.pairs) or ", ".join(self.members) or self.node or "all links"
@@ -271,7 +278,7 @@ class FaultPlan:
         """Whether a connected quorum remains in the cluster of `scenario`. For Raft, one node must be able to communicate with a
         majority. With BFT, the quorum must consist of honest nodes that receive each other's
         messages."""
-        if not self.quorum or self.kind in (*BY_CLIENTS, MEMBERS):
+        if not self.quorum or self.kind in (*BY_CLIENTS, MEMBERS, POISON):
             return self.quorum
         nodes, committee = scenario.cluster.node_names, scenario.cluster.committee
         changes = [fault.members for fault in scenario.faults if fault.kind == MEMBERS and fault.at_s < self.at_s]
@@ -598,6 +605,11 @@ def _check_fault(fault: FaultPlan, scenario: Scenario, where: str) -> None:
             raise ScenarioError(f"{where}: {key} is only for {', '.join(kinds)}, not for {fault.kind}")
     if fault.kind == "throttle" and fault.share < 0.01:
         raise ScenarioError(f"{where}: throttle needs a share from 0.01 to 0.95")
+    if fault.kind == POISON:
+        if not fault.users or fault.rollback not in ("", "reset", "plain"):
+            raise ScenarioError(f'{where}: poison needs a number of users, and its rollback is "reset" or "plain"')
+        if scenario.workload.machine != "ranking" or [other.kind for other in scenario.faults].count(POISON) > 1:
+            raise ScenarioError(f"{where}: poison needs the ranking model, and a scenario can have it only once")
     if fault.kind == MEMBERS:
         names = scenario.cluster.node_names
         if scenario.cluster.protocol != "raft" or not fault.members or not set(fault.members) <= set(names):
@@ -655,7 +667,7 @@ def _check_order(faults: tuple[FaultPlan, ...], where: str) -> None:
     for place, fault in enumerate(faults, 1):
         # Groups are, for example, partitions or faults of processes. With two faults of one group at once, nobody could tell
         # which of them had an effect.
-        group = fault.kind if fault.kind in ON_LINKS else "client" if fault.kind in BY_CLIENTS else "process"
+        group = fault.kind if fault.kind in (*ON_LINKS, POISON) else "client" if fault.kind in BY_CLIENTS else "process"
         end, earlier = until.get(group, (0.0, 0))
         if fault.at_s < end:
             raise ScenarioError(
@@ -722,6 +734,8 @@ def with_machine(scenario: Scenario, machine: str) -> Scenario:
         raise ScenarioError(f"{scenario.name} has a load for another state machine; choose a scenario with a ranking model")
     read_as(Workload, {"machine": machine}, scenario.name)
     _check_plugin_machine(machine, scenario.name)
+    if any(fault.kind == POISON for fault in scenario.faults):
+        raise ScenarioError(f"{scenario.name} poisons the ranking model, so it cannot run with another state machine")
     if not (scenario.seconds or scenario.faults or scenario.cuts):
         raise ScenarioError(f"{scenario.name} ends with its training data, which only a ranking model uses; give it `seconds`")
     required = scenario.require
@@ -740,6 +754,8 @@ def on_cluster(scenario: Scenario, nodes: int, domains: int, protocol: str, mach
         raise ScenarioError(f"{name} needs a cluster with the state machine {scenario.workload.machine}; this one has {machine}")
     if scenario.liars:
         raise ScenarioError(f"{name} has [[liars]]; nodes of a running cluster cannot be made Byzantine")
+    if any(fault.kind == POISON for fault in scenario.faults):
+        raise ScenarioError(f"{name} poisons and resets the model, so it needs a cluster of its own; leave out --against")
     shape = dataclasses.replace(ClusterShape(), nodes=nodes, domains=domains, protocol=protocol)
     _check_cuts(scenario.cuts, shape, name)
     changed = dataclasses.replace(scenario, cluster=shape)

@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 
 from node.io.terminal import echo
-from node.ranking import RankingMachine
+from node.ranking import ModelSettings
 from sim.workload import movielens, quality
 from sim.workload.stream import DataError
 from sim.workload.synthetic import synthetic as make_synthetic
@@ -29,9 +29,11 @@ from sim.workload.synthetic import synthetic as make_synthetic
     show_default=True,
     help="How many interactions at the end of the stream are ranked.",
 )
-def main(ratings: Path | None, synthetic: bool, batches: tuple[int, ...], last: int) -> None:
+@click.option("--model", "number", type=click.IntRange(1, 2), default=2, show_default=True, help="The model.")
+def main(ratings: Path | None, synthetic: bool, batches: tuple[int, ...], last: int, number: int) -> None:
     """The model learns from each interaction of a stream. In the last part of the stream (--last), it first ranks the item among
-    other items. Prints HR@10 and NDCG@10 of the model, and of a ranking by popularity."""
+    99 sampled others, and for some interactions among all items. Prints HR@10 and NDCG@10 as drills measure them.
+    `ridethrough cluster evaluate` compares the model with other recommenders."""
     try:
         stream = make_synthetic() if synthetic else movielens.load(ratings)
         questions = quality.Questions(stream, last=last)
@@ -39,11 +41,15 @@ def main(ratings: Path | None, synthetic: bool, batches: tuple[int, ...], last: 
         echo(f"error: {error}", err=True)
         sys.exit(2)
     echo(f"{stream.report}; {len(stream)} positives, {len(stream.catalogue)} items, {questions.events} questions")
-    baseline = quality.popularity(stream, questions)
+    baseline = quality.sampled_popularity(stream, questions)
     echo(f"popularity          HR@10 {baseline.hr_at_10:.4f}   NDCG@10 {baseline.ndcg_at_10:.4f}")
     for batch in batches:
-        tally = quality.evaluate(RankingMachine(), stream, questions, batch=batch)
-        echo(f"model, batch {batch:3}    HR@10 {tally.hr_at_10:.4f}   NDCG@10 {tally.ndcg_at_10:.4f}")
+        machine = quality.model(ModelSettings() if number == 2 else None)
+        sampled, full = quality.evaluate(machine, stream, questions, quality.FullRanking.of(stream, last), batch=batch)
+        echo(
+            f"model, batch {batch:3}    HR@10 {sampled.hr_at_10:.4f}   NDCG@10 {sampled.ndcg_at_10:.4f}   "
+            f"among all items: HR@10 {full.hr_at_10:.4f}   NDCG@10 {full.ndcg_at_10:.4f}"
+        )
 
 
 if __name__ == "__main__":

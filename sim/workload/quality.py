@@ -1,35 +1,46 @@
-"""Measures ranking quality by prequential evaluation: for each interaction (a user took an item), the model first ranks the item
-among others, and then learns from the interaction.
+"""Measures ranking quality by prequential evaluation: the model is asked which item a user takes next, and then learns it.
 
-Only the last interactions of a stream are ranked (`Questions`). Each item is ranked among 99 others that its user never took in
-the whole stream, drawn uniformly from the catalogue. HR@10 is the share of items ranked in the first ten. NDCG@10 also
-takes the position into account. (Krichene and Rendle, KDD 2020, explain what sampled measures can and cannot compare.)
-For a given stream, the 99 items depend only on user, item and seed. So two runs with this stream are asked the same questions,
-even if their batches differ or one of them loses part of the interactions.
+HR@10, the hit rate, is the share of questions whose item is among the first ten. NDCG@10 also counts its position. There are two
+kinds of questions:
+
+- `FullRanking`: all items that the model knows are ranked, except those that the user has taken before. This is what a user sees.
+- `Questions`: the item is ranked among 99 sampled others. That is much easier, and can even reverse the order of two
+  recommenders (Krichene and Rendle, KDD 2020). It serves to compare runs with each other and with published figures.
+
+Both belong to pairs (user, item), not to positions. So two runs with one stream are asked the same questions, even if their
+batches differ or one of them loses interactions.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import numpy as np
 from numba import njit
+from numpy.typing import NDArray
 
 from node.machine import Machine
-from node.ranking import commands, queries
+from node.ranking import ModelSettings, RankingMachine, commands, queries
 from node.ranking.ids import Id
 from node.ranking.loops import mix
-from sim.workload.stream import MIN_ITEMS, DataError, Pair, Stream
+from sim.workload.stream import MIN_ITEMS, DataError, Stream
 
 DEPTH: Final = 10
 """The number 10 in HR@10 and NDCG@10."""
-_GAINS: Final = [1 / math.log2(place + 2) for place in range(DEPTH)]
+GAINS: Final = [*(1 / math.log2(place + 2) for place in range(DEPTH)), 0.0]
+"""What an item adds at each place, from 0. The place `DEPTH` stands for all lower ones."""
+
+FEW: Final = 2000
+"""How many full rankings a drill asks for. They cost more than sampled ones."""
+
+Lesson = tuple[Sequence[tuple[Any, ...]], bytes]
+"""A command, after the interactions in it: (user, item) or (user, item, value)."""
 
 
-def _compiled(signature: str) -> Callable[[Any], Any]:
+def compiled(signature: str) -> Callable[[Any], Any]:
     """Compile a loop for one signature, or load it from numba's cache. Without a writable cache folder, it is compiled at
     every import."""
 
@@ -44,43 +55,112 @@ def _compiled(signature: str) -> Callable[[Any], Any]:
     return compile_
 
 
+def model(settings: ModelSettings | None) -> RankingMachine:
+    """Return an empty machine that runs model 2 with these settings, or model 1 if there are none."""
+    machine = RankingMachine()
+    if settings is not None:
+        result = commands.decode_result(machine.apply([commands.configure(settings)])[0])
+        if not result.ok:
+            raise DataError(f"the model refused its settings: {result.text}")
+    return machine
+
+
+def ndcg(ranked: Sequence[Id], wanted: Collection[Id]) -> float:
+    """Return the NDCG@10 of one ranking, from 0 to 1. It is 1 if the `wanted` items come first."""
+    return sum(GAINS[place] for place, item in enumerate(ranked[:DEPTH]) if item in wanted) / sum(GAINS[: len(wanted)])
+
+
 @dataclass(slots=True)
 class Tally:
-    """Sums up the results of all questions. A question asks the model to rank some items for a user who took one of them."""
+    """The results of questions, in their order."""
 
-    events: int = 0
-    """Number of questions."""
-    hits: int = 0
-    """Number of questions whose correct item was among the first ten."""
-    gain: float = 0.0
-    """Sum of the gains, see `ndcg_at_10`."""
+    places: list[int] = field(default_factory=list)
+    """The place of each correct item, from 0; `DEPTH` if it is not among the first ten."""
     sources: dict[str, int] = field(default_factory=dict)
     """Number of answers from each source: `model`, `popularity` or `static` (`queries.Ranking.source`)."""
 
-    def add(self, ranked: Sequence[Id], item: int, source: str) -> None:
+    def add(self, ranked: Sequence[Id], item: Id, source: str) -> None:
         """Count one answer. `ranked`: items, best first. `item`: the correct one."""
-        self.events += 1
         self.sources[source] = self.sources.get(source, 0) + 1
         top = ranked[:DEPTH]
-        if item in top:
-            self.hits += 1
-            self.gain += _GAINS[top.index(item)]
+        self.places.append(top.index(item) if item in top else DEPTH)
+
+    @property
+    def events(self) -> int:
+        """Number of questions."""
+        return len(self.places)
 
     @property
     def hr_at_10(self) -> float:
         """Share of questions whose correct item is among the first ten; 0 without questions."""
-        return self.hits / self.events if self.events else 0.0
+        return sum(place < DEPTH for place in self.places) / max(1, self.events)
 
     @property
     def ndcg_at_10(self) -> float:
         """Mean gain of all questions; 0 without questions. The gain is 1 / log2(p + 1) if the correct item is at position p
         (1 to 10), and 0 if it is further down."""
-        return self.gain / self.events if self.events else 0.0
+        return sum(GAINS[place] for place in self.places) / max(1, self.events)
+
+
+class Exam(Protocol):
+    """A kind of questions."""
+
+    def ask(self, machine: Machine, user: Any, item: Any) -> queries.Ranking | None:
+        """Called for every interaction before it is learned. Returns the machine's answer, or None if there is no question."""
+
+
+def predictable(users: NDArray[Any], items: NDArray[Any], first: int, limit: int, liked: NDArray[np.bool_]) -> NDArray[np.int64]:
+    """Return the positions of at most `limit` interactions from position `first` on, evenly spread. They are `liked`, and
+    their user has liked another item before, but has never met this one."""
+    rows, columns = (np.unique(column, return_inverse=True)[1].astype(np.int64) for column in (users, items))
+    eligible = np.zeros(len(users), bool)
+    eligible[np.unique(rows * (columns.max(initial=0) + 1) + columns, return_index=True)[1]] = True
+    eligible[np.flatnonzero(liked)[np.unique(rows[liked], return_index=True)[1]]] = False
+    places = np.flatnonzero((eligible & liked)[first:]) + first
+    return places if len(places) <= limit else places[np.arange(limit) * len(places) // limit]
+
+
+class FullRanking:
+    """Asks for the best of all items, when one of `pairs` (user, item) first occurs. Use it for one run only."""
+
+    def __init__(self, pairs: Iterable[tuple[Id, Id]]) -> None:
+        self._open = set(pairs)
+        self._taken: dict[Id, dict[Id, None]] = {user: {} for user, _ in self._open}
+
+    @classmethod
+    def of(cls, stream: Stream, last: int) -> FullRanking:
+        """Return at most `FEW` questions, for the newest interactions of a stream (`last`: how many)."""
+        first = max(0, len(stream) - last)
+        places = predictable(np.array(stream.users), np.array(stream.items), first, FEW, np.ones(len(stream), bool))
+        return cls((stream.users[place], stream.items[place]) for place in places.tolist())
+
+    def ask(self, machine: Machine, user: Id, item: Id) -> queries.Ranking | None:
+        """Return the machine's answer to the question for an interaction, if there is one."""
+        taken = self._taken.get(user)
+        if taken is None:
+            return None
+        ranking = None
+        if (user, item) in self._open:
+            self._open.remove((user, item))
+            ranking = _best_others(machine, user, taken)
+        taken[item] = None
+        return ranking
+
+
+def _best_others(machine: Machine, user: Id, taken: dict[Id, None]) -> queries.Ranking:
+    """Return a ranking without the items in `taken`. A query can exclude only so many; the others are removed from its answer."""
+    latest = list(taken)[-queries.MAX_EXCLUDED :]
+    k = min(DEPTH + len(taken) - len(latest), queries.MAX_K)
+    ranking = queries.decode_ranking(machine.query(queries.rank(user, k, exclude=latest, version=commands.LIVE)))
+    others = [place for place, item in enumerate(ranking.items) if item not in taken]
+    ranking.items, ranking.scores = [ranking.items[at] for at in others], [ranking.scores[at] for at in others]
+    return ranking
 
 
 class Questions:
-    """The questions for the newest interactions of a stream (`last`: how many). Each question is a list of items to rank: the
-    item that the user really took, and others (`negatives`: how many)."""
+    """Sampled questions for the newest interactions of a stream (`last`: how many). Each is a list of items to rank: the item
+    that the user really took, and others (`negatives`: how many) that the user never took, drawn uniformly from the catalogue.
+    These depend only on user, item and seed."""
 
     def __init__(self, stream: Stream, *, last: int = 50_000, negatives: int | None = None, seed: int = 7) -> None:
         """Raises DataError if a user took so many items that fewer than `negatives` others are left. None: 99, or as many as
@@ -121,8 +201,15 @@ class Questions:
         candidates: list[int] = self._candidates[row].tolist()
         return candidates
 
+    def ask(self, machine: Machine, user: int, item: int) -> queries.Ranking | None:
+        """Return the machine's answer to the question for an interaction, if there is one."""
+        candidates = self.candidates(user, item)
+        if candidates is None:
+            return None
+        return queries.decode_ranking(machine.query(queries.rank(user, DEPTH, candidates, version=commands.LIVE)))
 
-@_compiled("void(int64[::1], int64[::1], int64[::1], int64[::1], int64[::1], int64[::1], int64, int64[:, ::1])")
+
+@compiled("void(int64[::1], int64[::1], int64[::1], int64[::1], int64[::1], int64[::1], int64, int64[:, ::1])")
 def _draw(users: Any, rows: Any, items: Any, bounds: Any, taken: Any, catalogue: Any, seed: Any, candidates: Any) -> None:
     """Fill each row of `candidates` for one interaction: first its item, then different items that its user never took. `items`
     and `taken` are indexes into `catalogue`."""
@@ -155,35 +242,29 @@ def _draw(users: Any, rows: Any, items: Any, bounds: Any, taken: Any, catalogue:
             candidates[event, place] = catalogue[chosen[place]]
 
 
-def prequential(machine: Machine, batches: Iterable[list[Pair]], questions: Questions) -> Tally:
-    """Evaluate and train the machine, batch by batch.
-
-    First asks the questions for the interactions of a batch; the model answers with its state before the batch. Then applies the
-    batch as one OBSERVE command, from which the model learns. A batch has 1 to 256 pairs. Raises DataError if the machine refuses
-    a batch.
-    """
-    tally = Tally()
-    for batch in batches:
-        for user, item in batch:
-            candidates = questions.candidates(user, item)
-            if candidates is not None:
-                asked = queries.rank(user, DEPTH, candidates, version=commands.LIVE)
-                ranking = queries.decode_ranking(machine.query(asked))
-                tally.add(ranking.items, item, ranking.source)
-        result = commands.decode_result(machine.apply([commands.observe(batch)])[0])
-        if not result.ok:
-            raise DataError(f"the machine refused a batch: {result.text}")
-    return tally
+def prequential(machine: Machine, lessons: Iterable[Lesson], *exams: Exam) -> list[Tally]:
+    """Evaluate and train the machine: ask the questions for the interactions of a command, then apply it. Returns a tally for
+    each exam. Raises DataError if the machine refuses interactions."""
+    tallies = [(exam.ask, Tally()) for exam in exams]
+    for interactions, command in lessons:
+        for ask, tally in tallies:
+            for row in interactions:
+                if (ranking := ask(machine, row[0], row[1])) is not None:
+                    tally.add(ranking.items, row[1], ranking.source)
+        result = commands.decode_result(machine.apply([command])[0])
+        if interactions and not result.ok:
+            raise DataError(f"the model refused interactions: {result.text}")
+    return [tally for _, tally in tallies]
 
 
-def evaluate(machine: Machine, stream: Stream, questions: Questions, *, batch: int = 1) -> Tally:
+def evaluate(machine: Machine, stream: Stream, *exams: Exam, batch: int = 1) -> list[Tally]:
     """Load the catalogue into a fresh machine and evaluate it on the whole stream, with `batch` interactions at a time."""
     machine.apply(stream.catalogue_commands())
-    return prequential(machine, stream.batches(batch), questions)
+    return prequential(machine, ((rows, commands.observe(rows)) for rows in stream.batches(batch)), *exams)
 
 
-def popularity(stream: Stream, questions: Questions) -> Tally:
-    """Evaluate the baseline: rank items by how often they were taken so far. Ties are ordered by item id."""
+def sampled_popularity(stream: Stream, questions: Questions) -> Tally:
+    """Answer sampled questions by how often each item was taken so far. Ties are ordered by item id."""
     tally = Tally()
     counts: dict[int, int] = {}
     for user, item in zip(stream.users, stream.items, strict=True):

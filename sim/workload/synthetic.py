@@ -1,5 +1,5 @@
-"""Generates synthetic training data for the ranking model: a stream of interactions, in each of which a user took an item. As in
-real data, users have different tastes, appear in bursts, and change their tastes over time."""
+"""Generates synthetic training data for the ranking model: streams of interactions, in each of which a user took an item.
+`synthetic` has lasting tastes, like films. `trending` has items that come and go, like short videos."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from sim.workload.stream import DataError, LoadReport, Stream, in_time_order
 
 _START: Final = 1_000_000_000
 _LONGEST_BURST: Final = 24
+_FIRST_ITEMS: Final = 1000
 
 
 def synthetic(
@@ -71,3 +72,29 @@ def _take(rng: Random, groups: list[list[int]], main: int, second: int, taken: s
             taken.add(item)
             return item
     return None
+
+
+def trending(events: int, *, users: int = 100, topics: int = 6, pace: int = 40, seed: int = 1) -> Stream:
+    """Generate a stream on which a model soon goes out of date. A longer stream with the same seed begins with a shorter one.
+
+    All users are active all the time. A session of a user stays within one of the `topics`, for 12 items on average. After every
+    `pace` interactions, a new item appears in one of the topics. Users prefer the newest items that they have not taken yet, so
+    an item is popular for some hundred interactions.
+    """
+    rng = Random(seed)
+    topic_of = [rng.randrange(topics) for _ in range(users)]
+    taken: list[set[int]] = [set() for _ in range(users)]
+    rows: list[tuple[int, int, int]] = []
+    while len(rows) < events:
+        user = rng.randrange(users)
+        if rng.randrange(12) == 0:
+            topic_of[user] = rng.randrange(topics)
+        newest = _FIRST_ITEMS + len(rows) // pace
+        item = newest - (newest - topic_of[user]) % topics
+        while item > 0 and (item in taken[user] or rng.randrange(3)):
+            item -= topics
+        if item > 0:
+            taken[user].add(item)
+            rows.append((_START + len(rows), user + 1, item))
+    catalogue = [(item, f"item {item}") for item in range(1, _FIRST_ITEMS + events // pace + 1)]
+    return in_time_order(rows, catalogue, LoadReport(f"synthetic stream with trends, seed {seed}", events, 0, None))

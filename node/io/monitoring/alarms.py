@@ -16,6 +16,7 @@ from node.io.monitoring.metrics import PREFIX, samples
 
 UP: Final = "up"
 """The metric in which Prometheus records whether a node answers: 1 or 0."""
+SURGE: Final = "ItemsSurge"
 _COMPARE: Final[Mapping[str, Callable[[float, float], bool]]] = {"<": operator.lt, ">": operator.gt}
 
 
@@ -115,6 +116,11 @@ ALARMS: Final = (
         "Free disk space, or give the node a larger disk.",
     ),
     Alarm(
+        SURGE, "model_surge_percent", ">", 30, 0, False,
+        "Suddenly, many interactions go to items that hardly had any. The model learns to recommend them.",
+        "Look at the most popular items. If the interactions are fake, stop their source, then roll back with reset.",
+    ),
+    Alarm(
         "CertificateEnds", "server_certificate_days_left", "<", 14, 0, False,
         "A certificate expires within two weeks.",
         "Run `ridethrough cluster certificates renew`.",
@@ -130,6 +136,10 @@ class Watch:
         self._since: dict[tuple[str, str], int] = {}
         self.raised: dict[tuple[str, str], Alarm] = {}
         """The alarms that are raised now: (node, alarm's name) -> alarm."""
+
+    def is_raised(self, name: str) -> bool:
+        """Whether any node has raised the alarm with this name."""
+        return any(alarm.name == name for alarm in self.raised.values())
 
     def look(self, node: str, status: Mapping[str, Any] | None, now: int) -> list[tuple[Alarm, bool]]:
         """Evaluate the alarms with a node's latest status (None: it does not answer). Returns the changes since the last call, as

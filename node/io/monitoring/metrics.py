@@ -58,6 +58,7 @@ _GAUGES: Final = (
     ("missed", "server_members_missed_by_clients", "Members that this node can reach, but clients cannot"),
     ("silent", "server_silent_members", "Members from which this node should receive messages, but does not"),
     ("spare", "server_spare_members", "On a leader: how many more members may fail before writes stop"),
+    ("surge_percent", "model_surge_percent", "Share of interactions that went to surging items, highest in five minutes"),
     ("uptime_us", "server_uptime_seconds", "Time since the replica started"),
 )
 _BOOLEANS: Final = frozenset(

@@ -22,6 +22,7 @@ COMMANDS: Final = {
     "sim.cli.cluster.manage": "configure publish rollback hide unhide delete forget load",
     "sim.cli.cluster.members": "members add remove replace promote",
     "sim.cli.cluster.import_export": "import export",
+    "sim.cli.cluster.evaluate": "evaluate",
     "sim.cli.cluster.logs": "logs verify",
     "sim.cli.cluster.admin": "certificates backup recover deploy",
 }

@@ -22,10 +22,8 @@ FOLDER_VARIABLE: Final = "RIDETHROUGH_CLUSTER"
 
 
 def common(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options that every command has. The command receives `folder`, and returns what --json prints."""
-
-    @click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
-    @click.option(
+    """Add the options --folder and --json. The command receives `folder`, and returns what --json prints."""
+    return click.option(
         "--folder",
         "folder",
         type=click.Path(path_type=Path),
@@ -34,7 +32,13 @@ def common(command: Callable[..., Any]) -> Callable[..., Any]:
         show_default=True,
         show_envvar=True,
         help="The cluster's folder.",
-    )
+    )(without_cluster(command))
+
+
+def without_cluster(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add only the option --json."""
+
+    @click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
     @functools.wraps(command)
     def run(as_json: bool, **options: Any) -> None:
         try:
@@ -81,6 +85,6 @@ def runnable(text: str) -> str:
     context = click.get_current_context()
     group = context.find_root().command
     assert isinstance(group, click.Group)
-    folder = context.params.get("place") or context.params["folder"]
-    usual = folder == Path(os.environ.get(FOLDER_VARIABLE) or DEFAULT_FOLDER)
+    folder = context.params.get("place") or context.params.get("folder")
+    usual = folder is None or folder == Path(os.environ.get(FOLDER_VARIABLE) or DEFAULT_FOLDER)
     return invocation.runnable(text, group.list_commands(context), () if usual else ("--folder", str(folder)))

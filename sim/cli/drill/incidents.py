@@ -20,7 +20,7 @@ from sim.drill.live import Live
 from sim.incidents import compare
 from sim.incidents.compare import Outcome
 from sim.incidents.incident import AFTER_S, CONFIGURATIONS, Configuration, Incident, load, names
-from sim.incidents.report import HEADINGS, row, write_page, write_post_mortem
+from sim.incidents.report import HEADINGS, row, staleness, write_page, write_post_mortem
 from sim.scenario.scenario import ScenarioError
 
 AFTER_ALL_S: Final = 12.0
@@ -56,6 +56,7 @@ def replay(
         output = Console()
         for name, outcomes in played.items():
             output.print(_table(incidents[name], outcomes))
+            output.print(staleness(outcomes), highlight=False)
         output.print(f"comparison.html and post-mortem.html of each incident are in {folder}", soft_wrap=True)
     failed = any(compare.protected(outcomes).exit_code != 0 for outcomes in played.values())
     lost = any(outcome.lost for outcomes in played.values() for outcome in outcomes)

@@ -106,6 +106,12 @@ def test_with_protections_and_separate_feeds_all_users_are_served_and_without_th
     assert outcomes[Configuration(ONE_FEED, True).name].all_dark_s == pytest.approx(8.9, abs=0.2)
 
 
+def test_users_get_far_better_rankings_than_chance_and_worse_ones_from_a_stale_model(outcomes: dict[str, Outcome]) -> None:
+    tiers = outcomes[PROTECTED.name].ndcg_by_tier
+    assert tiers["fresh"] > 5 * tiers["random"]
+    assert tiers["fresh"] > 1.5 * tiers["old"]
+
+
 def test_the_same_seed_gives_the_same_outcome(outcomes: dict[str, Outcome], tmp_path: Path) -> None:
     incident = incidents.load("tiktok-2026")
     again = run_one(incident, PROTECTED, 1, tmp_path / "again", "virtual", 6.0)

@@ -21,7 +21,7 @@ CALM: dict[str, Any] = {
     "storage_stalled": False, "tier": "fresh",
     "quarantined": None, "disk_scarce": False, "certificates": {"own": 90, "authority": 900}, "on_battery": False,
     "match_index": {"n2": 5, "n3": 5}, "disk_free_bytes": 1 << 40, "commands_applied": 7, "uptime_us": 9_000_000,
-    "rolled_back_from_index": 0, "conflict_index": 0,
+    "rolled_back_from_index": 0, "conflict_index": 0, "surge_percent": 6,
 }  # fmt: skip
 WRONG: dict[str, dict[str, Any]] = {
     "OnBattery": {"on_battery": True},
@@ -36,6 +36,7 @@ WRONG: dict[str, dict[str, Any]] = {
     "DiskRolledBack": {"rolled_back_from_index": 9},
     "CommittedEntriesLost": {"conflict_index": 9},
     "DiskNearlyFull": {"disk_scarce": True},
+    "ItemsSurge": {"surge_percent": 31},
     "CertificateEnds": {"certificates": {"own": 13, "authority": 900}},
 }
 """Name of an alarm -> what must change in `CALM` to raise it."""

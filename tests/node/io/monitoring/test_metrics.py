@@ -46,6 +46,7 @@ STATUS: dict[str, Any] = {
     "disk_reserved_bytes": 1 << 25,
     "disk_full": False,
     "writes_refused_for_space": False,
+    "surge_percent": 0,
     "uptime_us": 60_000_000,
     "longest_turn_us": 20_000,
     "connection_bytes": 70_000,

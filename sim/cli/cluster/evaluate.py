@@ -1,0 +1,149 @@
+"""The command `evaluate` of `ridethrough cluster`."""
+
+from __future__ import annotations
+
+import os
+from contextlib import ExitStack
+from dataclasses import asdict, replace
+from itertools import chain
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from node.admin.errors import ClusterError
+from node.admin.interactions import Survey
+from node.admin.tables.source import UnreadableTable
+from node.io.terminal import echo
+from node.ranking import ModelSettings
+from sim.cli import tables
+from sim.cli.cluster import model_settings
+from sim.cli.cluster.options import say, show, without_cluster
+from sim.cli.cluster.reading import read, reading_of, reading_options, step
+from sim.workload.stream import DataError
+
+if TYPE_CHECKING:
+    from sim.workload.evaluation import Evaluation
+
+DEFAULT: Final = "default model"
+FEW_USERS: Final = 30
+"""With fewer users, a bootstrap gives intervals that are too narrow."""
+_PICTURES: Final = (".svg", ".pdf", ".png")
+
+
+def _models(ctx: click.Context, param: click.Parameter, texts: tuple[str, ...]) -> dict[str, ModelSettings | None]:
+    models: dict[str, ModelSettings | None] = {DEFAULT: ModelSettings()}
+    for text in texts:
+        try:
+            changes = model_settings.parse([part.strip() for part in text.split(",")])
+        except ClusterError as error:
+            raise click.BadParameter(str(error)) from None
+        if changes == {"model": 1}:
+            models["model 1"] = None
+            continue
+        try:
+            models[",".join(f"{name}={value}" for name, value in changes.items())] = ModelSettings().changed(changes)
+        except ValueError as error:
+            raise click.BadParameter(f"{error}. model=1 stands alone" if "model" in changes else str(error)) from None
+    return models
+
+
+def _picture(ctx: click.Context, param: click.Parameter, path: Path) -> Path:
+    if path.suffix not in _PICTURES:
+        raise click.BadParameter(f"the name must end in one of {', '.join(_PICTURES)}")
+    return path
+
+
+@click.command()
+@click.argument("file", type=click.Path(path_type=Path, allow_dash=True))
+@click.option(
+    "--compare", "models", metavar="SETTINGS", multiple=True, callback=_models,
+    help="Also evaluate model=1, or the default model with other settings, such as factors=32,rate=6000. May be repeated.",
+)  # fmt: skip
+@click.option("--questions", type=click.IntRange(1), default=10_000, show_default=True, help="Predict at most this many rows.")
+@click.option(
+    "--plot", type=click.Path(path_type=Path, dir_okay=False), default="evaluation.svg", show_default=True, callback=_picture,
+    help="The file for the plot: SVG, PDF or PNG.",
+)  # fmt: skip
+@click.option("--no-plot", is_flag=True, help="Write no file.")
+@click.option("--skip-invalid", is_flag=True, help="Use the other rows if some cannot be read.")
+@reading_options
+@without_cluster
+def evaluate(
+    file: Path, models: dict[str, ModelSettings | None], questions: int, plot: Path, no_plot: bool, skip_invalid: bool,
+    **options: Any,
+) -> dict[str, Any]:  # fmt: skip
+    """Measure how well the model predicts the interactions in a table, beside popularity and item-kNN. Needs no cluster.
+
+    FILE is read as by `import`, and sorted by time if it has times. Rows of its second half are predicted before they are
+    learned, by ranking all items that their user has not taken yet."""
+    # These import numba, which would delay --help.
+    from sim.report.evaluation_plot import draw
+    from sim.workload.evaluation import Trial
+
+    if not no_plot and not os.access(plot if plot.exists() else plot.parent, os.W_OK):
+        raise ClusterError(f"{plot} cannot be written; give another --plot, or --no-plot")
+    reading = replace(reading_of(options), for_prediction=True, negative=True)
+    try:
+        with ExitStack() as stack:
+            survey = read(file, reading, stack)
+            name = survey.file.table.name
+            models = {label: settings and _with_room(settings, survey) for label, settings in models.items()}
+            _describe(survey, skip_invalid)
+            trial = Trial(chain.from_iterable(survey.rows.chunks()), questions)
+        result = trial.compare(models, step)
+    except UnreadableTable as error:
+        raise ClusterError(str(error)) from None
+    except DataError as error:
+        raise ClusterError(f"{name}: {error}") from None
+    warnings = list(survey.warnings)
+    if result.users_asked < FEW_USERS:
+        warnings.append(f"only {result.users_asked} users were asked, which is too few for reliable intervals")
+        echo(f"warning: {warnings[-1]}", err=True)
+    _show(result)
+    if not no_plot:
+        draw(result, Path(name).name, plot)
+        say(f"plot: {plot}")
+    return {
+        "file": str(file),
+        **asdict(result),
+        "settings": {label: settings and settings.to_table() for label, settings in models.items()},
+        "skipped": survey.file.skipped_rows,
+        "warnings": warnings,
+        "plot": None if no_plot else str(plot),
+    }
+
+
+def _with_room(settings: ModelSettings, survey: Survey) -> ModelSettings:
+    """Raise the default limits as far as the file needs, and warn that a cluster needs that, too."""
+    for name, count in (("max_users", len(survey.users)), ("max_items", len(survey.items))):
+        if getattr(settings, name) == getattr(ModelSettings(), name) < count:
+            settings = settings.changed({name: count})
+            if (warning := f"a cluster needs the setting {name}={count} or more for this file") not in survey.warnings:
+                survey.warnings.append(warning)
+    return settings
+
+
+def _describe(survey: Survey, skip_invalid: bool) -> None:
+    """Say how the file was understood. Raises UnreadableTable."""
+    file = survey.file
+    if file.skipped and not skip_invalid:
+        raise UnreadableTable(f"{file.table.name}: {'; '.join(file.reasons())}. With --skip-invalid, the other rows are used")
+    if "time" not in survey.roles:
+        survey.warnings.append("no column has times, so the rows must be in the order in which they happened; else give --time")
+    for line in survey.describe():
+        say(line)
+    for warning in survey.warnings:
+        echo(f"warning: {warning}", err=True)
+
+
+def _show(result: Evaluation) -> None:
+    say(
+        f"{result.users:,} users, {result.items:,} items. {result.questions:,} rows of {result.users_asked:,} users were "
+        f"predicted; {result.new_items:,} have an item that nobody had taken yet."
+    )
+    columns = ("recommender", "NDCG@10", "hit rate (HR@10)", "NDCG@10 minus item-kNN's")
+    rows = [(one.name, one.ndcg_at_10.text(), one.hr_at_10.text(), one.ndcg_minus_item_knn.text()) for one in result.scores]
+    rows[-2] = (*rows[-2][:3], "")  # item-kNN itself
+    show(tables.Grid("", columns, rows, right=frozenset(columns[1:]), spare=columns[:1:-1], framed=False))
+    say("In brackets: 95 % intervals, from a bootstrap over users.")

@@ -1,0 +1,132 @@
+"""Compares ranking models with each other and with the baselines on one sequence of interactions, by full ranking."""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import pairwise
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from node.admin.interactions import Interaction, Step, Watch, unwatched
+from node.ranking import ModelSettings, commands
+from node.ranking.ids import Id
+from sim.workload.baselines import Int64s, baselines
+from sim.workload.quality import DEPTH, GAINS, FullRanking, Lesson, Tally, model, predictable, prequential
+from sim.workload.stream import DataError
+
+POPULARITY: Final = "popularity"
+ITEM_KNN: Final = "item-kNN"
+QUESTIONS: Final = 10_000
+RESAMPLES: Final = 1000
+
+
+@dataclass(slots=True, frozen=True)
+class Estimate:
+    """A figure with its 95 % interval, from a bootstrap over users, because the questions of one user are not independent."""
+
+    value: float
+    low: float
+    high: float
+
+    def text(self) -> str:
+        return f"{self.value:.4f} ({self.low:.4f} to {self.high:.4f})"
+
+
+@dataclass(slots=True, frozen=True)
+class Score:
+    """How well one recommender ranks."""
+
+    name: str
+    ndcg_at_10: Estimate
+    hr_at_10: Estimate
+    ndcg_minus_item_knn: Estimate
+    """Both are measured on the same resampled users. So this interval can exclude 0 although their own intervals overlap."""
+
+
+@dataclass(slots=True, frozen=True)
+class Evaluation:
+    """The result of `compare`."""
+
+    interactions: int
+    users: int
+    items: int
+    questions: int
+    users_asked: int
+    new_items: int
+    """Questions about an item that nobody had taken before. Every recommender misses these."""
+    scores: list[Score]
+    """Of the models, then of item-kNN and popularity."""
+
+
+class Trial:
+    """A sequence of interactions in memory, and the questions about its second half. Raises DataError if there is none."""
+
+    def __init__(self, interactions: Iterable[Interaction], questions: int = QUESTIONS) -> None:
+        user_codes: dict[Id, int] = {}
+        item_codes: dict[Id, int] = {}
+        flat = array("q")
+        for user, item, value in interactions:
+            flat.extend((user_codes.setdefault(user, len(user_codes)), item_codes.setdefault(item, len(item_codes)), value))
+        self._user_ids, self._item_ids = list(user_codes), list(item_codes)
+        self._rows = np.array(flat, np.int64).reshape(-1, 3)
+        self._users, self._items, self._liked = self._rows[:, 0], self._rows[:, 1], self._rows[:, 2] > 0
+        self.asked = predictable(self._users, self._items, len(self._rows) // 2, questions, self._liked)
+        """The positions of the interactions that are predicted."""
+        if not len(self.asked):
+            raise DataError(
+                "there is nothing to predict: in the second half of the rows, no user who has been seen before takes a new item"
+            )
+
+    def interactions(self, start: int, stop: int) -> list[Interaction]:
+        """Return a part of the sequence."""
+        return [(self._user_ids[user], self._item_ids[item], value) for user, item, value in self._rows[start:stop].tolist()]
+
+    def lessons(self, watch: Watch = lambda share: None) -> Iterator[Lesson]:
+        """Yield the commands. Each question begins one, so that the model knows everything before it."""
+        end = int(self.asked[-1]) + 1
+        for start, stop in pairwise(sorted({*range(0, end, commands.MAX_ROWS), *self.asked.tolist(), end})):
+            rows = self.interactions(start, stop)
+            yield rows, commands.observe(rows)
+            watch(stop / end)
+
+    def exam(self) -> FullRanking:
+        """Return the questions, for one run."""
+        return FullRanking(self.interactions(at, at + 1)[0][:2] for at in self.asked.tolist())
+
+    def compare(self, models: Mapping[str, ModelSettings | None], step: Step = unwatched) -> Evaluation:
+        """Evaluate the models (name -> settings; None: model 1), one after the other, and the baselines. Raises DataError if a
+        model refuses interactions."""
+        tallies = {}
+        for name, settings in models.items():
+            with step(name) as watch:
+                [tallies[name]] = prequential(model(settings), self.lessons(watch), self.exam())
+        with step(f"{ITEM_KNN} and {POPULARITY}") as watch:
+            popular, tallies[ITEM_KNN] = baselines(self._users, self._items, self._liked, self.asked, watch)
+        users = np.unique(self._users[self.asked], return_inverse=True)[1]
+        first_taken = np.unique(self._items, return_index=True)[1]
+        return Evaluation(
+            len(self._rows), len(self._user_ids), len(self._item_ids), len(self.asked), int(users.max()) + 1,
+            int(np.isin(self.asked, first_taken).sum()), _scores({**tallies, POPULARITY: popular}, users),
+        )  # fmt: skip
+
+
+def _scores(tallies: Mapping[str, Tally], users: Int64s) -> list[Score]:
+    gains = np.array(GAINS)
+    knn = gains[tallies[ITEM_KNN].places]
+    return [
+        Score(name, *estimates([gains[tally.places], np.array(tally.places) < DEPTH, gains[tally.places] - knn], users))
+        for name, tally in tallies.items()
+    ]
+
+
+def estimates(measures: Sequence[NDArray[np.generic]], users: Int64s) -> list[Estimate]:
+    """Return the mean of each measure. `measures`: a value for each question. `users`: the user of each question, from 0."""
+    sums = np.array([np.bincount(users, measure.astype(float)) for measure in measures])
+    counts, rng = np.bincount(users), np.random.default_rng(1)
+    draws = (np.bincount(rng.integers(len(counts), size=len(counts)), minlength=len(counts)) for _ in range(RESAMPLES))
+    lows, highs = np.percentile([(sums * times).sum(axis=1) / (counts @ times) for times in draws], [2.5, 97.5], axis=0)
+    return [Estimate(*map(float, row)) for row in zip(sums.sum(axis=1) / len(users), lows, highs, strict=True)]

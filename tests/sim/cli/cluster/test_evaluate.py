@@ -1,0 +1,65 @@
+"""Tests of `ridethrough cluster evaluate`."""
+
+from __future__ import annotations
+
+import json
+import random
+from pathlib import Path
+
+import pytest
+from cluster_cli import Cli
+
+from sim.workload.synthetic import trending
+
+pytestmark = pytest.mark.simulation
+
+
+@pytest.fixture
+def cli(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cli:
+    monkeypatch.chdir(tmp_path)
+    stream = trending(1500)
+    rows = sorted(zip(stream.users, stream.items, stream.timestamps, strict=True))
+    Path("clicks.csv").write_text("who;item;time\n" + "".join(f"u{user};clip {item};{time}\n" for user, item, time in rows))
+    return Cli(tmp_path / "cluster")
+
+
+def test_models_are_compared_in_the_order_of_time_and_only_the_plot_is_written(cli: Cli) -> None:
+    options = ("--user", "who", "--compare", "model=1", "--compare", "factors=4, rate=100", "--json")
+    result = json.loads(cli.inside("evaluate", "clicks.csv", *options).stdout)
+    scores = {score["name"]: score["ndcg_at_10"] for score in result["scores"]}
+    assert list(scores) == ["default model", "model 1", "factors=4,rate=100", "item-kNN", "popularity"]
+    assert (result["interactions"], result["questions"], result["users_asked"]) == (1500, 750, 100)
+    assert result["settings"]["factors=4,rate=100"]["factors"] == 4
+    assert all(score["low"] < score["value"] < score["high"] for score in scores.values())
+    assert scores["default model"]["low"] > scores["popularity"]["high"]
+    assert len({score["value"] for score in scores.values()}) == 5
+    assert sorted(path.name for path in Path().iterdir()) == ["clicks.csv", "evaluation.svg"]
+    assert "item-kNN" in Path("evaluation.svg").read_text()
+
+
+def test_an_order_by_item_within_one_time_gives_nothing_away(cli: Cli) -> None:
+    """In the file, each user takes a run of items at one time. Rising runs are an artefact; others may be the true order."""
+    names = random.Random(1).sample(range(1000), 200)
+    figures = []
+    for ids in (range(200), names):
+        lines = [f"{user},{ids[(user * 7 % 150) + step]},{user}\n" for user in range(60) for step in range(50)]
+        Path("runs.csv").write_text("user,item,time\n" + "".join(lines))
+        done = cli.inside("evaluate", "runs.csv", "--no-plot", "--questions", "300", "--json")
+        assert ("they are shuffled" in done.stderr) == (ids is not names)
+        figures.append(json.loads(done.stdout)["scores"][0]["ndcg_at_10"])
+    assert figures[0]["high"] < figures[1]["low"]
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        (("--compare", "speed=3"), "no model setting 'speed'"),
+        (("--compare", "factors"), "NAME=INTEGER"),
+        (("--compare", "max_users=5"), "new users do not fit"),
+        (("--plot", "missing/plot.svg"), "cannot be written"),
+        (("--plot", "plot.txt"), "must end in"),
+        (("--item", "who"), "cannot be the same column"),
+    ],
+)
+def test_bad_input_is_refused_with_its_reason(cli: Cli, options: tuple[str, ...], message: str) -> None:
+    assert message in cli.inside("evaluate", "clicks.csv", "--user", "who", "--questions", "5", *options, code=2).stderr
