@@ -116,7 +116,7 @@ async def test_requests_run_at_the_same_time() -> None:
     ("model", "inputs", "options", "status", "says"),
     [
         ("feeds", [("user", [1])], {}, "404", "Request for unknown model"),
-        ("feed", [("users", [1])], {}, "400", "the inputs are user and candidates"),
+        ("feed", [("users", [1])], {}, "400", "the inputs are user, candidates"),
         ("feed", [("user", [-1])], {}, "400", "inputs[0].data[0] must be an integer from 0"),
         ("feed", [("user", [1])], {"parameters": {"k": 0}}, "400", "parameters.k must be an integer from 1"),
         ("feed", [("user", [1])], {"outputs": [triton.InferRequestedOutput("items", class_count=3)]}, "400", "classification"),

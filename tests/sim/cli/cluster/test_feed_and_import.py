@@ -24,7 +24,7 @@ from node.admin import importing
 from node.admin.earlier_imports import earlier_rows
 from node.admin.interactions import CHUNK, Interaction, Reading, Rows
 from node.io.client.feed import Declined, Feed, SyncFeed, open_feed
-from node.ranking import RankingMachine, RankingSettings, commands
+from node.ranking import RankingMachine, commands
 from node.ranking.commands import Kind, Status
 from node.ranking.ids import stored
 from node.ranking.queries import MODEL, POPULARITY
@@ -185,12 +185,13 @@ def test_an_import_that_an_earlier_release_has_begun_is_finished_with_each_row_o
     assert (users["9001.0"], users[second], "9001" in users) == (before + 1, 1, False)
 
 
-def test_an_import_for_which_the_model_has_no_room_is_refused_before_its_first_row(cluster, tmp_path, monkeypatch):
+def test_an_import_for_which_the_model_has_no_room_is_refused_before_its_first_row(cluster, tmp_path, request):
     path = tmp_path / "plays.csv"
-    path.write_text("user,item\nroom 1,1\n")
+    path.write_text("user,item\nroom 1,1\nroom 0,1\n")
     run(cluster, "import", str(path))
     before = exported_users(cluster, tmp_path)
-    monkeypatch.setattr(importing, "RankingSettings", lambda: RankingSettings(max_users=len(before) + 1))
+    run(cluster, "configure", f"max_users={len(before) + 1}")
+    request.addfinalizer(lambda: run(cluster, "configure", "max_users=1000000"))
     path.write_text("user,item\nroom 1,1\nroom 2,1\nroom 3,1\n")
     with pytest.raises(AssertionError, match="the file has 2 others; the limit is"):
         run(cluster, "import", str(path))
