@@ -147,7 +147,7 @@ class Replica:
         self._backlog = backlog = Backlog(state, beginning, digests, view.last_index, at_checkpoints)
         self._to_apply = backlog.entries
         sized = state.abilities.block_size
-        self._apply_bytes = APPLY_BYTES_A_TURN if sized is None else min(APPLY_BYTES_A_TURN, sized.block_bytes)
+        self._apply_bytes = APPLY_BYTES_A_TURN if sized is None else min(APPLY_BYTES_A_TURN, sized.block_bytes // 2 + 1)
         self._search = search = SnapshotSearch(digests, backlog, compaction)
         self._repair = repair = Repair(disk, digests, backlog, compaction, search)
         members_at = abilities.past_members.members_at if abilities.past_members is not None else lambda index: view.members

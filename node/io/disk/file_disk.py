@@ -11,6 +11,7 @@ operation has no space, it raises NoSpace, changes nothing, and can be repeated.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import fcntl
 import os
@@ -45,6 +46,10 @@ RESERVE_SHARE: Final = 32
 """A journal reserves at most 1 / RESERVE_SHARE of the file system."""
 _FULL: Final = (errno.ENOSPC, errno.EDQUOT)
 """Errors for lack of disk space."""
+LARGE_FILE: Final = 64 << 20
+FREED_AT_ONCE: Final = 8 << 20
+"""The space of a removed file of at least `LARGE_FILE` bytes is freed in steps of this size. Freeing 500 MB at once can delay the
+journal's writes for so long that the leader resigns."""
 _ZEROS: Final = bytes(1 << 16)
 _sync_data: Callable[[int], None] = getattr(os, "fdatasync", os.fsync)
 
@@ -80,6 +85,7 @@ class FileDisk:
         """Open the folder, and create it if it does not exist. Raises DiskError if another process has it open, if the marks in
         `platter` are invalid, or if a system call fails."""
         self._folder = folder
+        self._removed: dict[int, list[int]] = {}  # thread -> descriptors of removed files whose space is not freed yet
         self._files: dict[str, _File] = {}
         self._names = threading.RLock()
         """Protects name operations and `_files`. Never locked during a write or an fsync of a file."""
@@ -250,6 +256,9 @@ class FileDisk:
             for file in self._files.values():
                 os.close(file.fd)
             self._files.clear()
+            while self._removed:
+                for fd in self._removed.popitem()[1]:
+                    os.close(fd)
             if self._marks is not None:
                 self._marks.close()
             if self._directory >= 0:
@@ -388,6 +397,7 @@ class FileDisk:
     # ---------------------------------------------------------------------------------------------------------- names
 
     def _create(self, op: Create) -> None:
+        self._free_removed(gradually=False)  # the new file may need their space
         path = self._path(op.name)
         with self._names:
             if op.spare and self._path(op.spare).exists() and not path.exists():
@@ -443,6 +453,9 @@ class FileDisk:
         with self._names:
             if not path.exists():
                 return
+            if self.size(op.name) >= LARGE_FILE:
+                with contextlib.suppress(OSError):
+                    self._removed.setdefault(threading.get_ident(), []).append(os.open(path, os.O_RDWR | os.O_CLOEXEC))
             if self._marks is None:
                 self._call("unlink", op.name, os.unlink, path)
             else:
@@ -459,3 +472,18 @@ class FileDisk:
         self._call("fsync", ".", os.fsync, self._directory)
         if self._marks is not None:
             self._write_mark(".", self._marks.directory_synced, upto)
+        # Only now, because a power failure could otherwise bring back a shortened file.
+        self._free_removed(gradually=True)
+
+    def _free_removed(self, gradually: bool) -> None:
+        """Free the space of the large files that this thread has removed."""
+        for fd in self._removed.pop(threading.get_ident(), []):
+            try:
+                found = self._call("fstat", ".", os.fstat, fd)
+                # A file with another name, such as a hard link in a backup, must stay as it is.
+                for size in range(found.st_size - FREED_AT_ONCE, 0, -FREED_AT_ONCE) if gradually and not found.st_nlink else ():
+                    with contextlib.suppress(OSError):  # closing frees the rest
+                        os.ftruncate(fd, size)
+                    self._call("fsync", ".", os.fsync, fd)
+            finally:
+                os.close(fd)

@@ -242,3 +242,22 @@ def test_the_marks_contain_every_sync_that_finished_before_the_process_was_kille
     synced = durability_marks.read_marks(data, platter).files["a"].synced
     assert told <= synced <= told + 100
     assert (data / "a").read_bytes()[:synced] == b"x" * synced
+
+
+@pytest.mark.parametrize("marks", [False, True])
+@pytest.mark.parametrize("linked", [False, True])
+def test_a_large_file_is_freed_in_steps_once_its_removal_is_durable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, marks: bool, linked: bool
+) -> None:
+    monkeypatch.setattr(module, "LARGE_FILE", 100)
+    monkeypatch.setattr(module, "FREED_AT_ONCE", 40)
+    disk = FileDisk(tmp_path / "data", tmp_path / "platter" if marks else None)
+    disk.perform([Create("a"), Append("a", b"x" * 100), Sync("a"), SyncDirectory()])
+    if linked:
+        os.link(tmp_path / "data/a", tmp_path / "backup")
+    with (tmp_path / "data/a").open("rb") as file:
+        disk.perform([Remove("a")])
+        assert os.fstat(file.fileno()).st_size == 100
+        disk.perform([SyncDirectory()])
+        assert os.fstat(file.fileno()).st_size == (100 if linked else 20)
+    disk.close()
