@@ -387,7 +387,7 @@ class State:
     def work(self) -> None:
         """Do a portion of the work that was put off. To be called before commands are applied."""
         if self._copying:
-            self._copying[0].copy_portion()
+            self._copying[0].copy_portion(share=16)  # little, because a turn may apply dozens of commands one by one
             self._copying = [values for values in self._copying if values.source is not None]
         for tables in (self.tables, *[version.tables for version in self.versions.values()]):
             for table in tables.values():

@@ -102,11 +102,11 @@ class Values:
             self.copy_portion()
         return self.raw
 
-    def copy_portion(self) -> None:
-        """Copy the next rows of the source, if there are any."""
+    def copy_portion(self, share: int = 1) -> None:
+        """Copy the next rows of the source, if there are any: a portion, divided by `share`."""
         if self.source is None:
             return
-        stop = min(self.source.rows, self._reached + self.source.portion)
+        stop = min(self.source.rows, self._reached + max(1, self.source.portion // share))
         self.some(np.arange(self._reached, stop))
         self._reached = stop
         if stop == self.source.rows:

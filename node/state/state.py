@@ -216,7 +216,10 @@ class ReplicatedState:
         the digest if it is complete now."""
         due = self._unfinished
         assert due is not None
-        found = due.advance(self.digest_parts * max(haste, 1 + due.portions // _GROWTH))
+        size = 1 + due.portions // _GROWTH
+        if self.abilities.lazy_snapshots is not None:
+            size = min(size, 2)  # the next mark waits for this digest, so there is no hurry
+        found = due.advance(self.digest_parts * max(haste, size))
         due.portions += 1
         if found is None:
             return []
