@@ -15,11 +15,17 @@ from node.io.http.tensors import INTEGERS
 @schemathesis.hook
 def before_call(context: HookContext, case: Case, kwargs: dict[str, Any]) -> None:
     """Let each tensor have rows of equal length and the shape of its data. Limit the number of items for all users together."""
-    if case.meta is None or case.meta.generation.mode != GenerationMode.POSITIVE or not case.path.endswith("/infer"):
+    if case.meta is None or case.meta.generation.mode != GenerationMode.POSITIVE or type(case.body) is not dict:
         return
-    if type(case.body) is not dict:
-        return
-    for tensor in case.body["inputs"]:
+    if case.path.endswith("/configure"):  # settings depend on each other, and low limits would refuse the other requests
+        case.body["settings"] = {"model": 2}
+    if case.body.get("version") == "live":
+        case.body.pop("reset", None)
+    for tensor in case.body["inputs"] if case.path.endswith("/infer") else ():
+        if tensor.get("data") in (None, [], [[]]):
+            continue
+        if tensor["name"] == "item":  # an unknown item is refused
+            tensor["name"] = "user"
         size = test_model.SIZE if "simple" in case.path else len(tensor["data"])
         is_nested = type(tensor["data"][0]) is list
         if is_nested or tensor["datatype"] not in INTEGERS:  # limits on the bytes of texts, and on floating-point ids

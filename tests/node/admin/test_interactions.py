@@ -27,7 +27,6 @@ from node.admin.interactions import InteractionFile, Reading, Survey
 from node.admin.tables.cells import MISSING
 from node.admin.tables.readers import Format
 from node.admin.tables.source import UnreadableTable, zstd
-from node.ranking import RankingSettings
 
 RATINGS = 'userId,movieId,title,rating\n1,31,Dangerous Minds,2.5\nAnna,042,"Alien, the film",5\n'
 CLEAN = 'user,item,plays\n1,Füße,2\n2,"a;b""c",1300\n'
@@ -338,11 +337,10 @@ def test_a_file_that_cannot_be_read_gets_an_error_that_says_where_and_why(read, 
         read(UNREADABLE[said])
 
 
-def test_more_ids_than_the_model_takes_are_refused(read, monkeypatch):
-    monkeypatch.setattr(interactions, "RankingSettings", lambda: RankingSettings(max_items=2))
-    assert len(read("user,item\n1,1\n2,2\n3,2\n")[1]) == 3
+def test_more_ids_than_the_model_takes_are_refused(read):
+    assert len(read("user,item\n1,1\n2,2\n3,2\n", max_items=2)[1]) == 3
     with pytest.raises(UnreadableTable, match="more than 2 different items"):
-        read("user,item\n1,1\n2,2\n3,3\n")
+        read("user,item\n1,1\n2,2\n3,3\n", max_items=2)
 
 
 def test_the_hash_changes_with_every_row_and_every_option_that_changes_rows(read):

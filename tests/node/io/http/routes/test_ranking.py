@@ -117,7 +117,7 @@ _TENSOR = {"name": "user", "shape": [1], "datatype": "INT64", "data": [1]}
         ({"inputs": [_TENSOR], "consistency": "any"}, "consistency is a parameter"),
         ({"inputs": [_TENSOR], "id": 1}, "id must be a string"),
         ({"inputs": [_TENSOR, _TENSOR]}, "user occurs twice"),
-        ({"inputs": [{**_TENSOR, "name": "item"}]}, 'inputs[0].name is "item"'),
+        ({"inputs": [{**_TENSOR, "name": "film"}]}, 'inputs[0].name is "film"'),
         ({"inputs": [{**_TENSOR, "name": ["user"]}]}, "inputs[0].name is"),
         ({"inputs": [{**_TENSOR, "datatype": "BOOL"}]}, "datatype must be BYTES or one of INT64"),
         ({"inputs": [{**_TENSOR, "shape": [2]}]}, "shape must be [1]"),
@@ -261,7 +261,7 @@ async def test_metadata_names_versions_and_tensors(path: str, status: int) -> No
     assert reply.status == status
     if status == 200 and not path.endswith("ready"):
         assert reply.json["versions"] == ["live", "v1"]
-        assert [tensor["name"] for tensor in reply.json["inputs"]] == ["user", "candidates"]
+        assert [tensor["name"] for tensor in reply.json["inputs"]] == ["user", "candidates", "exclude", "session", "item"]
     if status == 404:
         assert reply.json["code"] == "not_found"
 
