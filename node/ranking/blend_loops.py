@@ -19,6 +19,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 import numpy as np
+from numba import njit
 
 from node.ranking.layout import (
     ALLOWANCE,
@@ -45,7 +46,7 @@ from node.ranking.layout import (
     UNKNOWN_SCORE,
 )
 from node.ranking.loops import LOOPS as LOOPS
-from node.ranking.loops import descend
+from node.ranking.loops import context_of, descend
 from node.ranking.store_loops import loop, part, push, touch
 
 MAX_REPEATS: Final = 8
@@ -59,16 +60,23 @@ _AMOUNT: Final = (1 << 32) - 1
 
 
 @part
+def _count(table: Any, row: Any, length: Any, item: Any) -> Any:
+    """Return how many of the first `length` entries of a row are the item."""
+    found, wanted = np.int32(0), np.int32(item)
+    for place in range(length):
+        found = np.int32(found + (np.int32(table[row, place] & SLOT) == wanted))
+    return np.int64(found)
+
+
+@part
 def _repeats(user: Any, item: Any, ring: Any, total: Any, seen_last: Any, seen_count: Any, pages: Any) -> Any:
     """Return how often the user is remembered to have interacted with the item, up to MAX_REPEATS."""
-    found = 0
-    for place in range(min(total[user], ring.shape[1])):
-        found += (ring[user, place] & SLOT) == item
+    found = _count(ring, user, min(total[user], ring.shape[1]), item)
     page, left = seen_last[user], int(seen_count[user])
     while left > 0 and found < MAX_REPEATS:
         page = pages[page, 0]
-        for place in range(min(left, PAGE_ITEMS)):
-            found += (pages[page, np.uint64(1 + place)] & SLOT) == item
+        # A whole row, with the link to the next page, suits vector instructions better.
+        found += _count(pages, page, 1 + min(left, PAGE_ITEMS), item) - int((pages[page, 0] & SLOT) == item)
         left -= PAGE_ITEMS
     return min(found, MAX_REPEATS)
 
@@ -94,7 +102,8 @@ def _vote(value: Any, repeats: Any, load: Any, rule: Any) -> Any:
 @part
 def _faded(packed: Any, epoch: Any) -> Any:
     """Return the amount in an element of `recent` as of an epoch."""
-    return (packed & _AMOUNT) >> min(max(epoch - (packed >> 32), 0), 32)
+    age = epoch - (packed >> 32)
+    return (packed & _AMOUNT) >> age if 0 <= age < 32 else 0
 
 
 @part
@@ -149,13 +158,13 @@ def _link_history(
     "void(int64[::1], int64[::1], int64[::1], int64, int32[:, ::1], int32[:, ::1], int32[:, ::1], int32[::1], int32[:, ::1],"
     "int64[::1], int64[::1], int64[::1], uint8[::1], int32[:, ::1], int32[:, ::1], int32[::1], int32[::1], int64[::1],"
     "int32[::1], int32[::1], int32[:, ::1], int64[::1], int64[::1], int64[::1], int64[::1], int64[::1], int64[::1], int64[::1],"
-    "int64[::1], int64[::1], int64[::1])"
+    "int64[::1], int64[::1], int64[::1], uint8[::1])"
 )
 def learn(
     users: Any, items: Any, values: Any, learning: Any, U: Any, V: Any, P: Any, b: Any, ring: Any, total: Any, popularity: Any,
     recent: Any, hidden: Any, neighbours: Any, strengths: Any, sums: Any, loads: Any, stamps: Any, seen_last: Any,
     seen_count: Any, pages: Any, pool: Any, user_guard: Any, item_guard: Any, neighbour_guard: Any, page_guard: Any, rule: Any,
-    counters: Any, context: Any, gradient: Any, earlier: Any,
+    counters: Any, context: Any, gradient: Any, earlier: Any, dislikes: Any,
 ) -> None:  # fmt: skip
     """Like `node.ranking.loops.observe`, for model 2. `values` may be negative. `rule[CLOCK]` is advanced. `earlier` is a buffer
     with REACH elements."""
@@ -192,6 +201,8 @@ def learn(
             push(user, ring[user, place], rule[SEEN_LIMIT], seen_last, seen_count, pages, page_guard, pool)
         ring[user, place] = item | (DISLIKED if value < 0 else 0) | (REPEATED if repeats else 0)
         total[user] += 1
+        if value < 0:
+            dislikes[user] = 1
         counters[RECORDED] += 1
         loads[user], stamps[user] = load, counters[RECORDED]
 
@@ -216,86 +227,74 @@ def _place(slot: Any, every: Any, places: Any) -> Any:
 
 
 @part
-def _add_neighbours(row: Any, scale: Any, neighbours: Any, strengths: Any, scores: Any, every: Any, places: Any) -> None:
+def _add_row(row: Any, scale: Any, neighbours: Any, strengths: Any, scores: Any, every: Any, places: Any) -> None:
+    """Add the strengths of an item's neighbours, times `scale`, to their scores."""
+    if every:
+        for column in range(neighbours.shape[1]):
+            scores[neighbours[row, column] & SLOT] += scale * np.int64(strengths[row, column])
+        return
     for column in range(neighbours.shape[1]):
-        place = _place(neighbours[row, column], every, places)
-        if place >= 0:
-            scores[place] += scale * np.int64(strengths[row, column])
-
-
-@loop(
-    "void(int64, int32[:, ::1], int64[::1], int64, int64, int32[:, ::1], int32[:, ::1], int32[::1], int64[::1], int64[::1],"
-    "int32[::1], int64[::1])"
-)
-def add_neighbours(
-    user: Any, ring: Any, total: Any, window: Any, weight: Any, neighbours: Any, strengths: Any, sums: Any, slots: Any,
-    scores: Any, places: Any, saved: Any,
-) -> None:  # fmt: skip
-    """Add to `scores` the neighbours of the user's last `window` items, and subtract those of disliked ones. `saved` is a buffer
-    with an element for each place of the ring."""
-    every, known, width = slots.shape[0] == 0, sums.shape[0], ring.shape[1]
-    length = min(total[user], width)
-    _enter(slots, places, 1)
-    # The user's own items are neighbours of each other. That says nothing about taking them again, so it is undone below.
-    for column in range(length):
-        place = _place(ring[user, column] & SLOT, every, places)
-        if place >= 0:
-            saved[column] = scores[place]
-    for own in range(2):
-        share = weight << 32
-        for back in range(min(length, window)):
-            entry = np.int64(ring[user, (total[user] - 1 - back) % width])
-            row = entry & SLOT
-            if row < known:
-                scale = share // (np.int64(sums[row]) + SHRINK)
-                if own:
-                    place = _place(row, every, places)
-                    for column in range(neighbours.shape[1] if place >= 0 and not entry & DISLIKED else 0):
-                        scores[place] += scale * np.int64(strengths[row, column]) * (neighbours[row, column] == row)
-                elif entry & DISLIKED:
-                    _add_neighbours(row, -scale, neighbours, strengths, scores, every, places)
-                else:
-                    _add_neighbours(row, scale, neighbours, strengths, scores, every, places)
-                    # An item with few interactions borrows the neighbours of its strong neighbours.
-                    for column in range(neighbours.shape[1] if back < 2 else 0):
-                        other, strength = neighbours[row, column], np.int64(strengths[row, column])
-                        if 16 * strength > sums[row] and other != row and other < known:
-                            further = 2 * scale * strength // (np.int64(sums[other]) + SHRINK)
-                            _add_neighbours(other, further, neighbours, strengths, scores, every, places)
-            share = (share * FADE) >> 16
-        for column in range(0 if own else length):
-            place = _place(ring[user, column] & SLOT, every, places)
-            if place >= 0:
-                scores[place] = saved[column]
-    _enter(slots, places, 0)
+        place = places[neighbours[row, column] & SLOT]
+        if place > 0:
+            scores[place - 1] += scale * np.int64(strengths[row, column])
 
 
 @part
-def _judge(entry: Any, exclude: Any, scores: Any, every: Any, places: Any) -> None:
-    """Apply an entry of a history to the score of its item. A later entry overrules an earlier one."""
-    place = _place(entry & SLOT, every, places)
-    if place < 0:
-        return
-    if exclude:
-        scores[place] = SKIP
-    elif scores[place] > UNKNOWN_SCORE:
-        lowered = scores[place] < -(PENALTY >> 1)
-        scores[place] += PENALTY * (np.int64(lowered) - np.int64((entry & DISLIKED) != 0))
-
-
-@loop(
-    "void(int64, int64, int32[:, ::1], int64[::1], int32[::1], int32[::1], int32[:, ::1], int64[::1], int64, int64, uint8[::1],"
-    "int64[::1], int64[::1], int32[::1])"
-)
-def finish(
-    user: Any, exclude_seen: Any, ring: Any, total: Any, seen_last: Any, seen_count: Any, pages: Any, recent: Any, epoch: Any,
-    scale: Any, hidden: Any, slots: Any, scores: Any, places: Any,
+def _score_neighbours(
+    user: Any, ring: Any, total: Any, window: Any, weight: Any, neighbours: Any, strengths: Any, sums: Any, scores: Any, every: Any,
+    places: Any,
 ) -> None:  # fmt: skip
-    """Add recent popularity, times `scale` in Q16, to `scores`. Items beyond `recent` get UNKNOWN_SCORE, and hidden ones SKIP.
-    Unless `user` is -1, the user's items get SKIP with `exclude_seen`; without it, the disliked ones lose PENALTY."""
-    every, known = slots.shape[0] == 0, recent.shape[0]
-    if every:
-        for slot in range(min(known, scores.shape[0])):
+    """Add to `scores`, which are zero, the neighbours of the user's last `window` items. Subtract those of disliked ones."""
+    known, width = sums.shape[0], ring.shape[1]
+    length = min(total[user], width)
+    share = weight << 32
+    for back in range(min(length, window)):
+        entry = np.int64(ring[user, (total[user] - 1 - back) % width])
+        row = entry & SLOT
+        if row < known:
+            scale = share // (np.int64(sums[row]) + SHRINK)
+            _add_row(row, -scale if entry & DISLIKED else scale, neighbours, strengths, scores, every, places)
+            # An item with few interactions borrows the neighbours of its strong neighbours.
+            for column in range(neighbours.shape[1] if back < 2 and not entry & DISLIKED else 0):
+                other, strength = neighbours[row, column], np.int64(strengths[row, column])
+                if 16 * strength > sums[row] and other != row and other < known:
+                    further = 2 * scale * strength // (np.int64(sums[other]) + SHRINK)
+                    _add_row(other, further, neighbours, strengths, scores, every, places)
+        share = (share * FADE) >> 16
+    # The user's own items are neighbours of each other, which says nothing about taking them again. Only being its own
+    # neighbour counts for such an item.
+    for column in range(length):
+        place = _place(ring[user, column] & SLOT, every, places)
+        if place >= 0:
+            scores[place] = 0
+    share = weight << 32
+    for back in range(min(length, window)):
+        row = np.int64(ring[user, (total[user] - 1 - back) % width]) & SLOT
+        place = _place(row, every, places)
+        if row < known and place >= 0:
+            own = np.int32(0)
+            for column in range(neighbours.shape[1]):
+                own = np.int32(own + strengths[row, column] * (neighbours[row, column] == np.int32(row)))
+            scores[place] += share // (np.int64(sums[row]) + SHRINK) * np.int64(own)
+        share = (share * FADE) >> 16
+
+
+@njit(inline="always")
+def _add_products(V: Any, b: Any, narrow: Any, factors: Any, scores: Any) -> None:
+    """Add the score of the factors for every item of `V`."""
+    for slot in range(V.shape[0]):
+        value = np.int64(b[slot]) << 16
+        for f in range(factors):
+            value += np.int64(V[slot, f]) * np.int64(narrow[f])
+        scores[slot] += value
+
+
+@part
+def _add_recent(recent: Any, epoch: Any, scale: Any, hidden: Any, slots: Any, scores: Any) -> None:
+    known = recent.shape[0]
+    scale &= _AMOUNT  # changes nothing, but allows a faster multiplication
+    if slots.shape[0] == 0:
+        for slot in range(known):
             score = scores[slot] + ((_faded(recent[slot], epoch) * scale) >> 16)
             scores[slot] = SKIP if hidden[slot] else score
         for slot in range(known, scores.shape[0]):
@@ -308,20 +307,80 @@ def finish(
             scores[place] += (_faded(recent[slot], epoch) * scale) >> 16
         else:
             scores[place] = UNKNOWN_SCORE
-    if user < 0:
+
+
+@loop("void(int64[::1], int64, int64, uint8[::1], int64[::1], int64[::1])")
+def add_recent(recent: Any, epoch: Any, scale: Any, hidden: Any, slots: Any, scores: Any) -> None:
+    """Add recent popularity, times `scale` in Q16, to `scores`. Items beyond `recent` get UNKNOWN_SCORE, and hidden ones SKIP."""
+    _add_recent(recent, epoch, scale, hidden, slots, scores)
+
+
+@loop(
+    "void(int64, int32[:, ::1], int64[::1], int64, int32[:, ::1], int32[:, ::1], int32[:, ::1], int32[::1], int64, int32[:, ::1],"
+    "int32[:, ::1], int32[::1], int64[::1], int64, int64, uint8[::1], int64[::1], int64[::1], int32[::1], int64[::1], int32[::1])"
+)
+def blend(
+    user: Any, ring: Any, total: Any, window: Any, U: Any, V: Any, P: Any, b: Any, weight: Any, neighbours: Any, strengths: Any,
+    sums: Any, recent: Any, epoch: Any, scale: Any, hidden: Any, slots: Any, scores: Any, places: Any, context: Any, narrow: Any,
+) -> None:  # fmt: skip
+    """Like `node.ranking.loops.score`, for model 2: the factors, the neighbours times `weight`, and `add_recent`."""
+    every, known, factors = slots.shape[0] == 0, V.shape[0], V.shape[1]
+    for place in range(scores.shape[0]):
+        scores[place] = 0
+    _enter(slots, places, 1)
+    _score_neighbours(user, ring, total, window, weight, neighbours, strengths, sums, scores, every, places)
+    _enter(slots, places, 0)
+    context_of(user, -1, known, window, U, P, ring, total, context)
+    for f in range(factors):
+        narrow[f] = context[f]
+    if every and factors == 16:  # the default; with a constant, the compiler makes faster code
+        _add_products(V, b, narrow, 16, scores)
+    elif every:
+        _add_products(V, b, narrow, factors, scores)
+    for place in range(slots.shape[0]):
+        slot = slots[place]
+        if 0 <= slot < known:
+            value = np.int64(b[slot]) << 16
+            for f in range(factors):
+                value += np.int64(V[slot, f]) * np.int64(narrow[f])
+            scores[place] += value
+    _add_recent(recent, epoch, scale, hidden, slots, scores)
+
+
+@part
+def _apply_entries(table: Any, row: Any, start: Any, stop: Any, exclude: Any, scores: Any, every: Any, places: Any) -> None:
+    """`apply_history` for a part of a row. A later entry overrules an earlier one."""
+    if exclude and every:
+        for column in range(start, stop):
+            scores[table[row, np.uint64(column)] & SLOT] = SKIP
         return
+    for column in range(start, stop):
+        entry = table[row, np.uint64(column)]
+        place = entry & SLOT if every else places[entry & SLOT] - 1
+        if place >= 0 and exclude:
+            scores[place] = SKIP
+        elif place >= 0 and scores[place] > UNKNOWN_SCORE:
+            lowered = scores[place] < -(PENALTY >> 1)
+            scores[place] += PENALTY * (np.int64(lowered) - np.int64((entry & DISLIKED) != 0))
+
+
+@loop("void(int64, int64, int32[:, ::1], int64[::1], int32[::1], int32[::1], int32[:, ::1], int64[::1], int64[::1], int32[::1])")
+def apply_history(
+    user: Any, exclude: Any, ring: Any, total: Any, seen_last: Any, seen_count: Any, pages: Any, slots: Any, scores: Any,
+    places: Any,
+) -> None:  # fmt: skip
+    """If `exclude`, give SKIP to all items that the user is remembered to have interacted with. Otherwise take PENALTY from those
+    whose latest interaction was a dislike."""
+    every, width = slots.shape[0] == 0, ring.shape[1]
     _enter(slots, places, 1)
     page, left = seen_last[user], int(seen_count[user])
     while left > 0:
         page = pages[page, 0]
-        for column in range(min(left, PAGE_ITEMS)):
-            _judge(pages[page, 1 + column], exclude_seen, scores, every, places)
+        _apply_entries(pages, page, 1, 1 + min(left, PAGE_ITEMS), exclude, scores, every, places)
         left -= PAGE_ITEMS
-    width = ring.shape[1]
-    oldest = total[user] % width if total[user] >= width else 0
-    for step in range(min(total[user], width)):
-        column = oldest + step
-        _judge(ring[user, column if column < width else column - width], exclude_seen, scores, every, places)
+    following = total[user] % width
+    _apply_entries(ring, user, following, min(total[user], width), exclude, scores, every, places)
+    _apply_entries(ring, user, 0, following, exclude, scores, every, places)
     _enter(slots, places, 0)
 
 

@@ -71,7 +71,7 @@ class Learner:
             compiled.learn(
                 *common, state.recent, state.hidden, *neighbours, state.loads, state.stamps, state.seen_last, state.seen_count,
                 state.pages, state.pool, state.user_guard, state.item_guard, state.neighbour_guard, state.page_guard, rule,
-                state.counters, self._context, self._gradient, self._earlier,
+                state.counters, self._context, self._gradient, self._earlier, state.dislikes,
             )  # fmt: skip
             state.extra[CLOCK] = int(rule[layout.CLOCK])
         self.users.clear()

@@ -31,8 +31,7 @@ class Ranker:
         self._blend = state.settings if isinstance(state.settings, ModelSettings) else None
         # Buffers for the compiled loops, which cannot allocate memory themselves.
         self._context: Int64s = np.zeros(state.settings.factors, np.int64)
-        self._narrow_context: Int32s = np.zeros(state.settings.factors, np.int32)
-        self._saved: Int64s = np.zeros(state.settings.history, np.int64)
+        self._narrow: Int32s = np.zeros(state.settings.factors, np.int32)
         self._places: Int32s = np.zeros(0, np.int32)
 
     def rank(self, wanted: Rank, name: str, version: Version) -> bytes:
@@ -52,13 +51,11 @@ class Ranker:
         elif history is not None and self._knows(version, user, history):
             source, scores = MODEL, self._model_scores(user, history, slots, version)
         elif state.counters[RECORDED]:
-            source, scores = POPULARITY, self._popularity_scores(slots)
+            source, scores = POPULARITY, self._popularity_scores(slots, version)
         else:
-            source, scores = STATIC, self._static_scores(wanted.candidates)
-        if self._blend:
-            self._finish(self._blend, wanted, user, source, version, slots, scores)
-        elif wanted.exclude_seen and user is not None:
-            _leave_out(state.ring[user, : min(int(state.total[user]), state.settings.history)], slots, scores)
+            source, scores = STATIC, self._leave_out_hidden(state.live(), slots, self._static_scores(wanted.candidates))
+        if user is not None:
+            self._apply_history(user, wanted.exclude_seen, slots, scores)
         if wanted.exclude_seen:
             excluded += session
         if excluded:
@@ -103,39 +100,30 @@ class Ranker:
         if ring is not self._state.ring:  # the loop uses the same row of both
             users = users[:0] if user is None else users[user : user + 1]
         scores: Int64s = np.empty(len(slots) or self._state.item_count, np.int64)
-        compiled.score(
-            row, slots, version.item_count, window, users, version.items, version.history, version.biases, ring, total, scores,
-            self._context, self._narrow_context,
-        )  # fmt: skip
-        if self._blend:
-            tables = _neighbours_of(history, window, version)
-            weight = self._blend.neighbour_weight
-            compiled.add_neighbours(row, ring, total, window, weight, *tables, slots, scores, self._places, self._saved)
+        tables = users, version.items, version.history, version.biases
+        if self._blend is None:
+            compiled.score(row, slots, version.item_count, window, *tables, ring, total, scores, self._context, self._narrow)
+        else:
+            compiled.blend(
+                row, ring, total, window, *tables, self._blend.neighbour_weight, *_neighbours_of(history, window, version),
+                version.recent, *recent.in_scores(version, self._blend), self._state.hidden, slots, scores, self._places,
+                self._context, self._narrow,
+            )  # fmt: skip
         return scores
 
-    def _finish(
-        self,
-        settings: ModelSettings,
-        wanted: Rank,
-        user: int | None,
-        source: str,
-        version: Version,
-        slots: Int64s,
-        scores: Int64s,
-    ) -> None:
-        """Add recent popularity to the scores of model 2, and apply what is hidden, seen and disliked."""
+    def _leave_out_hidden(self, version: Version, slots: Int64s, scores: Int64s) -> Int64s:
+        if self._blend:
+            compiled.add_recent(version.recent, 0, 0, self._state.hidden, slots, scores)
+        return scores
+
+    def _apply_history(self, user: int, exclude_seen: bool, slots: Int64s, scores: Int64s) -> None:
+        """Leave out the items that a user has seen, or else put the disliked ones last."""
         state = self._state
-        if source != MODEL and not recent.clock(version):  # a version of model 1, or from before the first interaction
-            version = state.live()
-        epoch, scale = 0, 0
-        if source == POPULARITY:
-            epoch, scale = recent.in_votes(version, settings)
-        elif source == MODEL and wanted.similar_to is None:
-            epoch, scale = recent.in_scores(version, settings)
-        compiled.finish(
-            -1 if user is None else user, wanted.exclude_seen, state.ring, state.total, state.seen_last, state.seen_count,
-            state.pages, version.recent, epoch, scale, state.hidden, slots, scores, self._places,
-        )  # fmt: skip
+        if self._blend and (exclude_seen or state.dislikes[user]):
+            lists = state.ring, state.total, state.seen_last, state.seen_count, state.pages
+            compiled.apply_history(user, exclude_seen, *lists, slots, scores, self._places)
+        elif exclude_seen:
+            _leave_out(state.ring[user, : min(int(state.total[user]), state.settings.history)], slots, scores)
 
     def _similarities(self, item: Id, slots: Int64s, name: str, version: Version) -> Int64s:
         """Return how much each item is like `item`: by the angle between their factors, and in model 2 also as neighbours."""
@@ -154,11 +142,15 @@ class Ranker:
                     # Divided by the sums of both, so that a popular item is not like every other.
                     mean = isqrt((int(sums[slot]) + SHRINK) * (int(sums[other]) + SHRINK))
                     scores[slots == other if len(slots) else other] += (self._blend.neighbour_weight * strength << 32) // mean
-        return scores
+        return self._leave_out_hidden(version, slots, scores)
 
-    def _popularity_scores(self, slots: Int64s) -> Int64s:
-        if self._blend:  # `_finish` adds them
-            return np.zeros(len(slots) or self._state.item_count, np.int64)
+    def _popularity_scores(self, slots: Int64s, version: Version) -> Int64s:
+        if self._blend:
+            if not recent.clock(version):  # a version of model 1, or from before the first interaction
+                version = self._state.live()
+            scores: Int64s = np.zeros(len(slots) or self._state.item_count, np.int64)
+            compiled.add_recent(version.recent, *recent.in_votes(version, self._blend), self._state.hidden, slots, scores)
+            return scores
         counts: Int64s = self._state.popularity[: self._state.item_count]
         if not len(slots):
             return counts.copy()

@@ -35,7 +35,7 @@ def votes(version: Version, settings: ModelSettings, rows: Int64s) -> Int64s:
     """Return the recent popularity of some items as a number of votes in Q16."""
     epoch, scale = in_votes(version, settings)
     packed = version.recent[rows]
-    found: Int64s = (((packed & 0xFFFFFFFF) >> np.clip(epoch - (packed >> 32), 0, 32)) * scale) >> 16
+    found: Int64s = (((packed & 0xFFFFFFFF) >> np.minimum(epoch - (packed >> 32), 32)) * scale) >> 16
     return found
 
 

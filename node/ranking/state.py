@@ -87,6 +87,8 @@ COLUMNS: Final = (
     # How busy a user has been lately, and the number of all interactions at the user's last one (`node.ranking.blend_loops`).
     Column("loads", USERS, "<i4", bounds=(0, layout.MAX_LOAD), model=2),
     Column("stamps", USERS, "<i8", bounds=_COUNT, model=2),
+    # 1 if a user has ever disliked an item. The others' histories need not be searched for that.
+    Column("dislikes", USERS, "|u1", bounds=(0, 1), model=2),
     Column("recent", ITEMS, "<i8", versioned=2, bounds=(0, (1 << 63) - 1), model=2),
     Column("hidden", ITEMS, "|u1", bounds=(0, layout.DELETED), model=2),
     # The slots of an item's neighbours, their strengths, and the sum of all strengths that the item has given out.
@@ -141,6 +143,8 @@ class Version:
 
     def is_copying(self, names: Sequence[str]) -> bool:
         """Return whether reading these columns as a whole would have to copy rows."""
+        if all(map(self.__dict__.__contains__, names)):
+            return False
         return any(name in self.columns and self.columns[name].source is not None for name in names)
 
     def rows(self, name: str) -> int:
@@ -293,6 +297,8 @@ class State:
         self._digest: Gradual | None = None
         self._copying: list[Values] = []
         """Columns that have not taken all rows of their source yet."""
+        self._live: Version | None = None
+        """Kept between queries, because making its views takes a tenth of the time of a ranking."""
         self.limit(1 << 62)
         self.switch(settings)
 
@@ -427,6 +433,7 @@ class State:
 
     def _reserve(self, name: str, rows: int) -> None:
         self.tables[name].reserve(rows)
+        self._live = None
         for column in self.tables[name].columns:
             self.__dict__.pop(column, None)
 
@@ -542,9 +549,15 @@ class State:
 
     def live(self) -> Version:
         """Return the live tables as a version. Its arrays are views, so they change with the tables."""
-        columns = {column.name: self._values(column.name) for column in _VERSIONED[self.model]}
-        learned = int(self.counters[layout.LEARNED])
-        return Version(columns, self.user_count, self.item_count, learned, self.extra if self.model > 1 else None)
+        live = self._live
+        if live is None or live.item_count != self.item_count:
+            columns = {column.name: self._values(column.name) for column in _VERSIONED[self.model]}
+            live = self._live = Version(columns, self.user_count, self.item_count, 0, self.extra if self.model > 1 else None)
+        if live.user_count != self.user_count:
+            live.user_count = self.user_count
+            live.__dict__.pop("users", None)
+        live.learned = int(self.counters[layout.LEARNED])
+        return live
 
     def publish(self, name: str) -> str | None:
         """Copy the live tables to version `name`, and let it serve: answer the queries that name no version. If there are too
