@@ -19,7 +19,6 @@ from __future__ import annotations
 from typing import Any, Final
 
 import numpy as np
-from numba import njit
 
 from node.ranking.layout import (
     ALLOWANCE,
@@ -279,16 +278,6 @@ def _score_neighbours(
         share = (share * FADE) >> 16
 
 
-@njit(inline="always")
-def _add_products(V: Any, b: Any, narrow: Any, factors: Any, scores: Any) -> None:
-    """Add the score of the factors for every item of `V`."""
-    for slot in range(V.shape[0]):
-        value = np.int64(b[slot]) << 16
-        for f in range(factors):
-            value += np.int64(V[slot, f]) * np.int64(narrow[f])
-        scores[slot] += value
-
-
 @part
 def _add_recent(recent: Any, epoch: Any, scale: Any, hidden: Any, slots: Any, scores: Any) -> None:
     known = recent.shape[0]
@@ -333,12 +322,8 @@ def blend(
     context_of(user, -1, known, window, U, P, ring, total, context)
     for f in range(factors):
         narrow[f] = context[f]
-    if every and factors == 16:  # the default; with a constant, the compiler makes faster code
-        _add_products(V, b, narrow, 16, scores)
-    elif every:
-        _add_products(V, b, narrow, factors, scores)
-    for place in range(slots.shape[0]):
-        slot = slots[place]
+    for place in range(known if every else slots.shape[0]):
+        slot = place if every else slots[place]
         if 0 <= slot < known:
             value = np.int64(b[slot]) << 16
             for f in range(factors):

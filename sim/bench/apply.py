@@ -9,7 +9,7 @@ from time import perf_counter_ns
 from typing import Any, Final, TypedDict
 
 from node.kv import KvMachine, put
-from node.ranking import RankingMachine, RankingSettings, commands, queries
+from node.ranking import ModelSettings, RankingMachine, RankingSettings, commands, queries
 from sim.bench.machine import Environment, environment
 from sim.bench.systems.system import key, keys_for
 from sim.workload.stream import Stream
@@ -25,6 +25,7 @@ _DIGEST_EVERY: Final = 1000
 class ApplyFigures:
     """Results of `measure_apply`."""
 
+    model: int
     interactions: int
     batch: int
     """Interactions per OBSERVE command."""
@@ -51,7 +52,7 @@ class ApplyFigures:
 
 
 def measure_apply(
-    interactions: int = 100_000, batch: int = 4, seed: int = 1, *, group: int = 16, stream: Stream | None = None
+    interactions: int = 100_000, batch: int = 4, seed: int = 1, *, group: int = 16, stream: Stream | None = None, model: int = 2
 ) -> ApplyFigures:
     """Apply interactions to the ranking machine, then rank, digest, snapshot and restore. Returns the times.
 
@@ -65,6 +66,8 @@ def measure_apply(
         stream = synthetic(users, 9066, interactions, seed=seed)
     stream = stream.head(interactions)
     machine = RankingMachine(RankingSettings(seed=seed))
+    if model == 2:
+        machine.apply([commands.configure(ModelSettings(seed=seed))])
     encoded = [commands.observe(pairs) for pairs in stream.batches(batch)]
     machine.apply(stream.catalogue_commands())
     machine.digest()
@@ -85,6 +88,7 @@ def measure_apply(
     restore_ms = (perf_counter_ns() - began) / 1e6
     final = machine.digest().hex()
     return ApplyFigures(
+        model=model,
         interactions=len(stream),
         batch=batch,
         group=group,
@@ -136,9 +140,10 @@ class ApplyResult(TypedDict):
     """The fields of an `ApplyFigures` for each batch size."""
 
 
-def run(interactions: int = 100_000, batches: tuple[int, ...] = (4, 16, 64, 256), seed: int = 1) -> ApplyResult:
+def run(interactions: int = 100_000, batches: tuple[int, ...] = (4, 16, 64, 256), seed: int = 1, model: int = 2) -> ApplyResult:
     """Returns the results for each batch size (interactions per command), and the environment."""
-    return {"environment": environment(), "apply": [asdict(measure_apply(interactions, batch, seed)) for batch in batches]}
+    figures = [asdict(measure_apply(interactions, batch, seed, model=model)) for batch in batches]
+    return {"environment": environment(), "apply": figures}
 
 
 def apply_cost_us(size: int) -> float:

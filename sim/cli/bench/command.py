@@ -39,10 +39,11 @@ for command in (
 )
 @click.option("--batch", "batches", multiple=True, type=click.IntRange(1, 256), help="interactions per command; may be repeated")
 @click.option("--seed", default=1, type=click.IntRange(0, 2**31 - 2), show_default=True)
+@click.option("--model", default=2, type=click.IntRange(1, 2), show_default=True, help="The number of the ranking model.")
 @click.option("--json", "as_json", is_flag=True, help="print JSON instead of text")
-def apply_(interactions: int, batches: tuple[int, ...], seed: int, as_json: bool) -> None:
+def apply_(interactions: int, batches: tuple[int, ...], seed: int, model: int, as_json: bool) -> None:
     """Measure how many interactions (a user took an item) per second the ranking model applies on one core."""
-    result = apply_bench.run(interactions, batches or (1, 4, 16, 64, 256), seed)
+    result = apply_bench.run(interactions, batches or (1, 4, 16, 64, 256), seed, model)
     if as_json:
         echo(json.dumps(result, indent=2))
         return

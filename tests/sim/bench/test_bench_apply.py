@@ -12,6 +12,7 @@ def test_the_rates_match_the_duration_and_the_digest_does_not_depend_on_the_grou
     other = measure_apply(2000, 64, group=3)
     assert one.digest == other.digest
     assert one.digest != measure_apply(2000, 4, seed=2).digest
+    assert one.digest != measure_apply(2000, 4, model=1).digest
     assert one.interactions_per_second == pytest.approx(2000 / one.seconds)
     assert one.commands_per_second == pytest.approx(500 / one.seconds)
     assert one.interactions_per_second > 10_000
