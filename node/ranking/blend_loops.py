@@ -5,6 +5,7 @@ apply.
                                 + recent_weight * (share of i in recent popularity)
 
 **Votes.** An interaction changes all three parts in proportion to its *vote*, which is 1.0 for a plain one (`_vote`).
+The factors take no more than that.
 
 **Neighbours.** Each item has a fixed number of places for items that were taken shortly before or after it, each with a strength.
 
@@ -50,6 +51,8 @@ from node.ranking.store_loops import loop, part, push, touch
 
 MAX_REPEATS: Final = 8
 """After this many interactions of a user with an item, further ones have no vote."""
+LONGEST_CONTEXT: Final = 4
+"""See `node.ranking.loops.descend`."""
 FADE: Final = 52429
 """In a ranking, each item of the history counts 0.8 times as much as the next one."""
 _AMOUNT: Final = (1 << 32) - 1
@@ -179,7 +182,10 @@ def learn(
         vote = _vote(value, repeats, load, rule)
 
         if learning and vote:
-            descend(user, item, value > 0, vote, U, V, P, b, ring, total, item_guard, rule, counters, context, gradient)
+            descend(
+                user, item, value > 0, min(vote, ONE), LONGEST_CONTEXT, U, V, P, b, ring, total, item_guard, rule, counters,
+                context, gradient,
+            )  # fmt: skip
             signed = vote if value > 0 else -vote
             _link_history(user, item, signed, ring, total, hidden, neighbours, strengths, sums, neighbour_guard, earlier)
             if repeats == 1 and value > 0:  # an item that users return to is its own neighbour

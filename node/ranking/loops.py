@@ -153,16 +153,24 @@ def context_of(user: Any, left_out: Any, known: Any, window: Any, U: Any, P: Any
 
 @_part
 def descend(
-    user: Any, item: Any, liked: Any, vote: Any, U: Any, V: Any, P: Any, b: Any, ring: Any, total: Any, item_guard: Any,
-    rule: Any, counters: Any, context: Any, gradient: Any,
+    user: Any, item: Any, liked: Any, vote: Any, longest: Any, U: Any, V: Any, P: Any, b: Any, ring: Any, total: Any,
+    item_guard: Any, rule: Any, counters: Any, context: Any, gradient: Any,
 ) -> None:  # fmt: skip
     """Take one step of gradient descent on an item, and if it was `liked` also on `rule[NEGATIVES]` random known items. The rates
-    are multiplied by `vote`, in Q16. The rows of the user and the item must have been touched."""
+    are multiplied by `vote`, which is at most 1.0 in Q16. The rows of the user and the item must have been touched.
+
+    A step changes a score in proportion to the square of the context's length. Steps that overshoot make the context longer, and
+    the factors explode. So unless `longest` is 0, a step changes a score no more than with a context of that length."""
     factors, width, known, decay, window = U.shape[1], ring.shape[1], counters[KNOWN], rule[DECAY], rule[WINDOW]
-    rate = min((rule[RATE] * vote) >> 16, ONE)
-    history_rate = min((rule[HISTORY_RATE] * vote) >> 16, ONE)
-    bias_rate = min((rule[BIAS_RATE] * vote) >> 16, ONE)
     length = context_of(user, item, known, window, U, P, ring, total, context)
+    if longest:
+        square = 1
+        for f in range(factors):
+            square += (context[f] >> 8) * (context[f] >> 8)
+        vote = min(vote, (longest * longest << 32) // square)
+    rate = (rule[RATE] * vote) >> 16
+    history_rate = (rule[HISTORY_RATE] * vote) >> 16
+    bias_rate = (rule[BIAS_RATE] * vote) >> 16
     for f in range(factors):
         gradient[f] = 0
     for sample in range(rule[NEGATIVES] + 1 if liked else 1):
@@ -222,7 +230,7 @@ def observe(
         touch(user_guard, user)
         touch(item_guard, item)
         if learning:
-            descend(user, item, True, ONE, U, V, P, b, ring, total, item_guard, rule, counters, context, gradient)
+            descend(user, item, True, ONE, 0, U, V, P, b, ring, total, item_guard, rule, counters, context, gradient)
             counters[LEARNED] += 1
         ring[user, total[user] % width] = item
         total[user] += 1

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -71,6 +73,7 @@ def shelves(items: list[Id]) -> set[int]:
 @pytest.fixture
 def shop() -> RankingMachine:
     machine = new()
+    do(machine, commands.upsert_items([(item, None, None) for item in range(200)]))
     feed(machine, visits())
     return machine
 
@@ -114,7 +117,7 @@ def test_the_switch_keeps_factors_popularity_and_published_versions() -> None:
 
 def test_a_switch_that_would_exceed_the_memory_is_refused() -> None:
     machine = RankingMachine()
-    feed(machine, visits())
+    feed(machine, [(1, item) for item in range(100)])
     machine.limit(stats(machine)["bytes"])
     assert do(machine, commands.configure()).status == Status.FULL
 
@@ -300,6 +303,12 @@ def test_one_user_cannot_put_an_item_first_for_others(attack: str) -> None:
     assert sum(shelves(ask(machine, user, 1, exclude_seen=True).items) == {user % 10} for user in range(100)) == 100
 
 
+def test_the_factors_do_not_explode_at_the_highest_rates() -> None:
+    machine = new(rate=ONE, history_rate=ONE)
+    feed(machine, visits())
+    assert abs(rows(machine, "items").vectors).max() < 16 * ONE
+
+
 def test_a_reset_undoes_the_poison_of_many_users_and_the_next_publish_does_not_bring_it_back(shop: RankingMachine) -> None:
     def answers() -> list[tuple[list[Id], list[int]]]:
         return [(one.items, one.scores) for one in (ask(shop, user) for user in (None, *range(20)))]
@@ -314,3 +323,9 @@ def test_a_reset_undoes_the_poison_of_many_users_and_the_next_publish_does_not_b
     assert do(shop, commands.rollback("good", "bad", reset=True)).fields == ("good",)
     do(shop, commands.publish("next"))
     assert answers() == good and rows(shop, "items").counts.tolist() == counts
+
+
+def test_the_manual_lists_every_setting_with_its_default() -> None:
+    page = (Path(__file__).parents[3] / "docs/explanation/ranking.md").read_text(encoding="utf-8")
+    listed = re.findall(r"^\| `(\w+)` \| ([\d,]+) \| [\d,]+ - ", page, re.MULTILINE)
+    assert {name: int(value.replace(",", "")) for name, value in listed} == ModelSettings().to_table()

@@ -96,7 +96,11 @@ def fingerprint() -> list[str]:
 
 def test_a_fixed_log_gives_what_it_gave_when_model_2_was_defined() -> None:
     # If a value changes, old logs get another meaning. Then define a model 3; do not just replace the value.
-    assert fingerprint() == GOLDEN
+    assert fingerprint() == [
+        "605f9540bc559728dd47491996a9d9c8ab1dcc95fb29e6750de61846bbc77c00",
+        "2922ba3950706501",
+        "2d0045a549c53c62",
+    ]
 
 
 def at_the_bounds() -> list[str]:
