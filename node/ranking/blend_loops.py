@@ -246,8 +246,8 @@ def _add_row(row: Any, scale: Any, neighbours: Any, strengths: Any, scores: Any,
 
 @part
 def _score_neighbours(
-    user: Any, ring: Any, total: Any, window: Any, weight: Any, neighbours: Any, strengths: Any, sums: Any, scores: Any, every: Any,
-    places: Any,
+    user: Any, ring: Any, total: Any, window: Any, weight: Any, neighbours: Any, strengths: Any, sums: Any, scores: Any,
+    every: Any, places: Any,
 ) -> None:  # fmt: skip
     """Add to `scores`, which are zero, the neighbours of the user's last `window` items. Subtract those of disliked ones."""
     known, width = sums.shape[0], ring.shape[1]

@@ -87,7 +87,8 @@ def test_model_1_answers_a_later_command_like_a_released_node_and_clients_read_h
     before = machine.digest()
     (result,) = machine.apply([command])
     assert msgpack.unpackb(result) == [1, "a ranking command is [kind, ...] with kind from 1 (OBSERVE) to 8 (IMPORT)"]
-    assert decode_result(result).needs_switch and "cluster configure" in decode_result(result).text
+    assert decode_result(result).needs_switch
+    assert "cluster configure" in decode_result(result).text
     assert machine.digest() == before
     assert (machine.check(command) is None) == (command in NEW_COMMANDS)
 
@@ -149,7 +150,8 @@ def test_a_malformed_command_is_explained_and_changes_nothing(command: bytes, wo
     machine = new()
     before = machine.digest()
     assert words in (machine.check(command) or "")
-    assert do(machine, command).status == Status.MALFORMED and machine.digest() == before
+    assert do(machine, command).status == Status.MALFORMED
+    assert machine.digest() == before
 
 
 # ---------------------------------------------------------------------------------------------------------- rankings
@@ -158,11 +160,14 @@ def test_a_malformed_command_is_explained_and_changes_nothing(command: bytes, wo
 def test_users_sessions_and_similar_items_stay_at_their_shelf(shop: RankingMachine) -> None:
     assert shelves(ask(shop, 13, exclude_seen=True).items) == {3}
     visitor = ask(shop, None, session=[41, "unknown", 45], exclude_seen=True)
-    assert visitor.source == "model" and shelves(visitor.items) == {2} and not {41, 45} & set(visitor.items)
+    assert visitor.source == "model"
+    assert shelves(visitor.items) == {2}
+    assert not {41, 45} & set(visitor.items)
     assert shelves(ask(shop, 13, 3, session=[140, 141, 142, 143]).items) == {7}
     assert ask(shop, None, session=["unknown"]).source == "popularity"
     similar = queries.decode_ranking(shop.query(queries.similar(61, exclude=[60]))).items
-    assert shelves(similar) == {3} and not {60, 61} & set(similar)
+    assert shelves(similar) == {3}
+    assert not {60, 61} & set(similar)
     with pytest.raises(QueryError, match="item 999 is unknown"):
         shop.query(queries.similar(999))
 
@@ -184,7 +189,8 @@ def test_candidates_get_the_scores_that_they_have_among_all_items(shop: RankingM
             every = ask(shop, user, 200, exclude_seen=exclude_seen, exclude=[62])
             some = ask(shop, user, 200, exclude_seen=exclude_seen, exclude=[62], candidates=range(50, 90))
             expected = [pair for pair in zip(every.items, every.scores, strict=True) if pair[0] in range(50, 90)]
-            assert list(zip(some.items, some.scores, strict=True)) == expected and 62 not in every.items
+            assert list(zip(some.items, some.scores, strict=True)) == expected
+            assert 62 not in every.items
 
 
 def test_sessions_exclusions_and_similar_items_work_on_model_1() -> None:
@@ -200,10 +206,13 @@ def test_unknown_users_and_overloaded_nodes_get_recent_popularity() -> None:
     machine = new(half_life=100)
     feed(machine, [(user, "old" if user < 1000 else "new") for user in range(1200)])
     cheap = machine.cheaper(queries.rank(5))
-    assert cheap is not None and machine.cheaper(queries.rank(5, exclude=["new"])) is None
+    assert cheap is not None
+    assert machine.cheaper(queries.rank(5, exclude=["new"])) is None
     ranking, items = queries.decode_ranking(machine.query(cheap)), rows(machine, "items")
-    assert ranking.items == ["new", "old"] and items.counts.tolist() == [1000, 200]
-    assert items.recent is not None and items.recent.tolist() == ranking.scores[::-1]
+    assert ranking.items == ["new", "old"]
+    assert items.counts.tolist() == [1000, 200]
+    assert items.recent is not None
+    assert items.recent.tolist() == ranking.scores[::-1]
     # The sum of all votes is half_life / ln 2, and the last two half-lives hold three quarters of it.
     assert [score / ONE for score in ranking.scores] == pytest.approx([108, 36], rel=0.08)
 
@@ -234,7 +243,8 @@ def test_dislikes_take_back_likes(shop: RankingMachine) -> None:
 
     before = score(), score(session=[61])
     feed(shop, [interaction for user in range(1000, 1030) for interaction in ((user, 61), (user, 60, -1))])
-    assert score() < before[0] / 2 and score(session=[61]) < before[1] / 2
+    assert score() < before[0] / 2
+    assert score(session=[61]) < before[1] / 2
 
 
 def test_a_disliked_item_comes_last_until_the_user_likes_it(shop: RankingMachine) -> None:
@@ -255,14 +265,17 @@ def test_hidden_and_deleted_items_are_in_no_answer(shop: RankingMachine, version
 
     shop.apply([commands.upsert_item(61, title="a secret title"), commands.publish("v")])
     assert do(shop, commands.hide([60, 60, 61, 999])).fields == (2, 1)
-    assert offered() == [set()] * 3 and ask(shop, 13, candidates=[60, 62], version=version).items == [62]
+    assert offered() == [set()] * 3
+    assert ask(shop, 13, candidates=[60, 62], version=version).items == [62]
     assert do(shop, commands.delete_items([61])).fields == (1, 0)
     table = rows(shop, "items", version)
-    assert table.hidden is not None and [item for item, hidden in zip(table.ids, table.hidden, strict=True) if hidden] == [60]
+    assert table.hidden is not None
+    assert [item for item, hidden in zip(table.ids, table.hidden, strict=True) if hidden] == [60]
     assert (len(table.ids), table.next, rows(shop, "items", version, details=False).total) == (199, 200, 199)
     assert (stats(shop)["items"], stats(shop)["hidden"]) == (199, 1)
     assert do(shop, commands.unhide([60, 61])).fields == (1, 1)
-    assert offered() == [{60}] * 3 and b"secret" not in b"".join(shop.snapshot())
+    assert offered() == [{60}] * 3
+    assert b"secret" not in b"".join(shop.snapshot())
 
 
 def test_a_forgotten_user_is_in_no_version_and_no_snapshot(shop: RankingMachine) -> None:
@@ -272,8 +285,11 @@ def test_a_forgotten_user_is_in_no_version_and_no_snapshot(shop: RankingMachine)
     assert factors in b"".join(shop.snapshot())
     assert do(shop, commands.forget_users(["mallory", "nobody"])).fields == (1, 1)
     stored = b"".join(shop.snapshot())
-    assert b"mallory" not in stored and factors not in stored and not shop._state.pages[:, 1:].any()
-    assert ask(shop, "mallory").source == "popularity" and stats(shop)["users"] == len(rows(shop, "users", "v").ids) == 600
+    assert b"mallory" not in stored
+    assert factors not in stored
+    assert not shop._state.pages[:, 1:].any()
+    assert ask(shop, "mallory").source == "popularity"
+    assert stats(shop)["users"] == len(rows(shop, "users", "v").ids) == 600
 
 
 def test_factors_from_elsewhere_rank_by_their_products() -> None:
@@ -282,7 +298,8 @@ def test_factors_from_elsewhere_rank_by_their_products() -> None:
     do(machine, commands.set_factors("user", [1], [[ONE, 3 * ONE]]))
     do(machine, commands.set_factors("user", [1], [[ONE]], add=True))
     assert ask(machine, 1) == queries.Ranking("model", "live", ["b", "a"], [3 << 32, 2 << 32])
-    assert do(machine, commands.set_factors("item", ["c"], [[0] * 33])).status == Status.CONFLICT and stats(machine)["items"] == 2
+    assert do(machine, commands.set_factors("item", ["c"], [[0] * 33])).status == Status.CONFLICT
+    assert stats(machine)["items"] == 2
 
 
 # ---------------------------------------------------------------------------------------------------------- bad data
@@ -322,7 +339,8 @@ def test_a_reset_undoes_the_poison_of_many_users_and_the_next_publish_does_not_b
     assert ask(shop, None, 1).items == ask(shop, 3, 1).items == ["spam"]
     assert do(shop, commands.rollback("good", "bad", reset=True)).fields == ("good",)
     do(shop, commands.publish("next"))
-    assert answers() == good and rows(shop, "items").counts.tolist() == counts
+    assert answers() == good
+    assert rows(shop, "items").counts.tolist() == counts
 
 
 def test_the_manual_lists_every_setting_with_its_default() -> None:

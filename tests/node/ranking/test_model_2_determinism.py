@@ -22,8 +22,8 @@ FIRST = RankingSettings(factors=4, history=6, window=4, negatives=3)
 # Every setting is named, so that the log does not depend on the defaults.
 SECOND = ModelSettings(
     factors=4, history=6, window=5, negatives=2, rate=9830, history_rate=13107, bias_rate=1600, decay=1000, spread=6554, seed=3,
-    max_users=100, max_items=200, max_versions=2, max_seen=50, neighbours=8, neighbour_weight=600, recent_weight=64, half_life=100,
-    max_weight=3, allowance=20,
+    max_users=100, max_items=200, max_versions=2, max_seen=50, neighbours=8, neighbour_weight=600, recent_weight=64,
+    half_life=100, max_weight=3, allowance=20,
 )  # fmt: skip
 
 
