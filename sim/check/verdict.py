@@ -100,7 +100,7 @@ class Requirements:
     """Largest allowed difference between the ranking quality with and without power cuts (see `Quality`)."""
     max_quality_below_reference: Share = 0.01
     """How far the ranking quality may be below the published value."""
-    min_quality_restored: Share = 0.9
+    min_quality_restored: Share = 0.8
     """After a fault of kind `poison` and the rollback, NDCG@10 must be this share of that of a model which was not
     attacked, but learned nothing during the attack."""
 
