@@ -6,7 +6,6 @@ the digests of both models."""
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Generator, Iterable
 from dataclasses import dataclass
 from hashlib import sha256
@@ -87,7 +86,8 @@ class BlockHashes:
         starts = blocks * table.block
         rows = (starts[:, None] + np.arange(length)).reshape(-1)
         joined = np.hstack([as_bytes(column.take(rows)).reshape(len(blocks), -1) for column in table.columns.values()])
-        seals = _begin_hashes(joined)
+        # A snapshot's digest has no known hashes. Its thread should hold the interpreter lock as little as possible.
+        seals = [sha256(block) for block in joined] if table.known is None else _begin_hashes(joined)
         size = joined.size
         for texts in table.texts:
             for seal, start in zip(seals, starts.tolist(), strict=True):
@@ -100,10 +100,8 @@ class BlockHashes:
 
 
 def _begin_hashes(blocks: Bytes) -> list[Any]:
-    """Return a hash object for each row of `blocks`."""
-    if threading.current_thread() is not threading.main_thread():
-        return [sha256(block) for block in blocks]
-    # The main thread of a node must not wait for the interpreter lock after every block.
+    """Return a hash object for each row of `blocks`. Keeps the interpreter lock, for which a node's main loop would otherwise
+    wait after every block."""
     data, size = blocks.reshape(-1).data, blocks.shape[1]
     seals = []
     for start in range(0, len(data), size):
