@@ -12,6 +12,7 @@ import math
 import zlib
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 from typing import IO, Any, Final
 
@@ -32,7 +33,9 @@ def earlier_rows(path: Path, reading: Reading, stack: ExitStack) -> Rows | None:
     options."""
     columns = {role: reading.columns.get(role) for role in (*_NAMES, "title")}
     others = [name for role, name in reading.columns.items() if role not in columns and name is not None]
-    if others or reading != Reading(reading.columns, scale=reading.scale, least=reading.least) or not path.is_file():
+    of_model = Reading(negative=reading.negative, max_users=reading.max_users, max_items=reading.max_items)
+    known = replace(of_model, columns=reading.columns, scale=reading.scale, least=reading.least)
+    if others or reading != known or not path.is_file():
         return None
     try:
         with path.open("rb") as file:
