@@ -18,6 +18,7 @@ import msgpack
 from consensus.bft.messages import Blocks, Certificates, CheckpointVote, Proposal, ReadReply, Timeout, Vote
 from consensus.core import EntryKind, Record, entry_payload, entry_position
 from node.protocol import Answer, DigestReport
+from node.state.blocks import FIRST, LIMITS, NEEDS
 from node.storage.compaction import UNREADABLE
 from sim.check.history import Operation
 from sim.virtual.base_world import BaseWorld
@@ -66,9 +67,17 @@ class BftLog(CommittedLog):
             elif group[0] == _OPENING:
                 fits = said == (group[1], group[2])
             else:
-                fits = False
+                fits = self._is_lead_in(host, group)
             if not fits:
                 self.violated(f"no client has signed this request in entry {index}: {group!r:.200}", host.name)
+
+    def _is_lead_in(self, host: Host, group: list[Any]) -> bool:
+        """Whether this is one of the two groups that nodes add without a signature (`node.requests.formats`)."""
+        formats = None if host.replica is None else host.replica.state.abilities.formats
+        if formats is None:
+            return False
+        first = self.world.settings.first_command
+        return group == [LIMITS, NEEDS, formats.newest_format] or (bool(first) and group == [FIRST, first])
 
 
 class Chain(Oracle):
