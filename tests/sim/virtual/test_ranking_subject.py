@@ -21,7 +21,10 @@ def test_the_workload_switches_the_model_and_then_succeeds_with_the_commands_of_
 
 
 @pytest.mark.simulation
-@pytest.mark.parametrize("machine", ["ranking", "sim.virtual.stock.ranking:SWITCHING"])
-def test_a_campaign_finds_no_violation(machine: str) -> None:
-    result = run_campaign(3, machine=machine, clients=2, jobs=1)
+@pytest.mark.parametrize(
+    ("machine", "protocol"),
+    [("ranking", "raft"), ("sim.virtual.stock.ranking:SWITCHING", "raft"), ("sim.virtual.stock.ranking:SWITCHING", "bft")],
+)
+def test_a_campaign_finds_no_violation(machine: str, protocol: str) -> None:
+    result = run_campaign(3, machine=machine, protocol=protocol, clients=2, jobs=1)
     assert (result.passed, result.failures) == (True, ())
