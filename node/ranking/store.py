@@ -34,15 +34,15 @@ PORTION: Final = 256 << 10
 _NO_RESERVE: Final = getattr(mmap, "MAP_NORESERVE", 0x4000 if sys.platform == "linux" else 0)
 
 
-def zeros(shape: tuple[int, ...], kind: npt.DTypeLike, sparse: bool = False) -> Array:
-    """Return an array of zeros. A large one takes memory only where it is written, and gives it back to the system at its end.
-    `sparse`: little of it may be written."""
+def zeros(shape: tuple[int, ...], kind: npt.DTypeLike) -> Array:
+    """Return an array of zeros. A large one takes memory only where it is written, and gives it back to the system at its end."""
     size = prod(shape) * np.dtype(kind).itemsize
     if size < LARGE:
         return np.zeros(shape, kind)
     memory = mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE | _NO_RESERVE)
-    with contextlib.suppress(AttributeError, OSError):  # huge pages are faster for much, and slower for little
-        memory.madvise(mmap.MADV_NOHUGEPAGE if sparse else mmap.MADV_HUGEPAGE)
+    # The first write to a huge page takes milliseconds, and one log entry could write to all pages of a column.
+    with contextlib.suppress(AttributeError, OSError):
+        memory.madvise(mmap.MADV_NOHUGEPAGE)
     return np.frombuffer(memory, kind).reshape(shape)
 
 
@@ -118,7 +118,7 @@ class _UndoLog:
 
     def __init__(self, rows: int, columns: list[Array]) -> None:
         sizes = [row_bytes(column) for column in columns]
-        places, saved = zeros((rows,), np.int32, sparse=True), zeros((rows, sum(sizes)), np.uint8, sparse=True)
+        places, saved = zeros((rows,), np.int32), zeros((rows, sum(sizes)), np.uint8)
         self._addressed = (places, saved, columns)  # keeps in memory what the header points to
         listed = [number for column, size in zip(columns, sizes, strict=True) for number in (column.ctypes.data, size)]
         self.header: Int64s = np.array([rows, 0, places.ctypes.data, saved.ctypes.data, sum(sizes), *listed, 0], np.int64)
