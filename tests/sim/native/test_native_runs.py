@@ -59,7 +59,7 @@ print(json.dumps(rows))
 """Runs some seeds, one plan that makes no progress and one that crashes, and prints the results."""
 
 STOPPED = """
-import functools, signal
+import functools, traceback
 from sim.native import use
 assert use() == "native", use()
 from sim.explore.time_limit import Hung, limited
@@ -74,7 +74,7 @@ try:
     with limited(0.3):
         timeline.run(1)
 except Hung:
-    print("given up", timeline.now, timeline.events > 10_000)
+    print("given up", timeline.now, "in interruptible" in traceback.format_exc())
 """
 """Runs a compiled loop that never ends, with a time limit."""
 
