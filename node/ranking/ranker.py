@@ -121,7 +121,7 @@ class Ranker:
         state = self._state
         if self._blend and (exclude_seen or state.dislikes[user]):
             lists = state.ring, state.total, state.seen_last, state.seen_count, state.pages
-            compiled.apply_history(user, exclude_seen, *lists, slots, scores, self._places)
+            compiled.apply_history(user, int(exclude_seen), *lists, slots, scores, self._places)
         elif exclude_seen:
             _leave_out(state.ring[user, : min(int(state.total[user]), state.settings.history)], slots, scores)
 

@@ -133,6 +133,12 @@ def use_every_loop() -> list[bytes]:
     state.seen_count[0] = 1
     found.append(bytes([state.remove_user(IN_DICTIONARY) % 256, *state.seen(0)]))
     machine.apply([commands.upsert_item(1, title="touched")])
+    machine.apply([commands.configure(ModelSettings(factors=4)), commands.observe([(1, 20), (1, 21), (2, 20)])])
+    for query in (
+        queries.rank(1, 5, exclude_seen=True, version="live"), queries.rank(None, 5, version="live"),
+        queries.rank(None, 5, [3, 4, 99], session=[20], version="live"), queries.similar(20, 5, version="live"),
+    ):  # fmt: skip
+        found.append(machine.query(query))
     return found
 
 
