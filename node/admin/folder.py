@@ -22,7 +22,7 @@ from node.admin.errors import FAILED, ClusterError
 from node.disk import DiskError
 from node.io import documents
 from node.io.config import file as config_file
-from node.io.config.config import ConfigError, Member
+from node.io.config.config import RAFT, ConfigError, Member
 from node.io.disk.durability_marks import overwrite
 from node.io.disk.file_disk import FileDisk
 from node.io.security import certificates, keys
@@ -147,11 +147,12 @@ def with_hash(settings: Mapping[str, Mapping[str, Any]]) -> dict[str, Mapping[st
 
 
 MODEL_LIMITS: Final = {"max_state_bytes": 2 << 30}
-"""The table `limits` of a new cluster with model 2, which takes 1.3 GB with the default numbers of users, items and versions. The
-nodes' own default must stay: in a BFT cluster it is part of the state."""
+"""The table `limits` of a new Raft cluster with model 2, which takes 1.3 GB with the default numbers of users, items and
+versions. Other clusters keep the nodes' default: a BFT log does not record the limits, although they are part of the digest, so
+whoever replays it assumes the default."""
 
 
-def with_model(settings: Mapping[str, Mapping[str, Any]], machine: str) -> dict[str, Mapping[str, Any]]:
+def with_model(settings: Mapping[str, Mapping[str, Any]], machine: str, protocol: str = RAFT) -> dict[str, Mapping[str, Any]]:
     """Return the settings of a new cluster. A ranking cluster gets the newest model, unless the table `ranking` names model 1.
     That table is then left out, because older versions do not know it. Raises ClusterError if it is wrong."""
     tables = dict(settings)
@@ -165,7 +166,9 @@ def with_model(settings: Mapping[str, Mapping[str, Any]], machine: str) -> dict[
             return tables
     except ValueError as error:
         raise ClusterError(str(error)) from None
-    return {**tables, "limits": {**MODEL_LIMITS, **tables.get("limits", {})}, "ranking": {MODEL_KEY: MODEL, **given}}
+    if protocol == RAFT:
+        tables["limits"] = {**MODEL_LIMITS, **tables.get("limits", {})}
+    return {**tables, "ranking": {MODEL_KEY: MODEL, **given}}
 
 
 def write_text(path: Path, text: str) -> None:

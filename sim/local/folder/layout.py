@@ -338,7 +338,7 @@ def create(
     stop, lie = check_options(nodes, domains, machine, protocol, stop, lie, liars or {}, witnesses)
     if network not in NETWORKS:
         raise ClusterError(f"unknown network {network!r}; there are: {', '.join(NETWORKS)}")
-    tables = with_model(with_hash(settings or {}), machine)
+    tables = with_model(with_hash(settings or {}), machine, protocol)
     require_unused(folder)
     base = _choose_ports(nodes, base_port)
     with all_or_nothing(folder) as unfinished:

@@ -145,7 +145,7 @@ def test_without_json_the_output_says_in_words_what_happened(cli: Cli) -> None:
         (["init"], 2, "already is a cluster"),
         (["init", "--move"], 2, "cluster.py down` first"),
         (["verify"], 2, "the cluster is running"),
-        (["rank"], 2, "Missing option '--user'"),
+        (["rank"], 2, "give --user, --session or --similar-to"),
         (["rank", "--user", "1", "--consistency", "bounded"], 2, "write any, linearizable or bounded:MILLISECONDS"),
         (["observe"], 2, "no interaction was given"),
         (["observe", "--user", "3"], 2, "give --user and --item together"),

@@ -273,7 +273,10 @@ def recorders(folder: Path) -> list[Path]:
     found = []
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):
-            if f"{folder}/".encode() in (process / "cmdline").read_bytes() and "recorded_disk" in (process / "cmdline").read_text():
+            if (
+                f"{folder}/".encode() in (process / "cmdline").read_bytes()
+                and "recorded_disk" in (process / "cmdline").read_text()
+            ):
                 found.append(process)
     return found
 
