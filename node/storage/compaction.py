@@ -62,9 +62,9 @@ class FetchedSnapshot:
             self.prepared = self._state.prepare(snapshot.chunks_on_disk(self._disk, meta.index), (meta.index, meta.chain))
         except ValueError as error:
             self.prepared = Prepared(str(error))
-        except (snapshot.SnapshotError, DiskError) as error:
+        except (snapshot.SnapshotError, DiskError) as unreadable:
             # After a DiskError, the next operation stops the node.
-            self.prepared = Prepared(f"{UNREADABLE}: {error}")
+            self.prepared = Prepared(f"{UNREADABLE}: {unreadable}")
         return []
 
 

@@ -6,8 +6,10 @@ from __future__ import annotations
 import contextlib
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
+import msgpack
 import pytest
 import trio
 from standin_cluster import make
@@ -33,6 +35,10 @@ class FixedClient:
         if count > len(self.connected) or (leader and self.leader not in self.connected):
             await trio.sleep(timeout_s)
             raise NodeUnavailable("somebody is missing")
+
+    async def query(self, *_):
+        """`up` waits until a new cluster has its model."""
+        return SimpleNamespace(result=msgpack.packb({"model": 2}))
 
 
 @pytest.fixture
