@@ -8,6 +8,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 # Tests share the cores with other tests, so the time that an example takes says nothing about the code.
+# Where the variable CI is set, `settings()` is Hypothesis's own profile for CI: a commit then always gets the same examples.
 settings.register_profile("untimed", settings(), deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("untimed")
 

@@ -37,6 +37,8 @@ class Kind:
     malformed: Callable[[bytes], str | None] | None
     """Takes the result of a command, and returns the reason if it says that the command is malformed, else None. The field itself
     is None if the tests cannot interpret this machine's results."""
+    fixed_result: Callable[[bytes], bytes | None] = lambda command: None
+    """Takes a command, and returns the result that it must have in place of the reason of `check`, if there is such a one."""
 
 
 def _kv_malformed(result: bytes) -> str | None:
@@ -47,6 +49,16 @@ def _kv_malformed(result: bytes) -> str | None:
 def _ranking_malformed(result: bytes) -> str | None:
     said = decode_result(result)
     return said.text if said.status == Status.MALFORMED else None
+
+
+def _unknown_to_model_1(command: bytes) -> bytes | None:
+    """Model 1 answers what is none of its eight kinds as it was released, though `check` knows the kinds of model 2."""
+    try:
+        fields = msgpack.unpackb(command)
+    except Exception:  # msgpack raises many types of exceptions
+        return None
+    known = type(fields) is list and fields and type(fields[0]) is int and 1 <= fields[0] <= 8
+    return None if known else commands.UNKNOWN_KIND
 
 
 _key, _value = st.sampled_from([b"a", b"b", b"c"]), st.binary(max_size=8)
@@ -76,6 +88,7 @@ KINDS = {
         ),
         [queries.stats(), *(queries.rank(user, 10) for user in (0, 1, 5, 19))],
         _ranking_malformed,
+        _unknown_to_model_1,
     ),
 }
 
@@ -180,7 +193,9 @@ def test_apply_never_raises_an_exception_and_check_predicts_which_commands_are_m
         (result,) = machine.apply([command])
         assert type(result) is bytes
         assert kind.make().check(command) == problem, "the result of `check` may depend on the command only"
-        if kind.malformed is not None:
+        if (fixed := kind.fixed_result(command)) is not None:
+            assert result == fixed
+        elif kind.malformed is not None:
             assert kind.malformed(result) == problem
         if problem is not None:
             assert problem, "`check` returned an empty reason"
