@@ -1,4 +1,4 @@
-"""Presents results: rows of tables, plots of throughput and latency, and the page docs/reference/benchmarks.md."""
+"""Presents results: rows of tables, plots of throughput and latency, and a section of docs/reference/benchmarks.md."""
 
 from __future__ import annotations
 
@@ -125,13 +125,12 @@ def _table(columns: Sequence[str], body: Sequence[Sequence[str]]) -> str:
 
 
 def render(result: BenchResult, runs: Sequence[Run], images: Sequence[str]) -> str:
-    """Returns the page. `images`: paths of the plots, relative to the page."""
+    """Returns the section of `targets`. `images`: paths of the plots, relative to the page."""
     missed = limits(runs, result["environment"])
     notes = [*result["missing"].values(), *result["problems"], *warnings(runs)]
     parts = [
-        "# Benchmarks",
-        "`make bench` measures these figures and writes this page. [Run a benchmark](../how-to/run-a-benchmark.md) says how they "
-        "are measured.",
+        "## Throughput and latency",
+        "`make bench` measures these figures and writes this section, with `ridethrough bench targets --page FILE`.",
         _list(
             f"Machine: {settings_text(result['environment'])}",
             f"Systems: {_versions(runs)}",
@@ -139,16 +138,35 @@ def render(result: BenchResult, runs: Sequence[Run], images: Sequence[str]) -> s
         ),
         f"{LATENCY} A figure is the mean of all repetitions, ± half of its 95 % confidence interval. "
         "`gap ms` is the longest time without an acknowledgement.",
-        "## Targets",
+        "### Targets",
         _table(TARGET_COLUMNS, target_rows(runs)),
         *(["What limits the missed targets:", _list(*missed)] if missed else []),
-        "## Figures",
+        "### Figures",
         _table(COLUMNS, rows(runs)),
         *(f"![Throughput and latency percentiles of each load]({quote(image)})" for image in images),
     ]
     if notes:
-        parts += ["## Notes", _list(*notes)]
+        parts += ["### Notes", _list(*notes)]
     return "\n\n".join(parts) + "\n"
+
+
+_WHOLE_PAGE: Final = "# Benchmarks\n\n`make bench` measures these figures and writes this page."
+"""The beginning of a page that an earlier release wrote, without markers. It contains nothing else, so it is replaced."""
+
+
+def with_section(path: Path, tool: str, section: str) -> str:
+    """Returns the page at `path` with `section` between the markers of `tool`, so that tools and people can share a page. A page
+    without these markers gets the section at its end. Raises OSError, and ValueError if the page is no text in UTF-8 or its
+    markers are not one pair."""
+    begin, end = f"<!-- begin: {tool} -->", f"<!-- end: {tool} -->"
+    text = path.read_text(encoding="utf-8") if path.is_file() else ""
+    if not text.strip() or text.startswith(_WHOLE_PAGE):
+        text = "# Benchmarks"
+    if begin not in text and end not in text:
+        text = f"{text.rstrip()}\n\n{begin}\n{end}\n"
+    if text.count(begin) != 1 or text.count(end) != 1 or text.index(end) < text.index(begin):
+        raise ValueError(f"it must have `{begin}` and then `{end}`, once each, or neither")
+    return f"{text.partition(begin)[0]}{begin}\n\n{section.strip()}\n\n{end}{text.partition(end)[2]}"
 
 
 _TAILS: Final = {name: share for name, share in SHARES.items() if share < 1}

@@ -33,6 +33,8 @@ NODES: Final = (3, 5, 7, 9)
 """Numbers of real nodes, for `scale`."""
 SIMULATED: Final = (3, 9, 25, 51, 101, 201)
 """Numbers of simulated nodes, for `scale`."""
+SECTION: Final = "ridethrough bench targets"
+"""The name in the markers around the part of a page that `targets` writes."""
 
 protocol_option = click.option("--protocol", "protocols", default=RAFT, type=Names(PROTOCOLS), show_default=True, help="raft,bft")
 peer_option = click.option("--peer", "peers", default="", type=Names(tuple(PEERS)), help="competitors: " + ",".join(PEERS))
@@ -148,13 +150,22 @@ def scale(measurement: Measurement, protocols: tuple[str, ...], peers: tuple[str
 
 @click.command()
 @click.option("--long", is_flag=True, help="also 5 and 7 nodes and other sizes; needs hours with --seconds 60 --repeat 5")
-@click.option("--page", "to", type=click.Path(path_type=Path), help="write a page in Markdown here, and its plots to ../images")
+@click.option(
+    "--page",
+    "to",
+    type=click.Path(path_type=Path),
+    help="write the results as a marked section of this Markdown page, whose other text stays, and the plots to ../images",
+)
 @measurement_options
 def targets(measurement: Measurement, long: bool, to: Path | None) -> None:
     """Measure the figures for which the project has targets, and say which targets are met."""
     if to is not None:
         for path in (to, *images_of(to)):
             check_output(path, measurement.as_json)
+        try:
+            page.with_section(to, SECTION, "")
+        except (OSError, ValueError) as error:
+            fail(2, f"{to} cannot take the results: {error}", measurement.as_json)
     result, runs = measurement.run(plan(long))
     rows = page.target_rows(runs)
     result["targets"] = [dict(zip(page.TARGET_COLUMNS, row, strict=True)) for row in rows]
@@ -185,7 +196,7 @@ def images_of(page: Path) -> list[Path]:
 
 
 def write_page(path: Path, result: BenchResult, runs: Sequence[Run]) -> None:
-    """Write the page, with one plot for BFT (4 nodes) and one for the other systems (3 nodes, values of 256 bytes)."""
+    """Write the section, with one plot for BFT (4 nodes) and one for the other systems (3 nodes, values of 256 bytes)."""
     images = []
     shared = [run for run in runs if (run.nodes, run.value_bytes) == (3, 256)]
     signed = [run for run in runs if (run.system, run.nodes) == (BFT, 4)]
@@ -193,7 +204,7 @@ def write_page(path: Path, result: BenchResult, runs: Sequence[Run]) -> None:
         if any(not run.void for run in chosen):
             plot(chosen, image, page.caption(result, chosen))
             images.append(f"../images/{image.name}")
-    path.write_text(page.render(result, runs, images), encoding="utf-8")
+    path.write_text(page.with_section(path, SECTION, page.render(result, runs, images)), encoding="utf-8")
 
 
 @click.command("compare")

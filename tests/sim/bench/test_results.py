@@ -147,3 +147,23 @@ def test_the_page_and_its_plots_show_all_systems(tmp_path: Path) -> None:
     plot(runs, tmp_path / "again.svg", page.caption(result, runs))
     assert (tmp_path / "again.svg").read_text() == drawn
     assert [len(figure.runs) for figure in figures(runs)] == [2, 2]
+
+
+def test_a_tool_replaces_only_its_own_section_of_a_page(tmp_path: Path) -> None:
+    path = tmp_path / "page.md"
+    for tool, section in (("one", "old"), ("other", "kept")):
+        path.write_text(page.with_section(path, tool, section) + f"\nby hand after {tool}\n")
+    assert path.read_text().startswith("# Benchmarks\n\n<!-- begin: one -->\n\nold\n\n<!-- end: one -->\n\nby hand after one\n")
+    assert page.with_section(path, "one", "new\n") == path.read_text().replace("old", "new")
+
+
+def test_a_page_that_an_earlier_release_wrote_keeps_no_old_figures(tmp_path: Path) -> None:
+    (tmp_path / "old.md").write_text("# Benchmarks\n\n`make bench` measures these figures and writes this page. More\n")
+    assert page.with_section(tmp_path / "old.md", "one", "new") == page.with_section(tmp_path / "missing.md", "one", "new")
+
+
+@pytest.mark.parametrize("markers", ["begin", "end", "end begin", "begin end begin end"])
+def test_a_page_whose_markers_are_not_one_pair_is_refused(tmp_path: Path, markers: str) -> None:
+    (tmp_path / "page.md").write_text("".join(f"<!-- {marker}: one -->\ntext\n" for marker in markers.split()))
+    with pytest.raises(ValueError, match="once each"):
+        page.with_section(tmp_path / "page.md", "one", "new")

@@ -147,3 +147,12 @@ def test_a_short_run_of_a_real_node(system: str, tmp_path: Path) -> None:
     assert len(results.runs) == 3
     assert all(run.acknowledged > 0 and run.failed == 0 for run in results.runs)
     assert list(tmp_path.iterdir()) == []
+
+
+def test_a_page_with_half_a_section_is_refused_before_anything_is_measured(tmp_path: Path) -> None:
+    for folder in ("reference", "images"):
+        (tmp_path / folder).mkdir()
+    (page := tmp_path / "reference/page.md").write_text("<!-- begin: ridethrough bench targets -->\nmine\n")
+    done = CliRunner().invoke(command.main, ["targets", "--page", str(page)])
+    assert done.exit_code == 2
+    assert "cannot take the results" in " ".join(done.output.split())
