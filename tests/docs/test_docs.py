@@ -25,7 +25,8 @@ from sim.scenario.scenario import (
 )
 
 ROOT = Path(__file__).parents[2]
-PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
+BESIDE_DATA = [ROOT / "sim/selfcheck/mutants/tables/README.md", ROOT / "tests/mutants/equivalent/README.md"]
+PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"), *BESIDE_DATA])
 NAMES = [str(page.relative_to(ROOT)) for page in PAGES]
 FENCE = re.compile(r"^```(\w*)\n(.*?)^```$", re.M | re.S)
 PARTS = {

@@ -97,7 +97,7 @@ EXIT_OK, EXIT_UNCAUGHT = 0, 1
     help="with --guided: guided searches begin with the plans in this folder",
 )
 @click.option("--jobs", type=click.IntRange(1, 256), help="mutants to run in parallel (default: one per core)")
-@click.option("--markdown", is_flag=True, help="print the table in Markdown, as in docs/reference/mutants.md")
+@click.option("--markdown", is_flag=True, help="print the table in Markdown")
 @click.option("--out", type=click.Path(path_type=Path), metavar="DIR", help="also write the results as a table to this folder")
 @click.option(
     "--format", "formats", type=Names(FORMATS), default=CSV, show_default=True, help="of that table: " + ",".join(FORMATS)

@@ -5,7 +5,7 @@ There is one TOML file for each source file that has such changes: `node/queries
 function has this condition several times: which one is meant, from 1; `after`, a list of texts that may replace the condition;
 `reason`, why no user and no other node can notice a harmful difference. Line breaks and indentation in the texts do not count.
 
-`python -m sim.selfcheck.mutants.equivalent` writes the page of the documentation that lists them.
+`python -m sim.selfcheck.mutants.equivalent` lists them in the README.md of that folder.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from sim.selfcheck.mutants.catalogue import MutantError
 from sim.selfcheck.mutants.conditions import Change
 
 FOLDER: Final = ROOT / "tests" / "mutants" / "equivalent"
-PAGE: Final = ROOT / "docs" / "reference" / "equivalent-changes.md"
+PAGE: Final = FOLDER / "README.md"
 _INTRODUCTION: Final = """\
 # Changes of conditions that are no bugs
 
 No check fails if one of these conditions is changed as shown, and none should. Each row says why. A language model wrote
 and checked these arguments; they are not proofs.
-[Random mutants](random-mutants.md) explains where the changes come from.
+[Random mutants](../../../docs/reference/mutants.md#random-mutants) explains where the changes come from.
 
-`python -m sim.selfcheck.mutants.equivalent` writes this page from the files in `tests/mutants/equivalent/`.
+`python -m sim.selfcheck.mutants.equivalent` writes this page from the files in this folder, one for each source file.
 """
 
 

@@ -281,7 +281,7 @@ def objections(table: Table) -> dict[str, int]:
 
 
 def markdown(table: Table) -> list[str]:
-    """Returns the table for docs/reference/mutants.md."""
+    """Returns the table for tables/README.md."""
     if table.protocol == LOCAL:
         return [*_of_probes(table), "", *summary(table)]
     lines = [

@@ -274,7 +274,7 @@ def test_every_equivalent_change_is_still_possible() -> None:
         assert covered == set(item.after), f"{item.file}: {item.before}"
 
 
-def test_the_documentation_has_the_list_of_equivalent_changes() -> None:
+def test_the_page_of_equivalent_changes_is_up_to_date() -> None:
     page = equivalent.PAGE.read_text()
     assert page == equivalent.page(), "write it with: python -m sim.selfcheck.mutants.equivalent"
 
