@@ -12,7 +12,7 @@ machine's clock. Instead, this module checks them by these rules:
 - If the clock shows a time at which this process's own certificate is not valid, the clock is considered wrong. The start of that
   certificate is then used as the current time (`believed_time`).
 
-docs/explanation/certificates.md explains the reasons, and what an attacker could gain.
+docs/explanation/security.md explains the reasons, and what an attacker could gain.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ which decides what to do. Then the node sends the messages and performs the disk
 
 The main thread runs the replica, and the connections to peers and clients. Two more threads write to disk
 (`node.io.server.lanes`). A fourth thread serves HTTP in a separate trio loop (`node.io.server.http_thread`), so that parsing
-requests never delays a leader's heartbeats. Reasons and measurements: docs/explanation/node-process.md.
+requests never delays a leader's heartbeats. Reasons: docs/explanation/node-process.md.
 """
 
 from __future__ import annotations
