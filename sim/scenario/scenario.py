@@ -2,7 +2,7 @@
 
 A scenario names the cluster, its load, the faults and power cuts, and the requirements that the run is checked against. Start
 reading at `Scenario` and `load`. The dataclasses define the keys of the file with their defaults and bounds; a test compares
-docs/how-to/write-a-scenario.md with them.
+docs/reference/scenario-format.md with them.
 """
 
 from __future__ import annotations

@@ -67,7 +67,7 @@ def test_every_relative_link_leads_somewhere(page: Path) -> None:
 
 
 def scenario_sections() -> dict[str, str]:
-    text = (ROOT / "docs/how-to/write-a-scenario.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs/reference/scenario-format.md").read_text(encoding="utf-8")
     sections = re.findall(r"^## (.*?)\n(.*?)(?=^## |\Z)", text, re.M | re.S)
     return {name: body for name, body in sections if name == "Top level" or name in PARTS}
 

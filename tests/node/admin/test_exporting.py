@@ -18,7 +18,7 @@ from node.admin.exporting import Exporter, NoVersion
 from node.io.client.client import Client
 from node.ranking import RankingMachine, RankingSettings, commands, queries
 
-PAGE = Path(__file__).parents[3] / "docs/how-to/import-and-export.md"
+PAGE = Path(__file__).parents[3] / "docs/reference/model-files.md"
 SETTINGS = RankingSettings(factors=128, window=16)
 
 

@@ -51,7 +51,7 @@ asyncio.run(others())
 
 
 def test_the_program_in_the_documentation_and_all_other_calls_of_the_client_work(tmp_path: Path) -> None:
-    page = (ROOT / "docs/how-to/use-a-standard-client.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/how-to/use-http.md").read_text(encoding="utf-8")
     program, output = re.findall(r"^```\w*\n(.*?)^```$", page.partition("## KServe")[2], re.M | re.S)[:2]
     programs = install(sys.executable, tmp_path, "kserve==0.21.0")
     with LocalCluster(nodes=1) as cluster, cluster.feed() as feed:

@@ -1,4 +1,4 @@
-"""Runs the configuration of docs/how-to/use-nginx.md in a real nginx. Only its addresses are changed."""
+"""Runs the configuration of docs/how-to/use-http.md in a real nginx. Only its addresses are changed."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from sim.local.folder.ports import HOST, find_row
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("nginx"), reason="needs Debian's package nginx")]
 
-PAGE = Path(__file__).parents[4] / "docs/how-to/use-nginx.md"
+PAGE = Path(__file__).parents[4] / "docs/how-to/use-http.md"
 OBSERVE = "/v2/models/feed/observe"
 INTERACTION = {"interactions": [{"user": 1, "item": 7}]}
 

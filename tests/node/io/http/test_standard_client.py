@@ -188,7 +188,7 @@ async def test_the_model_of_its_own_examples_adds_and_subtracts() -> None:
 
 @pytest.mark.process
 async def test_the_program_in_the_documentation_prints_what_the_documentation_says(tmp_path: Path) -> None:
-    page = (Path(__file__).parents[4] / "docs/how-to/use-a-standard-client.md").read_text(encoding="utf-8")
+    page = (Path(__file__).parents[4] / "docs/how-to/use-http.md").read_text(encoding="utf-8")
     blocks = dict(reversed(re.findall(r"^```(\w*)\n(.*?)^```$", page, re.M | re.S)))  # the first block of each kind
     program, output = blocks["python"], blocks[""]
     assert len(program.splitlines()) <= 15
