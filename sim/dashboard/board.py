@@ -112,8 +112,8 @@ class Board:
         return events
 
     def frame(self, now: int) -> dict[str, Any]:
-        """Return the current state, and the rates and latencies since the last frame. docs/how-to/watch-a-cluster.md explains the
-        fields."""
+        """Return the current state, and the rates and latencies since the last frame. docs/how-to/monitor-a-cluster.md explains
+        the fields."""
         seconds = max(now - self._last_us, 1) / 1e6 if self._last_us is not None else STEP_US / 1e6
         self._last_us = now
         commits = [row["commit"] for row in self._samples.values() if row.get("role") is not None]
