@@ -4,9 +4,18 @@ from __future__ import annotations
 
 import mmap
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, TypeVar
+from contextvars import ContextVar
+from typing import Any, Final, TypeVar
 
 Element = TypeVar("Element")
+
+REST: Final[ContextVar[Callable[[], None]]] = ContextVar("rest", default=lambda: None)
+"""What `rest` calls in this thread."""
+
+
+def rest() -> None:
+    """To be called between portions of long work on a snapshot. A thread that works beside a node's main loop may pause here."""
+    REST.get()()
 
 
 class Lazy(Sequence[Element]):
@@ -20,12 +29,13 @@ class Lazy(Sequence[Element]):
         return len(self._numbers)
 
     def __iter__(self) -> Iterator[Element]:
-        return map(self._make, self._numbers)
+        return map(self.__getitem__, range(len(self)))
 
     def __getitem__(self, place: Any) -> Any:
         numbers = self._numbers[place]
         if isinstance(numbers, range):
             return Lazy(len(numbers), lambda number: self._make(numbers[number]))
+        rest()
         return self._make(numbers)
 
 

@@ -15,6 +15,9 @@ MAX_APPEND_BYTES: Final = 1 << 20
 """Maximum bytes of entries in one message. A single entry may be larger."""
 MAX_INFLIGHT_BYTES: Final = 32 << 20
 """No more entries are sent to a peer while it has this many bytes of entries still to acknowledge."""
+BURST_BYTES: Final = 2 << 20
+"""After this many bytes at once, further entries wait for a reply or a broadcast. Encoding and encrypting `MAX_INFLIGHT_BYTES` in
+one turn would delay the heartbeats of the other peers for longer than an election timeout."""
 
 
 class Mode(IntEnum):
@@ -90,6 +93,8 @@ class Progress:
             last = log.last_within(previous, MAX_APPEND_BYTES)
             found.append((previous, last))
             previous = last
+            if last < log.last_index and log.bytes_between(found[0][0], last) >= BURST_BYTES:
+                break
         self.next_index = previous + 1
         if heartbeat and not found:
             found.append((previous, previous))

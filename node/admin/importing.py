@@ -28,7 +28,13 @@ from node.ranking.batches import batches
 from node.ranking.ids import Id
 
 WINDOW: Final = 64
-"""More rows are sent only while at most this many commands are in flight."""
+"""Maximum number of commands in flight."""
+MIN_WINDOW: Final = 2
+"""The number of commands in flight at first, and while the cluster is slow."""
+QUEUE_S: Final = 0.03
+"""The writes of other clients wait behind the commands in flight. So the window grows only while a command takes at most this
+much longer than the fastest one did, and shrinks otherwise. A distant cluster thus gets a wide window, and a busy one a narrow
+one (as in TCP Vegas)."""
 DEADLINE_S: Final = 10.0
 """After this time without an outcome, the importer asks the cluster how many rows it has."""
 PATIENCE_S: Final = 300.0
@@ -84,6 +90,7 @@ class _Sent:
     """Number of its first row within the source, from 0."""
     rows: Sequence[Interaction]
     pending: Pending
+    at: float
 
 
 class Importer:
@@ -99,6 +106,10 @@ class Importer:
         self._client = client
         self._source = source
         self._sent: deque[_Sent] = deque()
+        self._unsent: deque[tuple[int, Sequence[Interaction]]] = deque()
+        """(number of the first row, rows) of what follows `_sent`."""
+        self._window: float = MIN_WINDOW
+        self._fastest_s = DEADLINE_S
         self._progress_at = trio.current_time()
 
     async def begin(self) -> int:
@@ -124,27 +135,35 @@ class Importer:
         position = 0
         # Chunks are read in another thread, so that the client's connections stay served meanwhile.
         while chunk := await trio.to_thread.run_sync(next, chunks, ()):
-            self._send(position, chunk)
+            self._unsent.append((position, chunk))
             position += len(chunk)
-            while len(self._sent) > WINDOW:
-                await self._confirm()
+            await self._send_unsent()
         while self._sent:
             await self._confirm()
+            await self._send_unsent()
+
+    async def _send_unsent(self) -> None:
+        while self._unsent:
+            if len(self._sent) < int(self._window):
+                self._send(*self._unsent.popleft())
+            else:
+                await self._confirm()
 
     def _send(self, first: int, rows: Sequence[Interaction]) -> None:
-        """Send rows, without those that are recorded already."""
+        """Send one command with the first of these rows that are not recorded yet, and put the others back."""
         known = max(0, self.recorded - first)
         first, rows = first + known, rows[known:]
+        if not rows:
+            return
 
         def encode(start: int, stop: int) -> bytes:
             users, items, values = zip(*rows[start:stop], strict=True)
             return commands.import_rows(self._source, first + start, users, items, values)
 
-        start = 0
-        for stop, command in batches(len(rows), encode):
-            pending = self._client.begin(command, deadline_s=DEADLINE_S)
-            self._sent.append(_Sent(first + start, rows[start:stop], pending))
-            start = stop
+        stop, command = next(batches(len(rows), encode))
+        self._sent.append(_Sent(first, rows[:stop], self._client.begin(command, deadline_s=DEADLINE_S), trio.current_time()))
+        if stop < len(rows):
+            self._unsent.appendleft((first + stop, rows[stop:]))
 
     async def _confirm(self) -> None:
         """Wait for the outcome of the oldest command in flight."""
@@ -166,9 +185,16 @@ class Importer:
             return
         self._sent.popleft()
         self._reached(sent.first + len(sent.rows))
+        self._adapt_window(trio.current_time() - sent.at)
+
+    def _adapt_window(self, took_s: float) -> None:
+        """Widen the window by one command in a round trip, or halve it in one."""
+        self._fastest_s = min(self._fastest_s, took_s)
+        change = 1 / self._window if took_s <= self._fastest_s + QUEUE_S else -0.5
+        self._window = min(WINDOW, max(MIN_WINDOW, self._window + change))
 
     async def _send_again(self, problem: str) -> None:
-        """Wait until nothing is in flight, ask how many rows are recorded, and send the others again."""
+        """Wait until nothing is in flight, ask how many rows are recorded, and put the others back."""
         first, rows = self._sent[0].first, [row for sent in self._sent for row in sent.rows]
         for sent in self._sent:
             with contextlib.suppress(ClientError):
@@ -180,7 +206,7 @@ class Importer:
         if recorded <= self.recorded:
             await self._wait(problem)
         self._reached(recorded)
-        self._send(first, rows)
+        self._unsent.appendleft((first, rows))
 
     async def _ask(self, problem: str) -> int:
         """Return how many rows of the source are recorded. `problem`: why this is asked again, for the progress display; may be

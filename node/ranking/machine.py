@@ -167,13 +167,13 @@ class RankingMachine:
         user_slots = state.user_slots.find(users)
         item_slots = state.item_slots.find(items)
         if -1 in user_slots or -1 in item_slots:
-            full = self._no_room(users, items)
+            full = self._no_room_for_new(_unknown(users, user_slots), _unknown(items, item_slots))
             if full:
                 return full
         if -1 in item_slots:
-            item_slots = _with_new(items, item_slots, state.add_item)
+            item_slots = _with_new(items, item_slots, state.add_items)
         if -1 in user_slots:
-            user_slots = _with_new(users, user_slots, state.add_user)
+            user_slots = _with_new(users, user_slots, state.add_users)
         self._learner.users += user_slots
         self._learner.items += item_slots
         self._surge.add(item_slots)
@@ -183,7 +183,7 @@ class RankingMachine:
     def _item_slot(self, item: Id) -> int:
         """Return the slot of an item, which is added if unknown."""
         slot = self._state.item_slots.get(item)
-        return self._state.add_item(item) if slot is None else slot
+        return self._state.add_items([item])[0] if slot is None else slot
 
     def _delta(self, fields: list[Any]) -> bytes:
         _, table, rows, deltas = fields
@@ -202,7 +202,7 @@ class RankingMachine:
         if refusal:
             return refusal
         before = state.user_count + state.item_count
-        slots, create = (state.user_slots, state.add_user) if of_users else (state.item_slots, state.add_item)
+        slots, create = (state.user_slots, state.add_users) if of_users else (state.item_slots, state.add_items)
         self._write(table, _with_new(rows, slots.find(rows), create), values, add=add)
         state.counters[layout.KNOWN] = state.item_count
         return encode_result(Status.OK, len(rows), state.user_count + state.item_count - before)
@@ -352,13 +352,14 @@ class RankingMachine:
     def _no_room(self, users: list[Id], items: list[Id], more: int = 0) -> bytes | None:
         """Return the result FULL if there is too little room to create those users and items that do not exist yet, and to store
         `more` bytes. Else return None."""
+        user_slots, item_slots = self._state.user_slots.find(users), self._state.item_slots.find(items)
+        return self._no_room_for_new(_unknown(users, user_slots), _unknown(items, item_slots), more)
+
+    def _no_room_for_new(self, users: list[Id], items: list[Id], more: int = 0) -> bytes | None:
+        """Like `_no_room`, for ids that are unknown and differ."""
         state, settings = self._state, self._state.settings
-        new_ids = [
-            {user for user, slot in zip(users, state.user_slots.find(users), strict=True) if slot < 0},
-            {item for item, slot in zip(items, state.item_slots.find(items), strict=True) if slot < 0},
-        ]
-        new_users, new_items = map(len, new_ids)
-        more += sum(len(identity.encode()) for ids in new_ids for identity in ids if type(identity) is str)
+        new_users, new_items = len(users), len(items)
+        more += sum(len(identity.encode()) for identity in users + items if type(identity) is str)
         for what, new, held, rows, bound in (
             ("users", new_users, self._user_count(), state.user_count, settings.max_users),
             ("items", new_items, self._item_count(), state.item_count, settings.max_items),
@@ -506,9 +507,15 @@ class RankingMachine:
         self._use(state)
 
 
-def _with_new(ids: list[Id], slots: list[int], add: Callable[[Id], int]) -> list[int]:
+def _unknown(ids: list[Id], slots: list[int]) -> list[Id]:
+    """Return those of `ids` whose slot is -1, each once."""
+    return list(dict.fromkeys([identity for identity, slot in zip(ids, slots, strict=True) if slot < 0]))
+
+
+def _with_new(ids: list[Id], slots: list[int], add: Callable[[list[Id]], range]) -> list[int]:
     """Return `slots` after adding those of `ids` whose slot is -1."""
-    new = {identity: add(identity) for identity in dict.fromkeys(one for one, slot in zip(ids, slots, strict=True) if slot < 0)}
+    unknown = _unknown(ids, slots)
+    new = dict(zip(unknown, add(unknown), strict=True)) if unknown else {}
     return [new[identity] if slot < 0 else slot for identity, slot in zip(ids, slots, strict=True)]
 
 

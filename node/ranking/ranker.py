@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from math import isqrt
-from typing import Any
+from typing import Any, Final
 
 import msgpack
 import numpy as np
@@ -20,6 +20,7 @@ from node.ranking.store import grown
 
 History = tuple[int, Int32s, Int64s]
 """(row, rings, totals): a row of arrays like `State.ring` and `State.total`."""
+_FACTOR_COLUMNS: Final = ("items", "history", "biases")
 
 
 class Ranker:
@@ -100,7 +101,10 @@ class Ranker:
         if ring is not self._state.ring:  # the loop uses the same row of both
             users = users[:0] if user is None else users[user : user + 1]
         scores: Int64s = np.empty(len(slots) or self._state.item_count, np.int64)
-        tables = users, version.items, version.history, version.biases
+        if version.is_copying(_FACTOR_COLUMNS):
+            tables = users, *_factors_for(history, window, slots, version)
+        else:
+            tables = users, version.items, version.history, version.biases
         if self._blend is None:
             compiled.score(row, slots, version.item_count, window, *tables, ring, total, scores, self._context, self._narrow)
         else:
@@ -176,6 +180,15 @@ def _latest(history: History, count: int) -> Int32s:
     total = int(totals[row])
     entries: Int32s = ring[row, np.arange(max(0, total - count), total) % ring.shape[1]]
     return entries
+
+
+def _factors_for(history: History, window: int, slots: Int64s, version: Version) -> tuple[Any, Any, Any]:
+    """Return `_FACTOR_COLUMNS`, with at least those rows that a ranking of `slots` for this history reads."""
+    latest = version.some("history", _latest(history, window) & SLOT)
+    if not len(slots):
+        return version.items, latest, version.biases
+    known = slots[slots >= 0]
+    return version.some("items", known), latest, version.some("biases", known)
 
 
 def _neighbours_of(history: History, window: int, version: Version) -> list[Any]:

@@ -141,21 +141,26 @@ class Slots:
             raise KeyError(identity)
         return slot
 
-    def append(self, identity: Id) -> int:
-        """Give the next slot to an unknown id. Returns the id's code."""
-        slot = self._rows
-        self._rows += 1
-        if slot < IN_DICTIONARY:
-            self._first[identity] = slot
-        else:
+    def extend(self, ids: Sequence[Id]) -> list[int]:
+        """Give the next slots to ids that are unknown and differ. Returns their codes."""
+        start, stop = self._rows, self._rows + len(ids)
+        self._rows = stop
+        slot = min(stop, max(start, IN_DICTIONARY))
+        self._first.update(zip(ids, range(start, slot), strict=False))
+        if slot < stop:
             self._reserve()
-            self._index[0][slot] = _key(identity)
-            if compiled.link_slots(slot, slot + 1, *self._index) == slot:
-                self._first[identity] = slot
-        if type(identity) is int:
-            return identity
-        self.texts[slot] = str(identity)
-        return FIRST_TEXT + slot
+            self._index[0][slot:stop] = [_key(identity) for identity in ids[slot - start :]]
+            while (slot := compiled.link_slots(slot, stop, *self._index)) < stop:
+                self._first[ids[slot - start]] = slot
+                slot += 1
+        codes = []
+        for slot, identity in enumerate(ids, start):
+            if type(identity) is int:
+                codes.append(identity)
+            else:
+                self.texts[slot] = str(identity)
+                codes.append(FIRST_TEXT + slot)
+        return codes
 
     def _reserve(self) -> None:
         if self._rows > len(self._index[0]) or self._rows > len(self._index[1]):

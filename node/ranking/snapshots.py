@@ -20,7 +20,7 @@ from typing import Any, Final
 import msgpack
 import numpy as np
 
-from node.chunks import Lazy
+from node.chunks import Lazy, rest
 from node.formats import check_version
 from node.ranking import layout
 from node.ranking.commands import LIVE
@@ -36,6 +36,8 @@ FORMAT: Final = 2
 CHUNK: Final = 1 << 20
 """Maximum bytes of a chunk."""
 
+_PARTS_AT_ONCE: Final = 512
+"""How much of a digest is hashed between two calls of `rest`."""
 _KINDS: Final = {"<i8", "<i4", "|u1", *(np.dtype(column.kind).str for column in COLUMNS)}
 
 
@@ -64,7 +66,7 @@ def write(image: Image) -> Sequence[bytes]:
         "serving": image.serving,
         "versions": [(LIVE, int(image.counters[layout.LEARNED])), *((name, one.learned) for name, one in image.versions.items())],
         "imports": image.imports,
-        "digest": Gradual(image.digest()).finish(),
+        "digest": _finish(Gradual(image.digest())),
         "arrays": [(name, array.dtype.newbyteorder("<").str, list(array.shape)) for name, array in arrays.items()],
     }
     if image.model > 1:
@@ -87,6 +89,12 @@ def write(image: Image) -> Sequence[bytes]:
         return b"".join(pieces)
 
     return Lazy(1 + -(-starts[-1] // CHUNK), chunk)
+
+
+def _finish(steps: Gradual) -> bytes:
+    while (digest := steps.advance(_PARTS_AT_ONCE)) is None:
+        rest()
+    return digest
 
 
 def _constant(array: Array) -> FrozenColumn:
@@ -148,7 +156,7 @@ def _read(manifest: dict[str, Any], chunks: Sequence[bytes], settings: RankingSe
     state.frozen = bool(manifest["frozen"])
     state.serving = manifest["serving"]
     _check(state, rows[PAGES])
-    if state.digest() != manifest["digest"]:
+    if _finish(state.begin_digest()[1]) != manifest["digest"]:
         raise ValueError("the content of the ranking snapshot does not match the digest in its manifest")
     return state
 

@@ -109,6 +109,10 @@ ALL_ITEMS: Int64s = np.zeros(0, np.int64)
 """An empty array, which is used instead of a list of slots to mean all items."""
 _UNKNOWN: Final = 1 << 60
 """Codes from here on stand for unknown items with text ids: _UNKNOWN + the item's place among the candidates of a query."""
+_RANKED_WHOLE: Final = ("recent", "biases", "items")
+"""The columns of which a ranking may read all rows. A new version copies them first."""
+_COPY_COST: Final = 4
+"""Copying takes up to this many times as long as hashing, because the kernel has to provide each page."""
 _ITEM_STREAM: Final = 1
 """Added to the seed for the initial values of items, so that they use other random numbers than the negative samples."""
 
@@ -405,31 +409,31 @@ class State:
         """Announce that a row is about to change."""
         self.tables[table].touch(slot)
 
-    def add_user(self, user: Id) -> int:
-        """Create a row for a new user, and return its slot."""
-        slot = self._append(USERS)
-        self.user_ids[slot] = self._code(user, self.user_slots, USERS)
-        return slot
+    def add_users(self, users: Sequence[Id]) -> range:
+        """Create rows for new users, who must differ, and return their slots."""
+        slots = self._append(USERS, len(users))
+        self.user_ids[slots.start : slots.stop] = self._codes(users, self.user_slots, USERS)
+        return slots
 
-    def add_item(self, item: Id) -> int:
-        """Create a row for a new item, and return its slot. The random initial values depend on the slot and the seed only."""
-        slot = self._append(ITEMS)
-        self._append(NEIGHBOURS)
-        self.item_ids[slot] = self._code(item, self.item_slots, ITEMS)
-        self.initialise(slot, slot + 1)
-        return slot
+    def add_items(self, items: Sequence[Id]) -> range:
+        """Like `add_users`, for items. The random initial values depend on the slot and the seed only."""
+        slots = self._append(ITEMS, len(items))
+        self._append(NEIGHBOURS, len(items))
+        self.item_ids[slots.start : slots.stop] = self._codes(items, self.item_slots, ITEMS)
+        self.initialise(slots.start, slots.stop)
+        return slots
 
     def initialise(self, start: int, stop: int) -> None:
         """Give new rows of items their first factors."""
         # The rows are beyond those of the column's source, if it has one.
         compiled.initialise(self._values("items").raw, start, stop, self.settings.spread, self.settings.seed + _ITEM_STREAM)
 
-    def _append(self, name: str) -> int:
+    def _append(self, name: str, count: int) -> range:
         table = self.tables[name]
-        if table.rows >= table.capacity:
-            self._reserve(name, table.rows + 1)
-        table.append()
-        return table.rows - 1
+        if table.rows + count > table.capacity:
+            self._reserve(name, table.rows + count)
+        table.append(count)
+        return range(table.rows - count, table.rows)
 
     def _reserve(self, name: str, rows: int) -> None:
         self.tables[name].reserve(rows)
@@ -437,11 +441,11 @@ class State:
         for column in self.tables[name].columns:
             self.__dict__.pop(column, None)
 
-    def _code(self, identity: Id, slots: Slots, table: str) -> int:
-        """Enter a new id, and return its code."""
-        if self.model == 1 and type(identity) is str and not slots.texts:
+    def _codes(self, ids: Sequence[Id], slots: Slots, table: str) -> list[int]:
+        """Enter new ids, and return their codes."""
+        if self.model == 1 and not slots.texts and str in map(type, ids):
             self.tables[table].touch_all()  # the hashes of all blocks contain text ids as soon as there is one
-        return slots.append(identity)
+        return slots.extend(ids)
 
     def remove_user(self, user: Id) -> int:
         """Erase a user's id, list of seen items and rows, also in published versions. Returns the slot, which stays empty."""
@@ -571,8 +575,7 @@ class State:
         for table in self.tables.values():
             frozen |= table.freeze([column for column in table.columns if column in live.columns])
         columns = {column: Values(zeros(frozen[column].shape, frozen[column].dtype), frozen[column]) for column in live.columns}
-        # Items first: a ranking needs all of them, but only one user.
-        self._copying += [columns[column] for column in sorted(columns, key=lambda column: BY_NAME[column].table != ITEMS)]
+        self._copying += [columns[column] for column in dict.fromkeys([*_RANKED_WHOLE, *columns]) if column in columns]
         self.versions[name] = Published(columns, live.user_count, live.item_count, live.learned, deepcopy(live.extra))
         self.serving = name
         return dropped[0] if dropped else None
@@ -627,7 +630,7 @@ def _copy_and_hash(copying: list[Values], digest: Steps) -> Steps:
     that would call `State.work`."""
     for values in copying:
         while values.source is not None:
-            size = min(PORTION, values.source.rows * values.source.row_bytes)
-            values.copy_portion()
+            size = min(PORTION, _COPY_COST * values.source.rows * values.source.row_bytes)
+            values.copy_portion(share=_COPY_COST)
             yield size // digests.PART + 1
     return (yield from digest)

@@ -107,7 +107,11 @@ class Values:
         if self.source is None:
             return
         stop = min(self.source.rows, self._reached + max(1, self.source.portion // share))
-        self.some(np.arange(self._reached, stop))
+        rows = np.arange(self._reached, stop)
+        portion, present = self.source.take(rows), np.flatnonzero(self.copied[self._reached : stop])
+        portion[present] = self.raw[rows[present]]  # these may have changed since
+        self.raw[self._reached : stop] = portion
+        self.copied[self._reached : stop] = 1
         self._reached = stop
         if stop == self.source.rows:
             self.source, self.copied = None, np.zeros(0, np.uint8)
@@ -191,10 +195,10 @@ class Table:
         self.reserve(self.rows)
         self.touch_all()
 
-    def append(self) -> None:
-        """Add a row of zeros, for which there must be room. It need not be touched until the table is frozen."""
-        self._marks[self.rows >> MARK_SHIFT] = 1
-        self.rows += 1
+    def append(self, count: int = 1) -> None:
+        """Add rows of zeros, for which there must be room. They need not be touched until the table is frozen."""
+        self._marks[self.rows >> MARK_SHIFT : ((self.rows + count - 1) >> MARK_SHIFT) + 1] = 1
+        self.rows += count
 
     def touch(self, row: int) -> None:
         """Announce that a row is about to change."""

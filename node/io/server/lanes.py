@@ -17,11 +17,30 @@ from typing import Final
 import structlog
 import trio
 
+from node.chunks import REST
 from node.disk import SNAPSHOT, Disk, Job, NoSpace, Op
 from node.storage.journal import merge
 
 SPACE_RETRY_S: Final = 0.25
 """Time between two attempts of an operation for which the disk has no space."""
+UNPACED_S: Final = 0.1
+REST_FACTOR: Final = 2
+"""When a snapshot job has used `UNPACED_S` of CPU time, its thread rests this many times as long as it works. Otherwise it would
+compete with the main loop for seconds, for the processors and for the interpreter lock, which a turn needs dozens of times."""
+
+
+class Pacer:
+    """Lets a thread rest in proportion to its work. `cpu_time()`: the thread's, in seconds. `sleep(seconds)` waits."""
+
+    def __init__(self, cpu_time: Callable[[], float], sleep: Callable[[float], object]) -> None:
+        self._cpu_time, self._sleep = cpu_time, sleep
+        self._paid = cpu_time() + UNPACED_S
+
+    def rest(self) -> None:
+        now = self._cpu_time()
+        if now > self._paid:
+            self._sleep(REST_FACTOR * (now - self._paid))
+            self._paid = now
 
 
 class Lane:
@@ -89,6 +108,8 @@ class Lane:
         if not jobs:
             return not stop
         began = time.perf_counter()
+        if self._lane == SNAPSHOT:
+            REST.set(Pacer(time.thread_time, self._stopping.wait).rest)
         try:
             if not self._perform(jobs[0].ops if len(jobs) == 1 else merge([job.ops for job in jobs])):
                 return False

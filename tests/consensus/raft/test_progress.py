@@ -70,8 +70,14 @@ def test_an_empty_message_is_sent_only_as_a_heartbeat_and_only_if_there_are_no_e
 
 def test_sending_stops_when_exactly_the_maximum_of_bytes_is_not_acknowledged() -> None:
     most = MAX_INFLIGHT_BYTES // MAX_APPEND_BYTES
-    spans = Progress(1, 0, 0, REPLICATE).spans(log_of(most + 2, MAX_APPEND_BYTES), heartbeat=False)
+    peer, log = Progress(1, 0, 0, REPLICATE), log_of(most + 2, MAX_APPEND_BYTES)
+    spans = [span for _ in range(most) for span in peer.spans(log, heartbeat=False)]
     assert spans == [(index, index + 1) for index in range(most)]
+
+
+def test_a_peer_that_is_far_behind_gets_its_entries_in_bursts() -> None:
+    peer, log = Progress(1, 0, 0, REPLICATE), log_of(5, MAX_APPEND_BYTES)
+    assert [peer.spans(log, heartbeat=False) for _ in range(4)] == [[(0, 1), (1, 2)], [(2, 3), (3, 4)], [(4, 5)], []]
 
 
 @pytest.mark.parametrize(("lacks", "near"), [(MAX_APPEND_BYTES, True), (MAX_APPEND_BYTES + 1, False)])

@@ -13,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from trio.testing import MockClock
 
-from node.admin.importing import PATIENCE_S, Importer, ImportStopped
+from node.admin.importing import PATIENCE_S, QUEUE_S, Importer, ImportStopped
 from node.io.client.client import Client
 from node.io.client.commands import Pending
 from node.io.client.types import ClientError, NotDone, OutcomeUnknown, QueryFailed, SessionLost
@@ -118,3 +118,40 @@ def test_an_import_stops_when_the_model_is_full() -> None:
     cluster.machine = RankingMachine(RankingSettings(max_users=50))
     with pytest.raises(ImportStopped, match=r"refused the rows from number 1 on: .* new users do not fit"):
         run(cluster)
+
+
+class Queueing(Cluster):
+    """Applies one command in `SERVICE_S`, and answers after `distance_s` more."""
+
+    SERVICE_S = 0.01
+
+    def __init__(self, nursery: trio.Nursery, distance_s: float) -> None:
+        super().__init__([])
+        self.waits: list[float] = []
+        """How long each command has waited behind others, on the virtual clock."""
+        self._nursery, self._distance_s, self._free_at = nursery, distance_s, 0.0
+
+    def begin(self, command: bytes, deadline_s: float = 30, callback: Callable[[Pending], None] | None = None) -> Pending:
+        pending, now = Pending(command, 0, callback), trio.current_time()
+        pending.result, pending.index, pending.place, pending.chain = self._apply(command), self.index, 0, b""
+        self.waits.append(max(0.0, self._free_at - now))
+        self._free_at = now + self.waits[-1] + self.SERVICE_S
+        self._nursery.start_soon(self._answer, pending, self._free_at + self._distance_s)
+        return pending
+
+    async def _answer(self, pending: Pending, at: float) -> None:
+        await trio.sleep_until(at)
+        pending.settle()
+
+
+@pytest.mark.parametrize("distance_s", [0.0, 0.1])
+def test_an_import_keeps_a_cluster_busy_without_a_long_queue(distance_s: float) -> None:
+    async def main() -> list[float]:
+        async with trio.open_nursery() as nursery:
+            cluster = Queueing(nursery, distance_s)
+            await Importer(cast(Client, cluster), "a file").add(iter([ROWS * 20]))
+        return cluster.waits
+
+    waits = trio.run(main, clock=MockClock(autojump_threshold=0))
+    assert max(waits) <= 2 * QUEUE_S
+    assert sum(wait > 0 for wait in waits[-100:]) > 50

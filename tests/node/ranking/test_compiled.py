@@ -129,7 +129,7 @@ def use_every_loop() -> list[bytes]:
         machine.restore(chunks)
     state = State(ModelSettings())
     for user in range(IN_DICTIONARY + 2):
-        state.add_user(user)
+        state.add_users([user])
     state.seen_count[0] = 1
     found.append(bytes([state.remove_user(IN_DICTIONARY) % 256, *state.seen(0)]))
     machine.apply([commands.upsert_item(1, title="touched")])

@@ -10,7 +10,8 @@ from typing import Any
 import numpy as np
 import pytest
 
-from node.ranking import RankingMachine, RankingSettings, commands, queries, slots, store
+from node.chunks import REST
+from node.ranking import RankingMachine, RankingSettings, commands, compiled, queries, slots, store
 from node.ranking.ids import Id
 from node.ranking.layout import UNDO_COUNT
 from node.ranking.settings import ModelSettings
@@ -116,7 +117,7 @@ def test_slots_behave_like_a_dictionary(monkeypatch: pytest.MonkeyPatch, collide
         identity = some_id(rng)
         if identity not in plain:
             plain[identity] = len(codes)
-            codes.append(index.append(identity))
+            codes += index.extend([identity])
         elif rng.random() < 0.3:
             codes[plain[identity]] = -1
             assert index.remove(identity) == plain.pop(identity)
@@ -141,3 +142,49 @@ def test_the_digest_of_model_2_tells_a_title_from_an_id() -> None:
         machine.apply([commands.configure(), commands.upsert_item(item, title=title)])
         digests.add(machine.digest())
     assert len(digests) == 2
+
+
+def filled() -> RankingMachine:
+    machine = RankingMachine(RankingSettings(**SHAPE))
+    machine.apply([commands.configure(ModelSettings(**SHAPE)), commands.observe([(row % 50, row) for row in range(250)])])
+    return machine
+
+
+def test_the_new_rows_of_a_command_are_created_together(monkeypatch: pytest.MonkeyPatch) -> None:
+    machine, calls = filled(), []
+    for name in ("find_slots", "link_slots", "initialise"):
+        loop = getattr(compiled, name)
+        monkeypatch.setattr(compiled, name, lambda *values, name=name, loop=loop: calls.append(name) or loop(*values))
+    machine.apply([commands.observe([(row, row) for row in range(1000, 1200)])])
+    assert sorted(calls) == ["find_slots", "find_slots", "initialise", "link_slots", "link_slots"]
+
+
+@pytest.mark.parametrize(("candidates", "items"), [([7, 9, 999], 2), (None, 250)])
+def test_the_first_ranking_after_a_publish_copies_only_factors_that_it_reads(candidates: list[Id] | None, items: int) -> None:
+    machine, prompt = filled(), filled()
+    for one in (machine, prompt):
+        one.apply([commands.publish("v")])
+    prompt.digest()
+    query = queries.rank(3, 5, candidates=candidates)
+    assert machine.query(query) == prompt.query(query)
+    columns = machine._state.versions["v"].columns
+    copied = [250 if columns[name].source is None else columns[name].copied.sum() for name in ("items", "history")]
+    assert copied == [items, SHAPE["window"]]
+
+
+def test_a_new_version_first_copies_what_a_ranking_of_popular_items_reads() -> None:
+    machine = filled()
+    machine.apply([commands.publish("v")])
+    machine.apply([])
+    assert [name for name, values in machine._state.versions["v"].columns.items() if values.copied.any()] == ["recent"]
+
+
+def test_the_digest_of_a_snapshot_lets_its_thread_rest(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("node.ranking.snapshots._PARTS_AT_ONCE", 1)
+    write, rests = filled().freeze_lazily(), []
+    token = REST.set(lambda: rests.append(1))
+    try:
+        write()
+    finally:
+        REST.reset(token)
+    assert len(rests) > 10

@@ -9,6 +9,7 @@ import pytest
 import trio
 import trio.testing
 
+from node.chunks import Lazy
 from node.disk import JOURNAL, SNAPSHOT, Append, DiskError, Job, NoSpace, Op, Sync
 from node.io.server import lanes
 from node.io.server.lanes import Lane
@@ -164,3 +165,29 @@ async def test_a_lane_that_is_stopped_without_space_ends_and_reports_nothing_don
     lane.put(job(JOURNAL, 1))
     await ended(lane)
     assert (heard.done, heard.failed) == ([], [])
+
+
+def test_a_pacer_rests_in_proportion_to_the_work_beyond_the_first() -> None:
+    cpu = iter([5.0, 5.0 + lanes.UNPACED_S / 2, 6.0 + lanes.UNPACED_S, 9.0 + lanes.UNPACED_S])
+    rests: list[float] = []
+    pacer = lanes.Pacer(lambda: next(cpu), rests.append)
+    for _ in range(3):
+        pacer.rest()
+    assert rests == pytest.approx([lanes.REST_FACTOR, 3 * lanes.REST_FACTOR])
+
+
+@pytest.mark.parametrize(("number", "expected"), [(SNAPSHOT, 3), (JOURNAL, 0)])
+def test_only_the_lane_of_snapshots_is_paced(monkeypatch: pytest.MonkeyPatch, number: int, expected: int) -> None:
+    rests: list[object] = []
+    monkeypatch.setattr(lanes.Pacer, "rest", lambda pacer: rests.append(pacer))
+
+    async def main() -> None:
+        disk = TrickDisk()
+        disk.let_go.set()
+        lane = Heard().lane(number, disk)
+        lane.put(Job(number, 1, Lazy(3, lambda _: Sync("file"))))
+        lane.stop()
+        await lane.ended.wait()
+
+    trio.run(main)
+    assert len(rests) == expected
