@@ -148,8 +148,7 @@ def with_hash(settings: Mapping[str, Mapping[str, Any]]) -> dict[str, Mapping[st
 
 MODEL_LIMITS: Final = {"max_state_bytes": 2 << 30}
 """The table `limits` of a new Raft cluster with model 2, which takes 1.3 GB with the default numbers of users, items and
-versions. Other clusters keep the nodes' default: a BFT log does not record the limits, although they are part of the digest, so
-whoever replays it assumes the default."""
+versions. Other clusters keep the nodes' default: a BFT node may need memory for four times its state."""
 
 
 def with_model(settings: Mapping[str, Mapping[str, Any]], machine: str, protocol: str = RAFT) -> dict[str, Mapping[str, Any]]:

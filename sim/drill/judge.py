@@ -17,6 +17,7 @@ from node.io.config.config import EPOCH
 from node.io.config.plugins import ProtocolDescription
 from node.io.security import keys
 from node.io.server.recovery import make_machine
+from node.limits import DEFAULT, Limits
 from sim.check.audit.bft_promises import Signatures, check_evidence, check_signed_messages
 from sim.check.audit.sources import source_of
 from sim.check.formats import convert
@@ -80,6 +81,15 @@ class RecordedRun:
         digests = self.facts["digests"]
         return {node: (int(digests[node][0]), bytes.fromhex(digests[node][1])) for node in digests if node not in self.byzantine}
 
+    @property
+    def first_limits(self) -> Limits:
+        """The limits of the replicated state at the beginning of the log. Those that a node reports with revision 0 were not set
+        by an entry: a BFT cluster takes them from its configuration."""
+        for node, limits in self.facts.get("limits", {}).items():
+            if node not in self.byzantine and limits["revision"] == 0:
+                return Limits.read([limits[name] for name in DEFAULT.named()])
+        return DEFAULT
+
 
 def read_run(folder: Path) -> RecordedRun:
     """Read the folder of a finished run. Raises RunFolderError, OSError, or HistoryError if the history is invalid."""
@@ -118,7 +128,7 @@ def judge(
     checked = check_everything(
         operations,
         run.data_folders,
-        NodeState(make_machine(facts["machine"])),
+        NodeState(make_machine(facts["machine"]), run.first_limits),
         fresh_limit_us=scenario.cluster.timing.get("fresh_ms", 1000) * 1000,
         digests_at=sorted({index for index, _ in run.final_digests.values()}),
         members=len(members),
@@ -145,7 +155,7 @@ def judge(
         say("writing the verdict")
     elif stream is not None:
         say("measuring the ranking quality, with and without power cuts")
-        replays = Replays(checked.log, stream.head(facts["interactions_sent"]), scenario.writes.batch)
+        replays = Replays(checked.log, stream.head(facts["interactions_sent"]), scenario.writes.batch, run.first_limits)
         qualities = measure_quality(replays, scenario)
         recovery, harmless = check_recovery(facts["faults"], operations, replays, scenario.require)
         more += recovery

@@ -405,6 +405,7 @@ class Drill:
             "machine": self.scenario.workload.machine,
             "protocol": self.scenario.cluster.protocol,
             "evidence": self._evidence,
+            "limits": {name: status["limits"] for name, status in self._statuses.items() if "limits" in status},
             **(self._load.facts() if self._load else NO_LOAD),
             "caught_up": not self._not_caught_up,
             "behind": self._not_caught_up,

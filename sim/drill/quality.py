@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from node.limits import DEFAULT, Limits
 from node.ranking import RankingMachine, RankingSettings, commands
 from node.state.state import ReplicatedState
 from sim.check.audit.audit import ArchivedLog
@@ -33,13 +34,13 @@ class _Recording(RankingMachine):
 
 class Replays:
     """The two ways to train the model. `log`: the agreed log. `stream`: the training data that was sent. `batch`: how many of its
-    interactions were in a command."""
+    interactions were in a command. `limits`: those at the beginning of the log."""
 
-    def __init__(self, log: ArchivedLog, stream: Stream, batch: int) -> None:
+    def __init__(self, log: ArchivedLog, stream: Stream, batch: int, limits: Limits = DEFAULT) -> None:
         self.stream = stream
         self._batch = batch
         machine = _Recording()
-        state = ReplicatedState(machine)
+        state = ReplicatedState(machine, limits)
         for entry in log:
             state.apply(entry)
         self._lessons: list[Lesson] = []
