@@ -316,10 +316,25 @@ async def _change(
         names = await _begin(client, wanted, _witnesses(folder), wait, trio.Event() if asked is None else asked, goal)
         with trio.move_on_after(wait):
             return await _finished(client, names, progress)
+        unheard = await _unheard(client)
     raise ClusterError(
         f"the change has begun, but is not finished after {wait:g} s; `members` shows how far it is. It goes on by itself as soon"
-        " as a majority of the old and of the new members runs",
+        f" as a majority of the old and of the new members runs{unheard}",
         FAILED,
+    )
+
+
+async def _unheard(client: Client) -> str:
+    """Return a sentence about the members that the leader does not hear, to be appended to a message. Empty if none is known."""
+    try:
+        status = await client.status(client.leader or "", timeout_s=1)
+    except (ClientError, KeyError):
+        return ""
+    if not status["silent"]:
+        return ""
+    return (
+        f". {status['node']} does not hear {', '.join(status['silent'])}. A node that runs is refused if its settings differ, or"
+        f" if its release is older than the cluster's model; the log of {status['node']} then says so"
     )
 
 

@@ -116,3 +116,18 @@ def test_a_cluster_is_switched_only_without_old_members_and_refuses_them_afterwa
         answers = rankings(cluster, feed, serving)
         assert answers == [answers[0]] * len(serving)
         assert not any("diverged" in cluster.log(name) for name in cluster.names)
+
+
+@pytest.mark.slow
+def test_an_old_node_that_is_added_after_the_switch_gets_nothing_until_it_is_upgraded(tmp_path, released):
+    with Mixed(tmp_path, ROOT, nodes=1, domains=1) as cluster, cluster.feed() as feed:
+        feed.configure(model=2)
+        (tmp_path / "n2").symlink_to(released)
+        with pytest.raises(ClusterError, match=r"n1 does not hear n2\. .* release is older"):
+            cluster.add(wait=5)
+        cluster.wait_for(lambda _: "knows only format 2; upgrade n2" in cluster.log("n1"))
+        feed.observe_many(ROWS)
+        cluster.upgrade("n2")
+        first, second = rankings(cluster, feed, ["n1", "n2"])
+        assert first == second
+        assert "diverged" not in cluster.log("n1") + cluster.log("n2")
