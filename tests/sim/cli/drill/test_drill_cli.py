@@ -16,6 +16,7 @@ from script_inside import run_inside
 
 from sim.cli.drill.command import main as drill_command
 from sim.drill import run as drills
+from sim.local import LocalCluster
 
 pytestmark = pytest.mark.process
 
@@ -314,3 +315,15 @@ def test_a_drill_against_a_running_cluster_leaves_it_running_with_power_in_all_d
     finally:
         cluster("down")
     assert left_behind(folder) == []
+
+
+@pytest.mark.slow
+def test_the_log_of_a_bft_cluster_is_replayed_with_the_limits_of_that_cluster(tmp_path: Path) -> None:
+    plan, out = tmp_path / "quiet.toml", tmp_path / "run"
+    cluster = '[cluster]\nnodes = 4\ndomains = 4\nprotocol = "bft"\n'
+    plan.write_text(f'seconds = 1\n{cluster}[workload]\nmachine = "kv"\n', encoding="utf-8")
+    limits = {"max_sessions": 100, "max_result_bytes": 1 << 24, "max_state_bytes": 1 << 25}
+    with LocalCluster(tmp_path / "mine", nodes=4, domains=4, machine="kv", protocol="bft", settings={"limits": limits}) as mine:
+        verdict = verdict_of(drill("run", str(plan), "--against", str(mine.folder), "--out", str(out), "--json"))
+    assert verdict["digests_equal"]
+    assert json.loads((out / "run.json").read_text(encoding="utf-8"))["limits"]["n1"] == {"revision": 0, **limits}
