@@ -47,7 +47,7 @@ from node.ranking.layout import (
 )
 from node.ranking.loops import LOOPS as LOOPS
 from node.ranking.loops import context_of, descend
-from node.ranking.store_loops import loop, part, push, touch
+from node.ranking.store_loops import DOT_WIDTH, dot, inlined, loop, part, prefetch, push, touch
 
 MAX_REPEATS: Final = 8
 """After this many interactions of a user with an item, further ones have no vote."""
@@ -218,33 +218,46 @@ def learn(
 # each item. While a loop runs, it holds 1 + the place of each of `slots`.
 
 
-@part
+@inlined
 def _enter(slots: Any, places: Any, on: Any) -> None:
     for place in range(slots.shape[0]):
         if slots[place] >= 0:
             places[slots[place]] = (place + 1) * on
 
 
-@part
+@inlined
 def _place(slot: Any, every: Any, places: Any) -> Any:
     """Return the place of an item in `scores`, or -1."""
     return np.int64(slot) if every else np.int64(places[slot]) - 1
 
 
-@part
+@inlined
+def _prefetch_row(row: Any, neighbours: Any, strengths: Any) -> None:
+    """Begin to load an item's neighbours, so that several rows come from memory at the same time. The row need not exist."""
+    width = neighbours.shape[1]
+    for column in range(0, width, 16):  # a cache line has 16
+        prefetch(neighbours.ctypes.data, np.int64(row) * width + column, 0)
+        prefetch(strengths.ctypes.data, np.int64(row) * width + column, 0)
+
+
+@inlined
 def _add_row(row: Any, scale: Any, neighbours: Any, strengths: Any, scores: Any, every: Any, places: Any) -> None:
     """Add the strengths of an item's neighbours, times `scale`, to their scores."""
-    if every:
-        for column in range(neighbours.shape[1]):
-            scores[neighbours[row, column] & SLOT] += scale * np.int64(strengths[row, column])
-        return
+    # Unused places all name item 0, and additions to one score cannot overlap in time. Finding the last used one is quicker.
+    used = np.int32(0)
     for column in range(neighbours.shape[1]):
-        place = places[neighbours[row, column] & SLOT]
-        if place > 0:
-            scores[place - 1] += scale * np.int64(strengths[row, column])
+        used = max(used, np.int32(np.int32(column + 1) * (strengths[row, column] != 0)))
+    if every:
+        for column in range(used):
+            scores[neighbours[row, column] & SLOT] += scale * np.int64(strengths[row, column])
+    else:
+        for column in range(used):
+            place = places[neighbours[row, column] & SLOT]
+            if place > 0:
+                scores[place - 1] += scale * np.int64(strengths[row, column])
 
 
-@part
+@inlined
 def _score_neighbours(
     user: Any, ring: Any, total: Any, window: Any, weight: Any, neighbours: Any, strengths: Any, sums: Any, scores: Any,
     every: Any, places: Any,
@@ -252,15 +265,21 @@ def _score_neighbours(
     """Add to `scores`, which are zero, the neighbours of the user's last `window` items. Subtract those of disliked ones."""
     known, width = sums.shape[0], ring.shape[1]
     length = min(total[user], width)
-    share = weight << 32
+    share, newest = weight << 32, (total[user] - 1) % width
     for back in range(min(length, window)):
-        entry = np.int64(ring[user, (total[user] - 1 - back) % width])
+        _prefetch_row(ring[user, newest - back] & SLOT, neighbours, strengths)
+    for back in range(min(length, window)):
+        entry = np.int64(ring[user, newest - back])  # a negative index counts from the end
         row = entry & SLOT
         if row < known:
             scale = share // (np.int64(sums[row]) + SHRINK)
             _add_row(row, -scale if entry & DISLIKED else scale, neighbours, strengths, scores, every, places)
             # An item with few interactions borrows the neighbours of its strong neighbours.
-            for column in range(neighbours.shape[1] if back < 2 and not entry & DISLIKED else 0):
+            lenders = neighbours.shape[1] if back < 2 and not entry & DISLIKED else 0
+            for column in range(lenders):
+                if 16 * np.int64(strengths[row, column]) > sums[row]:
+                    _prefetch_row(neighbours[row, column], neighbours, strengths)
+            for column in range(lenders):
                 other, strength = neighbours[row, column], np.int64(strengths[row, column])
                 if 16 * strength > sums[row] and other != row and other < known:
                     further = 2 * scale * strength // (np.int64(sums[other]) + SHRINK)
@@ -274,17 +293,30 @@ def _score_neighbours(
             scores[place] = 0
     share = weight << 32
     for back in range(min(length, window)):
-        row = np.int64(ring[user, (total[user] - 1 - back) % width]) & SLOT
+        row = np.int64(ring[user, newest - back]) & SLOT
         place = _place(row, every, places)
         if row < known and place >= 0:
             own = np.int32(0)
             for column in range(neighbours.shape[1]):
                 own = np.int32(own + strengths[row, column] * (neighbours[row, column] == np.int32(row)))
-            scores[place] += share // (np.int64(sums[row]) + SHRINK) * np.int64(own)
+            if own:
+                scores[place] += share // (np.int64(sums[row]) + SHRINK) * np.int64(own)
         share = (share * FADE) >> 16
 
 
-@part
+@inlined
+def _product(V: Any, slot: Any, narrow: Any) -> Any:
+    """Return the scalar product of an item's factors and `narrow`."""
+    factors, value, done = V.shape[1], np.int64(0), 0
+    while done + DOT_WIDTH <= factors:
+        value += dot(V.ctypes.data, slot * factors + done, np.int64(narrow.ctypes.data) + 4 * done)
+        done += DOT_WIDTH
+    for f in range(done, factors):
+        value += np.int64(V[slot, np.uint64(f)]) * np.int64(narrow[np.uint64(f)])
+    return value
+
+
+@inlined
 def _add_recent(recent: Any, epoch: Any, scale: Any, hidden: Any, slots: Any, scores: Any) -> None:
     known = recent.shape[0]
     scale &= _AMOUNT  # changes nothing, but allows a faster multiplication
@@ -316,9 +348,10 @@ def add_recent(recent: Any, epoch: Any, scale: Any, hidden: Any, slots: Any, sco
 )
 def blend(
     user: Any, ring: Any, total: Any, window: Any, U: Any, V: Any, P: Any, b: Any, weight: Any, neighbours: Any, strengths: Any,
-    sums: Any, recent: Any, epoch: Any, scale: Any, hidden: Any, slots: Any, scores: Any, places: Any, context: Any, narrow: Any,
+    sums: Any, recent: Any, clock: Any, recent_weight: Any, hidden: Any, slots: Any, scores: Any, places: Any, context: Any,
+    narrow: Any,
 ) -> None:  # fmt: skip
-    """Like `node.ranking.loops.score`, for model 2: the factors, the neighbours times `weight`, and `add_recent`."""
+    """Like `node.ranking.loops.score`, for model 2: the factors, the neighbours times `weight`, and recent popularity."""
     every, known, factors = slots.shape[0] == 0, V.shape[0], V.shape[1]
     for place in range(scores.shape[0]):
         scores[place] = 0
@@ -328,23 +361,22 @@ def blend(
     context_of(user, -1, known, window, U, P, ring, total, context)
     for f in range(factors):
         narrow[f] = context[f]
-    for place in range(known if every else slots.shape[0]):
-        slot = place if every else slots[place]
-        if 0 <= slot < known:
-            value = np.int64(b[slot]) << 16
-            for f in range(factors):
-                value += np.int64(V[slot, f]) * np.int64(narrow[f])
-            scores[place] += value
-    _add_recent(recent, epoch, scale, hidden, slots, scores)
+    if every and factors == DOT_WIDTH:  # the default width, at which a loop over the factors costs more than their products
+        rows, direction = V.ctypes.data, narrow.ctypes.data
+        for slot in range(known):
+            scores[slot] += (np.int64(b[slot]) << 16) + dot(rows, slot * DOT_WIDTH, direction)
+    else:
+        for place in range(known if every else slots.shape[0]):
+            slot = place if every else slots[place]
+            if 0 <= slot < known:
+                scores[place] += (np.int64(b[slot]) << 16) + _product(V, slot, narrow)
+    scale = (recent_weight << 34) // (ONE + ((clock >> (EPOCH_SHIFT - 16)) & 0xFFFF))
+    _add_recent(recent, clock >> EPOCH_SHIFT, scale, hidden, slots, scores)
 
 
-@part
+@inlined
 def _apply_entries(table: Any, row: Any, start: Any, stop: Any, exclude: Any, scores: Any, every: Any, places: Any) -> None:
     """`apply_history` for a part of a row. A later entry overrules an earlier one."""
-    if exclude and every:
-        for column in range(start, stop):
-            scores[table[row, np.uint64(column)] & SLOT] = SKIP
-        return
     for column in range(start, stop):
         entry = table[row, np.uint64(column)]
         place = entry & SLOT if every else places[entry & SLOT] - 1
@@ -367,7 +399,11 @@ def apply_history(
     page, left = seen_last[user], int(seen_count[user])
     while left > 0:
         page = pages[page, 0]
-        _apply_entries(pages, page, 1, 1 + min(left, PAGE_ITEMS), exclude, scores, every, places)
+        if left >= PAGE_ITEMS and exclude and every:  # the compiler unrolls this loop, whose length is constant
+            for column in range(1, 1 + PAGE_ITEMS):
+                scores[pages[np.uint64(page), column] & SLOT] = SKIP
+        else:
+            _apply_entries(pages, page, 1, 1 + min(left, PAGE_ITEMS), exclude, scores, every, places)
         left -= PAGE_ITEMS
     following = total[user] % width
     _apply_entries(ring, user, following, min(total[user], width), exclude, scores, every, places)

@@ -270,10 +270,11 @@ def sink(top_scores: Any, top_identities: Any, filled: Any, score: Any, identity
 def best(scores: Any, identities: Any, top_scores: Any, top_identities: Any, size: Any) -> Any:
     """Write the best `size` pairs of (score, identity) to `top_*`, in the order of `before`. Pairs with the score SKIP are left
     out. Returns the number of pairs. Uses a heap whose root is the worst pair found so far."""
-    filled = 0
+    # No score is below SKIP. A separate test for it would be slow, since the processor cannot predict which items have it.
+    filled, least = 0, SKIP + 1
     for place in range(scores.shape[0]):
         score = scores[place]
-        if score == SKIP or (filled == size and score < top_scores[0]):
+        if score < least:
             continue
         identity = identities[place]
         if filled < size:
@@ -290,6 +291,8 @@ def best(scores: Any, identities: Any, top_scores: Any, top_identities: Any, siz
             top_identities[child] = identity
         elif before(score, identity, top_scores[0], top_identities[0]):
             sink(top_scores, top_identities, filled, score, identity)
+        if filled == size:
+            least = top_scores[0]
     # Heap sort: remove the worst pair repeatedly and put it at the end.
     for last in range(filled - 1, 0, -1):
         score = top_scores[last]

@@ -102,17 +102,23 @@ class Ranker:
             users = users[:0] if user is None else users[user : user + 1]
         scores: Int64s = np.empty(len(slots) or self._state.item_count, np.int64)
         if version.is_copying(_FACTOR_COLUMNS):
-            tables = users, *_factors_for(history, window, slots, version)
+            items, latest, biases = _factors_for(history, window, slots, version)
         else:
-            tables = users, version.items, version.history, version.biases
-        if self._blend is None:
+            items, latest, biases = version.items, version.history, version.biases
+        blend = self._blend
+        if blend is None:
+            tables = users, items, latest, biases
             compiled.score(row, slots, version.item_count, window, *tables, ring, total, scores, self._context, self._narrow)
+            return scores
+        if version.is_copying(NEIGHBOUR_COLUMNS):
+            neighbours, strengths, sums = _neighbours_of(history, window, version)
         else:
-            compiled.blend(
-                row, ring, total, window, *tables, self._blend.neighbour_weight, *_neighbours_of(history, window, version),
-                version.recent, *recent.in_scores(version, self._blend), self._state.hidden, slots, scores, self._places,
-                self._context, self._narrow,
-            )  # fmt: skip
+            neighbours, strengths, sums = version.neighbours, version.strengths, version.strength_sums
+        compiled.blend(
+            row, ring, total, window, users, items, latest, biases, blend.neighbour_weight, neighbours, strengths, sums,
+            version.recent, recent.clock(version), blend.recent_weight, self._state.hidden, slots, scores,
+            self._places, self._context, self._narrow,
+        )  # fmt: skip
         return scores
 
     def _leave_out_hidden(self, version: Version, slots: Int64s, scores: Int64s) -> Int64s:
@@ -124,8 +130,10 @@ class Ranker:
         """Leave out the items that a user has seen, or else put the disliked ones last."""
         state = self._state
         if self._blend and (exclude_seen or state.dislikes[user]):
-            lists = state.ring, state.total, state.seen_last, state.seen_count, state.pages
-            compiled.apply_history(user, int(exclude_seen), *lists, slots, scores, self._places)
+            compiled.apply_history(
+                user, exclude_seen, state.ring, state.total, state.seen_last, state.seen_count, state.pages, slots, scores,
+                self._places,
+            )  # fmt: skip
         elif exclude_seen:
             _leave_out(state.ring[user, : min(int(state.total[user]), state.settings.history)], slots, scores)
 
@@ -193,8 +201,6 @@ def _factors_for(history: History, window: int, slots: Int64s, version: Version)
 
 def _neighbours_of(history: History, window: int, version: Version) -> list[Any]:
     """Return the columns of neighbours, with at least those rows that a ranking for this history reads."""
-    if not version.is_copying(NEIGHBOUR_COLUMNS):
-        return [version.neighbours, version.strengths, version.strength_sums]
     rows = _latest(history, window) & SLOT
     last = rows[-2:][rows[-2:] < version.item_count]
     rows = np.concatenate([rows, version.some("neighbours", last)[last].reshape(-1)])

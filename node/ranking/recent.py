@@ -23,12 +23,8 @@ def clock(version: Version) -> int:
 
 def in_votes(version: Version, settings: ModelSettings) -> tuple[int, int]:
     """Return (epoch, scale) for recent popularity as a number of votes in Q16."""
-    return _reading(version, _half_life(settings, version.item_count) << 2)
-
-
-def in_scores(version: Version, settings: ModelSettings) -> tuple[int, int]:
-    """Return (epoch, scale) for what recent popularity adds to a score in Q32."""
-    return _reading(version, settings.recent_weight << 18)
+    now, scale = clock(version), _half_life(settings, version.item_count) << 2
+    return now >> EPOCH_SHIFT, (scale << 16) // (ONE + ((now >> (EPOCH_SHIFT - 16)) & 0xFFFF))
 
 
 def votes(version: Version, settings: ModelSettings, rows: Int64s) -> Int64s:
@@ -49,8 +45,3 @@ def from_counts(counts: Int64s, settings: ModelSettings) -> tuple[int, Int64s]:
 
 def _half_life(settings: ModelSettings, items: int) -> int:
     return settings.half_life + (items >> 2)
-
-
-def _reading(version: Version, scale: int) -> tuple[int, int]:
-    now = clock(version)
-    return now >> EPOCH_SHIFT, (scale << 16) // (ONE + ((now >> (EPOCH_SHIFT - 16)) & 0xFFFF))

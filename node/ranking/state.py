@@ -147,9 +147,11 @@ class Version:
 
     def is_copying(self, names: Sequence[str]) -> bool:
         """Return whether reading these columns as a whole would have to copy rows."""
-        if all(map(self.__dict__.__contains__, names)):
-            return False
-        return any(name in self.columns and self.columns[name].source is not None for name in names)
+        read = self.__dict__
+        for name in names:  # noqa: SIM110 - quicker than `any`, and every ranking asks
+            if name not in read and name in self.columns and self.columns[name].source is not None:
+                return True
+        return False
 
     def rows(self, name: str) -> int:
         """Return the number of rows of a column."""

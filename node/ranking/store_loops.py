@@ -50,6 +50,12 @@ def part(function: Any) -> Any:
     return njit(function)
 
 
+def inlined(function: Any) -> Any:
+    """Like `part`, for a function that does less work than passing its arrays to it would take."""
+    options: dict[str, Any] = {"forceinline": True, "_nrt": False}  # the second: count no references to the arrays
+    return njit(function, **options)
+
+
 # ------------------------------------------------------------------------------------------------ memory by address
 
 
@@ -101,6 +107,40 @@ def _emit_fence(builder: Any, *_: Any) -> None:
     builder.fence("acq_rel")
 
 
+DOT_WIDTH: Final = 16
+
+
+def _plain_dot(address: int, index: int, other: int) -> int:
+    row = ctypes.c_int32 * DOT_WIDTH
+    return sum(a * b for a, b in zip(row.from_address(address + 4 * index), row.from_address(other), strict=True))
+
+
+def _emit_dot(builder: Any, address: Any, index: Any, other: Any) -> Any:
+    """Treat two int32 as the halves of an int64, so that vector instructions multiply them without moving them between lanes."""
+    lanes = DOT_WIDTH // 2
+    pairs = ir.VectorType(ir.IntType(64), lanes)
+    half = ir.Constant(pairs, [32] * lanes)
+    starts = builder.gep(_pointer(builder, address, 32), [index]), _pointer(builder, other, 32)
+    both = [builder.load(builder.bitcast(start, ir.PointerType(pairs)), align=4) for start in starts]
+    low = builder.mul(*(builder.ashr(builder.shl(one, half), half) for one in both))
+    high = builder.mul(*(builder.ashr(one, half) for one in both))
+    kind = ir.FunctionType(ir.IntType(64), [pairs])
+    total = cgutils.get_or_insert_function(builder.module, kind, f"llvm.vector.reduce.add.v{lanes}i64")  # type: ignore[no-untyped-call]
+    return builder.call(total, [builder.add(low, high)])
+
+
+def _emit_prefetch(builder: Any, address: Any, index: Any, _: Any) -> None:
+    word = ir.IntType(32)
+    place = _pointer(builder, builder.add(address, builder.shl(index, index.type(2))), 8)
+    kind = ir.FunctionType(ir.VoidType(), [place.type, word, word, word])
+    hint = cgutils.get_or_insert_function(builder.module, kind, "llvm.prefetch.p0")  # type: ignore[no-untyped-call]
+    builder.call(hint, [place, word(0), word(3), word(1)])  # for reading, into all caches, as data
+
+
+prefetch: Final = _operation(lambda *_: None, _emit_prefetch)
+"""`prefetch(address, index, 0)`: a hint that this element of an array of int32 will be read soon. Any address is allowed."""
+dot: Final = _operation(_plain_dot, _emit_dot)
+"""`dot(address, index, other)`: the scalar product of DOT_WIDTH int32 from `index` on, and the first ones at `other`."""
 _, _store8 = _accessors(ctypes.c_int8)
 _load32, _store32 = _accessors(ctypes.c_int32)
 _load64, _store64 = _accessors(ctypes.c_int64)

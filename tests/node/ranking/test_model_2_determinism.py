@@ -11,6 +11,7 @@ from hashlib import sha256
 from pathlib import Path
 from random import Random
 
+import msgpack
 import numpy as np
 import pytest
 
@@ -101,6 +102,18 @@ def test_a_fixed_log_gives_what_it_gave_when_model_2_was_defined() -> None:
         "2922ba3950706501",
         "2d0045a549c53c62",
     ]
+
+
+@pytest.mark.parametrize("factors", [3, 16, 21, 32])
+@pytest.mark.parametrize("candidates", [None, [4, 0, 2]])
+def test_the_factors_add_their_exact_scalar_product_at_any_width(factors: int, candidates: list[Id] | None) -> None:
+    rng, machine = Random(factors), RankingMachine()
+    user, *items = ([rng.randint(-MAX_BIAS, MAX_BIAS) for _ in range(factors)] for _ in range(6))
+    given = [commands.set_factors("user", [0], [user]), commands.set_factors("item", list(range(5)), items)]
+    machine.apply([commands.configure(ModelSettings(factors=factors)), *given])
+    _, _, ranked, scores = msgpack.unpackb(machine.query(queries.rank(0, 5, candidates)))
+    products = {item: sum(a * b for a, b in zip(user, row, strict=True)) for item, row in enumerate(items)}
+    assert dict(zip(ranked, scores, strict=True)) == {item: products[item] for item in candidates or range(5)}
 
 
 def at_the_bounds() -> list[str]:
