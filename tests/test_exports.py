@@ -30,6 +30,7 @@ PUBLIC = {
     "sim.local": "ClusterError ClusterStatus LocalCluster WaitTimeout",
     "sim.report": "export read_verdict",
     "sim.scenario": "Scenario ScenarioError load",
+    "sim.systems": "Node Refused System",
     "sim.virtual": "Course Host Kind MachineSubject Oracle Plan ProtocolSubject Running TURN UNTIL_THE_END World",
 }
 

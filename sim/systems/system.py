@@ -1,0 +1,123 @@
+"""The contract between the harness and a program that it tests as a black box."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+PORTS: Final = 4
+"""How many ports each node may use."""
+TIMEOUT_S: Final = 2.0
+"""How long a client should wait for an answer."""
+
+Command = Sequence[str | int | Path]
+
+
+class SystemUnavailable(Exception):
+    """A system cannot be tested: it is unknown, not installed, or does not start. The text says why, and what to do."""
+
+
+class Refused(Exception):
+    """An operation has certainly had no effect. After any other exception, it may or may not have had one."""
+
+
+@dataclass(slots=True, frozen=True)
+class Node:
+    """Where one process of a system runs."""
+
+    number: int
+    """Counted from 1."""
+    host: str
+    """The address on which it must listen, and at which clients and the other nodes reach it."""
+    ports: tuple[int, ...]
+    """`PORTS` free ports."""
+    data: Path
+    """The folder for its data, empty at first. A power cut takes what the program has not synced there."""
+    config: Path
+    """A folder for configuration files, which no power cut touches."""
+
+    @property
+    def name(self) -> str:
+        """`n1`, `n2` and so on."""
+        return f"n{self.number}"
+
+    @property
+    def port(self) -> int:
+        """The first port, by convention the one for clients."""
+        return self.ports[0]
+
+
+class System(ABC):
+    """A program that stores values under keys. A subclass says how to start a node, and how to write and read.
+
+    Keys and values are short strings of letters, digits and `-`. The client's methods block. Several threads call them, each with
+    a connection of its own. After an exception, the harness closes the connection and makes a new one."""
+
+    programs: Mapping[str, str] = {}
+    """Each program that must be installed, and the package that provides it."""
+    nodes = 1
+    """How many nodes a drill starts."""
+    promise = ""
+    """What the program's documentation says about acknowledged writes under these settings. For reports."""
+    settings = ""
+    """The settings that matter for this promise. For reports."""
+    durable = True
+    """Whether the promise is that every acknowledged write survives a power cut. A loss fails a test in either case; if this is
+    false, the report calls it a documented trade-off."""
+
+    def version(self) -> str:
+        """Return the version of the installed program. For reports."""
+        return ""
+
+    def install(self, node: Node, cluster: Sequence[Node]) -> Sequence[Command]:
+        """Return commands that fill the empty data folder. They run once, before the first start, and their result is synced."""
+        return ()
+
+    @abstractmethod
+    def command(self, node: Node, cluster: Sequence[Node]) -> Command:
+        """Return the command line of a node, for every start. The program must stay in the foreground. `cluster`: all nodes; the
+        crash test has only one."""
+
+    @abstractmethod
+    def connect(self, node: Node) -> Any:
+        """Return a connection to a node, whose operations give up after about `TIMEOUT_S`. Raises any exception if it fails."""
+
+    def close(self, connection: Any) -> None:
+        """Close a connection."""
+        connection.close()
+
+    def create(self, connection: Any, cluster: Sequence[Node]) -> None:  # noqa: B027 - optional
+        """Create a table or whatever else `write` needs. Called after the first start, and again until it does not raise."""
+
+    def ready(self, connection: Any) -> bool:
+        """Return whether the node has recovered and serves. An exception counts as no."""
+        self.read(connection, "ready")
+        return True
+
+    @abstractmethod
+    def write(self, connection: Any, key: str, value: str) -> None:
+        """Store a value. To return is to acknowledge it."""
+
+    @abstractmethod
+    def read(self, connection: Any, key: str) -> str | None:
+        """Return the value of a key, or None if it has none."""
+
+    def read_many(self, connection: Any, keys: Sequence[str]) -> Mapping[str, str]:
+        """Return the values of those keys that have one. Worth overriding if the program can do it in one request."""
+        return {key: value for key in keys if (value := self.read(connection, key)) is not None}
+
+    def compare_and_set(self, connection: Any, key: str, expected: str, value: str) -> bool:
+        """Optional. Store a value if the key has the expected one, atomically. Return whether it had."""
+        raise NotImplementedError
+
+    def leads(self, connection: Any) -> bool:
+        """Optional. Return whether the connection's node believes that it is the leader."""
+        raise NotImplementedError
+
+
+def offers(system: System, method: str) -> bool:
+    """Return whether a system has one of the optional methods."""
+    return getattr(type(system), method) is not getattr(System, method)
