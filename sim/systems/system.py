@@ -67,6 +67,9 @@ class System(ABC):
     durable = True
     """Whether the promise is that every acknowledged write survives a power cut. A loss fails a test in either case; if this is
     false, the report calls it a documented trade-off."""
+    linearizable = True
+    """Whether the promise is that a read on any node sees every write that was acknowledged before. If this is false, only drills
+    with a partition check it, and the report calls a stale read a documented trade-off."""
 
     def version(self) -> str:
         """Return the version of the installed program. For reports."""
