@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import os
+import re
+import shutil
+import subprocess
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -71,6 +75,12 @@ class System(ABC):
     """Whether the promise is that a read on any node sees every write that was acknowledged before. If this is false, only drills
     with a partition check it, and the report calls a stale read a documented trade-off."""
 
+    def check(self) -> None:
+        """Raise SystemUnavailable if the system cannot be tested on this machine. Called before anything is started."""
+        for program, package in self.programs.items():
+            if locate(program) is None:
+                raise SystemUnavailable(f"the program {program} is not on PATH; it comes with the package {package}")
+
     def version(self) -> str:
         """Return the version of the installed program. For reports."""
         return ""
@@ -124,3 +134,21 @@ class System(ABC):
 def offers(system: System, method: str) -> bool:
     """Return whether a system has one of the optional methods."""
     return getattr(type(system), method) is not getattr(System, method)
+
+
+def locate(program: str) -> str | None:
+    """Return the absolute path of a program, or None. Servers are often in `sbin`, which an ordinary user's PATH lacks."""
+    found = shutil.which(program) or shutil.which(program, path="/usr/local/sbin:/usr/sbin:/sbin")
+    return found and os.path.abspath(found)
+
+
+def version_of(program: str) -> str:
+    """Return the first version number that `program --version` prints. Raises SystemUnavailable."""
+    try:
+        done = subprocess.run([locate(program) or program, "--version"], capture_output=True, timeout=30, check=False)
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise SystemUnavailable(f"cannot run {program}: {error}") from None
+    printed = (done.stdout + done.stderr).decode(errors="replace")
+    if done.returncode or not (number := re.search(r"\d+(\.\d+)+|\d+(beta|rc|devel)\d*", printed)):
+        raise SystemUnavailable(f"`{program} --version` gives no version: {printed.strip()[:200] or 'it prints nothing'}")
+    return number[0]
