@@ -19,7 +19,6 @@ import trio
 from sim.json_lines import NewLines
 
 _PR_SET_PDEATHSIG: Final = 1
-_PR_SET_CHILD_SUBREAPER: Final = 36
 _SYS_PIDFD_OPEN: Final = 434
 """The number of this system call on every architecture but Alpha and MIPS."""
 _libc: Final = ctypes.CDLL(None, use_errno=True)
@@ -40,11 +39,6 @@ def die_with(parent: int) -> None:
     """
     if _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0) != 0 or os.getppid() != parent:
         os._exit(111)
-
-
-def adopt_orphans() -> None:
-    """Make this process, instead of process 1, the new parent of orphaned descendants, so that it can reap them."""
-    _libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
 def tie_to_this_process() -> Callable[[], None]:
@@ -134,12 +128,17 @@ class NodeProcess:
 
     def tail(self, lines: int = TAIL_LINES) -> list[str]:
         """Return the last lines that this process wrote; none if its log was renamed or deleted."""
-        text = ""
-        with contextlib.suppress(OSError), self.log.open("rb") as log:
-            end = log.seek(0, os.SEEK_END)
-            log.seek(max(self.log_start, end - 16_384))
-            text = log.read().decode("utf-8", "replace")
-        return text.splitlines()[-lines:]
+        return tail(self.log, self.log_start, lines)
+
+
+def tail(log: Path, start: int, lines: int) -> list[str]:
+    """Return the last lines of a log, but nothing from before the offset `start`; none if it cannot be read."""
+    text = ""
+    with contextlib.suppress(OSError), log.open("rb") as file:
+        end = file.seek(0, os.SEEK_END)
+        file.seek(max(start, end - 16_384))
+        text = file.read(16_384).decode("utf-8", "replace")
+    return text.splitlines()[-lines:]
 
 
 def ended(exit_: dict[str, Any]) -> str:

@@ -1,4 +1,4 @@
-"""The few system calls that Python does not offer: mounting, mount namespaces, files in memory, and loop devices."""
+"""The few system calls that Python does not offer: mounting, namespaces, privileges, files in memory, and loop devices."""
 
 from __future__ import annotations
 
@@ -9,18 +9,23 @@ import fcntl
 import os
 import signal
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 _libc: Final = ctypes.CDLL(None, use_errno=True)
-_CLONE_NEWNS: Final = 0x20000
-_PR_SET_PDEATHSIG: Final = 1
-_MS_REC, _MS_PRIVATE = 1 << 14, 1 << 18
+NEW_MOUNTS, NEW_IPC, _NEW_USER, NEW_PID, NEW_NETWORK = 0x20000, 0x8000000, 0x10000000, 0x20000000, 0x40000000
+_PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER, _PR_SET_NO_NEW_PRIVS, _PR_CAP_AMBIENT, _AMBIENT_RAISE = 1, 36, 38, 47, 2
+_CAP_NET_ADMIN, _CAP_SYS_ADMIN, _CAPABILITY_VERSION = 12, 21, 0x20080522
+_MS_BIND, _MS_REC, _MS_PRIVATE, _MS_SLAVE, _MS_SHARED = 1 << 12, 1 << 14, 1 << 18, 1 << 19, 1 << 20
+_MNT_DETACH, _SHUT_RDWR = 2, 2
 
 _LOOP_GET_FREE, _LOOP_CONFIGURE, _FLUSH_BUFFERS = 0x4C82, 0x4C0A, 0x1261
 _AUTOCLEAR, _DIRECT_IO = 4, 16
 _LOOP_CONFIG: Final = struct.Struct("<II52xI240x")
 """File descriptor, block size, flags; the rest is zero."""
+
+_earlier_mounts: list[int] = []
+"""Descriptors of the mount namespaces that `private_mounts` has left."""
 
 
 def _check(result: int, what: str) -> None:
@@ -31,13 +36,35 @@ def _check(result: int, what: str) -> None:
 
 def mount(source: str, target: str, kind: str, flags: int = 0, options: str = "") -> None:
     """Mount a file system of the type `kind`. Raises OSError."""
-    arguments = [text.encode() for text in (source, target, kind)]
+    arguments = [os.fsencode(text) for text in (source, target, kind)]
     _check(_libc.mount(*arguments, ctypes.c_ulong(flags), options.encode()), f"mount {kind} on {target}")
 
 
-def unmount(target: str) -> None:
-    """Unmount a file system. Raises OSError."""
-    _check(_libc.umount2(target.encode(), 0), f"unmount {target}")
+def unmount(target: str, lazily: bool = False) -> None:
+    """Unmount a file system. `lazily`: it loses its place at once, and ends when its last file is closed. Raises OSError."""
+    _check(_libc.umount2(os.fsencode(target), _MNT_DETACH if lazily else 0), f"unmount {target}")
+
+
+def bind(source: str, target: str) -> None:
+    """Show a file, or a folder with the mounts in it, in a second place. Raises OSError."""
+    mount(source, target, "", _MS_BIND | _MS_REC)
+
+
+def cover(folder: str, names: Iterable[str], mode: int) -> None:
+    """Cover a folder with one in memory that has this mode, and shows only these of its entries. Raises OSError."""
+    below = os.open(folder, os.O_PATH)
+    try:
+        mount("ridethrough", folder, "tmpfs", options=f"mode={mode:o}")
+        for name in names:
+            source, target = f"/proc/self/fd/{below}/{name}", os.path.join(folder, name)
+            with contextlib.suppress(FileNotFoundError):  # it was removed meanwhile
+                if os.path.islink(source):
+                    os.symlink(os.readlink(source), target)
+                else:
+                    (os.mkdir if os.path.isdir(source) else os.mknod)(target)
+                    bind(source, target)
+    finally:
+        os.close(below)
 
 
 def memory_file(name: str) -> int:
@@ -57,8 +84,83 @@ def end_with_parent() -> None:
 def private_mounts() -> None:
     """Give this process mounts of its own. Nobody else sees what it mounts from now on, and the kernel unmounts everything when
     the last process that shares these mounts has ended, even if it was killed. Raises OSError."""
-    _check(_libc.unshare(_CLONE_NEWNS), "unshare")
+    first = os.open("/proc/thread-self/ns/mnt", os.O_RDONLY)
+    try:
+        unshare(NEW_MOUNTS)
+    except OSError:
+        os.close(first)
+        raise
+    _earlier_mounts.append(first)
     mount("none", "/", "", _MS_REC | _MS_PRIVATE)
+    mount("none", "/", "", _MS_REC | _MS_SHARED)  # only with the children that call `follow_mounts`
+
+
+def leave_private_mounts() -> None:
+    """Undo `private_mounts` in a child that must not keep its parent's file systems mounted. For `preexec_fn`."""
+    if _earlier_mounts:
+        _libc.setns(_earlier_mounts[0], NEW_MOUNTS)  # refused in a user namespace, where no disk can be mounted anyway
+
+
+def follow_mounts() -> None:
+    """In a new mount namespace: keep its mounts from the parent's, but let go of whatever that one unmounts. Raises OSError."""
+    mount("none", "/", "", _MS_REC | _MS_SLAVE)
+
+
+def unshare(kinds: int) -> None:
+    """Move the calling thread to new namespaces. Raises OSError."""
+    _check(_libc.unshare(kinds), "unshare")
+
+
+def enter(namespace: int) -> None:
+    """Move the calling thread to the namespace of a descriptor. Raises OSError."""
+    _check(_libc.setns(namespace, 0), "setns")
+
+
+def own_user_namespace(kinds: int) -> None:
+    """`unshare` for an ordinary user, in a process with one thread. It keeps its ids. It, and the programs that it starts, may
+    manage the mounts and networks of the new namespaces. Raises OSError."""
+    uid, gid = os.geteuid(), os.getegid()
+    unshare(_NEW_USER | kinds)
+    for name, text in (("setgroups", "deny"), ("uid_map", f"{uid} {uid} 1"), ("gid_map", f"{gid} {gid} 1")):
+        with open(f"/proc/self/{name}", "wb", 0) as file:
+            file.write(text.encode())
+    _set_capabilities(1 << _CAP_NET_ADMIN | 1 << _CAP_SYS_ADMIN)
+    for capability in (_CAP_NET_ADMIN, _CAP_SYS_ADMIN):
+        _check(_libc.prctl(_PR_CAP_AMBIENT, _AMBIENT_RAISE, capability, 0, 0), "prctl")
+
+
+def user_namespaces_work() -> bool:
+    """Try `own_user_namespace` in a child, because it cannot be undone, and some kernels refuse only its later steps."""
+    child = os.fork()
+    if child == 0:
+        try:
+            own_user_namespace(NEW_MOUNTS)
+            follow_mounts()
+            os._exit(0)
+        finally:
+            os._exit(1)
+    return os.waitpid(child, 0)[1] == 0
+
+
+def _set_capabilities(mask: int) -> None:
+    header = ctypes.create_string_buffer(struct.pack("Ii", _CAPABILITY_VERSION, 0))
+    _check(_libc.capset(header, struct.pack("6I", mask, mask, mask, 0, 0, 0)), "capset")
+
+
+def drop_privileges() -> None:
+    """Give up all capabilities, and the means to gain any, such as setuid programs. Raises OSError."""
+    _set_capabilities(0)
+    _check(_libc.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), "prctl")
+
+
+def adopt_orphans() -> None:
+    """Make this process, instead of process 1, the new parent of orphaned descendants, so that it can reap them."""
+    _libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+
+
+def hang_up(socket: int) -> None:
+    """End a connection for all processes that share it."""
+    _libc.shutdown(socket, _SHUT_RDWR)
 
 
 class Loop:

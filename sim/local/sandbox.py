@@ -1,0 +1,226 @@
+"""Runs a foreign program without privileges, so that it can be paused and killed with all its children, and leaves nothing."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import marshal
+import os
+import pwd
+import re
+import select
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final, Self
+
+from sim.installation import ROOT
+from sim.local import janitor
+from sim.local.process import TAIL_LINES, tail
+
+NOBODY: Final = 65534
+SBIN: Final = "/usr/local/sbin:/usr/sbin:/sbin"
+"""Where servers and system tools are that an ordinary user's PATH lacks."""
+_KILL_SECONDS: Final = 5
+_WORD: Final = re.compile(r"""[^\s'"=:,;<>|&()]+""")
+_BESIDE_BIN: Final = ("lib", "lib64", "libexec", "share")
+_SEARCH_PATHS: Final = ("PATH", "PYTHONPATH", "LD_LIBRARY_PATH")
+
+
+def user() -> tuple[int, int]:
+    """Return the ids of the user and the group that programs run as: our own, or for root those of the user who called sudo, or
+    else those of nobody."""
+    own = os.geteuid(), os.getegid()
+    if own[0] != 0:
+        return own
+    uid, gid = (os.environ.get(name, "") for name in ("SUDO_UID", "SUDO_GID"))
+    wanted = (int(uid), int(gid)) if uid.isdecimal() and gid.isdecimal() and int(uid) else (NOBODY, NOBODY)
+    with contextlib.suppress(FileNotFoundError):
+        ranges = [[int(word) for word in line.split()] for line in Path("/proc/self/uid_map").read_text("ascii").splitlines()]
+        if not any(first <= wanted[0] < first + count for first, _, count in ranges):
+            return own  # a container with a single user, whose root is an ordinary user outside
+    return wanted
+
+
+def give(folder: Path) -> None:
+    """Make the programs' user the owner of a folder that the run has made, and of all that is in it."""
+    uid, gid = user()
+    if uid != os.geteuid():
+        os.chown(folder, uid, gid, follow_symlinks=False)
+        for _, folders, files, parent in os.fwalk(folder):
+            for name in folders + files:
+                with contextlib.suppress(FileNotFoundError):
+                    os.chown(name, uid, gid, dir_fd=parent, follow_symlinks=False)
+
+
+@contextlib.contextmanager
+def scratch() -> Iterator[Path]:
+    """Provide a temporary folder that the programs' user can pass through. It is removed even if this process is killed."""
+    folder = janitor.make()
+    try:
+        if user()[0] != os.geteuid():
+            folder.chmod(0o711)
+        yield folder
+    finally:
+        janitor.remove(folder)
+
+
+def _plan(words: list[str], cwd: Path, added: Mapping[str, str], reach: Iterable[Path]) -> dict[str, Any]:
+    """Return what the keeper must know about a command line. Raises OSError."""
+    if not words or any("\0" in word for word in words):
+        raise OSError(errno.EINVAL, f"cannot run {words}: the command line is empty or has a null character")
+    uid, gid = user()
+    try:
+        account = pwd.getpwuid(uid)
+    except KeyError:
+        account = None
+    env = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}  # nodes talk directly
+    if uid != os.geteuid():
+        name, home = (account.pw_name, account.pw_dir) if account else ("ridethrough", "/nonexistent")
+        env.update(USER=name, LOGNAME=name, HOME=home)
+    env.update(added)
+    program = words[0] if "/" in words[0] else shutil.which(words[0], path=f"{env.get('PATH', os.defpath)}:{SBIN}")
+    if program is None:
+        raise OSError(errno.ENOENT, f"cannot run {words[0]}: it is not on PATH")
+    # A path may be a part of a word, as in `--data=PATH` or in a command for a shell.
+    named = {os.path.join(cwd, part) for word in (program, *words[1:]) for part in (word, *_WORD.findall(word))}
+    files = {os.path.realpath(path) for path in named if os.path.isfile(path)}
+    searched = [folder for name in _SEARCH_PATHS for folder in env.get(name, "").split(":")]
+    searched += [f"{os.path.dirname(os.path.realpath(os.path.join(cwd, program)))}/../{name}" for name in _BESIDE_BIN]
+    ours = [sys.executable, sys.prefix, sys.base_prefix, ROOT, *sys.path]
+    paths = named | {os.path.join(cwd, path) for path in (cwd, *map(os.path.dirname, files), *searched, *ours, *reach)}
+    return {
+        "program": program, "command": words, "cwd": str(cwd), "env": env, "user": (uid, gid), "nameless": account is None,
+        "paths": sorted(paths), "files": sorted(files),
+    }  # fmt: skip
+
+
+class Program:
+    """A running command line, with all processes that it starts. They end when the first one ends, or when this process does.
+
+    It runs as `user()`, and cannot gain privileges. Where the kernel allows it, it has its own namespaces for processes, shared
+    memory and mounts. In these it can reach its working folder, the search paths, our Python and the paths in its command line,
+    even below a folder that is closed to its user. No mode of a real file changes. Any thread may call the methods."""
+
+    def __init__(
+        self,
+        command: Sequence[str | int | Path],
+        log: Path,
+        *,
+        pipe: bool = False,
+        network: Path | None = None,
+        cwd: Path | None = None,
+        env: Mapping[str, str] | None = None,
+        reach: Iterable[Path] = (),
+    ) -> None:
+        """Start the program. Its output is appended to `log`; with `pipe`, its standard output goes to `stdout`. `network`:
+        the file of a network namespace. `env`: additional variables. `reach`: more paths that it needs. Raises OSError."""
+        words = [os.fsdecode(word) if isinstance(word, bytes) else str(word) for word in command]
+        plan = _plan(words, (cwd or Path()).absolute(), env or {}, [path.absolute() for path in reach])
+        plan.update(pipe=pipe, network=str(network or ""))
+        self.log = log
+        self._lock = threading.RLock()
+        self._code = -signal.SIGKILL.value
+        self._socket, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        try:
+            with theirs, log.open("a+b") as output:
+                self._log_start = output.tell()
+                self._keeper = subprocess.Popen(
+                    [*janitor.bare_python("sim.local.keeper"), str(theirs.fileno()), str(os.getpid())],
+                    stdin=subprocess.PIPE, stdout=subprocess.PIPE if pipe else subprocess.DEVNULL, stderr=output,
+                    pass_fds=[theirs.fileno()], start_new_session=True,
+                )  # fmt: skip
+            self.stdout = self._keeper.stdout
+            assert self._keeper.stdin is not None
+            with contextlib.suppress(BrokenPipeError), self._keeper.stdin as stdin:
+                stdin.write(marshal.dumps(plan))
+            answer = self._hear()
+        except BaseException:
+            self._socket.close()
+            raise
+        if answer != "started":
+            self.__exit__()
+            _, code, reason = answer.split(" ", 2) if answer else ("", errno.EIO, " ".join(self.tail(1)))
+            hint = f"; user {plan['user'][0]} must be able to read and execute it" if int(code) == errno.EACCES else ""
+            raise OSError(int(code), f"cannot run {words[0]}: {reason}{hint}")
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
+        if self.stdout is not None:
+            self.stdout.close()
+
+    def _hear(self) -> str:
+        """Wait for the keeper's next message. It is empty if the keeper has ended."""
+        try:
+            message = self._socket.recv(8192).decode().strip()
+        except ConnectionResetError:  # it has ended without reading an order; its last messages follow
+            return self._hear()
+        if message.startswith("ended "):
+            self._code = int(message.split()[1])
+        return message
+
+    def _signal(self, number: int) -> None:
+        """Return when each process has the signal. After SIGKILL or SIGSTOP, none of them returns from a system call."""
+        with self._lock:
+            if self.poll() is None:
+                with contextlib.suppress(ConnectionError):
+                    self._socket.send(bytes([number]), socket.MSG_NOSIGNAL)
+                    self._hear()
+
+    def poll(self) -> int | None:
+        """Return the exit code, or minus the number of the signal that ended the program. None: a process is still there."""
+        with self._lock:
+            if self._socket.fileno() >= 0:
+                if self._keeper.poll() is None:
+                    return None
+                self._socket.shutdown(socket.SHUT_WR)  # in case only the outer process was killed
+                while self._hear():
+                    pass
+                self._socket.close()
+            return self._code
+
+    def wait(self, seconds: float | None = None) -> int | None:
+        """Like `poll`, but wait for the end, at most for `seconds`."""
+        deadline = time.monotonic() + (float("inf") if seconds is None else seconds)
+        while (code := self.poll()) is None and (left := deadline - time.monotonic()) > 0:
+            closed = select.poll()
+            with contextlib.suppress(ValueError):  # another thread has seen the end
+                closed.register(self._socket, select.POLLHUP)
+                if closed.poll(min(left, 0.1) * 1000):
+                    time.sleep(0.0005)  # the keeper is exiting
+        return code
+
+    def kill(self, wait: bool = True) -> None:
+        """Kill all processes. `wait`: also wait some seconds until they are gone. A hung disk may keep one longer."""
+        self._signal(signal.SIGKILL)
+        if wait:
+            self.wait(_KILL_SECONDS)
+
+    def pause(self) -> None:
+        """Stop all processes."""
+        self._signal(signal.SIGSTOP)
+
+    def resume(self) -> None:
+        """End `pause`."""
+        self._signal(signal.SIGCONT)
+
+    def tail(self, lines: int = TAIL_LINES) -> list[str]:
+        """Return the last lines that the program wrote to its log."""
+        return tail(self.log, self._log_start, lines)
+
+
+def run_to_end(command: Sequence[str | int | Path], log: Path, seconds: float, **options: Any) -> tuple[int | None, list[str]]:
+    """Run a `Program` with these `options`. Returns its exit code, or None if it had to be killed after `seconds`, and its last
+    lines. Raises OSError."""
+    with Program(command, log, **options) as program:
+        code = program.wait(seconds)
+    return code, program.tail()
