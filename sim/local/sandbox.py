@@ -29,6 +29,8 @@ SBIN: Final = "/usr/local/sbin:/usr/sbin:/sbin"
 """Where servers and system tools are that an ordinary user's PATH lacks."""
 _KILL_SECONDS: Final = 5
 _WORD: Final = re.compile(r"""[^\s'"=:,;<>|&()]+""")
+_SPECIAL: Final = re.compile(r"/+(proc|sys|dev(?!/shm))/")
+"""Such a path may mean something else to the program than to us."""
 _BESIDE_BIN: Final = ("lib", "lib64", "libexec", "share")
 _SEARCH_PATHS: Final = ("PATH", "PYTHONPATH", "LD_LIBRARY_PATH")
 
@@ -61,11 +63,11 @@ def give(folder: Path) -> None:
 
 @contextlib.contextmanager
 def scratch() -> Iterator[Path]:
-    """Provide a temporary folder that the programs' user can pass through. It is removed even if this process is killed."""
+    """Provide a temporary folder that the programs' user can enter. It is removed even if this process is killed."""
     folder = janitor.make()
     try:
         if user()[0] != os.geteuid():
-            folder.chmod(0o711)
+            folder.chmod(0o755)
         yield folder
     finally:
         janitor.remove(folder)
@@ -90,6 +92,7 @@ def _plan(words: list[str], cwd: Path, added: Mapping[str, str], reach: Iterable
         raise OSError(errno.ENOENT, f"cannot run {words[0]}: it is not on PATH")
     # A path may be a part of a word, as in `--data=PATH` or in a command for a shell.
     named = {os.path.join(cwd, part) for word in (program, *words[1:]) for part in (word, *_WORD.findall(word))}
+    named = {path for path in named if not _SPECIAL.match(path)}
     files = {os.path.realpath(path) for path in named if os.path.isfile(path)}
     searched = [folder for name in _SEARCH_PATHS for folder in env.get(name, "").split(":")]
     searched += [f"{os.path.dirname(os.path.realpath(os.path.join(cwd, program)))}/../{name}" for name in _BESIDE_BIN]
@@ -168,13 +171,21 @@ class Program:
             self._code = int(message.split()[1])
         return message
 
-    def _signal(self, number: int) -> None:
-        """Return when each process has the signal. After SIGKILL or SIGSTOP, none of them returns from a system call."""
+    @contextlib.contextmanager
+    def signalling(self, number: int) -> Iterator[None]:
+        """Order a signal for all processes. At the end of the block, each of them has it."""
         with self._lock:
-            if self.poll() is None:
+            running = self.poll() is None
+            if running:
                 with contextlib.suppress(ConnectionError):
                     self._socket.send(bytes([number]), socket.MSG_NOSIGNAL)
-                    self._hear()
+            yield
+            if running:
+                self._hear()
+
+    def _signal(self, number: int) -> None:
+        with self.signalling(number):
+            pass
 
     def poll(self) -> int | None:
         """Return the exit code, or minus the number of the signal that ended the program. None: a process is still there."""
@@ -216,6 +227,13 @@ class Program:
     def tail(self, lines: int = TAIL_LINES) -> list[str]:
         """Return the last lines that the program wrote to its log."""
         return tail(self.log, self._log_start, lines)
+
+
+def kill_together(programs: Iterable[Program]) -> None:
+    """Kill programs at the same moment. Their processes may still exist afterwards, but return from no system call."""
+    with contextlib.ExitStack() as stack:
+        for program in sorted(programs, key=id):  # each takes a lock
+            stack.enter_context(program.signalling(signal.SIGKILL))
 
 
 def run_to_end(command: Sequence[str | int | Path], log: Path, seconds: float, **options: Any) -> tuple[int | None, list[str]]:

@@ -9,13 +9,12 @@ Blocking one direction drops all packets that travel in it, including the acknow
 stops TCP traffic in both directions. A connection that survives the fault continues afterwards, when TCP retransmits. Delays are
 not supported, because they would need the kernel's netem. A rate limit drops the packets above it, like a policer.
 
-Needs root, `ip` (iproute2), `nft` (nftables) and `nsenter` (util-linux).
+Needs root or `sim.local.isolation`, and `ip` (iproute2), `nft` (nftables) and `nsenter` (util-linux).
 """
 
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import json
 import os
 import re
@@ -29,11 +28,13 @@ import trio
 
 from sim.local.network.links import OUTSIDE, LinksError, Pair, Toll, total
 from sim.local.process import now_us, stat_fields
+from sim.local.recorded_disk.system_calls import enter
 
 FOLDER: Final = Path("/run/netns")
 HUB: Final = "hub"
 COMMANDS: Final = {"ip": "iproute2", "nft": "nftables", "nsenter": "util-linux"}
 """Program -> Debian package that contains it."""
+ALTERNATIVE: Final = "; or use --links relay"
 SMALLEST_BURST: Final = 4096
 """A rate limit lets short bursts pass: the data of a tenth of a second, but at least this many bytes (two or three packets).
 Linux may pass on several packets as one large one. If it exceeds the burst, it is dropped, and TCP then sends single packets,
@@ -41,8 +42,6 @@ which fit. So even a very low limit does not stop TCP."""
 
 _NAME: Final = re.compile(r"ridethrough-(\d+)-(\d+)-([a-z0-9]+)")
 _TABLE: Final = "ip ridethrough"
-_CLONE_NEWNET: Final = 0x40000000
-_libc: Final = ctypes.CDLL(None, use_errno=True)
 
 
 def address(number: int) -> str:
@@ -112,24 +111,40 @@ def require_tools() -> None:
     """Raise LinksError if this process is not root or a program is missing."""
     if os.geteuid() != 0:
         raise LinksError("links through network namespaces need root; run it as root, or use --links relay")
+    if missing := missing_tools():
+        raise LinksError(missing + ALTERNATIVE)
+
+
+def missing_tools() -> str:
+    """Return which programs are missing and how to install them, or an empty text."""
     missing = [command for command in COMMANDS if shutil.which(command) is None]
-    if missing:
-        packages = " ".join(COMMANDS[command] for command in missing)
-        raise LinksError(
-            f"links through network namespaces need the command{'s' if len(missing) > 1 else ''} {', '.join(missing)}; "
-            f"on Debian: apt-get install {packages}; or use --links relay"
-        )
+    if not missing:
+        return ""
+    return (
+        f"links through network namespaces need the command{'s' if len(missing) > 1 else ''} {', '.join(missing)}; "
+        f"on Debian: apt-get install {' '.join(COMMANDS[command] for command in missing)}"
+    )
 
 
 def check() -> None:
-    """Check that this machine supports links through namespaces, by creating some and removing them. Raises LinksError."""
+    """Check that this machine supports links through namespaces, and that this process is root. Raises LinksError."""
     require_tools()
-    probe = NamespaceLinks({"n1": "A"}, suffix="probe")
+    probe()
+
+
+def probe() -> None:
+    """Create some namespaces with a fault, and remove them. Raises LinksError."""
+    links = NamespaceLinks({"n1": "A"}, suffix="probe")
     try:
-        probe.build()
-        probe.block("probe", [("n1", OUTSIDE)])
+        links.build()
+        links.block("probe", [("n1", OUTSIDE)])
     finally:
-        probe.remove()
+        links.remove()
+
+
+def start_loopback() -> None:
+    """Make 127.0.0.1 work in a new network namespace that this process is in. Raises LinksError."""
+    _ip("link set lo up")
 
 
 def _run(command: Sequence[str], text: str = "") -> str:
@@ -142,7 +157,7 @@ def _run(command: Sequence[str], text: str = "") -> str:
         reason = words[0] if words else f"exit code {done.returncode}"
         raise LinksError(
             f"`{' '.join(command)}` failed: {reason}; links through network namespaces need a kernel with CONFIG_NET_NS, "
-            "CONFIG_VETH and CONFIG_NF_TABLES and the right to use them; or use --links relay"
+            f"CONFIG_VETH and CONFIG_NF_TABLES and the right to use them{ALTERNATIVE}"
         )
     return done.stdout
 
@@ -167,8 +182,10 @@ def entered(namespace: Path) -> Iterator[None]:
 
 
 def _enter(descriptor: int) -> None:
-    if _libc.setns(descriptor, _CLONE_NEWNET) != 0:
-        raise LinksError(f"cannot enter a network namespace: {os.strerror(ctypes.get_errno())}")
+    try:
+        enter(descriptor)
+    except OSError as error:
+        raise LinksError(f"cannot enter a network namespace: {error.strerror}") from None
 
 
 # Links

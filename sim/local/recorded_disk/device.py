@@ -23,13 +23,13 @@ class Unsupported(Exception):
     """This machine lacks something that is needed. The text says what, and what to install."""
 
 
-def mke2fs() -> str:
+def mke2fs(fuse: bool = True) -> str:
     """Returns the path of `mke2fs`. Raises Unsupported if it is missing, if there is no access to FUSE or loop devices, or if the
-    user is not root."""
+    user is not root. `fuse`: whether FUSE is needed."""
     if os.geteuid() != 0:
         raise Unsupported("a real file system can only be mounted by root; run this command with sudo")
     for path, module in (("/dev/fuse", "fuse"), ("/dev/loop-control", "loop")):
-        if not os.access(path, os.R_OK | os.W_OK):
+        if (fuse or module != "fuse") and not os.access(path, os.R_OK | os.W_OK):
             raise Unsupported(f"{path} is missing; try `modprobe {module}`, or pass this device to the container")
     found = shutil.which("mke2fs", path=f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin")
     if found is None:

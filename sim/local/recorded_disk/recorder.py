@@ -43,6 +43,11 @@ _DIRECT_IO: Final = 1 << 0
 """The kernel must not cache the file, because the worker changes `image` directly, between two mounts of ext4."""
 
 
+def mount_file(device: int, file: str) -> None:
+    """Mount what will be served through `device`, an open /dev/fuse, on the path of a file. Raises OSError."""
+    mount("ridethrough", file, "fuse", options=f"fd={device},rootmode=100000,user_id=0,group_id=0,max_read={_MAX_BYTES}")
+
+
 class Recorder:
     """Answers the kernel's messages about the file. `image`: file with the content of the disk. `log`: file, opened for
     appending, that receives every write and flush."""
@@ -97,10 +102,13 @@ class Recorder:
         _, offset, size = _TRANSFER.unpack_from(message, _REQUEST.size)
         return os.pread(self._image, size, offset)
 
+    def _record(self, offset: int, data: memoryview) -> None:
+        os.writev(self._log, [write_head(offset, len(data)), data])
+
     def _write(self, message: bytes) -> bytes:
         _, offset, size = _TRANSFER.unpack_from(message, _REQUEST.size)
         data = memoryview(message)[_WRITE_HEAD : _WRITE_HEAD + size]
-        os.writev(self._log, [write_head(offset, size), data])
+        self._record(offset, data)
         os.pwrite(self._image, data, offset)
         return struct.pack("<II", size, 0)
 
@@ -115,7 +123,7 @@ def main(image: int, log: int, file: str) -> None:
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     device = os.open("/dev/fuse", os.O_RDWR | os.O_CLOEXEC)
     try:
-        mount("ridethrough", file, "fuse", options=f"fd={device},rootmode=100000,user_id=0,group_id=0,max_read={_MAX_BYTES}")
+        mount_file(device, file)
     except FileNotFoundError:
         return  # the worker was killed, and its folder is gone
     # Keep only the worker's mount. This process runs until nobody has the file mounted, so with a mount of its own it would never

@@ -67,6 +67,11 @@ def cover(folder: str, names: Iterable[str], mode: int) -> None:
         os.close(below)
 
 
+def sync_file_system(descriptor: int) -> None:
+    """Sync the file system that a descriptor is on. Raises OSError."""
+    _check(_libc.syncfs(descriptor), "syncfs")
+
+
 def memory_file(name: str) -> int:
     """Return the descriptor of a new file that exists only in memory. Raises OSError.
 
@@ -93,6 +98,11 @@ def private_mounts() -> None:
     _earlier_mounts.append(first)
     mount("none", "/", "", _MS_REC | _MS_PRIVATE)
     mount("none", "/", "", _MS_REC | _MS_SHARED)  # only with the children that call `follow_mounts`
+
+
+def has_private_mounts() -> bool:
+    """Return whether `private_mounts` is in effect for the calling thread."""
+    return bool(_earlier_mounts) and not os.path.samestat(os.fstat(_earlier_mounts[0]), os.stat("/proc/thread-self/ns/mnt"))
 
 
 def leave_private_mounts() -> None:
@@ -169,6 +179,10 @@ class Loop:
     def __init__(self, device: int, path: str) -> None:
         self.path = path
         self._device = device
+
+    def holds(self, descriptor: int) -> bool:
+        """Return whether an open file is in a file system on this device."""
+        return os.fstat(descriptor).st_dev == os.fstat(self._device).st_rdev
 
     def forget(self) -> None:
         """Drop what the kernel remembers of the content, because the file was changed. Raises OSError."""
