@@ -14,6 +14,13 @@ SHIPPED: Final = {
     "etcd": "etcd:Etcd",
     "etcd-no-fsync": "etcd:EtcdNoFsync",
     "etcd-serializable": "etcd:EtcdSerializable",
+    "nats": "nats:Nats",
+    "nats-default-sync": "nats:NatsDefaultSync",
+    "valkey": "valkey:Valkey",
+    "valkey-everysec": "valkey:ValkeyEverysec",
+    "postgres": "postgres:Postgres",
+    "postgres-async-commit": "postgres:PostgresAsyncCommit",
+    "ridethrough": "ridethrough:Ridethrough",
 }
 """The name of each shipped system, and its class in this package."""
 _LIBRARIES: Final = {"nats": "nats-py", "pg8000": "pg8000", "redis": "redis"}
