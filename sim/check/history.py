@@ -18,6 +18,8 @@ from typing import Any, Final
 OPS: Final = ("write", "query", "open")
 OUTCOMES: Final = ("ok", "refused", "unknown", "failed")
 CONSISTENCIES: Final = ("any", "bounded", "linearizable")
+SYSTEM: Final = "system"
+"""The `source` of the writes and answers of another program. They have no sessions and no positions in a log."""
 
 
 class HistoryError(ValueError):
@@ -69,7 +71,7 @@ class Operation:
     """Answers only: how good the answer is. `fresh` or `stale`, by the age of the state; otherwise the name of the fallback that
     answered instead of the model."""
     source: str | None = None
-    """What produced the answer: `model`, or a fallback (`popularity`, `static`, `client`)."""
+    """What produced the answer: `model`, or a fallback (`popularity`, `static`, `client`). See also `SYSTEM`."""
     node: str | None = None
     """The node that answered."""
     attempts: int = 1
@@ -184,7 +186,9 @@ def _check_required(operation: Operation) -> None:
     if operation.consistency is not None and operation.consistency not in CONSISTENCIES:
         raise ValueError(f"consistency: expected one of {', '.join(CONSISTENCIES)}, got {operation.consistency!r}")
     needed: tuple[str, ...] = ()
-    if operation.op == "write":
+    if operation.op == "write" and operation.source == SYSTEM:
+        needed = ("command", "result") if operation.outcome == "ok" else ("command",)
+    elif operation.op == "write":
         needed = ("session", "seq", "command")
         if operation.outcome == "ok":
             needed += ("index", "place", "result")

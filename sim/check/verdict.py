@@ -48,7 +48,8 @@ class Cut:
     between_write_and_fsync: bool
     """True if the cut is known to have hit a node between a write to its journal and the fsync. On real nodes, this is known only
     if the drill made the node wait there (`sim.scenario.scenario.PowerCut.trap`)."""
-    unsynced_bytes_dropped: int
+    unsynced_bytes_dropped: int | None
+    """None if a real file system has dropped them, which does not count them."""
     torn: int = 0
     """Number of files that kept only part of their unsynced bytes."""
     restored_at_us: int | None = None
@@ -130,6 +131,28 @@ class CheckJson(TypedDict):
     needs_count: bool
 
 
+class NotMade(TypedDict):
+    """A check that was not made, and so has neither passed nor failed."""
+
+    name: str
+    reason: str
+
+
+class SystemJson(TypedDict):
+    """The other program that a drill has tested. `sim.systems.System` explains most fields."""
+
+    name: str
+    version: str
+    settings: str
+    promise: str
+    durable: bool
+    linearizable: bool
+    no_loss: str
+    """Why cuts dropped no unsynced data; empty if they did."""
+    time_limits: list[str]
+    """The keys of [require] about times that were checked."""
+
+
 class GoodputJson(TypedDict):
     """A `sim.check.run.goodput.Goodput`."""
 
@@ -179,7 +202,7 @@ class RunVerdict(TypedDict):
     cuts: list[dict[str, Any]]
     """The fields of each `Cut`."""
     faults: list[dict[str, Any]]
-    unsynced_bytes_dropped: int
+    unsynced_bytes_dropped: int | None
     hr_at_10: dict[str, Any] | None
     """The fields of a `Quality`, as in `ndcg_at_10`."""
     ndcg_at_10: dict[str, Any] | None
@@ -206,6 +229,10 @@ class RunVerdict(TypedDict):
     links: NotRequired[str]
     protocol: NotRequired[str]
     liars: NotRequired[list[dict[str, Any]]]
+    system: NotRequired[SystemJson]
+    not_made: NotRequired[list[NotMade]]
+    recovery_ms: NotRequired[list[float | None]]
+    """For each cut, the time from the return of the power to the next acknowledged write."""
 
 
 def exit_code(verdict: RunVerdict) -> int:
@@ -225,11 +252,35 @@ def write_verdict(verdict: RunVerdict, folder: Path) -> Path:
 def sentence(verdict: RunVerdict) -> str:
     """Describe the verdict in one sentence. A second sentence says whether the scenario's hypothesis was confirmed, if it has
     one."""
-    words = _sentence_of_result(verdict)
+    words = _sentence_of_system(verdict) if "system" in verdict else _sentence_of_result(verdict)
     if not verdict.get("hypothesis"):
         return words
     outcome = {PASSED: "held", FAILED: "is refuted", VOID: "was not tested"}[exit_code(verdict)]
     return f"{words} The hypothesis {outcome}: {verdict['hypothesis']}"
+
+
+def title_of(system: SystemJson) -> str:
+    """Return the name of a system with its version and settings."""
+    about = "; ".join(filter(None, (system["version"], system["settings"])))
+    return f"{system['name']} ({about})" if about else system["name"]
+
+
+def _sentence_of_system(verdict: RunVerdict) -> str:
+    system, lost, writes = verdict["system"], verdict["acked_updates_lost"], verdict["acked_updates"]
+    if exit_code(verdict) == PASSED:
+        counts = ((len(verdict["cuts"]), "kill" if system["no_loss"] else "power cut"), (len(verdict["faults"]), "fault"))
+        events = " and ".join(f"{count} {name}{'s' * (count > 1)}" for count, name in counts if count)
+        words = f"{title_of(system)} kept all {writes:,} acknowledged writes{f' through {events}' if events else ''}"
+        words += ", and its history is linearizable." if verdict["linearizable"] else "."
+    else:
+        loss = f" lost {lost:,} of {writes:,} acknowledged writes" if lost else ""
+        words = f"{title_of(system)}{loss}. {_sentence_of_result(verdict)}"
+        failed = {check["name"] for check in verdict["checks"] if not check["passed"]}
+        if (lost and not system["durable"]) or (failed == {"general_linearizable"} and not system["linearizable"]):
+            words += " This is a documented trade-off."
+    if verdict["cuts"] and system["no_loss"]:
+        words += f" No unsynced data was dropped: {system['no_loss']}."
+    return words
 
 
 def _sentence_of_result(verdict: RunVerdict) -> str:

@@ -18,7 +18,8 @@ from node.io.config.plugins import ProtocolDescription
 from sim.drill.live import Live
 from sim.drill.outages import leader_of
 from sim.drill.poison import Poisoner
-from sim.drill.world import Attacks, DiskDamage, HangingDisks, SlowLinks, Upgrades, World, require
+from sim.drill.systems.observer import Observer
+from sim.drill.world import Attacks, DiskDamage, HangingDisks, SlowDisks, SlowLinks, Upgrades, World, require
 from sim.faults.shapes import Pair, reach
 from sim.scenario import targets
 from sim.scenario.scenario import BY_CLIENTS, MEMBERS, ON_LINKS, POISON, FaultPlan, ScenarioError
@@ -44,7 +45,7 @@ class Faults:
     def __init__(
         self,
         world: World,
-        client: Client,
+        client: Client | Observer,
         live: Live,
         seed: int,
         quorum: Callable[[FaultPlan], bool] | None = None,
@@ -68,6 +69,12 @@ class Faults:
         """Nodes that an operator has removed, or is removing. Their processes end."""
         self._busy = 0.0
         """Share of a CPU core that the last hostile client used. A fault of kind `busy` uses the same, for comparison."""
+
+    @property
+    def _own_client(self) -> Client:
+        if isinstance(self._client, Observer):
+            raise ScenarioError("this fault needs nodes that run Ridethrough")
+        return self._client
 
     @property
     def end_times(self) -> list[int]:
@@ -201,9 +208,9 @@ class Faults:
     async def _term(self) -> int:
         """Return the highest term that any node knows."""
         terms = [0]
-        for node in self._client.connected:
+        for node in self._own_client.connected:
             with contextlib.suppress(NodeUnavailable):
-                terms.append((await self._client.status(node, timeout_s=0.5))["term"])
+                terms.append((await self._own_client.status(node, timeout_s=0.5))["term"])
         return max(terms)
 
     # Changes of the members
@@ -218,7 +225,7 @@ class Faults:
                 self.removed.discard(name)
         record["at_us"] = world.now()
         with trio.move_on_after(plan.for_s) as scope:
-            await change_members(self._client, names, self.removed)
+            await change_members(self._own_client, names, self.removed)
             record["bit"], self._live.outside = True, set(self._domains) - set(names)
             record["counts"] = {"members": len(names), "change_us": world.now() - record["at_us"]}
             await trio.sleep_until(scope.deadline)  # so that the checks see whether writes continue after the change
@@ -245,7 +252,7 @@ class Faults:
         if plan.kind == "throttle":
             await self._throttle(node, plan, record)
             return
-        begin, end, count = self._operations(plan.kind)
+        begin, end, count = self._operations(plan)
         cuts = self._live.cuts
         with trio.CancelScope(shield=True):
             began = self._world.now()
@@ -268,10 +275,13 @@ class Faults:
         record["bit"] = True
         record["counts"] = {count: record["until_us"] - record["at_us"]}
 
-    def _operations(self, kind: str) -> tuple[_Operation, _Operation | None, str]:
+    def _operations(self, plan: FaultPlan) -> tuple[_Operation, _Operation | None, str]:
         """Return the operation that begins a fault on a node, the one that ends it, and the name under which its duration is
         counted. A disk is damaged or erased after its node was killed."""
-        world = self._world
+        world, kind = self._world, plan.kind
+        if kind == "hang" and plan.delay_ms:
+            slow = require(world, SlowDisks)
+            return partial(slow.slow, delay_us=int(plan.delay_ms * 1000)), slow.unhang, "slow_us"
         if kind == "pause":
             return world.pause, world.resume, "paused_us"
         if kind == "hang":

@@ -138,7 +138,7 @@ def judge(
     for fault in facts["faults"]:
         if fault["kind"] in (MEMBERS, *ON_DISKS):
             fault["counts"]["longest_pause_us"] = longest_gap(acks, fault["at_us"], fault["until_us"])
-    served = _goodput(run, scenario)
+    served = goodput_of(run, scenario)
     more = check_record(run, scenario)
     if stream is not None:
         more += check_goodput(served, scenario.require)
@@ -168,7 +168,7 @@ def judge(
         asdict(qualities[name]) if name in qualities else None for name in ("full_hr_at_10", "full_ndcg_at_10")
     )
     verdict["alarms"] = alarms.as_json(_alarms(folder, scenario, run))
-    _describe(verdict, run, scenario, served)
+    add_description(verdict, run, scenario, served)
     write_verdict(verdict, folder)
     return verdict
 
@@ -195,15 +195,7 @@ def _verdict(
         load_end_us = max((o.returned or o.invoke for o in writes), default=load_end_us)
     plugin = plugin_of(scenario.cluster)
     return assemble(
-        facts=RunFacts(
-            seed=facts["seed"],
-            command=facts["command"],
-            scenario=scenario.name,
-            duration_s=facts["duration_s"],
-            versions=_versions(),
-            machine=_machine(),
-            begin_us=facts["begin_us"],
-        ),
+        facts=facts_of(run, scenario),
         operations=operations,
         findings=checked.findings,
         replay=checked.replay,
@@ -224,7 +216,15 @@ def _verdict(
     )
 
 
-def _describe(verdict: RunVerdict, run: RecordedRun, scenario: Scenario, served: Goodput) -> None:
+def facts_of(run: RecordedRun, scenario: Scenario) -> RunFacts:
+    """Returns how the run was made."""
+    facts = run.facts
+    return RunFacts(
+        facts["seed"], facts["command"], scenario.name, facts["duration_s"], _versions(), _machine(), facts["begin_us"]
+    )
+
+
+def add_description(verdict: RunVerdict, run: RecordedRun, scenario: Scenario, served: Goodput) -> None:
     """Add the parts of the verdict that only describe the run."""
     facts = run.facts
     verdict |= {
@@ -251,7 +251,8 @@ def _describe(verdict: RunVerdict, run: RecordedRun, scenario: Scenario, served:
     }
 
 
-def _goodput(run: RecordedRun, scenario: Scenario) -> Goodput:
+def goodput_of(run: RecordedRun, scenario: Scenario) -> Goodput:
+    """Returns how many queries were answered in time."""
     begin_us, load_end_us = run.facts["load_begin_us"], run.facts["load_end_us"]
     # The time to recover counts from the moment when the last power domain was restored.
     # Ignore domains that were to be dark until the end of the load: the load then ends too soon to show a recovery. They are
@@ -332,9 +333,9 @@ def check_record(run: RecordedRun, scenario: Scenario) -> list[Check]:
     if "oracles" in facts:  # real clusters have none
         checks.append(_check_oracles(**facts["oracles"]))
     if scenario.stop.in_time:
-        checks.append(_check_not_stopped(facts["stopped"], scenario.stop))
+        checks.append(check_not_stopped(facts["stopped"], scenario.stop))
     if scenario.faults:
-        checks += _check_progress(run, required)
+        checks += check_progress(run, required)
         checks += check_under_attack(run.operations, facts["faults"], required.max_times_slower)
     return checks
 
@@ -344,7 +345,8 @@ def _check_oracles(names: Sequence[str], violation: str) -> Check:
     return Check("oracles_silent", not violation, violation or silent, len(names))
 
 
-def _check_not_stopped(stopped: str, wanted: Served) -> Check:
+def check_not_stopped(stopped: str, wanted: Served) -> Check:
+    """Check that [stop] did not end the run."""
     detail = (
         f"stopped early, and all power restored: {stopped}"
         if stopped
@@ -353,7 +355,8 @@ def _check_not_stopped(stopped: str, wanted: Served) -> Check:
     return Check("went_to_its_end", not stopped, detail, 1)
 
 
-def _check_progress(run: RecordedRun, required: Requirements) -> list[Check]:
+def check_progress(run: RecordedRun, required: Requirements) -> list[Check]:
+    """Check that writes went on during and after the faults."""
     end_us = run.facts["load_end_us"]
     windows = [Window(_described(fault), fault["at_us"], fault["until_us"], fault["progress"]) for fault in run.facts["faults"]]
     dark = [(cut.at_us, cut.restored_at_us or end_us) for cut in run.cuts]

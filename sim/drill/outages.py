@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import math
 import random
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -14,6 +15,7 @@ from node.io.client.bft_writes import BftWrites
 from node.io.client.client import Client
 from node.io.client.types import NodeUnavailable
 from sim.drill.live import Live
+from sim.drill.systems.observer import Observer
 from sim.drill.world import Batteries, NetworkOutages, World, require
 from sim.faults.effects import CutEffects
 from sim.scenario import targets
@@ -33,7 +35,7 @@ MAX_LAG: Final = 200
 class Outages:
     """Cuts and restores the power of domains as the scenario plans it. `records` contains what happened."""
 
-    def __init__(self, world: World, client: Client, live: Live, rng: random.Random) -> None:
+    def __init__(self, world: World, client: Client | Observer, live: Live, rng: random.Random) -> None:
         self.records: list[dict[str, Any]] = []
         self._world = world
         self._domains = {node.id: node.domain for node in world.nodes}
@@ -116,7 +118,8 @@ class Outages:
         else:
             leader = " (the leader)" if leading in domains else ""
             trapped = ", between a write and its fsync" if cut.between_write_and_fsync else ""
-            live.notes.append(f"cut {domain}{leader}: {cut.unsynced_bytes_dropped} unsynced bytes dropped{trapped}")
+            count = "all" if cut.unsynced_bytes_dropped is None else cut.unsynced_bytes_dropped
+            live.notes.append(f"cut {domain}{leader}: {count} unsynced bytes dropped{trapped}")
         try:
             await trio.sleep(plan.dark_s)
         finally:
@@ -133,16 +136,17 @@ class Outages:
         """Wait until all honest nodes run and have caught up with each other, but not longer than `RECOVERY_S`."""
         honest = [node.id for node in self._world.nodes if not node.lies and not self._live.is_gone(node.id)]
         with trio.move_on_after(RECOVERY_S):
-            while True:
-                applied = []
-                for node in honest:
-                    try:
-                        applied.append((await self._client.status(node, timeout_s=0.5))["applied_index"])
-                    except NodeUnavailable:
-                        break
-                if len(applied) == len(honest) and max(applied) - min(applied) < MAX_LAG:
-                    return
+            while not await self._recovered(honest):
                 await trio.sleep(0.1)
+
+    async def _recovered(self, nodes: Sequence[str]) -> bool:
+        if isinstance(self._client, Observer):
+            return self._client.recovered
+        try:
+            applied = [(await self._client.status(node, timeout_s=0.5))["applied_index"] for node in nodes]
+        except NodeUnavailable:
+            return False
+        return max(applied) - min(applied) < MAX_LAG
 
     async def _choose(self, plan: PowerCut) -> tuple[str, str | None]:
         """Return two things: the domain to cut, or `ALL`; and the leader's domain, or None if no leader was found."""
@@ -168,14 +172,14 @@ class Outages:
         return domain, leading
 
 
-async def leader_of(client: Client) -> str | None:
+async def leader_of(client: Client | Observer) -> str | None:
     """Return the leader's name, or None if there is none within about five seconds.
 
     With BFT, each round has its own leader, which proposes one block. The result is then the leader of the round that the asked
     node was in.
     """
     for _ in range(100):
-        if isinstance(client.writes, BftWrites):
+        if not isinstance(client, Observer) and isinstance(client.writes, BftWrites):
             for node in client.connected:
                 with contextlib.suppress(NodeUnavailable):
                     leader: str | None = (await client.status(node, timeout_s=0.5))["facts"]["leader"]

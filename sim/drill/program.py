@@ -9,6 +9,7 @@ import random
 import time
 from collections import deque
 from collections.abc import AsyncIterable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager
 from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final, TextIO
@@ -17,7 +18,7 @@ import trio
 
 from consensus.raft.membership import read_texts
 from node.io.client.client import Client
-from node.io.client.types import Event, NodeUnavailable
+from node.io.client.types import Event, EventHook, NodeUnavailable
 from node.io.config import plugins
 from node.io.monitoring.alarms import Watch
 from sim.check.history import HistoryWriter, Operation
@@ -26,6 +27,9 @@ from sim.drill.live import Live, Watcher
 from sim.drill.load import KvLoad, Load, OperationRecorder, RankingLoad
 from sim.drill.outages import Outages
 from sim.drill.poison import Poisoner
+from sim.drill.systems.load import SystemLoad
+from sim.drill.systems.observer import Observer
+from sim.drill.systems.world import SystemWorld
 from sim.drill.world import Cluster, Member
 from sim.report import run_folder
 from sim.report.run_folder import sample
@@ -121,7 +125,7 @@ class Drill:
     `metrics.jsonl` (samples of each node's status, and events) and `run.json` (facts about the run)."""
 
     def __init__(
-        self, cluster: Cluster, scenario: Scenario, stream: Stream | None, folder: Path, seed: int, command: str, watcher: Watcher
+        self, cluster: Cluster | SystemWorld, scenario: Scenario, stream: Stream | None, folder: Path, seed: int, command: str, watcher: Watcher
     ) -> None:
         """`stream`: the training data of the ranking model; None if the nodes run another state machine than this model.
         `command`: the command line that reproduces the run, for run.json. `watcher` is called with the progress."""
@@ -178,34 +182,44 @@ class Drill:
                 if event.kind in ("leader", "resend", "session", "session_lost"):
                     write_row({"t": cluster.now(), "event": f"client_{event.kind}", "node": event.node, "detail": event.detail})
 
-            async with (
-                cluster.watching() as events,
-                cluster.open_client("load", self.seed, record_client_event) as client,
-                trio.open_nursery() as nursery,
-            ):
+            async with cluster.watching() as events, self._connect(record_client_event) as client, trio.open_nursery() as nursery:
                 nursery.start_soon(self._record_events, events, write_row)
                 nursery.start_soon(self._sample_nodes, client, write_row, (metrics, history))
-                self._show_progress("waiting for a leader")
-                await client.wait_connected(leader=True, timeout_s=START_S)
                 recorder = OperationRecorder(cluster, history)
-                load: Load
-                if self._stream is None:
-                    load = KvLoad(self.scenario, cluster, recorder, self.seed, record_client_event)
-                else:
-                    load = RankingLoad(self.scenario, self._stream, client, recorder, self.seed)
-                self._load = self.live.load = load
+                load = self._load = self.live.load = await self._new_load(client, recorder, record_client_event)
                 self._show_progress("getting ready")
                 async with load.opened():
                     await trio.sleep(self.scenario.cluster.cold_s)  # nodes are slower just after their start
                     await self._run_load(client, load, recorder)
                     self._show_progress("waiting until every node has caught up")
                     await load.settle()
-                    self._not_caught_up = await self._catch_up(client)
+                    if isinstance(load, SystemLoad):
+                        self._not_caught_up = load.behind()
+                    elif not isinstance(client, Observer):
+                        self._not_caught_up = await self._catch_up(client)
                     assert self._faults is not None
                     await self._faults.collect()
                 nursery.cancel_scope.cancel()
 
-    async def _run_load(self, client: Client, load: Load, recorder: OperationRecorder) -> None:
+    def _connect(self, events: EventHook) -> AbstractAsyncContextManager[Client | Observer]:
+        if isinstance(self.cluster, SystemWorld):
+            return Observer(self.cluster).polling()
+        return self.cluster.open_client("load", self.seed, events)
+
+    async def _new_load(self, client: Client | Observer, recorder: OperationRecorder, events: EventHook) -> Load:
+        """Wait until the nodes serve, and return the load for them."""
+        if isinstance(client, Observer):
+            self._show_progress("waiting until every node is ready")
+            await client.prepare()
+            return SystemLoad(self.scenario.workload, client, recorder, self.seed)
+        assert not isinstance(self.cluster, SystemWorld)
+        self._show_progress("waiting for a leader")
+        await client.wait_connected(leader=True, timeout_s=START_S)
+        if self._stream is None:
+            return KvLoad(self.scenario, self.cluster, recorder, self.seed, events)
+        return RankingLoad(self.scenario, self._stream, client, recorder, self.seed)
+
+    async def _run_load(self, client: Client | Observer, load: Load, recorder: OperationRecorder) -> None:
         """Run the load, the cuts and the faults."""
         scenario, cluster = self.scenario, self.cluster
         self._load_us = [cluster.now(), cluster.now()]
@@ -214,7 +228,7 @@ class Drill:
             self.live.load_s = len(self._stream) / scenario.writes.batch / scenario.writes.per_s
         outages = self._outages = Outages(cluster, client, self.live, random.Random(f"{self.seed}/drill"))
         poisoner = None
-        if isinstance(load, RankingLoad) and self._stream is not None:
+        if isinstance(load, RankingLoad) and self._stream is not None and not isinstance(client, Observer):
             poisoner = Poisoner(client, recorder, load.writer, self._stream, self._alarms.is_raised, self.live.notes.append)
         faults = self._faults = Faults(
             cluster, client, self.live, self.seed, lambda fault: fault.leaves_quorum(scenario), plugin_of(scenario.cluster),
@@ -282,19 +296,29 @@ class Drill:
                 self.surprises.append(f"{node} ended unexpectedly (code {event.get('code')}): {tail[:300]}")
 
     async def _sample_nodes(
-        self, client: Client, write_row: Callable[..., None], files: Sequence[TextIO | HistoryWriter]
+        self, client: Client | Observer, write_row: Callable[..., None], files: Sequence[TextIO | HistoryWriter]
     ) -> None:
         """Poll the status of all nodes until cancelled, and show the progress. Also flushes the run's `files` regularly, so that
         `ridethrough cluster dashboard` can follow the run."""
         async with trio.open_nursery() as nursery:
             for member in self.cluster.nodes:
-                nursery.start_soon(self._sample_node, member, client, write_row)
+                if isinstance(client, Observer):
+                    nursery.start_soon(self._sample_role, member, client, write_row)
+                else:
+                    nursery.start_soon(self._sample_node, member, client, write_row)
             while True:
                 self.live.leader = client.leader
                 self._show_progress()
                 for file in files:
                     file.flush()
                 await trio.sleep(SAMPLE_S)
+
+    async def _sample_role(self, member: Member, observer: Observer, write_row: Callable[..., None]) -> None:
+        """Write the role of a node of another program to metrics.jsonl until cancelled. Nothing else is known of it."""
+        while True:
+            power = "dark" if member.domain in self.live.dark else "lit"
+            write_row(sample(member.id, member.domain, power, None, self.cluster.now()) | {"role": observer.role(member.id)})
+            await trio.sleep(SAMPLE_S)
 
     async def _sample_node(self, member: Member, client: Client, write_row: Callable[..., None]) -> None:
         """Poll a node's status until cancelled. Looks for alarms each time, but writes only some of the statuses to

@@ -19,6 +19,9 @@ from sim.check.verdict import PASSED, Check, RunVerdict, exit_code, sentence
 from sim.drill.judge import judge
 from sim.drill.live import Live, Watcher
 from sim.drill.program import Drill
+from sim.drill.systems.judge import judge as judge_system
+from sim.drill.systems.plan import Subject, fit, subject_of
+from sim.drill.systems.world import SystemWorld
 from sim.drill.world import Cluster
 from sim.exception_groups import leaves
 from sim.local.cluster import attached, started
@@ -32,6 +35,7 @@ from sim.report.html import render
 from sim.scenario import scenario as scenarios
 from sim.scenario.scenario import Scenario, ScenarioError, with_machine
 from sim.scenario.targets import Undrawable
+from sim.systems.system import System
 from sim.virtual.cluster import VirtualCluster
 from sim.virtual.result import OK, VIOLATION
 from sim.workload import movielens
@@ -57,6 +61,7 @@ def run(
     against: Path | None = None,
     before: Path | None = None,
     stream: Stream | None = None,
+    subject: Subject | None = None,
     command: str = "",
     watcher: Watcher = lambda live: None,
     say: Callable[[str], None] = lambda words: None,
@@ -65,7 +70,7 @@ def run(
 
     `against`: folder of a local cluster that is already running, or None to start a new one. `before`: a checkout of another
     version, which the real nodes run until a fault of kind `upgrade`. `stream`: training data; required for the ranking model,
-    otherwise None. `links`: how real processes are connected, `relay` (through `sim.local.network.relay`) or `namespaces`
+    otherwise None. `subject`: another program that the nodes run, to which the scenario has been fitted. `links`: how real processes are connected, `relay` (through `sim.local.network.relay`) or `namespaces`
     (network namespaces of Linux). `command`: the command line that reproduces the run. `watcher` receives the progress of the
     run, `say` that of the checks.
 
@@ -75,6 +80,9 @@ def run(
     if (scenario.workload.machine == "ranking") != (stream is not None):
         raise ScenarioError("a ranking machine needs training data, and no other machine can use it")
     command = command or f"{invocation.command('drill')} run {scenario.name} --seed {seed} --world {world}"
+    if subject is not None:
+        _carry_out(SystemWorld(subject, scenario, folder), scenario, None, folder, seed, command, watcher)
+        return judge_system(folder, scenario, say)
     if world == VIRTUAL:
         made = VirtualCluster(scenario, seed, folder, trace_messages=stream is None)
         _carry_out(made, scenario, stream, folder, seed, command, watcher)
@@ -86,7 +94,7 @@ def run(
 
 
 def _carry_out(
-    running: AbstractContextManager[Cluster],
+    running: AbstractContextManager[Cluster | SystemWorld],
     scenario: Scenario,
     stream: Stream | None,
     folder: Path,
@@ -164,6 +172,11 @@ class DrillResult:
     """All figures, as in `verdict.json` (docs/reference/run-folder.md)."""
 
     @property
+    def not_made(self) -> dict[str, str]:
+        """The checks that do not apply to another program, or could not be made: name -> why."""
+        return {check["name"]: check["reason"] for check in self.verdict.get("not_made", ())}
+
+    @property
     def failed(self) -> list[Check]:
         """The checks that failed."""
         return [check for check in self.checks.values() if not check.passed]
@@ -185,14 +198,16 @@ class DrillOptions:
     before: Path | None = None
     ratings: Path | None = None
     synthetic: bool = False
+    system: str | None = None
+    kill_only: bool = False
 
     def words(self) -> list[str]:
         """Returns them for a command line, without those that have their default."""
         words = []
         for option in fields(self):
-            value = getattr(self, option.name)
+            value, flag = getattr(self, option.name), f"--{option.name.replace('_', '-')}"
             if value != option.default:
-                words += [f"--{option.name}"] if value is True else [f"--{option.name}", str(value)]
+                words += [flag] if value is True else [flag, str(value)]
         return words
 
 
@@ -207,13 +222,14 @@ class PreparedDrill:
     folder: Path
     command: str
     warnings: tuple[str, ...]
+    subject: Subject | None = None
 
     def run(self, watcher: Watcher = lambda live: None, say: Callable[[str], None] = lambda words: None) -> DrillResult:
         """Run it, check it and write the report. For arguments and exceptions, see the function `run`."""
         options = self.options
         verdict = run(
             self.scenario, self.seed, self.folder, world=options.world, links=options.links, against=options.against,
-            before=options.before, stream=self.stream, command=self.command, watcher=watcher, say=say,
+            before=options.before, stream=self.stream, subject=self.subject, command=self.command, watcher=watcher, say=say,
         )  # fmt: skip
         checks = {row["name"]: Check(row["name"], row["passed"], row["detail"], row["counted"]) for row in verdict["checks"]}
         return DrillResult(
@@ -227,6 +243,8 @@ def run_drill(
     *,
     protocol: str | None = None,
     machine: str | None = None,
+    system: str | type[System] | None = None,
+    kill_only: bool = False,
     seed: int | None = None,
     world: Literal["local", "virtual"] = "local",
     links: Literal["relay", "namespaces"] = "relay",
@@ -240,12 +258,17 @@ def run_drill(
     """Run a drill, check it and write its report. The arguments are the options of `ridethrough drill run`.
 
     `scenario`: a name from `ridethrough drill list`, or a TOML file. `progress`, such as `print`, receives a line for each
-    warning and each event.
+    warning and each event. `system`: a shipped name, `module:Class`, or such a class.
 
-    A failed check is a result, not an exception. Raises ScenarioError or DataError for bad input, and ClusterError, LinksError
-    or OSError if the run was not possible."""
+    A failed check is a result, not an exception. Raises ScenarioError, DataError or SystemUnavailable for bad input, and
+    ClusterError, LinksError or OSError if the run was not possible."""
     cluster, checkout, data, folder = (None if path is None else Path(path) for path in (against, before, ratings, out))
-    options = DrillOptions(protocol, machine, world, links, cluster, checkout, data, synthetic)
+    if system is not None and not isinstance(system, str):
+        kind = system if isinstance(system, type) else None
+        if kind is None or "." in kind.__qualname__:
+            raise ScenarioError(f"system must be a name, or a class at the top level of a module, not {system!r}")
+        system = f"{kind.__module__}:{kind.__qualname__}"
+    options = DrillOptions(protocol, machine, world, links, cluster, checkout, data, synthetic, system, kill_only)
     drill = prepare(None if scenario is None else str(scenario), options, seed, folder)
     for warning in drill.warnings:
         progress(warning)
@@ -266,14 +289,22 @@ def event_lines(show: Callable[[str], None]) -> Watcher:
 
 
 def prepare(name: str | None, options: DrillOptions, seed: int | None, out: Path | None) -> PreparedDrill:
-    """Check the input, load the data and make the folder. Raises ScenarioError, DataError, LinksError or ClusterError."""
-    name = name if name is not None else "bft" if options.protocol == "bft" else "default"
+    """Check the input, load the data and make the folder. Raises ScenarioError, DataError, LinksError, ClusterError or
+    SystemUnavailable."""
+    if name is None:
+        name = "durability" if options.system is not None else "bft" if options.protocol == "bft" else "default"
     seed = secrets.randbits(32) if seed is None else seed
     if not 0 <= seed <= MAX_SEED:
         raise ScenarioError(f"the seed must be from 0 to {MAX_SEED}, not {seed}")
     text = scenarios.source(name)
     scenario = _load_scenario(name, options)
-    warnings = []
+    warnings: list[str] = []
+    subject = None
+    if options.system is not None:
+        subject = subject_of(options.system, scenario, name, options.kill_only)
+        scenario, warnings = fit(scenario, subject)
+        if subject.no_loss and scenario.cuts:
+            warnings.append(f"cuts only kill, and drop no unsynced data: {subject.no_loss}")
     if scenario.workload.machine == "ranking" and options.ratings is None and not options.synthetic and not movielens.installed():
         options = replace(options, synthetic=True)
         warnings.append(f"the model learns from synthetic data, because {movielens.NOT_INSTALLED}")
@@ -283,9 +314,9 @@ def prepare(name: str | None, options: DrillOptions, seed: int | None, out: Path
         scenario = scenarios.without_reference(scenario)
     if impossible := scenarios.why_unsatisfiable(scenario):
         warnings.append(f"this run cannot pass: {impossible}")
-    folder = make_folder(out, f"{scenario.name}-{seed}", {"scenario.toml": text})
+    folder = make_folder(out, scenarios.name_of("-".join(filter(None, (scenario.name, options.system)))) + f"-{seed}", {"scenario.toml": text})
     command = f"{invocation.command('drill')} {shlex.join(['run', name, '--seed', str(seed), *options.words()])}"
-    return PreparedDrill(scenario, options, seed, stream, folder, command, tuple(warnings))
+    return PreparedDrill(scenario, options, seed, stream, folder, command, tuple(warnings), subject)
 
 
 def make_folder(out: Path | None, label: str, files: Mapping[str, str]) -> Path:
@@ -308,6 +339,13 @@ def _load_scenario(name: str, options: DrillOptions) -> Scenario:
     for option, value, known in (("world", options.world, WORLDS), ("links", options.links, NETWORKS)):
         if value not in known:
             raise ScenarioError(f"{option} is {' or '.join(known)}, not {value!r}")
+    if options.system is not None:
+        links = RELAY if options.links == NAMESPACES else options.links  # a system gets namespaces without asking
+        if others := [word for word in replace(options, system=None, kill_only=False, links=links).words() if word[:2] == "--"]:
+            raise ScenarioError(f"--system runs another program as real processes; leave out {', '.join(others)}")
+        return scenarios.load(name)
+    if options.kill_only:
+        raise ScenarioError("--kill-only needs --system; for Ridethrough as a black box, give --system ridethrough")
     if options.before is not None:
         if options.world != LOCAL or options.against is not None:
             raise ScenarioError("--before needs real processes that the drill starts; leave out --world and --against")
@@ -328,6 +366,9 @@ def _load_scenario(name: str, options: DrillOptions) -> Scenario:
 
 
 def _check_world(scenario: Scenario, world: str, links: str) -> None:
+    for place, fault in enumerate(scenario.faults, 1):
+        if fault.kind == "hang" and fault.delay_ms:
+            raise ScenarioError(f"[[faults]] number {place}: a slow disk (hang with delay_ms) needs --system")
     if world == VIRTUAL:
         if links != RELAY:
             raise ScenarioError("--links is only for --world local")

@@ -3,6 +3,7 @@
 `World` is what every world has, whatever program its nodes run: power, processes, links and events. The protocols after it are
 abilities that a world may have. It declares one by having its methods, and a drill asks for it with `require`. `Cluster` is a
 world of Ridethrough's own nodes; `sim.local.cluster` and `sim.virtual.cluster` implement it.
+`sim.drill.systems.world` is a world of another program's nodes.
 
 Times are microseconds on the clock of `World.now`. An operation that returns an `int` returns the time at which it took effect.
 Operations raise ClusterError if they fail, and `sim.scenario.targets.Undrawable` if they have no possible target.
@@ -143,6 +144,14 @@ class HangingDisks(Protocol):
 
 
 @runtime_checkable
+class SlowDisks(HangingDisks, Protocol):
+    """The disk of a running node can be slow. `unhang` ends that."""
+
+    async def slow(self, node: str, delay_us: int) -> int:
+        """Let each flush of the node's disk take this long."""
+
+
+@runtime_checkable
 class DiskDamage(Protocol):
     """The data of a node that does not run can be destroyed."""
 
@@ -190,7 +199,7 @@ class Oracles(Protocol):
 
 
 class Cluster(World, Batteries, NetworkOutages, SlowLinks, HangingDisks, DiskDamage, Upgrades, Attacks, Protocol):
-    """A world whose nodes run Ridethrough. It can carry out every fault."""
+    """A world whose nodes run Ridethrough. It can carry out every fault but a slow disk."""
 
     def open_client(self, name: str, seed: int, events: EventHook) -> AbstractAsyncContextManager[Client]:
         """Open a client that is connected to all nodes. `seed`: for its random numbers. `events` is called when something

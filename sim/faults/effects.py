@@ -13,7 +13,8 @@ class CutEffects:
     at_us: int
     between_write_and_fsync: bool = False
     """Whether a node had written data and was waiting for its sync."""
-    unsynced_bytes_dropped: int = 0
+    unsynced_bytes_dropped: int | None = 0
+    """None if a real file system has dropped them, which does not count them."""
     torn: int = 0
     """Number of nodes with a torn write."""
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from sim.check.verdict import RunVerdict, sentence
+from sim.check.verdict import RunVerdict, sentence, title_of
 from sim.report.figures import RunFigures, figures_of
 from sim.report.run_folder import VERDICT, RunFolderError, read_facts, read_verdict
 
@@ -115,19 +115,26 @@ def compare(folders: Sequence[Path]) -> Comparison:
     facts = [read_facts(folder) for folder in folders]
     names = tuple(str(folder) for folder in folders)
     known = all("settings" in fact for fact in facts)
-    settings = _different([_settings(fact["settings"]) for fact in facts]) if known else []
+    settings = _different([_system(fact) | _settings(fact["settings"]) for fact in facts]) if known else []
     return Comparison(
         names,
         tuple(map(sentence, verdicts)),
         tuple(_obstacles(names, verdicts, facts, settings)),
         tuple(settings),
-        tuple(_different([{check["name"]: _result(check) for check in verdict["checks"]} for verdict in verdicts])),
+        tuple(_different([_results(verdict) for verdict in verdicts])),
         tuple(compare_figures(verdicts)),
     )
 
 
-def _result(check: Mapping[str, Any]) -> str:
-    return "holds" if check["passed"] else "FAILED"
+def _results(verdict: RunVerdict) -> dict[str, str]:
+    made = {check["name"]: "holds" if check["passed"] else "FAILED" for check in verdict["checks"]}
+    return made | {check["name"]: "not made" for check in verdict.get("not_made", ())}
+
+
+def _system(facts: Mapping[str, Any]) -> dict[str, str]:
+    if "system" not in facts:
+        return {}
+    return {"system": title_of(facts["system"]), "unsynced data": "kept" if facts["system"]["no_loss"] else "dropped"}
 
 
 def _different(runs: Sequence[Mapping[str, str]]) -> list[Difference]:
@@ -178,6 +185,7 @@ def _obstacles(
         machines = [", ".join(f"{key} {value}" for key, value in verdict.get("machine", {}).items()) for verdict in verdicts]
         differ(machines, "they ran on different machines")
     load = [row.name for row in settings if row.name.startswith(tuple(f"[{table}]" for table in _LOAD))]
+    differ(["--system" if "system" in fact else "Ridethrough's own" for fact in facts], "they had different clients")
     if load:
         found.append(f"they had different loads: {', '.join(load)}")
     # The description of generated data ends with its seed, which is the seed of the run. Data with another seed are of the same
@@ -189,7 +197,7 @@ def _obstacles(
 
 
 def earlier_run(folder: Path, verdict: RunVerdict) -> Path | None:
-    """Find a run to compare with: the latest one beside `folder` that had the same scenario and the same kind of network links as
+    """Find a run to compare with: the latest one beside `folder` that had the same scenario, system and kind of network links as
     `verdict`. Return its folder, or None if there is none."""
     found = []
     for place in folder.parent.glob("*/" + VERDICT):
@@ -199,6 +207,6 @@ def earlier_run(folder: Path, verdict: RunVerdict) -> Path | None:
             other = read_verdict(place.parent)
         except RunFolderError:
             continue
-        if (other.get("scenario"), other.get("links")) == (verdict["scenario"], verdict["links"]):
+        if all(other.get(key) == verdict.get(key) for key in ("scenario", "links", "system")):
             found.append((place.stat().st_mtime, place.parent))
     return max(found, default=(0.0, None))[1]

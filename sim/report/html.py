@@ -52,7 +52,8 @@ def page(run: Run) -> str:
         state="Failed" if failed else "Void" if verdict["void"] else "Passed",
         sentence=sentence(verdict),
         style=Markup((_HERE / "style.css").read_text(encoding="utf-8")),
-        cards=_cards(verdict),
+        cards=_system_cards(verdict) if "system" in verdict else _cards(verdict),
+        system=verdict.get("system"),
         timeline=Markup(timeline(run)),
         cuts=_cuts(run),
         faults=_faults(run),
@@ -68,19 +69,43 @@ def _card(name: str, value: str, note: str, good: bool = True) -> dict[str, Any]
     return {"name": name, "value": value, "note": note, "good": good}
 
 
+def _outage_card(verdict: RunVerdict, checks: Mapping[str, bool]) -> dict[str, Any]:
+    outages = [outage["gap_us"] / 1000 for outage in verdict["write_outages"]]
+    return _card(
+        "Longest write outage",
+        f"{max(outages):.0f} ms" if outages else "none",
+        f"after {len(outages)} cuts: {', '.join(f'{gap:.0f}' for gap in outages)} ms" if outages else "no cut",
+        checks.get("write_outages", True),
+    )
+
+
+def _system_cards(verdict: RunVerdict) -> list[dict[str, Any]]:
+    checks = {check["name"]: check["passed"] for check in verdict["checks"]}
+    lost, no_loss, waits = verdict["acked_updates_lost"], verdict["system"]["no_loss"], verdict["recovery_ms"]
+    linearizable = "no" if lost else {True: "yes", False: "no", None: "not checked"}[checks.get("general_linearizable")]
+    counted = f"{lost:,}" if "writes_kept" in checks else "not known"
+    cards = [
+        _card("Acknowledged writes lost", counted, f"of {verdict['acked_updates']:,} writes of unique keys", counted == "0"),
+        _card("History linearizable", linearizable, "reads and writes on all nodes", linearizable != "no"),
+        _failed_reads_card(verdict, checks),
+    ]
+    if verdict["cuts"]:
+        longest = "never" if None in waits else f"{max(wait or 0 for wait in waits):.0f} ms"
+        cards += [
+            _outage_card(verdict, checks),
+            _card("Longest recovery", longest, "from the return of power to an acknowledged write", None not in waits),
+            _card("Unsynced data", "kept" if no_loss else "dropped", no_loss or "by a real ext4"),
+        ]
+    return cards
+
+
 def _cards(verdict: RunVerdict) -> list[dict[str, Any]]:
     checks = {check["name"]: check["passed"] for check in verdict["checks"]}
     lost = verdict["acked_updates_lost"]
-    outages = [outage["gap_us"] / 1000 for outage in verdict["write_outages"]]
     latency = verdict["availability"]["latency_us"]
     cards = [
         _card("Acknowledged updates lost", f"{lost:,}", f"of {verdict['acked_updates']:,}", lost == 0),
-        _card(
-            "Longest write outage",
-            f"{max(outages):.0f} ms" if outages else "none",
-            f"after {len(outages)} cuts: {', '.join(f'{gap:.0f}' for gap in outages)} ms" if outages else "no cut",
-            checks.get("write_outages", True),
-        ),
+        _outage_card(verdict, checks),
         _failed_reads_card(verdict, checks),
         _card(
             "Rank latency, p99" if verdict.get("workload", "ranking") == "ranking" else "Read latency, p99",
@@ -158,7 +183,7 @@ def _cuts(run: Run) -> list[dict[str, Any]]:
                 "dark": "to the end" if restored is None else f"{(restored - at) / 1e6:.2f} s",
                 "leader": cut["leader_domain"],
                 "between": cut["between_write_and_fsync"],
-                "dropped": f"{cut['unsynced_bytes_dropped']:,}",
+                "dropped": "not counted" if cut["unsynced_bytes_dropped"] is None else f"{cut['unsynced_bytes_dropped']:,}",
                 "torn": cut.get("torn", 0),
                 "outage": gap,
                 "offered": f"{outage['offered_per_s']:.0f}/s" if outage else "",

@@ -41,7 +41,7 @@ class CutRow:
     between_write_and_fsync: bool
     at_us: int
     restored_at_us: int | None
-    unsynced_bytes_dropped: int
+    unsynced_bytes_dropped: int | None
     torn_files: int
     write_outage_us: int
     write_outage_ended: bool

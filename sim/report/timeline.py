@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from sim.check.history import Operation
+from sim.check.history import SYSTEM, Operation
 from sim.check.run.availability import RANK_LIMIT_US, failure, rates
 from sim.report.data import Run, Samples
 from sim.report.svg import HATCH, Scale, compact, crosses, decades, dots, duration, group, line, path, picture, rect, text, ticks
@@ -74,6 +74,8 @@ def timeline(
     body: list[str] = []
     top = 16.0
     for name in panels:
+        if name in ("log", "age") and "system" in run.verdict:  # neither is known of another program
+            continue
         drawn, height = _PANELS[name](Frame(run, x, top, width, origin, panels is not PANELS))
         if drawn:
             body.append(group([drawn], f"panel {name}"))
@@ -170,14 +172,15 @@ def _nodes(frame: Frame) -> tuple[str, float]:
                 continue
             left, right = frame.x(stretch.begin), frame.x(stretch.end)
             words = ROLE_WORDS.get(stretch.role, stretch.role)
-            title = f"{samples.node}: {words} in term {stretch.term}, {frame.when(stretch.begin)} to {frame.when(stretch.end)}"
-            parts.append(rect(left, y + 1, right - left, 16, f"role {stretch.role}", title))
+            term = "" if "system" in frame.run.verdict else f" in term {stretch.term}"
+            title = f"{samples.node}: {words}{term}, {frame.when(stretch.begin)} to {frame.when(stretch.end)}"
+            parts.append(rect(left, y + 1, right - left, 16, f"role {stretch.role.replace('serving', 'follower')}", title))
             named = stretch.role == "leader"
             if right - left > (74 if named else 46):
                 content = f"leader, term {stretch.term}" if named else f"term {stretch.term}"
                 if named and right - left < 100:
                     content = f"term {stretch.term}"
-                parts.append(text(left + 5, y + 13, content, "on-leader" if named else "on-follower"))
+                parts.append(text(left + 5, y + 13, content if term else words, "on-leader" if named else "on-follower"))
         y += 21
     return "".join(parts), y - frame.top + 10
 
@@ -293,7 +296,7 @@ def _ranking(frame: Frame) -> tuple[str, float]:
     slowest = max((time for _, time in taken), default=0)
     y = Scale(100, max(slowest * 1.3, RANK_LIMIT_US * 1.6), frame.top + height, frame.top, True)
     parts = [
-        _title(frame, "Ranking", "time to answer"),
+        _title(frame, "Reads" if "system" in frame.run.verdict else "Ranking", "time to answer"),
         _grid(frame, y, decades(y.low, y.high), duration),
         line(frame.x.start, y(RANK_LIMIT_US), frame.x.stop, y(RANK_LIMIT_US), "limit"),
         text(frame.x.stop, y(RANK_LIMIT_US) - 4, f"limit {duration(RANK_LIMIT_US)}", "limit-text", "end"),
@@ -302,6 +305,8 @@ def _ranking(frame: Frame) -> tuple[str, float]:
     for tier in TIERS:
         points = [(frame.x(o.returned or 0), y(time)) for o, time in good if o.tier == tier]
         parts.append(dots(points, f"dot {tier}", f"answers of tier {tier}: {len(points):,}"))
+    if points := [(frame.x(o.returned or 0), y(time)) for o, time in good if o.tier == SYSTEM]:
+        parts.append(dots(points, "dot fresh", f"answers: {len(points):,}"))
     bad = [
         (frame.x(o.returned or 0), y(time), f"{frame.when(o.invoke)}: {failure(o)}")
         for o, time in taken

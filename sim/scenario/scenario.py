@@ -411,7 +411,7 @@ def names() -> list[str]:
 
 def load(name_or_path: str) -> Scenario:
     """Load a shipped scenario by name, or a scenario file by path. Raises ScenarioError."""
-    path = _path(name_or_path)
+    path = path_of(name_or_path)
     values = read_file(path)
     try:
         take_version("the scenario", values, FORMAT)
@@ -457,14 +457,15 @@ def read_as(kind: type[_T], values: dict[str, Any], where: Path | str, **given: 
 
 def source(name_or_path: str) -> str:
     """Returns the text of a scenario file. Raises ScenarioError."""
-    path = _path(name_or_path)
+    path = path_of(name_or_path)
     try:
         return read_text(path)
     except ValueError as error:
         raise ScenarioError(f"{path}: {error}") from None
 
 
-def _path(name_or_path: str) -> Path:
+def path_of(name_or_path: str) -> Path:
+    """Returns the file of a scenario. Raises ScenarioError."""
     path = Path(name_or_path)
     if path.suffix.lower() == ".toml" or "/" in name_or_path or (name_or_path not in names() and os.path.isfile(path)):
         return path

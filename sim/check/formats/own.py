@@ -10,7 +10,7 @@ import msgpack
 from node.kv import machine as kv
 from sim.check.formats.events import FormatError, Loaded
 from sim.check.general.operations import APPEND, CAS, READ, WRITE, Op
-from sim.check.history import Operation, decode_operation
+from sim.check.history import SYSTEM, Operation, decode_operation
 
 _KINDS: Final = {kv.PUT: WRITE, kv.APPEND: APPEND, kv.CAS: CAS}
 _UNINFORMATIVE: Final = (kv.BAD, kv.FULL, kv.FAILED)
@@ -85,7 +85,7 @@ def _impossible(operation: Operation) -> bytes:
 
 
 def _query(operation: Operation) -> Op | None:
-    if operation.outcome != "ok" or operation.source != "model" or operation.consistency != "linearizable":
+    if operation.outcome != "ok" or operation.source not in ("model", SYSTEM) or operation.consistency != "linearizable":
         return None
     query = _unpacked(operation.query, "the query")
     if query[0] != kv.GET or len(query) != 2:

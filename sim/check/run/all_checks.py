@@ -235,15 +235,40 @@ def assemble(
         *(check_quality(name, quality, required) for name, quality in qualities.items() if quality),
         *more,
     ]
-    void = [*_unmet_requirements(cuts, outages, checks, required), *void_reasons]
-    return {
-        "passed": all(check.passed for check in checks) and not void,
-        "void": bool(void),
-        "void_reasons": void,
+    verdict = bare_verdict(facts, checks, availability, outages, cuts, faults, required, void_reasons)
+    verdict |= {
         "acked_updates": replay.acked_updates,
         "acked_updates_lost": _lost(operations, replay, logs),
         "digests_equal": any(c.name == "digests_equal" and c.passed and c.counted for c in checks),
         "linearizable": all(c.passed for c in checks if c.name in _LINEARIZABLE) and replay.acked_updates > 0,
+        "hr_at_10": asdict(hr_at_10) if hr_at_10 else None,
+        "ndcg_at_10": asdict(ndcg_at_10) if ndcg_at_10 else None,
+        "log": {"agreed_index": audit.agreed_index, "chain": audit.chain, "replayed_to": replay.last_index},
+    }
+    return verdict
+
+
+def bare_verdict(
+    facts: RunFacts,
+    checks: Sequence[Check],
+    availability: Availability,
+    outages: Sequence[Outage],
+    cuts: Sequence[Cut],
+    faults: Sequence[Mapping[str, Any]],
+    required: Requirements,
+    void_reasons: Sequence[str],
+) -> RunVerdict:
+    """Return a verdict that claims nothing yet about writes, logs and ranking quality. `assemble` explains the arguments."""
+    void = [*_unmet_requirements(cuts, outages, checks, required), *void_reasons]
+    dropped = [cut.unsynced_bytes_dropped for cut in cuts]
+    return {
+        "passed": all(check.passed for check in checks) and not void,
+        "void": bool(void),
+        "void_reasons": void,
+        "acked_updates": 0,
+        "acked_updates_lost": 0,
+        "digests_equal": False,
+        "linearizable": False,
         "rank_requests": availability.requests,
         "rank_requests_failed": availability.failed,
         "rank_requests_by_tier": availability.by_tier,
@@ -251,12 +276,12 @@ def assemble(
         "write_outages": [asdict(outage) for outage in outages],
         "cuts": [asdict(cut) for cut in cuts],
         "faults": [dict(fault) for fault in faults],
-        "unsynced_bytes_dropped": sum(cut.unsynced_bytes_dropped for cut in cuts),
-        "hr_at_10": asdict(hr_at_10) if hr_at_10 else None,
-        "ndcg_at_10": asdict(ndcg_at_10) if ndcg_at_10 else None,
+        "unsynced_bytes_dropped": None if None in dropped else sum(filter(None, dropped)),
+        "hr_at_10": None,
+        "ndcg_at_10": None,
         "checks": [cast(CheckJson, asdict(check)) for check in checks],
         "availability": availability.as_json(),
-        "log": {"agreed_index": audit.agreed_index, "chain": audit.chain, "replayed_to": replay.last_index},
+        "log": {},
         "seed": facts.seed,
         "command": facts.command,
         "scenario": facts.scenario,

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from sim.check.history import Operation
+from sim.check.history import SYSTEM, Operation
 from sim.check.verdict import Check, Requirements
 
 RANK_LIMIT_US: Final = 500_000
@@ -113,7 +113,7 @@ def failure(operation: Operation, limit_us: int = RANK_LIMIT_US) -> str | None:
     """Return why a rank request counts as failed, or None if it succeeded. `limit_us`: longest allowed latency."""
     if operation.outcome != "ok":
         return operation.outcome
-    if operation.source != "model":
+    if operation.source not in ("model", SYSTEM):
         return f"answered by {operation.source}"
     assert operation.returned is not None
     if operation.returned - operation.invoke > limit_us:

@@ -5,6 +5,7 @@ example because a fault had no effect)."""
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import json
 import os
@@ -24,6 +25,7 @@ from sim.check.history import HistoryError
 from sim.check.verdict import exit_code
 from sim.cli import command_line
 from sim.cli.drill.progress import comparison, figures_table, panel, verdict_table
+from sim.cli.system_option import system_option
 from sim.cli.tables import WIDTH
 from sim.drill import run as drills
 from sim.drill.live import Live
@@ -37,6 +39,7 @@ from sim.report import difference
 from sim.report.run_folder import read_verdict
 from sim.report.run_tables import export as export_tables
 from sim.scenario import scenario as scenarios
+from sim.systems.system import SystemUnavailable
 from sim.workload.stream import DataError
 
 console = Console(stderr=True)
@@ -65,6 +68,8 @@ def list_(as_json: bool) -> None:
     "`bft`",
 )
 @click.option("--machine", help="state machine, instead of the scenario's: kv, or your own as module:Class")
+@system_option
+@click.option("--kill-only", is_flag=True, help="a control for --system: cuts kill the nodes, but drop no unsynced data")
 @click.option(
     "--seed",
     type=click.IntRange(0, MAX_SEED),
@@ -104,6 +109,8 @@ def run(
     scenario: str | None,
     protocol: str | None,
     machine: str | None,
+    system: str | None,
+    kill_only: bool,
     seed: int | None,
     world: str,
     links: str,
@@ -116,23 +123,27 @@ def run(
 ) -> None:
     """Run a scenario and check the result.
 
-    SCENARIO is a name from `list`, or a TOML file; without it, `default` is run."""
+    SCENARIO is a name from `list`, or a TOML file; without it, `default` is run, or `durability` with --system."""
     if scenario in incident_names():
-        if protocol or machine or against or ratings or use_synthetic or before or links != RELAY:
+        if protocol or machine or system or kill_only or against or ratings or use_synthetic or before or links != RELAY:
             fail(2, f"{scenario} is an incident; only --seed, --world, --out and --json can be used with it", as_json)
         replay((scenario,), 1 if seed is None else seed, world, None, out, as_json)
-    options = DrillOptions(protocol, machine, world, links, against, before, ratings, use_synthetic)
+    options = DrillOptions(protocol, machine, world, links, against, before, ratings, use_synthetic, system, kill_only)
     try:
-        drill = prepare(scenario, options, seed, out)
-    except (scenarios.ScenarioError, DataError, LinksError, ClusterError) as error:
+        with contextlib.redirect_stdout(sys.stderr):  # what a user's class prints must not end up in the JSON
+            drill = prepare(scenario, options, seed, out)
+    except (scenarios.ScenarioError, DataError, LinksError, ClusterError, SystemUnavailable) as error:
         fail(2, str(error), as_json)
     about = f"links: {links if world == drills.LOCAL else 'virtual'}" + (f"; {drill.stream.report}" if drill.stream else "")
+    if drill.subject is not None:
+        about = f"system: {system}"
     console.print(drill.command, style="bold", soft_wrap=True)
     console.print(f"{drill.scenario.title}; {about}; results go to {drill.folder}", soft_wrap=True)
     for warning in drill.warnings:
         console.print(warning, style="yellow", soft_wrap=True)
     try:
-        result = carry_out(drill)
+        with contextlib.redirect_stdout(sys.stderr):
+            result = carry_out(drill)
     except scenarios.ScenarioError as error:
         fail(2, str(error), as_json)
     except (ClusterError, LinksError) as error:
@@ -168,6 +179,8 @@ def show_result(result: DrillResult, as_json: bool) -> None:
         echo(json.dumps({**verdict, **paths}))
     else:
         console.print(verdict_table(verdict))
+        if "system" in verdict and verdict["system"]["promise"]:
+            console.print(f"what {verdict['system']['name']} promises: {verdict['system']['promise']}", soft_wrap=True)
         earlier = difference.earlier_run(folder, verdict)
         if earlier is not None:
             figures = difference.compare_figures([read_verdict(earlier), verdict])

@@ -1,0 +1,5 @@
+"""What a drill needs for another program (`sim.systems.System`), which it tests as a black box.
+
+`plan.py` fits a scenario to the system, `world.py` runs its nodes, `observer.py` and `load.py` are its clients, and `judge.py`
+checks what they saw.
+"""

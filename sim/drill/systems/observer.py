@@ -1,0 +1,136 @@
+"""Asks the nodes of a system whether they serve, and who leads."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator
+from typing import Final
+
+import trio
+
+from node.admin.errors import ClusterError
+from sim.drill.systems.connection import LONG_S, CallFailed, Connection
+from sim.drill.systems.world import SystemWorld
+from sim.systems.system import Node, offers
+
+POLL_S: Final = 0.2
+START_S: Final = 60.0
+"""Longest wait for a new system to serve."""
+SERVED_US: Final = 1_000_000
+"""A system has recovered when it has acknowledged writes for this long. The next cut then finds recent writes to lose."""
+
+
+class Observer:
+    """Tells a drill about a system what Ridethrough's client tells it about Ridethrough."""
+
+    def __init__(self, world: SystemWorld) -> None:
+        self.world = world
+        self.errors: dict[str, str] = {}
+        """Node -> why it was last found not ready."""
+        self._system = world.subject.system
+        self._ready: dict[str, int] = {}
+        """Node that is ready -> when it was asked."""
+        self._leads: dict[str, bool] = {}
+        """The answers of the nodes that gave one, in the order in which they changed."""
+        self._acknowledged: list[int] = []
+        """When writes were acknowledged: the first since a node was last started, and the latest."""
+
+    @contextlib.asynccontextmanager
+    async def polling(self) -> AsyncIterator[Observer]:
+        """Ask all nodes again and again."""
+        async with trio.open_nursery() as nursery:
+            for node in self.world.places:
+                nursery.start_soon(self._poll_ready, node)
+                if offers(self._system, "leads"):
+                    nursery.start_soon(self._poll_leads, node)
+            yield self
+            nursery.cancel_scope.cancel()
+
+    async def _poll_ready(self, node: Node) -> None:
+        with contextlib.closing(Connection(self._system, node)) as connection:
+            while True:
+                asked = self.world.now()
+                try:
+                    if not await connection.call(self._system.ready):
+                        raise CallFailed("`ready` returns no true value")
+                    self._ready[node.name] = asked
+                except CallFailed as error:
+                    self._ready.pop(node.name, None)
+                    self.errors[node.name] = str(error)
+                await self._pause(node)
+
+    async def _poll_leads(self, node: Node) -> None:
+        with contextlib.closing(Connection(self._system, node)) as connection:
+            while True:
+                try:
+                    leads = bool(await connection.call(self._system.leads))
+                    if self._leads.get(node.name) != leads:
+                        self._leads.pop(node.name, None)
+                        self._leads[node.name] = leads
+                except CallFailed:
+                    self._leads.pop(node.name, None)
+                await self._pause(node)
+
+    async def _pause(self, node: Node) -> None:
+        await trio.sleep(POLL_S)
+        while node.name not in self.world.started_us:
+            self._leads.pop(node.name, None)
+            await trio.sleep(POLL_S)
+
+    def serves(self, node: str) -> bool:
+        """Return whether a node's present process was found ready."""
+        return node in self.world.started_us and self._ready.get(node, 0) >= self.world.started_us[node]
+
+    def role(self, node: str) -> str | None:
+        """Return `leader` or `follower`; `serving` if the system does not tell; None if the node does not answer."""
+        if not offers(self._system, "leads"):
+            return "serving" if self.serves(node) else None
+        if node not in self._leads or node not in self.world.started_us:
+            return None
+        return "leader" if self._leads[node] else "follower"
+
+    @property
+    def leader(self) -> str | None:
+        """The only node, or the one that was the last to claim the lead: an isolated leader may not know that it is replaced."""
+        if len(self.world.places) == 1:
+            return self.world.places[0].name
+        return next((node for node in reversed(self._leads) if self.role(node) == "leader"), None)
+
+    def acknowledged(self, invoked_us: int) -> None:
+        """Note that a write was acknowledged."""
+        since = max(self.world.started_us.values(), default=0)
+        if invoked_us >= since:
+            first = self._acknowledged[0] if self._acknowledged and self._acknowledged[0] >= since else invoked_us
+            self._acknowledged = [first, invoked_us]
+
+    @property
+    def recovered(self) -> bool:
+        """Whether all nodes serve and writes succeed again. Also true if waiting for that is in vain: a process has ended by
+        itself, or no write has ever succeeded."""
+        if self.world.ended or not self._acknowledged:
+            return True
+        first, latest = self._acknowledged
+        ready = all(self.serves(node.name) for node in self.world.places)
+        return ready and first >= max(self.world.started_us.values()) and latest - first >= SERVED_US
+
+    async def prepare(self) -> None:
+        """Let a new system create what it needs, wait until all nodes serve, and sync their disks. Raises ClusterError."""
+        world, first = self.world, self.world.places[0]
+        created, node, why = False, first.name, "no answer"
+        with trio.move_on_after(START_S), contextlib.closing(Connection(self._system, first)) as connection:
+            while not world.ended:
+                try:
+                    if not created:
+                        await connection.call(lambda made: self._system.create(made, world.places), LONG_S)
+                        created = True
+                    waiting = [place.name for place in world.places if not self.serves(place.name)]
+                    if not waiting:
+                        await world.sync()
+                        return
+                    node, why = waiting[0], self.errors.get(waiting[0], "no answer")
+                except CallFailed as error:
+                    why = str(error) if not error.sent else f"create: {error}"
+                await trio.sleep(0.1)
+        node = next(iter(world.ended), node)
+        problem = world.ended.get(node, f"is not ready after {START_S:g} s ({why})")
+        raise ClusterError(f"{world.subject.name} does not start: {node} {problem}; {world.log_end(node)}")

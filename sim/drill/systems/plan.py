@@ -1,0 +1,116 @@
+"""Fits a scenario to a system, or refuses it."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass, replace
+from typing import Final
+
+from sim.local.cut_disk import no_slow_disks
+from sim.local.isolation import Isolation, isolate
+from sim.scenario import scenario as scenarios
+from sim.scenario.scenario import ALL, MAX_NODES, ON_LINKS, FaultPlan, Scenario, ScenarioError
+from sim.systems import lookup
+from sim.systems.system import System, offers
+
+KINDS: Final = ("partition", "rate", "kill", "pause", "throttle", "hang")
+"""The kinds of [[faults]] that need no knowledge of a program."""
+TIME_LIMITS: Final = ("max_outage_ms", "max_progress_ms")
+"""Keys of [require] whose defaults, and whose values in shipped scenarios, are promises of Ridethrough."""
+
+
+@dataclass(slots=True, frozen=True)
+class Subject:
+    """The system under test, and how it is tested."""
+
+    name: str
+    system: System
+    no_loss: str = ""
+    """Why cuts drop no unsynced data; empty if they do."""
+    no_disks: str = ""
+    """Why this machine cannot give each node a disk that hangs; empty if it can."""
+    no_network: str = ""
+    """Why it cannot give each node a network of its own; empty if it can."""
+    time_limits: Collection[str] = ()
+    """Those of `TIME_LIMITS` that are checked."""
+
+
+def subject_of(spec: str, scenario: Scenario, name_or_path: str, kill_only: bool) -> Subject:
+    """Find a system, and what this machine can do to it in a scenario. May move the process to other namespaces (`isolate`).
+    Raises SystemUnavailable or ScenarioError."""
+    on_links = any(fault.kind in ON_LINKS for fault in scenario.faults) or any(cut.network for cut in scenario.cuts)
+    # Without root, namespaces cost the process its network for good, so they are only made if they are needed.
+    machine = isolate() if os.geteuid() == 0 or on_links else Isolation("not needed", "only root can mount a disk; use sudo")
+    no_loss = "--kill-only was given" if kill_only else machine.no_disks
+    no_disks = machine.no_disks or (no_slow_disks() if any(fault.kind == "hang" for fault in scenario.faults) else "")
+    return Subject(spec, lookup.find(spec), no_loss, no_disks, machine.no_network, _stated_limits(name_or_path))
+
+
+def _stated_limits(name_or_path: str) -> tuple[str, ...]:
+    """Return those of `TIME_LIMITS` that a scenario of the user's states."""
+    path = scenarios.path_of(name_or_path)
+    stated = {} if path.parent == scenarios.FOLDER else scenarios.read_file(path).get("require", {})
+    return tuple(key for key in TIME_LIMITS if key in stated)
+
+
+def fit(scenario: Scenario, subject: Subject) -> tuple[Scenario, list[str]]:
+    """Return the scenario for the system's nodes and a key-value load, and sentences that say what was changed. Raises
+    ScenarioError if a cut or a fault is not possible."""
+    nodes = subject.system.nodes
+    if nodes > MAX_NODES:
+        raise ScenarioError(f"{subject.name}: `nodes` must be from 1 to {MAX_NODES}, not {nodes!r}")
+    domains = min(scenario.cluster.domains, nodes)
+    if obstacle := next(_obstacles(scenario, subject, domains), ""):
+        raise ScenarioError(f"{scenario.name} cannot run with {subject.name}: {obstacle}")
+    changes = []
+    if scenario.workload.machine != "kv":
+        changes.append(f"a key-value load replaces the scenario's ({scenario.workload.machine})")
+    if scenario.cluster.nodes != nodes:
+        changes.append(f"{subject.name} runs on {nodes} node{'s' * (nodes > 1)}, not on the scenario's {scenario.cluster.nodes}")
+    fitted = scenarios.on_cluster(scenarios.with_machine(scenario, "kv"), nodes, domains, "raft", "kv")
+    required = replace(
+        fitted.require,
+        leader_cut=fitted.require.leader_cut and _knows_leader(subject.system),
+        cut_between_write_and_fsync=False,
+        unsynced_bytes=False,
+        min_writes_per_s=0,
+    )
+    return replace(fitted, require=required), changes
+
+
+def _knows_leader(system: System) -> bool:
+    return system.nodes == 1 or offers(system, "leads")
+
+
+def _obstacles(scenario: Scenario, subject: Subject, domains: int) -> Iterator[str]:
+    shape = scenario.cluster
+    no_leader = "" if _knows_leader(subject.system) else "needs to know who leads; add the method `leads`, or name the target"
+    if scenario.liars or shape.witnesses or shape.founders or shape.protocol != "raft":
+        yield "its protocol, witnesses, founders or Byzantine nodes are Ridethrough's own; `durability` fits every system"
+    for number, cut in enumerate(scenario.cuts, 1):
+        where = f"[[cuts]] number {number}"
+        dark = sum(other.at_s + other.dark_s > cut.at_s for other in scenario.cuts[: number - 1])
+        if cut.battery_s:
+            yield f"{where}: another program cannot be told that it runs on battery"
+        if cut.network and subject.no_network:
+            yield f"{where} needs network namespaces: {subject.no_network}"
+        if cut.domain == "leader" and no_leader:
+            yield f"{where} {no_leader}"
+        if cut.domain != ALL and not cut.after_recovery and dark >= domains:
+            yield f"{where} needs more power domains than {domains}"
+    for number, fault in enumerate(scenario.faults, 1):
+        if obstacle := _fault_obstacle(fault, subject, no_leader):
+            yield f"[[faults]] number {number} ({fault.kind}) {obstacle}"
+
+
+def _fault_obstacle(fault: FaultPlan, subject: Subject, no_leader: str) -> str:
+    if fault.kind not in KINDS:
+        return f"is not possible with another program; possible are {', '.join(KINDS)}"
+    if fault.kind in ON_LINKS and subject.system.nodes == 1 and not fault.pairs:
+        return "needs links between nodes, and this system has one node"
+    if fault.kind in ON_LINKS and subject.no_network:
+        return f"needs network namespaces: {subject.no_network}"
+    if fault.kind == "hang" and subject.no_disks:
+        return f"needs a disk for each node: {subject.no_disks}"
+    return no_leader if "leader" in fault.what or "follower" in fault.what else ""

@@ -1,0 +1,328 @@
+"""The world of a drill whose nodes run another program. Where the machine allows it, each node has a network namespace and an
+ext4 of its own."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+import trio
+
+from node import escape
+from node.admin.errors import ClusterError
+from sim.check.verdict import SystemJson
+from sim.drill.systems.plan import Subject
+from sim.faults.effects import CutEffects, LinkEffects
+from sim.local import sandbox
+from sim.local.cut_disk import CutDisk, cut_power
+from sim.local.folder import ports
+from sim.local.folder.layout import NAMESPACES
+from sim.local.network import namespaces
+from sim.local.network.links import OUTSIDE, Pair, total
+from sim.local.process import now_us
+from sim.local.sandbox import Program
+from sim.scenario.scenario import ALL, Scenario, ScenarioError
+from sim.systems.system import PORTS, Command, Node
+
+LOOPBACK: Final = "loopback"
+"""`World.links` of nodes that share the machine's network."""
+INSTALL_S: Final = 120.0
+"""Time limit of each command of `System.install`."""
+
+T = TypeVar("T")
+
+
+@dataclass(slots=True, frozen=True)
+class Member:
+    """Implements `sim.drill.world.Member`."""
+
+    id: str
+    domain: str
+    lies: str = ""
+
+
+class SystemWorld:
+    """Implements `sim.drill.world.World` and some of the abilities there. It runs within a `with` block, which leaves nothing
+    behind but the nodes' logs in the run's folder. Entering raises ClusterError, LinksError or OSError."""
+
+    def __init__(self, subject: Subject, scenario: Scenario, folder: Path) -> None:
+        self.subject = subject
+        self.links = LOOPBACK if subject.no_network else NAMESPACES
+        self.now = now_us
+        self.begin_us = now_us()
+        self.nodes = [Member(name, domain) for name, domain in scenario.cluster.domain_of.items()]
+        self.places: Sequence[Node] = ()
+        """The nodes, as the system knows them."""
+        self.started_us: dict[str, int] = {}
+        """Node that has a process -> when that was started."""
+        self.ended: dict[str, str] = {}
+        """Node whose latest process has ended by itself -> how."""
+        self._logs = folder.absolute() / "logs"
+        self._domains = scenario.cluster.domain_of
+        self._slowable = any(fault.kind == "hang" for fault in scenario.faults)
+        self._network = None if subject.no_network else namespaces.NamespaceLinks(self._domains)
+        self._disks: dict[str, CutDisk] = {}
+        self._programs: dict[str, Program] = {}
+        self._dark: set[str] = set()
+        self._prepared = False
+        self._events, self._received = trio.open_memory_channel[dict[str, Any]](math.inf)
+
+    def __enter__(self) -> SystemWorld:
+        system = self.subject.system
+        self._version = str(self._ask("version", system.version))
+        self._logs.mkdir()
+        with contextlib.ExitStack() as stack:
+            scratch = stack.enter_context(sandbox.scratch())
+            if self._network is not None:
+                stack.callback(self._network.remove)
+                self._network.build()
+            first = ports.find_row(PORTS * len(self.nodes))
+            self.places = tuple(self._place(number, first, scratch, stack) for number in range(1, len(self.nodes) + 1))
+            stack.callback(lambda: cut_power(self._programs.values(), self._disks.values()))
+            # Not trio's threads, which may be older than this process's namespaces. A single one keeps the operations in order.
+            self._worker = stack.enter_context(ThreadPoolExecutor(1))
+            for node in self.places:
+                self._install(node)
+            self.begin_us = now_us()
+            for node in self.places:
+                self._launch(node)
+                self.started_us[node.name] = self.begin_us
+            self._stack = stack.pop_all()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stack.close()
+
+    def _place(self, number: int, first_port: int, scratch: Path, stack: contextlib.ExitStack) -> Node:
+        home, port = scratch / f"n{number}", first_port + (number - 1) * PORTS
+        host = ports.HOST if self._network is None else namespaces.address(number)
+        node = Node(number, host, tuple(range(port, port + PORTS)), home / "disk" / "data", home / "config")
+        node.config.mkdir(parents=True)
+        if not self.subject.no_loss or self._slowable:
+            self._disks[node.name] = stack.enter_context(CutDisk(node.data.parent, self._slowable))
+        node.data.mkdir(0o700, parents=True)
+        sandbox.give(home)
+        return node
+
+    def _ask(self, method: str, call: Callable[[], T]) -> T:
+        try:
+            return call()
+        except (Exception, SystemExit) as error:
+            raise ClusterError(f"{type(self.subject.system).__name__}.{method}: {type(error).__name__}: {error}") from error
+
+    def _options(self, node: Node) -> dict[str, Any]:
+        sandbox.give(node.config)  # the system may have written files there
+        network = None if self._network is None else self._network.path(node.name)
+        return {"log": self._logs / f"{node.name}.log", "network": network, "reach": [node.data, node.config]}
+
+    def _install(self, node: Node) -> None:
+        commands = self._ask("install", lambda: [_words(one) for one in self.subject.system.install(node, self.places)])
+        sandbox.give(node.data)
+        for command in commands:
+            code, tail = sandbox.run_to_end(command, seconds=INSTALL_S, **self._options(node))
+            if code != 0:
+                how = f"did not end within {INSTALL_S:g} s" if code is None else f"ended with code {code}"
+                raise ClusterError(f"{self.subject.name}: {command[0]} {how}: {_one_line(tail)}")
+
+    def _launch(self, node: Node) -> None:
+        command = self._ask("command", lambda: _words(self.subject.system.command(node, self.places)))
+        self._programs[node.name] = Program(command, **self._options(node))
+
+    async def _do(self, action: Callable[[], T]) -> T:
+        """Carry out a blocking action, while the clients go on."""
+        return await trio.to_thread.run_sync(self._worker.submit(action).result)
+
+    def _emit(self, event: str, at: int, **values: object) -> int:
+        self._events.send_nowait({"t": at, "event": event, **values})
+        return at
+
+    def run(self, program: Callable[[], Awaitable[None]]) -> None:
+        """Run a trio program. It and the threads that it starts are in the clients' network."""
+        with contextlib.ExitStack() as inside:
+            if self._network is not None:
+                inside.enter_context(namespaces.entered(self._network.path(OUTSIDE)))
+            inside.enter_context(_without_proxies())
+            trio.run(program)
+
+    @contextlib.asynccontextmanager
+    async def watching(self) -> AsyncIterator[AsyncIterable[dict[str, Any]]]:
+        """Provide the events of nodes and links."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._watch_processes)
+            yield self._received
+            nursery.cancel_scope.cancel()
+
+    async def _watch_processes(self) -> None:
+        while True:
+            for node in list(self.started_us):
+                if (code := self._programs[node].poll()) is not None:
+                    del self.started_us[node]
+                    self.ended[node] = f"ended with code {code}"
+                    self._emit("exit", now_us(), node=node, code=code, expected=not self._prepared, tail=self._tail(node, 2))
+            await trio.sleep(0.05)
+
+    def _tail(self, node: str, lines: int) -> list[str]:
+        return [escape.one_line(line[:300]) for line in self._programs[node].tail(lines)]
+
+    def log_end(self, node: str) -> str:
+        """Describe the end of a node's log."""
+        tail, log = self._tail(node, 5), self._programs[node].log
+        return f"{log} ends with: {_one_line(tail)}" if tail else f"it wrote nothing to {log}"
+
+    async def sync(self) -> None:
+        """Make durable what the nodes have written before the load."""
+        for disk in self._disks.values():
+            await self._do(disk.sync)
+        self._prepared = True
+
+    def data_folders(self) -> Mapping[str, str]:
+        """Return an empty path for each node: the disks are not kept."""
+        return dict.fromkeys(self._domains, "")
+
+    def facts(self) -> dict[str, Any]:
+        """Return what was tested, for run.json."""
+        subject, system = self.subject, self.subject.system
+        about = SystemJson(
+            name=subject.name, version=self._version, settings=system.settings, promise=system.promise,
+            durable=bool(system.durable), linearizable=bool(system.linearizable), no_loss=subject.no_loss,
+            time_limits=list(subject.time_limits),
+        )  # fmt: skip
+        return {"system": about, "protocol": subject.name}
+
+    # Power
+
+    async def cut(self, domain: str, trap: bool, seed: int) -> CutEffects:
+        """The links fall silent first: a machine without power cannot close its connections."""
+        names = [node for node, at in self._domains.items() if domain in (at, ALL) and at not in self._dark]
+        if not names:
+            raise ClusterError(f"domain {domain} has no power already")
+        domains = list(dict.fromkeys(self._domains[node] for node in names))
+        self._dark.update(domains)
+        for node in names:
+            self.started_us.pop(node, None)
+
+        def cut() -> int:
+            # With all domains, no node is left to notice. Silence would only give the last ones time to sync.
+            if self._network is not None and domain != ALL:
+                self._network.silence(domain)
+            at, drop = now_us(), not self.subject.no_loss
+            cut_power([self._programs[node] for node in names], [self._disks[node] for node in names if drop])
+            return at
+
+        at = self._emit("cut", await self._do(cut), domain=domain)
+        return CutEffects(at, unsynced_bytes_dropped=0 if self.subject.no_loss else None)
+
+    async def restore(self, domain: str) -> int:
+        at, names = now_us(), [node for node, of in self._domains.items() if of == domain]
+        if self._network is not None:
+            await self._do(partial(self._network.restore, domain))
+        for node in names:
+            if node in self._disks:
+                await self._do(self._disks[node].mount)
+            await self._start(node)
+        self._dark.discard(domain)
+        return self._emit("restore", at, domain=domain)
+
+    async def silence(self, domain: str) -> int:
+        return self._emit("silence", await self._do(partial(self._links.silence, domain, "network")), domain=domain)
+
+    async def unsilence(self, domain: str) -> int:
+        return self._emit("unsilence", await self._do(partial(self._links.restore, domain, "network")), domain=domain)
+
+    # Processes
+
+    def _with_power(self, node: str) -> str:
+        if self._domains[node] in self._dark:
+            raise ClusterError(f"node {node} has no power")
+        return node
+
+    async def kill(self, node: str) -> int:
+        self.started_us.pop(self._with_power(node), None)
+        at = now_us()
+        await self._do(self._programs[node].kill)
+        return self._emit("kill", at, node=node)
+
+    async def start(self, node: str) -> int:
+        if self._with_power(node) in self.started_us:
+            raise ClusterError(f"node {node} is already running")
+        return await self._start(node)
+
+    async def _start(self, node: str) -> int:
+        await self._do(partial(self._launch, next(place for place in self.places if place.name == node)))
+        self.ended.pop(node, None)
+        self.started_us[node] = now_us()
+        return self._emit("start", self.started_us[node], node=node)
+
+    async def pause(self, node: str, quiet: bool = False) -> int:
+        await self._do(self._programs[self._with_power(node)].pause)
+        return now_us() if quiet else self._emit("pause", now_us(), node=node)
+
+    async def resume(self, node: str, quiet: bool = False) -> int:
+        await self._do(self._programs[self._with_power(node)].resume)
+        return now_us() if quiet else self._emit("resume", now_us(), node=node)
+
+    # Disks
+
+    async def hang(self, node: str) -> int:
+        await self._do(self._disks[self._with_power(node)].hang)
+        return self._emit("hang", now_us(), node=node)
+
+    async def slow(self, node: str, delay_us: int) -> int:
+        await self._do(partial(self._disks[self._with_power(node)].delay, delay_us / 1e6))
+        return self._emit("hang", now_us(), node=node, delay_us=delay_us)
+
+    async def unhang(self, node: str) -> int:
+        await self._do(partial(self._disks[node].delay, 0))
+        return self._emit("unhang", now_us(), node=node)
+
+    # Links
+
+    @property
+    def _links(self) -> namespaces.NamespaceLinks:
+        if self._network is None:
+            raise ScenarioError(f"faults of links need network namespaces: {self.subject.no_network}")
+        return self._network
+
+    async def partition(self, label: str, pairs: Sequence[Pair]) -> int:
+        return self._emit("partition", await self._do(partial(self._links.block, label, pairs)), label=label, pairs=pairs)
+
+    async def delay(self, label: str, pairs: Sequence[Pair], delay_us: int, jitter_us: int, seed: int) -> int:
+        raise ScenarioError("delays are not possible with another program")
+
+    async def rate(self, label: str, pairs: Sequence[Pair], bytes_per_s: int) -> int:
+        return self._emit("rate", await self._do(partial(self._links.limit, label, pairs, bytes_per_s)), label=label, pairs=pairs)
+
+    async def heal(self, label: str) -> int:
+        return self._emit("heal", await self._do(partial(self._links.lift, label)), label=label)
+
+    async def effects(self, label: str) -> LinkEffects:
+        tolls = await self._do(partial(self._links.tolls, label))
+        rows = [{"sender": a, "receiver": b, **toll.as_json()} for (a, b), toll in sorted(tolls.items()) if toll.as_json()]
+        return LinkEffects(total(tolls).as_json(), rows)
+
+
+def _words(command: Command) -> list[str | int | Path]:
+    if isinstance(command, str | bytes) or not isinstance(command, Sequence) or not command:
+        raise TypeError(f"a command line must be a list of words, not {command!r:.80}")
+    return list(command)
+
+
+def _one_line(lines: Sequence[str]) -> str:
+    return escape.one_line(" | ".join(lines))
+
+
+@contextlib.contextmanager
+def _without_proxies() -> Iterator[None]:
+    """HTTP clients would send requests for the nodes' addresses to a proxy, which cannot reach them."""
+    removed = {name: os.environ.pop(name) for name in list(os.environ) if name.lower().endswith("_proxy")}
+    try:
+        yield
+    finally:
+        os.environ.update(removed)
