@@ -125,7 +125,14 @@ class Drill:
     `metrics.jsonl` (samples of each node's status, and events) and `run.json` (facts about the run)."""
 
     def __init__(
-        self, cluster: Cluster | SystemWorld, scenario: Scenario, stream: Stream | None, folder: Path, seed: int, command: str, watcher: Watcher
+        self,
+        cluster: Cluster | SystemWorld,
+        scenario: Scenario,
+        stream: Stream | None,
+        folder: Path,
+        seed: int,
+        command: str,
+        watcher: Watcher,
     ) -> None:
         """`stream`: the training data of the ranking model; None if the nodes run another state machine than this model.
         `command`: the command line that reproduces the run, for run.json. `watcher` is called with the progress."""

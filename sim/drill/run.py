@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
+import multiprocessing
 import secrets
 import shlex
+import threading
 import time
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
@@ -27,6 +30,7 @@ from sim.exception_groups import leaves
 from sim.local.cluster import attached, started
 from sim.local.folder.layout import NAMESPACES, NETWORKS, RELAY
 from sim.local.folder.layout import load as load_cluster
+from sim.local.isolation import in_isolation
 from sim.local.network import namespaces
 from sim.local.network.links import LinksError
 from sim.report import lanes
@@ -70,7 +74,8 @@ def run(
 
     `against`: folder of a local cluster that is already running, or None to start a new one. `before`: a checkout of another
     version, which the real nodes run until a fault of kind `upgrade`. `stream`: training data; required for the ranking model,
-    otherwise None. `subject`: another program that the nodes run, to which the scenario has been fitted. `links`: how real processes are connected, `relay` (through `sim.local.network.relay`) or `namespaces`
+    otherwise None. `subject`: another program that the nodes run, to which the scenario has been fitted.
+    `links`: how real processes are connected, `relay` (through `sim.local.network.relay`) or `namespaces`
     (network namespaces of Linux). `command`: the command line that reproduces the run. `watcher` receives the progress of the
     run, `say` that of the checks.
 
@@ -269,10 +274,33 @@ def run_drill(
             raise ScenarioError(f"system must be a name, or a class at the top level of a module, not {system!r}")
         system = f"{kind.__module__}:{kind.__qualname__}"
     options = DrillOptions(protocol, machine, world, links, cluster, checkout, data, synthetic, system, kill_only)
-    drill = prepare(None if scenario is None else str(scenario), options, seed, folder)
-    for warning in drill.warnings:
-        progress(warning)
-    return drill.run(event_lines(progress))
+
+    def carry_out(show: Callable[[str], None]) -> DrillResult:
+        drill = prepare(None if scenario is None else str(scenario), options, seed, folder)
+        for warning in drill.warnings:
+            show(warning)
+        return drill.run(event_lines(show))
+
+    return carry_out(progress) if system is None else _in_fork(carry_out, progress)
+
+
+def _in_fork(carry_out: Callable[[Callable[[str], None]], DrillResult], progress: Callable[[str], None]) -> DrillResult:
+    """The drill of a system changes the namespaces of its process, which the caller must be spared. `progress` is called here."""
+    lines, sender = multiprocessing.Pipe(duplex=False)
+
+    def pass_on() -> None:
+        with lines:
+            while (line := lines.recv()) is not None:
+                progress(line)
+
+    listener = threading.Thread(target=pass_on, daemon=True)
+    listener.start()
+    try:
+        return in_isolation(lambda _: carry_out(sender.send))
+    finally:
+        with sender, contextlib.suppress(OSError):
+            sender.send(None)
+        listener.join()
 
 
 def event_lines(show: Callable[[str], None]) -> Watcher:
@@ -314,7 +342,9 @@ def prepare(name: str | None, options: DrillOptions, seed: int | None, out: Path
         scenario = scenarios.without_reference(scenario)
     if impossible := scenarios.why_unsatisfiable(scenario):
         warnings.append(f"this run cannot pass: {impossible}")
-    folder = make_folder(out, scenarios.name_of("-".join(filter(None, (scenario.name, options.system)))) + f"-{seed}", {"scenario.toml": text})
+    folder = make_folder(
+        out, scenarios.name_of("-".join(filter(None, (scenario.name, options.system)))) + f"-{seed}", {"scenario.toml": text}
+    )
     command = f"{invocation.command('drill')} {shlex.join(['run', name, '--seed', str(seed), *options.words()])}"
     return PreparedDrill(scenario, options, seed, stream, folder, command, tuple(warnings), subject)
 

@@ -258,7 +258,7 @@ ENTRIES: Final = (
     Entry(
         "disk stall", "disk", "no sync returns",
         {"node": NODE, "journal": optional(FLAG, "only syncs of the journal hang")},
-        InScenarios("hang", "no write becomes durable; with `delay_ms` and `--system`, each flush takes that long", ("node", "delay_ms")),
+        InScenarios("hang", "no write becomes durable, or with `--system` only after `delay_ms`", ("node", "delay_ms")),
     ),
     Entry(
         "disk slow", "disk", "every sync takes long",

@@ -43,11 +43,11 @@ def verdict_table(verdict: RunVerdict) -> Table:
     table.add_column("what was found", overflow="fold")
     for check in verdict["checks"]:
         mark = Text("holds", style="green") if check["passed"] else Text("FAILED", style="bold red")
-        table.add_row(mark, check["name"], f"{check['counted']:,}", Text(check["detail"]))
+        table.add_row(mark, check["name"], f"{check['counted']:,}", check["detail"])
     for skipped in verdict.get("not_made", ()):
-        table.add_row(Text("not made", style="yellow"), skipped["name"], "", Text(skipped["reason"]))
+        table.add_row(Text("not made", style="yellow"), skipped["name"], "", skipped["reason"])
     for reason in verdict["void_reasons"]:
-        table.add_row(Text("VOID", style="bold yellow"), "", "", Text(reason))
+        table.add_row(Text("VOID", style="bold yellow"), "", "", reason)
     return table
 
 

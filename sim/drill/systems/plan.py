@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 from typing import Final
 
 from sim.local.cut_disk import no_slow_disks
-from sim.local.isolation import Isolation, isolate
+from sim.local.isolation import isolate
 from sim.scenario import scenario as scenarios
 from sim.scenario.scenario import ALL, MAX_NODES, ON_LINKS, FaultPlan, Scenario, ScenarioError
 from sim.systems import lookup
@@ -37,11 +36,9 @@ class Subject:
 
 
 def subject_of(spec: str, scenario: Scenario, name_or_path: str, kill_only: bool) -> Subject:
-    """Find a system, and what this machine can do to it in a scenario. May move the process to other namespaces (`isolate`).
+    """Find a system, and what this machine can do to it in a scenario. Moves the process to other namespaces (`isolate`).
     Raises SystemUnavailable or ScenarioError."""
-    on_links = any(fault.kind in ON_LINKS for fault in scenario.faults) or any(cut.network for cut in scenario.cuts)
-    # Without root, namespaces cost the process its network for good, so they are only made if they are needed.
-    machine = isolate() if os.geteuid() == 0 or on_links else Isolation("not needed", "only root can mount a disk; use sudo")
+    machine = isolate()
     no_loss = "--kill-only was given" if kill_only else machine.no_disks
     no_disks = machine.no_disks or (no_slow_disks() if any(fault.kind == "hang" for fault in scenario.faults) else "")
     return Subject(spec, lookup.find(spec), no_loss, no_disks, machine.no_network, _stated_limits(name_or_path))

@@ -304,7 +304,10 @@ class SystemWorld:
 
     async def effects(self, label: str) -> LinkEffects:
         tolls = await self._do(partial(self._links.tolls, label))
-        rows = [{"sender": a, "receiver": b, **toll.as_json()} for (a, b), toll in sorted(tolls.items()) if toll.as_json()]
+        counted = {pair: toll.as_json() for pair, toll in sorted(tolls.items())}
+        rows: list[dict[str, str | int]] = [
+            {"sender": a, "receiver": b, **counts} for (a, b), counts in counted.items() if counts
+        ]
         return LinkEffects(total(tolls).as_json(), rows)
 
 
