@@ -16,7 +16,7 @@ from sim.installation import module_command
 from sim.local.recorded_disk.system_calls import Loop, loop_device, memory_file, mount, private_mounts, unmount
 
 SIZE: Final = 16 << 20
-"""Size of the disk in bytes. ext4 needs about 8 MiB to have a journal."""
+"""Default size of the disk in bytes. ext4 needs about 8 MiB to have a journal."""
 
 
 class Unsupported(Exception):
@@ -43,7 +43,8 @@ class Device:
     def __init__(self, image: int, log: int, recorded: Loop, direct: Loop, folder: Path) -> None:
         """`image`: file with the content of the disk. `log`: file with the recording. `recorded`: a loop device whose writes go
         through the recorder. `direct`: a loop device on `image` itself, without a recording."""
-        self.content = memoryview(mmap.mmap(image, SIZE))
+        self.image = image
+        self.content = memoryview(mmap.mmap(image, 0))
         self.folder = folder
         self._log = log
         self._recorded = recorded
@@ -65,7 +66,7 @@ class Device:
         loop = self._recorded if record else self._direct
         loop.forget()
         os.ftruncate(self._log, 0)
-        mount(loop.path, str(self.folder), "ext4")
+        mount(loop.path, str(self.folder), "ext4", options="noinit_itable")  # else a large disk is zeroed in the background
         try:
             yield
         finally:
@@ -73,9 +74,10 @@ class Device:
 
 
 @contextlib.contextmanager
-def device(folder: Path) -> Iterator[Device]:
-    """Make a disk with an empty ext4 file system. `folder`: an empty folder for mount points. The calling process gets a mount
-    namespace of its own. Raises Unsupported, OSError."""
+def device(folder: Path, size: int = SIZE, flush_s: float = 0) -> Iterator[Device]:
+    """Make a disk with an empty ext4 file system. `folder`: an empty folder for mount points. `size`: in bytes; only what is
+    written takes memory. `flush_s`: how long a recorded flush takes. The calling process gets a mount namespace of its own.
+    Raises Unsupported, OSError."""
     program = mke2fs()
     try:
         private_mounts()
@@ -90,14 +92,14 @@ def device(folder: Path) -> Iterator[Device]:
         with open(log, "rb"):
             log = os.open(f"/proc/self/fd/{log}", os.O_RDWR | os.O_APPEND)
         stack.callback(os.close, log)
-        os.ftruncate(image, SIZE)
+        os.ftruncate(image, size)
         # Without blocks that are reserved for root (-m 0), the disk can be filled completely.
         options = ["-q", "-F", "-t", "ext4", "-b", "4096", "-m", "0"]
         subprocess.run([program, *options, f"/proc/self/fd/{image}"], pass_fds=[image], check=True)
-        command = [*module_command("sim.local.recorded_disk.recorder"), str(image), str(log), str(disk)]
+        command = [*module_command("sim.local.recorded_disk.recorder"), str(image), str(log), str(disk), str(flush_s)]
         recorder = subprocess.Popen(command, pass_fds=[image, log])
         stack.callback(recorder.wait)
-        while disk.stat().st_size != SIZE:
+        while disk.stat().st_size != size:
             if recorder.poll() is not None:
                 raise Unsupported("the recorder of the disk has ended; its error is above")
             time.sleep(0.01)

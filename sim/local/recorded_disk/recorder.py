@@ -18,6 +18,7 @@ import os
 import signal
 import struct
 import sys
+import time
 from collections.abc import Callable
 from typing import Final
 
@@ -50,9 +51,10 @@ def mount_file(device: int, file: str) -> None:
 
 class Recorder:
     """Answers the kernel's messages about the file. `image`: file with the content of the disk. `log`: file, opened for
-    appending, that receives every write and flush."""
+    appending, that receives every write and flush. `flush_s`: how long a flush takes."""
 
-    def __init__(self, image: int, log: int) -> None:
+    def __init__(self, image: int, log: int, flush_s: float = 0) -> None:
+        self._flush_s = flush_s
         self._image = image
         self._log = log
         self._size = os.fstat(image).st_size
@@ -113,11 +115,13 @@ class Recorder:
         return struct.pack("<II", size, 0)
 
     def _fsync(self, _: bytes) -> bytes:
+        if self._flush_s:
+            time.sleep(self._flush_s)  # first: what is acknowledged meanwhile must stand before the flush
         os.write(self._log, FLUSH)
         return b""
 
 
-def main(image: int, log: int, file: str) -> None:
+def main(image: int, log: int, file: str, flush_s: float) -> None:
     """Mount the disk on the path `file`, which must be a file, and serve it until it is unmounted."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
@@ -130,8 +134,8 @@ def main(image: int, log: int, file: str) -> None:
     # end.
     private_mounts()
     unmount(file)
-    Recorder(image, log).serve(device)
+    Recorder(image, log, flush_s).serve(device)
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]), int(sys.argv[2]), sys.argv[3])
+    main(int(sys.argv[1]), int(sys.argv[2]), sys.argv[3], float(sys.argv[4]))

@@ -8,8 +8,9 @@ import struct
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from mmap import mmap
 from random import Random
-from typing import Final
+from typing import Final, NamedTuple
 
 _HEAD: Final = struct.Struct("<QQ")
 _FLUSH: Final = (1 << 64) - 1
@@ -41,50 +42,82 @@ class Cut:
         return f"power cut at byte {self.position:,} of the recording, which took {lost}"
 
 
-class Recording:
-    """What happened to a disk. `before`: its content at the beginning. `log`: the writes and flushes since then."""
+class Entry(NamedTuple):
+    """A write or a flush in the log."""
 
-    def __init__(self, before: bytes, log: bytes) -> None:
-        self.before = before
+    offset: int
+    """On the disk."""
+    start: int
+    """The position of its data in the log."""
+    end: int
+    """The position after it."""
+
+    @property
+    def is_flush(self) -> bool:
+        return self.offset == _FLUSH
+
+
+class Log:
+    """The writes and flushes of a disk. `entries`: in the order of time."""
+
+    def __init__(self, log: bytes | mmap) -> None:
         self.log = log
-        self._entries: list[tuple[int, int, int]] = []
-        """(offset on the disk or _FLUSH, start of the data in the log, end of the data) of each entry."""
+        self.entries: list[Entry] = []
         at = 0
-        while at < len(log):
+        while at + _HEAD.size <= len(log):
             offset, size = _HEAD.unpack_from(log, at)
             at += _HEAD.size + size
-            self._entries.append((offset, at - size, at))
+            if at <= len(log):  # the recorder may have been in the middle of the last one
+                self.entries.append(Entry(offset, at - size, at))
+
+    def count(self, position: int) -> int:
+        """Returns how many entries are complete at a position."""
+        return bisect_right(self.entries, position, key=lambda entry: entry.end)
+
+    def flushed(self, position: int) -> int:
+        """Returns how many entries are durable at a position: those up to the last flush."""
+        count = self.count(position)
+        while count and not self.entries[count - 1].is_flush:
+            count -= 1
+        return count
+
+    def durable(self, since: int, position: int) -> Iterator[Entry]:
+        """Yields the writes that became durable between two positions."""
+        return (entry for entry in self.entries[self.flushed(since) : self.flushed(position)] if not entry.is_flush)
+
+    def survivors(self, cut: Cut, rng: Random) -> Iterator[Entry]:
+        """Yields those parts of the writes since the last flush that reach the disk in spite of a cut."""
+        if cut.loss == "everything":
+            return
+        for offset, start, end in self.entries[self.flushed(cut.position) : self.count(cut.position)]:
+            size = (LOSSES[cut.loss] if offset >= SUPERBLOCK else 0) or end - start
+            for part in range(start, end, size):
+                if cut.loss == "nothing" or rng.random() < 0.5:
+                    yield Entry(offset + part - start, part, min(part + size, end))
+
+
+class Recording(Log):
+    """What happened to a small disk. `before`: its content at the beginning. `log`: the writes and flushes since then."""
+
+    def __init__(self, before: bytes, log: bytes) -> None:
+        super().__init__(log)
+        self.before = before
 
     def draw(self, rng: Random, count: int, first: int = 0) -> list[Cut]:
         """Returns `count` random cuts in the order of time. `first`: no cut is earlier than this position of the log."""
-        ends = [end for _, _, end in self._entries]
-        places = range(bisect_right(ends, first), len(ends))
+        places = range(self.count(first), len(self.entries))
         drawn = sorted(rng.choices(places, k=count)) if places else []
-        return [Cut(ends[place], rng.choice(tuple(LOSSES))) for place in drawn]
+        return [Cut(self.entries[place].end, rng.choice(tuple(LOSSES))) for place in drawn]
 
     def disks(self, cuts: Sequence[Cut], rng: Random, disk: memoryview) -> Iterator[Cut]:
         """For each cut, fill `disk` with the content that the cut leaves, and yield the cut. `cuts` must be in the order of
         time."""
-        durable = bytearray(self.before)
-        waiting: list[tuple[int, int, int]] = []
-        done = 0
+        durable, position = bytearray(self.before), 0
         for cut in cuts:
-            while done < len(self._entries) and self._entries[done][2] <= cut.position:
-                entry = self._entries[done]
-                done += 1
-                if entry[0] != _FLUSH:
-                    waiting.append(entry)
-                    continue
-                for offset, start, end in waiting:
-                    durable[offset : offset + end - start] = self.log[start:end]
-                waiting.clear()
+            for offset, start, end in self.durable(position, cut.position):
+                durable[offset : offset + end - start] = self.log[start:end]
+            position = cut.position
             disk[:] = durable
-            if cut.loss != "everything":
-                for offset, start, end in waiting:
-                    size = LOSSES[cut.loss] if offset >= SUPERBLOCK else 0
-                    size = size or end - start
-                    for part in range(start, end, size):
-                        if cut.loss == "nothing" or rng.random() < 0.5:
-                            stop = min(part + size, end)
-                            disk[offset + part - start : offset + stop - start] = self.log[part:stop]
+            for offset, start, end in self.survivors(cut, rng):
+                disk[offset : offset + end - start] = self.log[start:end]
             yield cut

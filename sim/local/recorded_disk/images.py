@@ -1,0 +1,56 @@
+"""The images that power cuts leave of a large disk. They are sparse files, so the work depends on the data and not on the size."""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Iterable, Iterator
+from random import Random
+
+from sim.local.recorded_disk.recording import Cut, Entry, Log
+
+
+def copy_sparse(source: int, target: int) -> None:
+    """Make one file equal to another, holes included. Raises OSError."""
+    os.ftruncate(target, 0)
+    os.ftruncate(target, os.fstat(source).st_size)
+    for start, end in _data(source):
+        os.lseek(target, start, os.SEEK_SET)
+        while start < end:
+            start += os.sendfile(target, source, start, end - start)
+
+
+def _data(file: int) -> Iterator[tuple[int, int]]:
+    end = 0
+    while True:
+        try:
+            start = os.lseek(file, end, os.SEEK_DATA)
+        except OSError as error:
+            if error.errno == errno.ENXIO:
+                return
+            raise
+        end = os.lseek(file, start, os.SEEK_HOLE)
+        yield start, end
+
+
+class Images:
+    """Makes images in the order of time. `durable`: a file with the disk as it was before the log began; it is changed."""
+
+    def __init__(self, log: Log, durable: int) -> None:
+        self._log = log
+        self._durable = durable
+        self._position = 0
+
+    def make(self, cut: Cut, rng: Random, target: int) -> None:
+        """Fill a file with what a cut leaves. Raises OSError."""
+        assert cut.position >= self._position
+        self._write(self._log.durable(self._position, cut.position), self._durable)
+        self._position = cut.position
+        copy_sparse(self._durable, target)
+        self._write(self._log.survivors(cut, rng), target)
+
+    def _write(self, writes: Iterable[Entry], file: int) -> None:
+        for offset, start, end in writes:
+            while start < end:
+                done = os.pwrite(file, self._log.log[start:end], offset)
+                offset, start = offset + done, start + done
