@@ -23,6 +23,7 @@ PUBLIC = {
     "node.kv": "KvMachine append cas get put",
     "node.ranking": "ModelSettings RankingMachine RankingSettings commands queries warm",
     "sim.check": "Operation audit_folders check_history load_history read_history",
+    "sim.crash": "CrashResult CrashTestError run_crash_test",
     "sim.drill": "DrillResult ScenarioError run_drill",
     "sim.explore": "CampaignResult Failure run_campaign",
     "sim.explore.strategies": "WorldMachine faults plans run schedules",

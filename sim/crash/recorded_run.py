@@ -54,6 +54,8 @@ class RecordedRun:
     """As they were at the end."""
     notes: list[str] = field(default_factory=list)
     """What the user must know to judge the verdict."""
+    bursts: int = 0
+    """If the lines of `--run` arrived as if through a buffer: at how many moments."""
 
     def acknowledgements(self) -> list[int]:
         return [write.acknowledged for write in self.writes if write.acknowledged is not None]

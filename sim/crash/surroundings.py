@@ -1,0 +1,87 @@
+"""Tells what happened around a cut: writes with their files, flushes, changes of names, and acknowledgements."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from dataclasses import dataclass
+from itertools import groupby
+from typing import Final
+
+from sim.crash.recorded_run import NumberedCut, RecordedRun
+from sim.local.recorded_disk.files import JOURNAL
+from sim.local.recorded_disk.recording import Entry, Log
+
+BEFORE, AFTER = 10, 5
+"""Lines on each side of the cut."""
+_ENTRIES: Final = 500
+"""Entries of the log that are looked at on each side."""
+_WIDTH: Final = 60
+
+
+@dataclass(slots=True, frozen=True)
+class _Event:
+    position: int
+    kind: str
+    what: str = ""
+    fate: str = ""
+    size: int = 0
+    at: int | None = None
+    """The offset in the file."""
+
+
+def surroundings(run: RecordedRun, log: Log, cut: NumberedCut) -> list[str]:
+    """Returns lines in the order of time."""
+    position = cut.cut.position
+    flushed, count = log.flushed(position), log.count(position)
+    survived: dict[int, int] = {}
+    for part in log.survivors(cut.cut, cut.rng()):
+        place = log.count(part.start)
+        survived[place] = survived.get(place, 0) + part.end - part.start
+    places = range(max(count - _ENTRIES, 0), min(count + _ENTRIES, len(log.entries)))
+    events = []
+    for place in places:
+        entry = log.entries[place]
+        size, kept = entry.end - entry.start, survived.get(place, 0)
+        fate = "" if not flushed <= place < count else "kept" if kept == size else "TORN" if kept else "LOST"
+        name, at = _file(run, entry)
+        events.append(_Event(entry.end, "flush") if entry.is_flush else _Event(entry.end, "write", name, fate, size, at))
+    since = log.entries[places.start - 1].end if places.start else 0
+    events += [_Event(at, "name", text) for at, text in run.name_changes if at >= since]
+    events += [
+        _Event(write.acknowledged, "acknowledged", f"{write.key} = {write.value}" if write.key else write.value)
+        for write in run.writes
+        if write.acknowledged is not None and write.acknowledged >= since
+    ]
+    events.sort(key=lambda event: event.position)
+    before = _lines([event for event in events if event.position <= position])
+    after = _lines([event for event in events if event.position > position])
+    return [
+        *before[-BEFORE:],
+        "---- POWER CUT; without it, the run went on ----" if after else "---- POWER CUT ----",
+        *after[:AFTER],
+    ]
+
+
+def _file(run: RecordedRun, entry: Entry) -> tuple[str, int | None]:
+    place = bisect_right(run.extents, entry.offset, key=lambda extent: extent.offset)
+    if place and entry.offset < (extent := run.extents[place - 1]).offset + extent.size:
+        return extent.name, None if extent.name == JOURNAL else extent.offset_in_file + entry.offset - extent.offset
+    return "metadata, or a file that is gone at the end", None
+
+
+def _lines(events: list[_Event]) -> list[str]:
+    """Neighbours of one kind share a line."""
+    lines = []
+    for (kind, _, fate), group in groupby(events, lambda one: (one.kind, one.kind != "acknowledged" and one.what, one.fate)):
+        first, *more = group
+        if kind == "write":
+            size = first.size + sum(event.size for event in more)
+            where = "" if first.at is None else f" at {first.at:,}"
+            lines.append(f"write {size / 1024:g} KiB: {first.what}{where}{f'  [not flushed: {fate}]' if fate else ''}")
+        elif kind == "acknowledged":
+            last = more[-1].what if more else first.what
+            shown = last if len(last) <= _WIDTH else f"{last[: _WIDTH - 3]}..."
+            lines.append(f"acknowledged: {f'{len(more) + 1:,} writes, the last ' if more else ''}{shown}")
+        else:
+            lines.append(first.what or kind)
+    return lines
