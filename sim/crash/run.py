@@ -392,7 +392,8 @@ def _verdict(
     of = f"{judged:,} power cut{'s' * (judged != 1)} of a run with {acknowledged:,} acknowledged write{'s' * (acknowledged != 1)}"
     if failures:
         kinds = Counter(failure.kind for failure in failures)
-        summary = f"FAILED: {len(failures):,} of {of}: {', '.join(f'{kinds[k]:,} {t}' for k, t in KINDS.items() if kinds[k])}"
+        counts = ", ".join(f"{kinds[kind]:,} {text}" for kind, text in KINDS.items() if kinds[kind])
+        summary = f"FAILED: {len(failures):,} of {of}: {counts}"
         if not about.get("durable", True) and kinds[Kind.LOST]:
             summary += "; with these settings, a loss is a documented trade-off"
     else:

@@ -31,8 +31,8 @@ from sim.local.recorded_disk.files import NameChanges, extents
 from sim.local.recorded_disk.images import Images, copy_sparse
 
 FLUSH_S: Final = 0.01
-"""How long a flush takes while a run is recorded, as on a hard disk. A program that acknowledges while its sync is still under way
-would mostly win that race on a fast disk."""
+"""How long a flush takes while a run is recorded, as on a hard disk. A program that acknowledges while its sync is still under
+way would mostly win that race on a fast disk."""
 _RELEASE_S: Final = 30
 _SET_FLAGS, _UP = 0x8914, 1
 

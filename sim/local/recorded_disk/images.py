@@ -1,4 +1,4 @@
-"""The images that power cuts leave of a large disk. They are sparse files, so the work depends on the data and not on the size."""
+"""The images that power cuts leave of a large disk. They are sparse, so the work depends on the data and not on the size."""
 
 from __future__ import annotations
 
