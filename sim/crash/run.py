@@ -19,7 +19,7 @@ from multiprocessing.connection import Connection, wait
 from pathlib import Path
 from typing import Any, Final
 
-import cloudpickle
+import cloudpickle  # type: ignore[import-untyped]
 
 from sim import invocation
 from sim.crash import recorded_run
@@ -384,8 +384,8 @@ def _verdict(
         notes.append(f"{planned - len(outcomes):,} cuts were not tried, because {MAX_HANGS} had taken the whole --timeout")
     if recorded.bursts and not failures:
         notes.append(
-            f"the {acknowledged:,} lines of --run arrived at only {recorded.bursts:,} moments. If it buffers its output, this test "
-            "misses lost writes: flush after each line"
+            f"the {acknowledged:,} lines of --run arrived at only {recorded.bursts:,} moments. If it buffers its output, "
+            "this test misses lost writes: flush after each line"
         )
     if failures and all(failure.loss == "sectors" for failure in failures) and judged > 1:
         notes.append("only torn 4 KiB blocks failed; for a disk that writes those atomically, leave `sectors` out of --losses")
