@@ -99,4 +99,5 @@ clean: ## remove what set-up and runs have left; clusters that are up are ended 
 	  if up; then echo "ending the cluster in $${state%/*}"; kill "$$pid"; fi; \
 	  while up; do sleep 0.1; done; \
 	done
+	-@if [ -x .venv/bin/ridethrough ]; then .venv/bin/ridethrough clean; fi
 	rm -rf .venv .cache runs clusters build

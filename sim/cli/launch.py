@@ -17,6 +17,7 @@ from click.shell_completion import get_completion_class
 from node.io.terminal import echo, tolerate_any_text
 from sim import invocation
 from sim.cli import command_line
+from sim.cli.clean import clean
 
 
 class Tool(NamedTuple):
@@ -53,6 +54,9 @@ def ridethrough() -> None:
     """A replicated log of ranking-model state that rides through power cuts, and a harness that tests it.
 
     To begin: ridethrough drill run quick"""
+
+
+ridethrough.add_command(clean)
 
 
 @ridethrough.command(short_help="Print the script for shell completion.")

@@ -67,9 +67,11 @@ def remove(folder: Path) -> None:
     os.close(mark)
 
 
-def clean() -> list[Path]:
-    """Remove the folders that `make` has created for this user and that nothing uses any more. Returns them."""
-    removed = []
+def clean() -> tuple[list[Path], list[Path]]:
+    """Remove the folders that `make` has created for this user and that nothing uses any more. Returns those that are gone,
+    and those that could not be removed."""
+    removed: list[Path] = []
+    stuck: list[Path] = []
     for folder in sorted(Path(tempfile.gettempdir()).glob(f"{_PREFIX}*")):
         with contextlib.suppress(OSError):  # it has no mark, or is in use
             if folder.is_symlink() or folder.stat().st_uid != os.geteuid():
@@ -79,9 +81,8 @@ def clean() -> list[Path]:
                 if not mark.read():
                     continue  # it is just being made
             _wait_for_lock(folder, fcntl.LOCK_NB)
-            if _delete(folder):
-                removed.append(folder)
-    return removed
+            (removed if _delete(folder) else stuck).append(folder)
+    return removed, stuck
 
 
 def _wait_for_lock(folder: Path, flags: int = 0) -> None:
@@ -93,6 +94,8 @@ def _wait_for_lock(folder: Path, flags: int = 0) -> None:
 
 def _delete(folder: Path) -> bool:
     for _ in range(_ATTEMPTS):  # a process that is just ending may still create a file
+        for inner in folder.glob("*/"):  # first, so that the mark is still there if this is interrupted
+            shutil.rmtree(inner, ignore_errors=True)
         shutil.rmtree(folder, ignore_errors=True)
         if not folder.exists():
             return True

@@ -11,6 +11,7 @@ says `started`, `failed ERRNO TEXT` and `ended CODE`. When the socket closes, ev
 from __future__ import annotations
 
 import contextlib
+import errno
 import marshal
 import os
 import select
@@ -103,6 +104,14 @@ def _prepare_files(plan: dict[str, Any]) -> None:
             _replace("/etc/passwd", b"ridethrough:x:%d:%d::/nonexistent:/bin/false\n" % user + users.read(), 0o444)
 
 
+def _require_open_way(plan: dict[str, Any]) -> None:
+    """Without a mount namespace, nothing can open the way to the files in the command line. Raises OSError."""
+    for folder, _ in [step for file in plan["files"] for step in _steps(file)]:
+        if plan["user"][0] != os.geteuid() and not _permits(os.stat(folder), plan["user"], os.X_OK):
+            remedy = "give the container the capability CAP_SYS_ADMIN, move the files, or run this as an ordinary user"
+            raise OSError(errno.EACCES, f"{folder} is closed to user {plan['user'][0]}, and root may not mount here; {remedy}")
+
+
 # The program
 
 
@@ -129,7 +138,12 @@ def _become_program(plan: dict[str, Any], output: int, failure: int) -> NoReturn
             environment.pop("TMPDIR", None)
         os.execve(plan["program"], plan["command"], environment)
     except OSError as error:
-        os.write(failure, f"failed {error.errno} {error.strerror}".encode())
+        hint = f"; user {plan['user'][0]} must be able to read and execute it" if error.errno == errno.EACCES else ""
+        if error.errno == errno.ENOEXEC:
+            hint = "; a script must begin with a line such as #!/bin/sh"
+        elif error.errno == errno.ENOENT and os.path.exists(plan["program"]):
+            hint = ": its interpreter or its working folder"
+        os.write(failure, f"failed {error.errno} {error.strerror}{hint}".encode())
     finally:
         os._exit(127)
 
@@ -179,7 +193,7 @@ class _Log:
 
 def _say(harness: int, line: str) -> None:
     with contextlib.suppress(OSError):
-        os.write(harness, line.encode() + b"\n")
+        os.write(harness, os.fsencode(line) + b"\n")
 
 
 def _keep(plan: dict[str, Any], harness: int) -> None:
@@ -265,10 +279,12 @@ def main() -> None:
         if keeper == 0:
             if separate:
                 _prepare_files(plan)
+            else:
+                _require_open_way(plan)
             _keep(plan, harness)
             os._exit(0)
     except OSError as error:
-        _say(harness, f"failed {error.errno} {error}")
+        _say(harness, f"failed {error.errno} {error.strerror}" + (f": {error.filename}" if error.filename else ""))
         os._exit(1)
     os.close(1)
     os.chdir("/")

@@ -96,8 +96,8 @@ def _plan(words: list[str], cwd: Path, added: Mapping[str, str], reach: Iterable
     files = {os.path.realpath(path) for path in named if os.path.isfile(path)}
     searched = [folder for name in _SEARCH_PATHS for folder in env.get(name, "").split(":")]
     searched += [f"{os.path.dirname(os.path.realpath(os.path.join(cwd, program)))}/../{name}" for name in _BESIDE_BIN]
-    ours = [sys.executable, sys.prefix, sys.base_prefix, ROOT, *sys.path]
-    paths = named | {os.path.join(cwd, path) for path in (cwd, *map(os.path.dirname, files), *searched, *ours, *reach)}
+    ours = [sys.executable, sys.prefix, sys.base_prefix, str(ROOT), *sys.path]
+    paths = named | {os.path.join(cwd, path) for path in (".", *map(os.path.dirname, files), *searched, *ours, *map(str, reach))}
     return {
         "program": program, "command": words, "cwd": str(cwd), "env": env, "user": (uid, gid), "nameless": account is None,
         "paths": sorted(paths), "files": sorted(files),
@@ -124,7 +124,7 @@ class Program:
     ) -> None:
         """Start the program. Its output is appended to `log`; with `pipe`, its standard output goes to `stdout`. `network`:
         the file of a network namespace. `env`: additional variables. `reach`: more paths that it needs. Raises OSError."""
-        words = [os.fsdecode(word) if isinstance(word, bytes) else str(word) for word in command]
+        words = [str(word) for word in command]
         plan = _plan(words, (cwd or Path()).absolute(), env or {}, [path.absolute() for path in reach])
         plan.update(pipe=pipe, network=str(network or ""))
         self.log = log
@@ -150,8 +150,7 @@ class Program:
         if answer != "started":
             self.__exit__()
             _, code, reason = answer.split(" ", 2) if answer else ("", errno.EIO, " ".join(self.tail(1)))
-            hint = f"; user {plan['user'][0]} must be able to read and execute it" if int(code) == errno.EACCES else ""
-            raise OSError(int(code), f"cannot run {words[0]}: {reason}{hint}")
+            raise OSError(int(code), f"cannot run {words[0]}: {reason}")
 
     def __enter__(self) -> Self:
         return self
@@ -164,7 +163,7 @@ class Program:
     def _hear(self) -> str:
         """Wait for the keeper's next message. It is empty if the keeper has ended."""
         try:
-            message = self._socket.recv(8192).decode().strip()
+            message = self._socket.recv(8192).decode(errors="replace").strip()
         except ConnectionResetError:  # it has ended without reading an order; its last messages follow
             return self._hear()
         if message.startswith("ended "):

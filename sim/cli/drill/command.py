@@ -24,6 +24,7 @@ from node.io.terminal import echo
 from sim.check.history import HistoryError
 from sim.check.verdict import exit_code
 from sim.cli import command_line
+from sim.cli.clean import clean
 from sim.cli.drill.progress import comparison, figures_table, panel, verdict_table
 from sim.cli.system_option import system_option
 from sim.cli.tables import WIDTH
@@ -33,7 +34,6 @@ from sim.drill.run import LANES, MAX_SEED, DrillOptions, DrillResult, PreparedDr
 from sim.incidents.incident import load as load_incident
 from sim.incidents.incident import names as incident_names
 from sim.local.folder.layout import NETWORKS, RELAY
-from sim.local.network import namespaces
 from sim.local.network.links import LinksError
 from sim.report import difference
 from sim.report.run_folder import read_verdict
@@ -342,12 +342,4 @@ def export(run: Path, formats: tuple[str, ...], out: Path | None, exact: bool, a
         echo(f"{', '.join(f'{name} {count:,}' for name, count in counts.items())} rows in {to}")
 
 
-@main.command()
-@click.option("--json", "as_json", is_flag=True, help="print JSON instead of text")
-def clean(as_json: bool) -> None:
-    """Remove network namespaces left behind by runs that were killed."""
-    try:
-        names = namespaces.clean()
-    except LinksError as error:
-        fail(2, str(error), as_json)
-    echo(json.dumps({"removed": names}) if as_json else "\n".join(names) or "no namespace was left behind")
+main.add_command(clean)

@@ -28,7 +28,7 @@ def run(*words: str, cwd: Path = ROOT, code: int = 0, **variables: str) -> subpr
 
 def test_the_help_lists_every_tool_and_each_has_a_launcher() -> None:
     listed = [line.split()[0] for line in run(PROGRAM, "-h").stdout.partition("Commands:\n")[2].splitlines() if line[2] != " "]
-    assert listed == [*TOOLS, "completion"]
+    assert listed == [*TOOLS, "clean", "completion"]
     assert list(invocation.SCRIPTS) == list(TOOLS)
     for tool, script in invocation.SCRIPTS.items():
         assert f'launch("{tool}")' in (ROOT / "scripts" / script).read_text()
@@ -54,7 +54,7 @@ def test_every_file_in_the_packages_is_installed() -> None:
 @pytest.mark.process
 @pytest.mark.parametrize(
     ("typed", "offered"),
-    [("cl", "cluster"), ("cluster rest", "restore"), ("drill run --wo", "--world"), ("partition list or", "oracles")],
+    [("clu", "cluster"), ("cluster rest", "restore"), ("drill run --wo", "--world"), ("partition list or", "oracles")],
 )
 def test_bash_completes_tools_commands_options_and_choices(typed: str, offered: str) -> None:
     script = f"""eval "$(ridethrough completion bash)"

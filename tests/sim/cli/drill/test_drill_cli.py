@@ -191,7 +191,8 @@ def test_a_delay_is_refused_for_namespaces_before_anything_starts(tmp_path: Path
     assert not out.exists()
 
 
-def test_after_clean_there_is_nothing_left_to_clean(tmp_path: Path) -> None:
+def test_after_clean_there_is_nothing_left_to_clean(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))  # other tests kill runs meanwhile
     assert run_inside("drill.py", "clean").returncode in (0, 2)  # 2: there are namespaces to remove, but no permission
     done = run_inside("drill.py", "clean", "--json")
     assert (json.loads(done.stdout) == {"removed": []}) is (done.returncode == 0)

@@ -1,0 +1,37 @@
+"""The command `ridethrough clean`, which is also `ridethrough drill clean`."""
+
+from __future__ import annotations
+
+import json
+
+import click
+
+from node.io.terminal import echo
+
+
+@click.command(short_help="Remove what killed runs have left behind.")
+@click.option("--json", "as_json", is_flag=True, help="print JSON instead of text")
+def clean(as_json: bool) -> None:
+    """Remove the network namespaces and temporary folders of your runs that were killed.
+
+    Running ones, run folders and cluster folders are not touched. A run's mounts, loop devices and disk images end with it.
+    Exit code 2: something could not be removed."""
+    from sim.local import janitor
+    from sim.local.network import namespaces
+    from sim.local.network.links import LinksError
+
+    removed, stuck = ([str(folder) for folder in folders] for folders in janitor.clean())
+    problems = [f"cannot remove {folder}" for folder in stuck]
+    try:
+        removed += namespaces.clean()
+    except LinksError as error:
+        reason = str(error).removesuffix(namespaces.ALTERNATIVE).removesuffix(", or use --links relay")
+        problems.append(f"cannot remove {', '.join(namespaces.leftovers())}: {reason}")
+    if as_json:
+        echo(json.dumps({"removed": removed} | ({"error": "; ".join(problems), "exit_code": 2} if problems else {})))
+    elif removed or not problems:
+        echo("\n".join(f"removed {name}" for name in removed) or "nothing was left behind")
+    for problem in problems:
+        echo(f"clean: {problem}", err=True)
+    if problems:
+        raise SystemExit(2)
