@@ -20,10 +20,10 @@ from sim.bench.loads import Load
 from sim.bench.machine import Environment, describe_machine
 from sim.bench.results import Run, Setting, summarise
 from sim.bench.systems import cluster, etcd, pysyncobj
-from sim.bench.systems.system import BenchError, Missing, System, data_folder
+from sim.bench.systems.system import BenchError, Missing, RunningCluster, data_folder
 from sim.bench.workers import machine_name
 
-Open = Callable[[Path, int, int], AbstractContextManager[System]]
+Open = Callable[[Path, int, int], AbstractContextManager[RunningCluster]]
 """Runs a cluster during `with`. Arguments: folder for its data, number of nodes, bytes of a value."""
 OWN: Final[dict[str, Open]] = {RAFT: partial(cluster.running, protocol=RAFT), BFT: partial(cluster.running, protocol=BFT)}
 PEERS: Final[dict[str, Open]] = {"etcd": etcd.running, "pysyncobj": pysyncobj.running}

@@ -24,6 +24,8 @@ class Etcd(System):
     settings = "defaults"
     promise = "A completed operation is durable, and operations are linearizable."
     flags: Sequence[str] = ()
+    flags_when_alone: Sequence[str] = ("--heartbeat-interval", "10", "--election-timeout", "50")
+    """A lone node has nobody to fail over to, and would only wait for its own election at each start."""
     serializable = False
 
     def version(self) -> str:
@@ -32,8 +34,7 @@ class Etcd(System):
     def command(self, node: Node, cluster: Sequence[Node]) -> Command:
         clients = f"http://{node.host}:{node.port}"
         peers = {one.name: f"http://{one.host}:{one.ports[1]}" for one in cluster}
-        # A lone node has nobody to fail over to, and would only wait for its own election at each start.
-        timing = ["--heartbeat-interval", "10", "--election-timeout", "50"] if len(cluster) == 1 else []
+        timing = self.flags_when_alone if len(cluster) == 1 else ()
         return [
             locate("etcd") or "etcd", "--name", node.name, "--data-dir", node.data / "etcd",
             "--logger", "zap", "--log-level", "warn",

@@ -30,7 +30,7 @@ _LIBRARIES: Final = {"nats": "nats-py", "pg8000": "pg8000", "redis": "redis"}
 def find(spec: str) -> System:
     """Return the system with a shipped name or with the name `module:Class`, ready to be started. The module may be in the
     current folder. Raises SystemUnavailable, also if a program or library is missing."""
-    kind = _own(spec) if ":" in spec else shipped(spec)
+    kind = _own(spec) if ":" in spec or spec.endswith(".py") else shipped(spec)
     try:
         system = kind()
         _check_attributes(system)
@@ -52,7 +52,7 @@ def shipped(name: str) -> type[System]:
     except ModuleNotFoundError as error:
         library = _LIBRARIES.get(str(error.name).partition(".")[0], error.name)
         raise SystemUnavailable(
-            f"system {name!r} needs the Python package {library}; the extra `systems` has it: pip install 'ridethrough[systems]'"
+            f"system {name!r} needs the Python package {library}, which the extra `systems` installs: pip install {library}"
         ) from None
     return kind
 

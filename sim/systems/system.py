@@ -16,6 +16,7 @@ PORTS: Final = 4
 """How many ports each node may use."""
 TIMEOUT_S: Final = 2.0
 """How long a client should wait for an answer."""
+_SBIN: Final = "/usr/local/sbin:/usr/sbin:/sbin"
 
 Command = Sequence[str | int | Path]
 
@@ -138,7 +139,7 @@ def offers(system: System, method: str) -> bool:
 
 def locate(program: str) -> str | None:
     """Return the absolute path of a program, or None. Servers are often in `sbin`, which an ordinary user's PATH lacks."""
-    found = shutil.which(program) or shutil.which(program, path="/usr/local/sbin:/usr/sbin:/sbin")
+    found = shutil.which(program) or shutil.which(program, path=_SBIN)
     return found and os.path.abspath(found)
 
 

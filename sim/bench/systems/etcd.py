@@ -9,9 +9,7 @@ from __future__ import annotations
 
 import os
 import select
-import shutil
 import socket
-import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
@@ -29,7 +27,6 @@ from sim.bench.systems.system import (
     Meter,
     Missing,
     Servers,
-    addresses,
     fill,
     key,
     keys_for,
@@ -37,6 +34,8 @@ from sim.bench.systems.system import (
     timer,
 )
 from sim.local.folder.ports import HOST, find_row
+from sim.systems.etcd import Etcd
+from sim.systems.system import PORTS, Node, SystemUnavailable
 
 PUT: Final = "/etcdserverpb.KV/Put"
 RANGE: Final = "/etcdserverpb.KV/Range"
@@ -140,18 +139,18 @@ def drive(connections: Sequence[Connection], recorder: LoadRecorder, request: Ca
                     poll.modify(descriptor, select.EPOLLIN | (select.EPOLLOUT if connection.blocked else 0))
 
 
-class Etcd:
+class RunningEtcd:
     """A running cluster of etcd."""
 
     cores_per_server = os.cpu_count() or 1
 
-    def __init__(self, servers: Servers, ports: Sequence[int], size: int) -> None:
+    def __init__(self, servers: Servers, ports: Sequence[int], size: int, version: str) -> None:
         self.servers = servers
         self._ports = ports
         self._value = os.urandom(size)
         self._keys = keys_for(size)
         self._filled = False
-        self.version = version()
+        self.version = version
 
     def leader(self) -> int:
         """Returns the port of the leader. Raises BenchError if there is none within `START_S`."""
@@ -218,31 +217,20 @@ class Etcd:
         raise BenchError(f"etcd did not acknowledge an update within {START_S:g} s")
 
 
-def version() -> str:
-    """Returns the version of the installed etcd. Raises Missing if there is none."""
-    program = shutil.which("etcd")
-    if program is None:
-        raise Missing("etcd is not installed; Debian's package etcd-server provides it")
-    done = subprocess.run([program, "--version"], capture_output=True, text=True, timeout=10, check=False)
-    return done.stdout.partition("\n")[0].rpartition(" ")[2]
-
-
 @contextmanager
-def running(folder: Path, nodes: int, size: int) -> Iterator[Etcd]:
+def running(folder: Path, nodes: int, size: int) -> Iterator[RunningEtcd]:
     """Run a cluster during `with`. `size`: bytes of a value. Raises Missing if etcd is not installed."""
-    version()
-    base = find_row(2 * nodes)
-    clients = addresses(HOST, range(base, base + nodes))
-    peers = addresses(HOST, range(base + nodes, base + 2 * nodes))
-    names = [f"n{number}" for number in range(1, nodes + 1)]
-    commands = {
-        name: [
-            "etcd", "--name", name, "--data-dir", str(folder / name), "--logger", "zap", "--log-level", "warn",
-            "--listen-client-urls", client, "--advertise-client-urls", client,
-            "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
-            "--initial-cluster", ",".join(f"{one}={url}" for one, url in zip(names, peers, strict=True)),
-        ]
-        for name, client, peer in zip(names, clients, peers, strict=True)
-    }  # fmt: skip
-    with Servers(folder, commands) as servers:
-        yield Etcd(servers, range(base, base + nodes), size)
+    system = Etcd()
+    system.flags_when_alone = ()  # also a single node is measured with the default settings
+    try:
+        system.check()
+        version = system.version()
+    except SystemUnavailable as error:
+        raise Missing(str(error)) from None
+    base = find_row(PORTS * nodes)
+    cluster = [
+        Node(number, HOST, tuple(range(first, first + PORTS)), folder / f"n{number}", folder)
+        for number, first in enumerate(range(base, base + PORTS * nodes, PORTS), 1)
+    ]
+    with Servers(folder, {node.name: [str(word) for word in system.command(node, cluster)] for node in cluster}) as servers:
+        yield RunningEtcd(servers, [node.port for node in cluster], size, version)

@@ -75,8 +75,8 @@ class PySyncObj:
         raise BenchError(f"pysyncobj did not start within {START_S:g} s")
 
     def measure(self, load: Load, warm_up: float, seconds: float) -> Measured:
-        """Have the leader put a load on the cluster, and return the measurements. For the arguments see `System.measure`. Raises
-        BenchError."""
+        """Have the leader put a load on the cluster, and return the measurements. For the arguments see
+        `RunningCluster.measure`. Raises BenchError."""
         if load.failover:
             raise BenchError("the load runs inside the leader, so the leader cannot be killed")
         leader = self._leader()

@@ -1,5 +1,5 @@
-"""The interface of a system under test (`System`), and what all of them use: their processes, the keys of the loads, a meter of
-CPU time, and a timer that is exact to some microseconds. Linux only."""
+"""What a benchmark asks of a cluster (`RunningCluster`), and what all clusters use: their processes, the keys of the loads, a
+meter of CPU time, and a timer that is exact to some microseconds. Linux only."""
 
 from __future__ import annotations
 
@@ -93,8 +93,8 @@ class Servers:
         return "; ".join(f"{name}: {tail or 'nothing'}" for name, tail in tails.items())
 
 
-class System(Protocol):
-    """A running cluster."""
+class RunningCluster(Protocol):
+    """A cluster that is up, with its load client."""
 
     servers: Servers
     version: str
@@ -151,11 +151,6 @@ def fill(in_flight: int = READ_KEYS) -> LoadRecorder:
     """Returns a recorder for the load that writes the keys before they are read. This load starts `in_flight` writes together,
     each to a different key."""
     return LoadRecorder(Load(in_flight), time.perf_counter(), 0, 0)
-
-
-def addresses(host: str, ports: Sequence[int]) -> list[str]:
-    """Returns one URL for each port."""
-    return [f"http://{host}:{port}" for port in ports]
 
 
 _TICKS: Final = os.sysconf("SC_CLK_TCK")
