@@ -317,7 +317,7 @@ MOVED: Final = {
     "sim.explore.real_disk.observed_disk:Step": "sim.selfcheck.real_disk.losses:DiskOperation",
     "sim.explore.real_disk.recorder": "sim.local.recorded_disk.recorder",
     "sim.explore.real_disk.recording": "sim.local.recorded_disk.recording",
-    "sim.explore.real_disk.system_calls": "sim.local.recorded_disk.system_calls",
+    "sim.explore.real_disk.system_calls": "sim.local.system_calls",
     "sim.explore.show": "sim.cli.partition.output",
     "sim.explore.shrink:Step": "sim.explore.shrink:Reduction",
     "sim.explore.simplify": "sim.explore.shrink",

@@ -35,7 +35,7 @@ from sim.local.process import tail
 from sim.local.recorded_disk.device import Unsupported, mke2fs
 from sim.local.recorded_disk.images import Images, copy_sparse
 from sim.local.recorded_disk.recording import LOSSES, Log
-from sim.local.recorded_disk.system_calls import memory_file
+from sim.local.system_calls import memory_file
 from sim.systems import lookup
 from sim.systems.system import System, SystemUnavailable
 

@@ -34,7 +34,7 @@ from sim.crash.subject import (
     with_output,
 )
 from sim.local import sandbox
-from sim.local.recorded_disk.system_calls import end_with_parent
+from sim.local.system_calls import end_with_parent
 from sim.systems.system import PORTS, TIMEOUT_S, Node, Refused, System
 
 NODE: Final = Node(1, "127.0.0.1", tuple(range(21001, 21001 + PORTS)), DATA, CONFIG)

@@ -25,7 +25,7 @@ from sim.crash import recorded_run
 from sim.crash.recorded_run import NumberedCut
 from sim.crash.subject import CONFIG, DATA, MOUNT, OUTPUT, PLACE, CrashTestError, Finding, Session, Subject
 from sim.local import sandbox
-from sim.local.recorded_disk import system_calls as calls
+from sim.local import system_calls as calls
 from sim.local.recorded_disk.device import Unsupported, device
 from sim.local.recorded_disk.files import NameChanges, extents
 from sim.local.recorded_disk.images import Images, copy_sparse

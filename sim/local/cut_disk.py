@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final, Self
 
-from sim.local.recorded_disk import system_calls as calls
+from sim.local import system_calls as calls
 from sim.local.recorded_disk.device import Unsupported, mke2fs
 from sim.local.recorded_disk.slow_file import slow_file
 from sim.local.sandbox import Program, give, kill_together

@@ -14,10 +14,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NoReturn, TypeVar
 
+from sim.local import system_calls as calls
 from sim.local.network import namespaces
 from sim.local.network.links import LinksError
 from sim.local.process import die_with
-from sim.local.recorded_disk import system_calls as calls
 from sim.local.recorded_disk.device import Unsupported, mke2fs
 from sim.local.sandbox import SBIN
 

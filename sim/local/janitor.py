@@ -18,7 +18,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from sim.local.recorded_disk.system_calls import leave_private_mounts
+from sim.local.system_calls import leave_private_mounts
 
 _PREFIX: Final = "ridethrough-"
 _MARK: Final = ".ridethrough-temporary"

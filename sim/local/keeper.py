@@ -20,7 +20,7 @@ import stat
 import sys
 from typing import Any, Final, NoReturn
 
-from sim.local.recorded_disk import system_calls as calls
+from sim.local import system_calls as calls
 
 MAX_LOG_BYTES: Final = 32 << 20
 """Of a program that prints more than this, the middle of the output is left out."""

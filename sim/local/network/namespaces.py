@@ -28,7 +28,7 @@ import trio
 
 from sim.local.network.links import OUTSIDE, LinksError, Pair, Toll, total
 from sim.local.process import now_us, stat_fields
-from sim.local.recorded_disk.system_calls import enter
+from sim.local.system_calls import enter
 
 FOLDER: Final = Path("/run/netns")
 HUB: Final = "hub"

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from sim.installation import module_command
-from sim.local.recorded_disk.system_calls import Loop, loop_device, memory_file, mount, private_mounts, unmount
+from sim.local.system_calls import Loop, loop_device, memory_file, mount, private_mounts, unmount
 
 SIZE: Final = 16 << 20
 """Default size of the disk in bytes. ext4 needs about 8 MiB to have a journal."""

@@ -23,7 +23,7 @@ from collections.abc import Callable
 from typing import Final
 
 from sim.local.recorded_disk.recording import FLUSH, write_head
-from sim.local.recorded_disk.system_calls import mount, private_mounts, unmount
+from sim.local.system_calls import mount, private_mounts, unmount
 
 _GETATTR, _OPEN, _READ, _WRITE, _RELEASE, _FSYNC, _FLUSH, _INIT = 3, 14, 15, 16, 18, 20, 25, 26
 _FORGET, _INTERRUPT, _BATCH_FORGET = 2, 36, 42

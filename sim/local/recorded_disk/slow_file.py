@@ -19,7 +19,7 @@ from typing import Final
 
 from sim.local.janitor import bare_python
 from sim.local.recorded_disk.recorder import Recorder, mount_file
-from sim.local.recorded_disk.system_calls import leave_private_mounts, memory_file, unmount
+from sim.local.system_calls import leave_private_mounts, memory_file, unmount
 
 _DELAY: Final = struct.Struct("d")
 _POLL_SECONDS: Final = 0.02

@@ -46,9 +46,9 @@ from sim.local.network.links import Links, LinksError
 from sim.local.network.namespaces import NamespaceLinks
 from sim.local.network.relay import Relay
 from sim.local.process import gone, is_alive
-from sim.local.recorded_disk.system_calls import adopt_orphans
 from sim.local.supervisor.node_processes import Command
 from sim.local.supervisor.supervisor import Supervisor
+from sim.local.system_calls import adopt_orphans
 from sim.native import node_program
 
 STATE_FILE: Final = "supervisor.json"

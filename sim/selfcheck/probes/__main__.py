@@ -10,7 +10,7 @@ import sys
 
 import trio
 
-from sim.local.recorded_disk.system_calls import adopt_orphans
+from sim.local.system_calls import adopt_orphans
 from sim.selfcheck.probes.catalogue import PROBES, find
 from sim.selfcheck.probes.probe import ProbeError, carry_out
 

@@ -19,7 +19,7 @@ from node.storage.snapshot import snapshot_indexes
 from sim.engine import processes
 from sim.local.recorded_disk.device import Device, device
 from sim.local.recorded_disk.recording import Cut, Recording
-from sim.local.recorded_disk.system_calls import end_with_parent
+from sim.local.system_calls import end_with_parent
 from sim.selfcheck.real_disk.losses import DiskOperation, Expected, Files, Loss, ObservedDisk, SyncedDataLost
 from sim.selfcheck.real_disk.neighbours import Neighbour, RandomFiles
 from sim.selfcheck.real_disk.node_files import BrokenPromise, NodeFiles, Promise
