@@ -54,6 +54,8 @@ class RecordedRun:
     """As they were at the end."""
     notes: list[str] = field(default_factory=list)
     """What the user must know to judge the verdict."""
+    read_s: float = 0.0
+    """How long it took to read all keys."""
     bursts: int = 0
     """If the lines of `--run` arrived as if through a buffer: at how many moments."""
 

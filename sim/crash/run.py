@@ -19,7 +19,7 @@ from multiprocessing.connection import Connection, wait
 from pathlib import Path
 from typing import Any, Final
 
-import cloudpickle  # type: ignore[import-untyped]
+import cloudpickle
 
 from sim import invocation
 from sim.crash import recorded_run
@@ -178,7 +178,7 @@ def run_crash_test(
     words += ["--recording", source, "--seed", seed]
     words += [] if timeout == TIMEOUT_S else ["--timeout", f"{timeout:g}"]
     words += [] if set(losses) == set(LOSSES) else ["--losses", ",".join(losses)]
-    silence = 3 * INSTALL_S + 4 * timeout + seconds
+    silence = 3 * INSTALL_S + 4 * timeout + 20 * seconds
     result = None
     try:
         if recording is None:

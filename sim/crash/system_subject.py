@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from multiprocessing import Pipe
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 from sim.crash.recorded_run import RecordedRun, Write
 from sim.crash.subject import (
@@ -144,7 +144,7 @@ class SystemSubject:
     def record(self, session: Session) -> RecordedRun:
         with self._start() as program:
             try:
-                limit = 3 * self._timeout + session.seconds
+                limit = 2 * self._timeout + (1 + WRITERS) * session.seconds
                 return self._in_child(lambda: self._load(session), program, limit, session.tick)
             except _NoAnswer as error:
                 text = f"{self.name} fails without any power cut: {error}"
@@ -154,9 +154,10 @@ class SystemSubject:
         """`record` has read the writes back. What a node loses because it is killed is a finding."""
 
     def judge(self, run: RecordedRun, position: int) -> Finding | None:
+        limit = self._timeout + _SETTLE_S + 5 * run.read_s  # a slow client is no fault of the program
         with self._start() as program:
             try:
-                finding = self._in_child(lambda: self._verify(run.writes, position), program, self._timeout + _SETTLE_S)
+                finding = self._in_child(lambda: self._verify(run.writes, position), program, limit)
             except _NoAnswer as error:
                 program.kill()
                 return Finding(Kind.NO_START, str(error), tuple(program.tail(TAIL_LINES)), error.hung)
@@ -164,7 +165,9 @@ class SystemSubject:
             self._settle_s = _SHORT_SETTLE_S
         return finding
 
-    def _in_child(self, work: Callable[[], T], program: sandbox.Program, seconds: float, tick: Callable[[], None] = bool) -> T:  # type: ignore[assignment]
+    def _in_child(
+        self, work: Callable[[], T], program: sandbox.Program, seconds: float, tick: Callable[[], None] = lambda: None
+    ) -> T:
         """Returns what `work` returns in a child process. Raises _NoAnswer, also as soon as the program has ended."""
         answers, answer = Pipe(duplex=False)
         child = os.fork()
@@ -199,7 +202,7 @@ class SystemSubject:
             answers.close()
         if not done:
             raise _NoAnswer(value)
-        return value  # type: ignore[no-any-return]
+        return cast(T, value)
 
     # ------------------------------------------------------------------------------------------------------------- in the child
 
@@ -232,7 +235,7 @@ class SystemSubject:
         return bool(self._system.ready(connection))
 
     def _verify(self, writes: Sequence[Write], position: int) -> Finding | None:
-        keys = list(dict.fromkeys(write.key for write in writes))
+        keys = list(dict.fromkeys(write.key for write in writes if write.began <= position))
 
         def read(connection: Any) -> dict[str, object]:
             found: dict[str, object] = {}
@@ -275,8 +278,10 @@ class SystemSubject:
         if failed := sum(write.acknowledged is None for write in run.writes):
             why = f"the last error was {errors[-1]}" if errors else "write() did not return"
             run.notes.append(f"{failed:,} of {len(run.writes):,} writes were not acknowledged; {why}")
+        began = time.monotonic()
         if run.acknowledgements() and (finding := self._verify(run.writes, session.position())):
             raise _NoAnswer(f"read() does not return the strings that write() was given: {'; '.join(finding.details[:2])}")
+        run.read_s = time.monotonic() - began
         return run
 
     def _write(self, writer: int, session: Session, until: float, writes: list[Write], errors: list[str]) -> None:

@@ -49,6 +49,7 @@ SMALLER: Final = {
     r"partition mutants --protocol local$": r"\g<0> --only strangers-keep-their-places",
     r"partition mutants --random 20": "partition mutants --random 1 --seeds 4",
     r"(partition disk --cuts) 1000": r"\1 100",
+    r"(partition disk --system \S+ --cuts) 100": r"\1 10 --seconds 1",
     r"bench (throughput|failover|targets).*": r"\g<0> --seconds 1 --repeat 1",
     r"bench wan.*": r"\g<0> --seconds 2 --repeat 1",
     r"bench apply$": r"\g<0> --interactions 10000",
