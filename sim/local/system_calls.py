@@ -86,16 +86,20 @@ def end_with_parent() -> None:
     _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
 
 
-def private_mounts() -> None:
+def private_mounts(for_good: bool = False) -> None:
     """Give this process mounts of its own. Nobody else sees what it mounts from now on, and the kernel unmounts everything when
-    the last process that shares these mounts has ended, even if it was killed. Raises OSError."""
+    the last process that shares these mounts has ended, even if it was killed. `for_good`: keep no way back, which would keep
+    the earlier mounts alive. Raises OSError."""
     first = os.open("/proc/thread-self/ns/mnt", os.O_RDONLY)
     try:
         unshare(NEW_MOUNTS)
     except OSError:
         os.close(first)
         raise
-    _earlier_mounts.append(first)
+    if for_good:
+        os.close(first)
+    else:
+        _earlier_mounts.append(first)
     mount("none", "/", "", _MS_REC | _MS_PRIVATE)
     mount("none", "/", "", _MS_REC | _MS_SHARED)  # only with the children that call `follow_mounts`
 

@@ -132,7 +132,7 @@ def main(image: int, log: int, file: str, flush_s: float) -> None:
         return  # the worker was killed, and its folder is gone
     # Keep only the worker's mount. This process runs until nobody has the file mounted, so with a mount of its own it would never
     # end.
-    private_mounts()
+    private_mounts(for_good=True)
     unmount(file)
     Recorder(image, log, flush_s).serve(device)
 

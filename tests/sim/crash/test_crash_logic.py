@@ -1,0 +1,141 @@
+"""The parts of the crash test that need no disk."""
+
+import os
+from collections import Counter
+from pathlib import Path
+from random import Random
+
+import pytest
+from click.testing import CliRunner
+
+from sim.cli.partition.disk import disk
+from sim.crash import recorded_run
+from sim.crash.recorded_run import NumberedCut, RecordedRun, Write, choose
+from sim.crash.surroundings import surroundings
+from sim.crash.system_subject import compare
+from sim.local.recorded_disk.files import Extent, NameChanges
+from sim.local.recorded_disk.images import Images
+from sim.local.recorded_disk.recording import FLUSH, LOSSES, Cut, Log, Recording, write_head
+
+HISTORY = [
+    Write("k", "first", 0, 10),
+    Write("k", "unknown", 10),
+    Write("k", "refused", 15, refused=True),
+    Write("k", "second", 20, 30),
+    Write("k", "third", 40, 50),
+]
+
+
+def log_of(*writes: tuple[int, bytes] | None) -> bytes:
+    """Returns the log of these writes (offset, data) and flushes (None)."""
+    return b"".join(FLUSH if write is None else write_head(write[0], len(write[1])) + write[1] for write in writes)
+
+
+@pytest.mark.parametrize(
+    ("position", "value", "kind"),
+    [
+        (9, None, None),
+        (9, "first", None),
+        (10, None, "lost"),
+        (29, "first", None),
+        (29, "second", None),
+        (30, "first", "lost"),
+        (30, "unknown", None),  # it may have taken effect late
+        (30, "refused", "wrong"),
+        (39, "third", "wrong"),
+        (40, "third", None),
+        (30, "secon", "wrong"),
+        (30, b"second", "wrong"),
+    ],
+)
+def test_only_what_was_acknowledged_before_a_cut_must_be_there(position, value, kind):
+    finding = compare(HISTORY, position, {} if value is None else {"k": value})
+    assert (finding and finding.kind) == kind
+
+
+def test_a_cut_depends_only_on_its_number_and_most_cuts_are_aimed():
+    log = Log(log_of(*[(8192, b"x" * 512), (12288, b"y" * 512), None] * 50))
+    ends = [entry.end for entry in log.entries]
+    run = RecordedRun("s", ends[9], ends[-1], [Write("k", "v", 0, end) for end in ends[9::7]], [(ends[50], "rename a to b")])
+    cuts = choose(run, log, 1, range(1, 301), list(LOSSES))
+    positions = [one.cut.position for one in cuts]
+    assert positions == sorted(positions)
+    assert run.first <= positions[0] <= positions[-1] <= run.end
+    assert all(choose(run, log, 1, [one.number], list(LOSSES)) == [one] for one in cuts[::30])
+    aims = Counter(one.aim for one in cuts)
+    assert aims["right after an acknowledgement"] > 120
+    assert min(aims["just before a flush"], aims["soon after a rename"]) > 25
+    assert {one.cut.loss for one in cuts} == set(LOSSES)
+    assert {one.cut.loss for one in choose(run, log, 1, range(50), ["blocks"])} == {"blocks"}
+
+
+def test_sparse_images_equal_whole_ones_whichever_cuts_came_before(tmp_path: Path):
+    rng, size = Random(0), 1 << 18
+    log = log_of(*[None if rng.random() < 0.2 else (rng.randrange(60) * 4096, rng.randbytes(8192)) for _ in range(40)])
+    recording = Recording(bytes(size), log)
+    with open(tmp_path / "durable", "w+b") as durable, open(tmp_path / "image", "wb") as image:
+        durable.truncate(size)
+        images = Images(Log(log + write_head(0, 4096) + b"unfinished"), durable.fileno())
+        for number, cut in enumerate(recording.draw(rng, 30)):
+            images.make(cut, Random(number), image.fileno())
+            whole = memoryview(bytearray(size))
+            list(recording.disks([cut], Random(number), whole))
+            assert (tmp_path / "image").read_bytes() == whole
+
+
+def test_the_surroundings_of_a_cut_name_files_and_what_was_lost():
+    log = Log(log_of((8192, b"a" * 4096), None, (12288, b"b" * 4096), None))
+    ends = [entry.end for entry in log.entries]
+    writes = [Write("", "one", 0, ends[1]), Write("", "two", 0, ends[2]), Write("", "three", 0, ends[2])]
+    run = RecordedRun("s", 0, ends[-1], writes, [(0, "rename new to wal")], [Extent(8192, 8192, "wal", 0)])
+    assert surroundings(run, log, NumberedCut(1, 0, Cut(ends[2], "everything"), "")) == [
+        "rename new to wal",
+        "write 4 KiB: wal at 0",
+        "flush",
+        "acknowledged: one",
+        "write 4 KiB: wal at 4,096  [not flushed: LOST]",
+        "acknowledged: 2 writes, the last three",
+        "---- POWER CUT; without it, the run went on ----",
+        "flush",
+    ]
+
+
+def test_changes_of_names_are_seen_in_new_folders_too(tmp_path: Path):
+    watch = NameChanges(tmp_path)
+    (tmp_path / "sub").mkdir()
+    assert list(watch.read()) == ["create sub"]
+    (tmp_path / "sub/a").touch()
+    os.rename(tmp_path / "sub/a", tmp_path / "b")
+    (tmp_path / "b").unlink()
+    assert list(watch.read()) == ["create sub/a", "rename sub/a to b", "remove b"]
+    watch.close()
+
+
+def test_a_recording_is_read_back_unless_its_log_is_cut_short(tmp_path: Path):
+    log = log_of((0, b"x"), None)
+    run = RecordedRun("s", 0, len(log), HISTORY, [(3, "create \udcff")], [Extent(0, 1, "a", 0)])
+    run.save(tmp_path)
+    (tmp_path / recorded_run.BEFORE).write_bytes(b"\0")
+    (tmp_path / recorded_run.LOG).write_bytes(log)
+    assert recorded_run.load(tmp_path)[0] == run
+    (tmp_path / recorded_run.LOG).write_bytes(log[:-1])
+    with pytest.raises(ValueError, match="incomplete"):
+        recorded_run.load(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("words", "error"),
+    [
+        ("--run true", "both --run and --check"),
+        ("--system sqlite --check true", "either --system"),
+        ("--system nonesuch", "no system 'nonesuch'"),
+        ("--system sqlite --cut 3", "--recording"),
+        ("--system sqlite --seconds 0", "--seconds must be from"),
+        ("--system sqlite --without-fdatasync", "sqlite-no-sync"),
+        ("--seconds 3", "--seconds needs --system"),
+    ],
+)
+def test_options_that_do_not_fit_are_refused(words, error):
+    done = CliRunner().invoke(disk, words.split())
+    assert done.exit_code == 2
+    assert error in done.output
