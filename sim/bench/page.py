@@ -112,12 +112,12 @@ def _versions(runs: Sequence[Run]) -> str:
     return ", ".join(dict.fromkeys(f"{run.system} {run.version}" for run in runs))
 
 
-def _list(*items: str) -> str:
+def bullets(*items: str) -> str:
     """Returns a list in Markdown."""
     return "\n".join(f"- {escape.markdown(item)}" for item in items)
 
 
-def _table(columns: Sequence[str], body: Sequence[Sequence[str]]) -> str:
+def table(columns: Sequence[str], body: Sequence[Sequence[str]]) -> str:
     """Returns a table in Markdown."""
     lines = [columns, *body]
     head, *rest = (f"| {' | '.join(map(escape.markdown, line))} |" for line in lines)
@@ -131,7 +131,7 @@ def render(result: BenchResult, runs: Sequence[Run], images: Sequence[str]) -> s
     parts = [
         "## Throughput and latency",
         "`make bench` measures these figures and writes this section, with `ridethrough bench targets --page FILE`.",
-        _list(
+        bullets(
             f"Machine: {settings_text(result['environment'])}",
             f"Systems: {_versions(runs)}",
             f"Settings: {settings_text(result['settings'])}",
@@ -139,14 +139,14 @@ def render(result: BenchResult, runs: Sequence[Run], images: Sequence[str]) -> s
         f"{LATENCY} A figure is the mean of all repetitions, ± half of its 95 % confidence interval. "
         "`gap ms` is the longest time without an acknowledgement.",
         "### Targets",
-        _table(TARGET_COLUMNS, target_rows(runs)),
-        *(["What limits the missed targets:", _list(*missed)] if missed else []),
+        table(TARGET_COLUMNS, target_rows(runs)),
+        *(["What limits the missed targets:", bullets(*missed)] if missed else []),
         "### Figures",
-        _table(COLUMNS, rows(runs)),
+        table(COLUMNS, rows(runs)),
         *(f"![Throughput and latency percentiles of each load]({quote(image)})" for image in images),
     ]
     if notes:
-        parts += ["### Notes", _list(*notes)]
+        parts += ["### Notes", bullets(*notes)]
     return "\n\n".join(parts) + "\n"
 
 

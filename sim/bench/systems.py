@@ -1,0 +1,158 @@
+"""Drills each system with the same scenarios, and sums the verdicts up in one table."""
+
+from __future__ import annotations
+
+import statistics
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from node.admin.errors import ClusterError
+from sim.bench import page
+from sim.bench.machine import Environment
+from sim.check.verdict import RunVerdict
+from sim.drill.run import run_drill
+from sim.local.network.links import LinksError
+from sim.scenario.scenario import ScenarioError, name_of
+from sim.systems import lookup
+from sim.systems.system import SystemUnavailable
+
+DURABILITY: Final = "durability"
+ISOLATION: Final = "isolation"
+LEADER_DARK: Final = "leader-dark"
+"""The scenarios. A system with one node runs only the first."""
+COLUMNS: Final = ("system", "version", "nodes", "acknowledged writes lost", "linearizable", "write outage", "recovery")
+LEGEND: Final = (
+    f"Acknowledged writes lost: in four cuts of all power under load (the drill {DURABILITY}).",
+    f"Linearizable: while the leader and then a follower are isolated ({ISOLATION}), and across the cuts.",
+    f"Write outage: the longest time without an acknowledged write when the leader's domain goes dark ({LEADER_DARK}), in one run.",
+    "Recovery: from the return of all power to the first acknowledged write, the median of the four cuts.",
+    "A result with (documented) is a trade-off that the system's documentation names, and no bug.",
+)
+
+
+@dataclass(slots=True)
+class Row:
+    """One system with one setting. A figure is None if it was not measured."""
+
+    system: str
+    not_run: str = ""
+    """Why it was not run at all."""
+    version: str = ""
+    nodes: int | None = None
+    settings: str = ""
+    promise: str = ""
+    promises_durability: bool | None = None
+    promises_linearizability: bool | None = None
+    no_loss: str = ""
+    """Why the cuts dropped no unsynced data; empty if they did."""
+    acknowledged: int | None = None
+    lost: int | None = None
+    linearizable: bool | None = None
+    """Whether it was under a partition; with one node, across the cuts."""
+    write_outage_ms: float | None = None
+    outage_ended: bool | None = None
+    """False if writes had not resumed when the power returned."""
+    recovery_ms: float | None = None
+    problems: list[str] = field(default_factory=list)
+    """Other checks that failed, and drills that were void or not possible."""
+    reports: dict[str, str] = field(default_factory=dict)
+    """Scenario -> the path of its report."""
+
+    @property
+    def broke_promise(self) -> bool:
+        """Whether something was found that the system's documentation rules out."""
+        if self.lost:
+            return bool(self.promises_durability)
+        return self.linearizable is False and bool(self.promises_linearizability)
+
+
+def measure(name: str, seed: int, folder: Path, say: Callable[[str], None]) -> Row:
+    """Drill a system. The runs get folders in `folder`. `say` is called before each."""
+    try:
+        system = lookup.find(name)
+    except SystemUnavailable as error:
+        return Row(name, not_run=str(error).removeprefix(f"system {name!r}").lstrip(": "))
+    row = Row(name, nodes=system.nodes, settings=system.settings, promise=system.promise)
+    row.promises_durability, row.promises_linearizability = system.durable, system.linearizable
+    verdicts = {}
+    for scenario in (DURABILITY, ISOLATION, LEADER_DARK) if system.nodes > 1 else (DURABILITY,):
+        say(f"{name}: {scenario}")
+        try:
+            result = run_drill(scenario, system=name, seed=seed, out=folder / f"{name_of(name)}-{scenario}")
+        except (ScenarioError, ClusterError, LinksError, OSError) as error:
+            row.problems.append(f"{scenario}: {error}")
+        else:
+            verdicts[scenario], row.reports[scenario] = result.verdict, str(result.report)
+    fill(row, verdicts)
+    return row
+
+
+def fill(row: Row, verdicts: Mapping[str, RunVerdict]) -> None:
+    """Enter the figures of the verdicts, by scenario. What a void run has not refuted stays unknown."""
+    for scenario, verdict in verdicts.items():
+        row.version = verdict["system"]["version"]
+        passed = {check["name"]: check["passed"] for check in verdict["checks"] if not (check["passed"] and verdict["void"])}
+        shown = set()
+        if scenario == (ISOLATION if row.nodes != 1 else DURABILITY):
+            row.linearizable = passed.get("general_linearizable")
+            shown.add("general_linearizable")
+        if scenario == DURABILITY:
+            row.no_loss, waits = verdict["system"]["no_loss"], verdict["recovery_ms"]
+            if "writes_kept" in passed:
+                row.acknowledged, row.lost = verdict["acked_updates"], verdict["acked_updates_lost"]
+            if waits and None not in waits:
+                row.recovery_ms = round(statistics.median(wait or 0 for wait in waits), 1)
+            shown |= {"writes_kept", "general_linearizable"} if row.lost else set()
+        if scenario == LEADER_DARK and not verdict["void"]:
+            outage, cut = verdict["write_outages"][0], verdict["cuts"][0]
+            dark_us = cut["restored_at_us"] - cut["at_us"]
+            row.write_outage_ms, row.outage_ended = round(min(outage["gap_us"], dark_us) / 1000, 1), outage["gap_us"] < dark_us
+        if failed := [name for name, holds in passed.items() if not holds and name not in shown]:
+            row.problems.append(f"{scenario}: failed {', '.join(failed)}")
+        row.problems += [f"{scenario}: void, because {reason}" for reason in verdict["void_reasons"]]
+
+
+def cells(row: Row) -> tuple[str, ...]:
+    """Return a row's text for each of `COLUMNS`."""
+    if row.not_run:
+        return (row.system, "not run", *["-"] * (len(COLUMNS) - 2))
+    unknown = "not measured"
+    lost = unknown if row.lost is None else f"{row.lost:,} of {row.acknowledged:,}"
+    if row.lost and not row.promises_durability:
+        lost += " (documented)"
+    if row.lost is not None and row.no_loss:
+        lost += ", only killed"
+    if row.lost and (row.linearizable is not False or row.nodes == 1):
+        linearizable = "not across cuts"
+    elif row.linearizable is False:
+        linearizable = "no" if row.promises_linearizability else "no (documented)"
+    else:
+        linearizable = unknown if not row.linearizable else "yes" if row.promises_linearizability else "yes, not promised"
+    outage = "one node" if row.nodes == 1 else unknown
+    if row.write_outage_ms is not None:
+        outage = f"{row.write_outage_ms / 1000:.2f} s{'' if row.outage_ended else ' or more'}"
+    recovery = unknown if row.recovery_ms is None else f"{row.recovery_ms / 1000:.2f} s"
+    return (row.system, row.version, str(row.nodes), lost, linearizable, outage, recovery)
+
+
+def notes(rows: Sequence[Row]) -> list[str]:
+    """Return what the reader of the table must also know."""
+    lines = [f"No unsynced data was dropped: {why}." for why in dict.fromkeys(row.no_loss for row in rows) if why]
+    lines += [f"{row.system} was not run: {row.not_run}" for row in rows if row.not_run]
+    return lines + [f"{row.system}, {problem}" for row in rows for problem in row.problems]
+
+
+def render(rows: Sequence[Row], machine: Environment, date: str) -> str:
+    """Return the section of a Markdown page."""
+    promises = [(row.system, row.settings, row.promise) for row in rows if not row.not_run]
+    parts = (
+        "## Other systems under power cuts",
+        "`ridethrough bench systems --page FILE` [drills each system](../how-to/drill-another-system.md) and writes this section.",
+        page.bullets(f"Measured on {date}: {machine['cpu']}, {machine['system']}. All nodes and the clients share the machine."),
+        page.table(COLUMNS, [cells(row) for row in rows]),
+        page.bullets(*LEGEND, *notes(rows)),
+        page.table(("system", "settings", "what its documentation promises"), promises),
+    )
+    return "\n\n".join(parts)

@@ -1,0 +1,73 @@
+"""`ridethrough bench systems`."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import json
+import sys
+import time
+from pathlib import Path
+from typing import Final
+
+import click
+
+from node.io.terminal import echo
+from sim.bench import page, systems
+from sim.bench.machine import environment
+from sim.cli.bench.output import check_output, console, fail, say, show_environment, show_table
+from sim.drill.run import MAX_SEED, make_folder
+from sim.scenario.scenario import ScenarioError
+from sim.systems import lookup
+from sim.systems.system import SystemUnavailable
+
+SECTION: Final = "ridethrough bench systems"
+"""The name in the markers around the part of a page that the command writes."""
+
+
+@click.command("systems")
+@click.argument("names", nargs=-1)
+@click.option("--seed", default=1, type=click.IntRange(0, MAX_SEED), show_default=True)
+@click.option("--out", type=click.Path(path_type=Path), help="folder for the drills (default: runs/<time>-systems)")
+@click.option("--page", "to", type=click.Path(path_type=Path), help="write the table as a marked section of this Markdown page")
+@click.option("--json", "as_json", is_flag=True, help="print JSON instead of text")
+def systems_(names: tuple[str, ...], seed: int, out: Path | None, to: Path | None, as_json: bool) -> None:
+    """Cut the power and the network of other programs, and compare them in a table.
+
+    NAMES are as for `drill run --system`; without them, all shipped systems that are installed. Exit code 1 if a system has
+    broken its promise, 3 if nothing was measured."""
+    for name in names:
+        if name not in lookup.SHIPPED:
+            try:
+                with contextlib.redirect_stdout(sys.stderr):
+                    lookup.find(name)
+            except SystemUnavailable as error:
+                fail(2, str(error), as_json)
+    if to is not None:
+        check_output(to, as_json)
+        try:
+            page.with_section(to, SECTION, "")
+        except (OSError, ValueError) as error:
+            fail(2, f"{to} cannot take the results: {error}", as_json)
+    chosen = list(dict.fromkeys(names or lookup.SHIPPED))
+    try:
+        folder = make_folder(out, "systems", {})
+        say(f"{len(chosen)} systems, about a minute for each cluster; the drills go to {folder}")
+        with contextlib.redirect_stdout(sys.stderr):  # what a user's class prints must not end up in the JSON
+            rows = [systems.measure(name, seed, folder, say) for name in chosen]
+    except ScenarioError as error:
+        fail(2, str(error), as_json)
+    except KeyboardInterrupt:
+        fail(130, "interrupted", as_json)
+    machine, measured = environment(), any(row.reports for row in rows)
+    if to is not None and measured:
+        to.write_text(page.with_section(to, SECTION, systems.render(rows, machine, time.strftime("%Y-%m-%d"))), encoding="utf-8")
+    if as_json:
+        echo(json.dumps({"environment": machine, "systems": [dataclasses.asdict(row) for row in rows]}, indent=2))
+    else:
+        show_environment(machine)
+        show_table(systems.COLUMNS, [systems.cells(row) for row in rows], spare=("nodes", "version"))
+        promises = [f"{row.system} ({row.settings}): {row.promise}" for row in rows if row.promise]
+        for line in ("", *systems.LEGEND, "", *promises, *systems.notes(rows)):
+            console.print(line, soft_wrap=True)
+    sys.exit(1 if any(row.broke_promise for row in rows) else 0 if measured else 3)
