@@ -13,7 +13,7 @@ from typing import Final
 import click
 
 from node.io.terminal import echo
-from sim.bench import page, systems
+from sim.bench import page, system_table
 from sim.bench.machine import environment
 from sim.cli.bench.output import check_output, console, fail, say, show_environment, show_table
 from sim.drill.run import MAX_SEED, make_folder
@@ -54,20 +54,22 @@ def systems_(names: tuple[str, ...], seed: int, out: Path | None, to: Path | Non
         folder = make_folder(out, "systems", {})
         say(f"{len(chosen)} systems, about a minute for each cluster; the drills go to {folder}")
         with contextlib.redirect_stdout(sys.stderr):  # what a user's class prints must not end up in the JSON
-            rows = [systems.measure(name, seed, folder, say) for name in chosen]
+            rows = [system_table.measure(name, seed, folder, say) for name in chosen]
     except ScenarioError as error:
         fail(2, str(error), as_json)
     except KeyboardInterrupt:
         fail(130, "interrupted", as_json)
     machine, measured = environment(), any(row.reports for row in rows)
     if to is not None and measured:
-        to.write_text(page.with_section(to, SECTION, systems.render(rows, machine, time.strftime("%Y-%m-%d"))), encoding="utf-8")
+        to.write_text(
+            page.with_section(to, SECTION, system_table.render(rows, machine, time.strftime("%Y-%m-%d"))), encoding="utf-8"
+        )
     if as_json:
         echo(json.dumps({"environment": machine, "systems": [dataclasses.asdict(row) for row in rows]}, indent=2))
     else:
         show_environment(machine)
-        show_table(systems.COLUMNS, [systems.cells(row) for row in rows], spare=("nodes", "version"))
+        show_table(system_table.COLUMNS, [system_table.cells(row) for row in rows], spare=("nodes", "version"))
         promises = [f"{row.system} ({row.settings}): {row.promise}" for row in rows if row.promise]
-        for line in ("", *systems.LEGEND, "", *promises, *systems.notes(rows)):
+        for line in ("", *system_table.LEGEND, "", *promises, *system_table.notes(rows)):
             console.print(line, soft_wrap=True)
     sys.exit(1 if any(row.broke_promise for row in rows) else 0 if measured else 3)

@@ -26,7 +26,7 @@ COLUMNS: Final = ("system", "version", "nodes", "acknowledged writes lost", "lin
 LEGEND: Final = (
     f"Acknowledged writes lost: in four cuts of all power under load (the drill {DURABILITY}).",
     f"Linearizable: while the leader and then a follower are isolated ({ISOLATION}), and across the cuts.",
-    f"Write outage: the longest time without an acknowledged write when the leader's domain goes dark ({LEADER_DARK}), in one run.",
+    f"Write outage: the longest time without an acknowledged write when the leader's domain goes dark ({LEADER_DARK}).",
     "Recovery: from the return of all power to the first acknowledged write, the median of the four cuts.",
     "A result with (documented) is a trade-off that the system's documentation names, and no bug.",
 )
@@ -149,7 +149,7 @@ def render(rows: Sequence[Row], machine: Environment, date: str) -> str:
     promises = [(row.system, row.settings, row.promise) for row in rows if not row.not_run]
     parts = (
         "## Other systems under power cuts",
-        "`ridethrough bench systems --page FILE` [drills each system](../how-to/drill-another-system.md) and writes this section.",
+        "`ridethrough bench systems --page FILE` [runs the drills](../how-to/drill-another-system.md) and writes this section.",
         page.bullets(f"Measured on {date}: {machine['cpu']}, {machine['system']}. All nodes and the clients share the machine."),
         page.table(COLUMNS, [cells(row) for row in rows]),
         page.bullets(*LEGEND, *notes(rows)),
