@@ -203,7 +203,7 @@ class DrillOptions:
     before: Path | None = None
     ratings: Path | None = None
     synthetic: bool = False
-    system: str | None = None
+    system: str | System | type[System] | None = None
     kill_only: bool = False
 
     def words(self) -> list[str]:
@@ -248,7 +248,7 @@ def run_drill(
     *,
     protocol: str | None = None,
     machine: str | None = None,
-    system: str | type[System] | None = None,
+    system: str | System | type[System] | None = None,
     kill_only: bool = False,
     seed: int | None = None,
     world: Literal["local", "virtual"] = "local",
@@ -263,16 +263,11 @@ def run_drill(
     """Run a drill, check it and write its report. The arguments are the options of `ridethrough drill run`.
 
     `scenario`: a name from `ridethrough drill list`, or a TOML file. `progress`, such as `print`, receives a line for each
-    warning and each event. `system`: a shipped name, `module:Class`, or such a class.
+    warning and each event. `system`: a shipped name, `module:Class`, or such a class or object.
 
     A failed check is a result, not an exception. Raises ScenarioError, DataError or SystemUnavailable for bad input, and
     ClusterError, LinksError or OSError if the run was not possible."""
     cluster, checkout, data, folder = (None if path is None else Path(path) for path in (against, before, ratings, out))
-    if system is not None and not isinstance(system, str):
-        kind = system if isinstance(system, type) else None
-        if kind is None or "." in kind.__qualname__:
-            raise ScenarioError(f"system must be a name, or a class at the top level of a module, not {system!r}")
-        system = f"{kind.__module__}:{kind.__qualname__}"
     options = DrillOptions(protocol, machine, world, links, cluster, checkout, data, synthetic, system, kill_only)
 
     def carry_out(show: Callable[[str], None]) -> DrillResult:
@@ -330,6 +325,7 @@ def prepare(name: str | None, options: DrillOptions, seed: int | None, out: Path
     subject = None
     if options.system is not None:
         subject = subject_of(options.system, scenario, name, options.kill_only)
+        options = replace(options, system=subject.name)
         scenario, warnings = fit(scenario, subject)
         if subject.no_loss and scenario.cuts:
             warnings.append(f"cuts only kill, and drop no unsynced data: {subject.no_loss}")
@@ -342,9 +338,8 @@ def prepare(name: str | None, options: DrillOptions, seed: int | None, out: Path
         scenario = scenarios.without_reference(scenario)
     if impossible := scenarios.why_unsatisfiable(scenario):
         warnings.append(f"this run cannot pass: {impossible}")
-    folder = make_folder(
-        out, scenarios.name_of("-".join(filter(None, (scenario.name, options.system)))) + f"-{seed}", {"scenario.toml": text}
-    )
+    label = scenario.name if subject is None else scenarios.name_of(f"{scenario.name}-{subject.name}")
+    folder = make_folder(out, f"{label}-{seed}", {"scenario.toml": text})
     command = f"{invocation.command('drill')} {shlex.join(['run', name, '--seed', str(seed), *options.words()])}"
     return PreparedDrill(scenario, options, seed, stream, folder, command, tuple(warnings), subject)
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import importlib
 import inspect
+import sys
+from pathlib import Path
 from typing import Final
 
 from sim.systems.system import System, SystemUnavailable
@@ -40,6 +42,19 @@ def find(spec: str) -> System:
     except (Exception, SystemExit) as error:
         raise SystemUnavailable(f"system {spec!r} cannot be made: {type(error).__name__}: {error}") from error
     return system
+
+
+def named(system: str | System | type[System]) -> tuple[str, System]:
+    """Like `find`, but also takes a class or an object. Returns its name for `--system`, too."""
+    if isinstance(system, str):
+        return system, find(system)
+    made = system() if isinstance(system, type) else system
+    if not isinstance(made, System):
+        raise SystemUnavailable(f"{system!r} is no sim.systems.System")
+    _check_attributes(made)
+    made.check()
+    module = type(made).__module__
+    return f"{Path(sys.argv[0]).stem if module == '__main__' else module}:{type(made).__name__}", made
 
 
 def shipped(name: str) -> type[System]:

@@ -178,4 +178,7 @@ def _out_of_reach(run: RecordedRun, scenario: Scenario) -> Iterator[NotMade]:
         yield _not_made("loss_of_unsynced_data", f"no unsynced data was dropped: {system['no_loss']}")
     if any(cut.trap for cut in scenario.cuts):
         yield _not_made("cut_between_write_and_fsync", "a cut cannot wait for this moment in another program")
+    for name, required in (("answered_in_time", scenario.require.min_in_time), ("fresh_again", scenario.require.max_recovery_s)):
+        if required:
+            yield _not_made(name, "it is about rank requests")
     yield _not_made("folders_agree", "the logs and the state of another program cannot be read")

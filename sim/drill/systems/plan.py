@@ -35,13 +35,13 @@ class Subject:
     """Those of `TIME_LIMITS` that are checked."""
 
 
-def subject_of(spec: str, scenario: Scenario, name_or_path: str, kill_only: bool) -> Subject:
+def subject_of(system: str | System | type[System], scenario: Scenario, name_or_path: str, kill_only: bool) -> Subject:
     """Find a system, and what this machine can do to it in a scenario. Moves the process to other namespaces (`isolate`).
     Raises SystemUnavailable or ScenarioError."""
     machine = isolate()
     no_loss = "--kill-only was given" if kill_only else machine.no_disks
     no_disks = machine.no_disks or (no_slow_disks() if any(fault.kind == "hang" for fault in scenario.faults) else "")
-    return Subject(spec, lookup.find(spec), no_loss, no_disks, machine.no_network, _stated_limits(name_or_path))
+    return Subject(*lookup.named(system), no_loss, no_disks, machine.no_network, _stated_limits(name_or_path))
 
 
 def _stated_limits(name_or_path: str) -> tuple[str, ...]:
