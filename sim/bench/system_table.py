@@ -24,10 +24,10 @@ LEADER_DARK: Final = "leader-dark"
 """The scenarios. A system with one node runs only the first."""
 COLUMNS: Final = ("system", "version", "nodes", "acknowledged writes lost", "linearizable", "write outage", "recovery")
 LEGEND: Final = (
-    f"Acknowledged writes lost: in four cuts of all power under load (the drill {DURABILITY}).",
+    f"Acknowledged writes lost: in three cuts of all power under load (the drill {DURABILITY}).",
     f"Linearizable: while the leader and then a follower are isolated ({ISOLATION}), and across the cuts.",
     f"Write outage: the longest time without an acknowledged write when the leader's domain goes dark ({LEADER_DARK}).",
-    "Recovery: from the return of all power to the first acknowledged write, the median of the four cuts.",
+    "Recovery: from the return of all power to the first acknowledged write, the median of the three cuts.",
     "A result with (documented) is a trade-off that the system's documentation names, and no bug.",
 )
 

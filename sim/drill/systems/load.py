@@ -29,9 +29,12 @@ from sim.systems.system import Node, offers
 WRITER: Final = "writer-"
 """The beginning of the names of the clients that write unique keys."""
 OVERLAP_S: Final = 0.1
-"""A writer whose write takes longer begins another one. Otherwise a measured outage would be the client's timeout."""
-MAX_OPEN: Final = 24
+"""A writer whose write takes longer begins another one. Otherwise a measured outage would be the client's timeout. Each
+open write makes it wait longer, because new connections cost CPU time that a recovering system needs."""
+MAX_OPEN: Final = 12
 """Most writes that one writer waits for."""
+RETRY_S: Final = 0.3
+"""The pause of a client of the registers after a failure."""
 RECOVERY_S: Final = 20.0
 """Longest time for which the load goes on after its planned end, until the system has recovered."""
 CATCH_UP_S: Final = 30.0
@@ -146,7 +149,7 @@ class SystemLoad:
             ):
                 async for _ in turns:
                     if waiting < MAX_OPEN and trio.current_time() >= next_s:
-                        waiting, next_s = waiting + 1, trio.current_time() + OVERLAP_S
+                        waiting, next_s = waiting + 1, trio.current_time() + OVERLAP_S * (1 + waiting / 4)
                         nursery.start_soon(write, f"key-{node.name}-{next(numbers)}")
         finally:
             for connection in idle:
@@ -161,6 +164,8 @@ class SystemLoad:
         with contextlib.closing(Connection(self._system, node)) as connection:
             async with contextlib.aclosing(self._turns(period_s, rng)) as turns:
                 async for _ in turns:
+                    if failed:
+                        await trio.sleep(RETRY_S)
                     key, value = rng.choice(self._registers), f"{client}-{next(numbers)}"
                     if failed or rng.random() < read_share:
                         failed, found = await self._read(client, connection, key)

@@ -70,7 +70,9 @@ class SystemWorld:
         self._network = None if subject.no_network else namespaces.NamespaceLinks(self._domains)
         self._disks: dict[str, CutDisk] = {}
         self._programs: dict[str, Program] = {}
-        self._dark: set[str] = set()
+        self._dark: dict[str, list[str]] = {}
+        """Domain without power -> all domains of the same cut."""
+        self._restored_us: dict[str, int] = {}
         self._prepared = False
         self._events, self._received = trio.open_memory_channel[dict[str, Any]](math.inf)
 
@@ -206,7 +208,7 @@ class SystemWorld:
         if not names:
             raise ClusterError(f"domain {domain} has no power already")
         domains = list(dict.fromkeys(self._domains[node] for node in names))
-        self._dark.update(domains)
+        self._dark |= dict.fromkeys(domains, domains)
         for node in names:
             self.started_us.pop(node, None)
 
@@ -227,15 +229,20 @@ class SystemWorld:
         return CutEffects(at, unsynced_bytes_dropped=0 if self.subject.no_loss else None)
 
     async def restore(self, domain: str) -> int:
-        at, names = now_us(), [node for node, of in self._domains.items() if of == domain]
-        if self._network is not None:
-            await self._do(partial(self._network.restore, domain))
-        for node in names:
-            if node in self._disks:
+        """Domains that were cut together come back together, so that the time to recover has one beginning."""
+        if domain in self._dark:
+            at, domains = now_us(), self._dark[domain]
+            names = [node for node, of in self._domains.items() if of in domains]
+            if self._network is not None:
+                await self._do(partial(self._network.restore, domain))
+            for node in filter(self._disks.__contains__, names):
                 await self._do(self._disks[node].mount)
-            await self._start(node)
-        self._dark.discard(domain)
-        return self._emit("restore", at, domain=domain)
+            for node in names:
+                await self._start(node)
+            for name in domains:
+                del self._dark[name]
+                self._restored_us[name] = self._emit("restore", at, domain=name)
+        return self._restored_us[domain]
 
     async def silence(self, domain: str) -> int:
         return self._emit("silence", await self._do(partial(self._links.silence, domain, "network")), domain=domain)
