@@ -9,7 +9,7 @@ import pytest
 from virtual_drills import made
 
 from sim.check.history import Operation
-from sim.drill.judge import RecordedRun, _goodput
+from sim.drill.judge import RecordedRun, goodput_of
 
 S = 1_000_000
 PLAN = """
@@ -49,4 +49,4 @@ def test_the_time_to_recover_begins_with_the_last_restore_unless_that_cut_was_to
     ]
     facts = {"load_begin_us": 0, "load_end_us": 14 * S, "begin_us": 0, "cuts": [cut(2, 3), cut(6, restored_s)]}
     plan = made(tmp_path, PLAN.format(dark_s=dark_s))
-    assert _goodput(RecordedRun(facts, asked, {}, {}, {}), plan).fresh_again_s == recovery_s
+    assert goodput_of(RecordedRun(facts, asked, {}, {}, {}), plan).fresh_again_s == recovery_s
