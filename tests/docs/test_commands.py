@@ -82,6 +82,8 @@ GIVEN: Final = {
     r"bounded\(500\)": "ridethrough cluster observe 42:10 1:20 1:30; sleep 1",
     r"hasty_leader:": "sed 's/out.wait.append((peer, Append(/out.now.append((peer, Append(/' docs/examples/fixed_leader.py"
     " > hasty_leader.py",
+    r"toy:Toy.*runs/second": "sed -i 's/file.write(value)/&; file.flush(); os.fsync(file.fileno())/' store.py",
+    r"toy:Toy.*runs/third": "sed -i 's/os.replace.*/&; d = os.open(folder, os.O_RDONLY); os.fsync(d); os.close(d)/' store.py",
     r"^git worktree": "git init -q && git add consensus node sim && git -c user.name=test -c user.email= commit -qm before",
 }
 """What a page asks its reader to have before a command -> a command that makes it."""
@@ -113,7 +115,7 @@ def _cannot_mount() -> str:
 
 NEEDS: Final[dict[str, Callable[[], str]]] = {
     r"mount -t tmpfs": _cannot_mount,
-    r"partition disk": lambda: _refusal(mke2fs, Unsupported),
+    r"partition disk|test_toy": lambda: _refusal(mke2fs, Unsupported),
     r"--links namespaces": lambda: _refusal(namespaces.check, LinksError),
     r"--peer \S*etcd": lambda: "" if shutil.which("etcd") else "etcd is not installed; on Debian: apt-get install etcd-server",
     r"--peer \S*pysyncobj": lambda: "" if importlib.util.find_spec("pysyncobj") else "the package pysyncobj is not installed",

@@ -136,7 +136,7 @@ def _parse_one(words: Sequence[str]) -> bool:
             collect = [sys.executable, "-m", "pytest", "--collect-only", *arguments]
             done = subprocess.run(collect, cwd=ROOT, capture_output=True, text=True)
             assert done.returncode == 0, done.stdout + done.stderr
-        case "python", ["-m", module, *rest]:
+        case "python", ["-m", module, *rest] if module != "pytest":  # that is for the reader's own tests
             _parse_module(module, rest)
         case "ridethrough", [tool, *rest] if tool in TOOLS:
             assert rest, f"ridethrough {tool} alone does nothing"

@@ -49,7 +49,13 @@ def started(system: System, node: Node, first: bool) -> Iterator[Any]:
 @pytest.mark.process
 @pytest.mark.parametrize(
     "name",
-    ["sqlite", *(pytest.param(name, marks=pytest.mark.slow) for name in ("etcd", "nats", "valkey", "postgres", "ridethrough"))],
+    [
+        "sqlite",
+        *(
+            pytest.param(name, marks=pytest.mark.slow)
+            for name in ("etcd", "nats", "nats-default-sync", "valkey", "postgres", "ridethrough")
+        ),
+    ],
 )
 def test_a_lone_node_answers_and_keeps_its_values_when_killed(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     try:
