@@ -127,14 +127,16 @@ def _check_registers(run: RecordedRun, void: list[str]) -> _Result:
     if not promised and not any(fault["kind"] == "partition" for fault in run.facts["faults"]):
         return _not_made(name, "the system does not promise it; a scenario with a partition checks it all the same")
     ops = without_unseen(convert(o for o in run.operations if not o.client.startswith(WRITER)))
+    for op in ops:  # the system's keys and values are texts
+        op.key, op.value, op.expected = (
+            one.decode() if isinstance(one, bytes) else one for one in (op.key, op.value, op.expected)
+        )
     verdict = check_history(ops, GENERAL_S)
     if verdict.failure is not None and verdict.failure.failed is not None:
         op = ops[verdict.failure.failed]
         node = next(o.node for o in run.operations if o.client == op.process)
-        detail = (
-            f"{bytes.decode(op.key) if isinstance(op.key, bytes) else op.key} is not linearizable: no order explains "
-            f"{describe(op)} on {node} at {(op.invoke - run.facts['begin_us']) / 1e6:.3f} s"
-        )
+        at_s = (op.invoke - run.facts["begin_us"]) / 1e6
+        detail = f"{op.key} is not linearizable: no order explains {describe(op)} on {node} at {at_s:.3f} s"
         return Check(name, False, detail + ("" if promised else ". This is a documented trade-off of these settings"), len(ops))
     if verdict.outcome is Outcome.UNDECIDED:
         reason = f"the search for an order did not end: {next(cell.reason for cell in verdict.cells if cell.reason)}"

@@ -86,7 +86,7 @@ class SystemWorld:
                 stack.callback(self._network.remove)
                 self._network.build()
                 for member in self.nodes:
-                    _forget_dead_connections(self._network.path(member.id))
+                    self._network.keep_no_closed_connections(member.id)
             first = ports.find_row(PORTS * len(self.nodes))
             self.places = tuple(self._place(number, first, scratch, stack) for number in range(1, len(self.nodes) + 1))
             stack.callback(lambda: cut_power(self._programs.values(), self._disks.values()))
@@ -223,6 +223,9 @@ class SystemWorld:
                 for node in names:
                     self._disks[node].delay(0)
             cut_power(programs, [self._disks[node] for node in names if drop])
+            if self._network is not None:
+                for node in names:
+                    self._network.forget_connections(node)
             return at
 
         at = self._emit("cut", await self._do(cut), domain=domain)
@@ -323,14 +326,6 @@ class SystemWorld:
             {"sender": a, "receiver": b, **counts} for (a, b), counts in counted.items() if counts
         ]
         return LinkEffects(total(tolls).as_json(), rows)
-
-
-def _forget_dead_connections(namespace: Path) -> None:
-    """A machine that has lost its power remembers no connection. Here the kernel would, and a program that does not set
-    SO_REUSEADDR could not listen on its port again."""
-    with namespaces.entered(namespace), contextlib.suppress(OSError):  # a container may have /proc/sys read-only
-        for name, value in (("tcp_max_tw_buckets", "0"), ("tcp_orphan_retries", "1")):
-            Path("/proc/sys/net/ipv4", name).write_text(value, encoding="ascii")
 
 
 def _words(command: Command) -> list[str | int | Path]:

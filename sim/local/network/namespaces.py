@@ -263,6 +263,17 @@ class NamespaceLinks:
         finally:
             self.remove()
 
+    def keep_no_closed_connections(self, node: str) -> None:
+        """Switch off TIME_WAIT in a node's namespace, unless /proc/sys is read-only. See `forget_connections`."""
+        with contextlib.suppress(LinksError):
+            _run([*self.prefix(node), "sh", "-c", "echo 0 > /proc/sys/net/ipv4/tcp_max_tw_buckets"])
+
+    def forget_connections(self, node: str) -> None:
+        """Remove the TCP sockets in a node's namespace if the kernel can, as a loss of power does. They would keep a program
+        that does not set SO_REUSEADDR from listening on its port again."""
+        with contextlib.suppress(LinksError):
+            _run([*self.prefix(node), "ss", "--kill", "--tcp", "--numeric", "state", "connected"])
+
     # Faults
 
     def silence(self, domain: str, cause: str = "power") -> int:

@@ -71,7 +71,7 @@ def test_the_default_scenario_cuts_the_power_of_every_domain_and_compares_the_ra
         (fault('kind = "partition"\npairs = ["n1>n6"]'), "two of n1, n2, n3, n4, n5, leader, outside"),
         (fault('kind = "partition"\npairs = ["n1>n1"]'), "is not a direction"),
         (fault('kind = "partition"\npairs = [3]'), "faults[1].pairs[1]: is 3; it must be a string"),
-        (fault('kind = "partition"\nshape = "bridge"\ndelay_ms = 3'), "delay_ms is only for delay, not for partition"),
+        (fault('kind = "partition"\nshape = "bridge"\ndelay_ms = 3'), "delay_ms is only for delay, hang, not for partition"),
         (fault('kind = "pause"\nshape = "bridge"'), "shape is only for partition, delay, rate, not for pause"),
         (fault('kind = "pause"\nnode = "n9"'), "node must be one of leader, follower, any, n1"),
         (fault('kind = "kill"'), "node must be one of leader"),
