@@ -383,9 +383,10 @@ def _verdict(
     if len(outcomes) < planned:
         notes.append(f"{planned - len(outcomes):,} cuts were not tried, because {MAX_HANGS} had taken the whole --timeout")
     if recorded.bursts and not failures:
+        how = "all at once" if recorded.bursts == 1 else f"in only {recorded.bursts:,} bursts"
         notes.append(
-            f"the {acknowledged:,} lines of --run arrived at only {recorded.bursts:,} moments. If it buffers its output, "
-            "this test misses lost writes: flush after each line"
+            f"the {acknowledged:,} lines of --run arrived {how}. If it buffers its output, this test misses lost writes: "
+            "flush after each line"
         )
     if failures and all(failure.loss == "sectors" for failure in failures) and judged > 1:
         notes.append("only torn 4 KiB blocks failed; for a disk that writes those atomically, leave `sectors` out of --losses")

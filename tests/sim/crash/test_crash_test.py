@@ -74,6 +74,12 @@ def test_a_program_that_syncs_first_and_never_ends_passes():
     assert result, str(result)
 
 
+def test_buffered_output_and_a_blind_check_are_pointed_out():
+    result = run_crash_test(run="seq 50 | tee log | sort", check="true", cuts=1)
+    assert "flush after each line" in str(result)
+    assert "accepts an empty folder" in str(result)
+
+
 def test_a_run_without_an_acknowledgement_is_void():
     result = run_crash_test(run="touch log", check=CHECK)
     assert (result.passed, result.exit_code, result.cuts) == (False, 2, 0)
