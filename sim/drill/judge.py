@@ -40,7 +40,6 @@ from sim.check.run.replicated import NodeState
 from sim.check.run.under_attack import check_under_attack
 from sim.check.verdict import Check, Cut, Quality, Requirements, RunFacts, RunVerdict, write_verdict
 from sim.drill.poison import check_recovery
-from sim.drill.quality import Replays, measure_quality
 from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
 from sim.local.folder.layout import load as load_cluster
 from sim.report.run_folder import read_facts
@@ -154,6 +153,8 @@ def judge(
         # ranking quality and the values of keys. So neither is checked.
         say("writing the verdict")
     elif stream is not None:
+        from sim.drill.quality import Replays, measure_quality  # compiles the model, which no other drill needs
+
         say("measuring the ranking quality, with and without power cuts")
         replays = Replays(checked.log, stream.head(facts["interactions_sent"]), scenario.writes.batch, run.first_limits)
         qualities = measure_quality(replays, scenario)

@@ -9,7 +9,7 @@ import random
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
@@ -20,11 +20,12 @@ from node.ranking import commands, queries
 from sim.check.history import Operation
 from sim.check.verdict import Check, Requirements
 from sim.drill.load import OperationRecorder, Writer
-from sim.drill.quality import Replays
 from sim.scenario.scenario import FaultPlan
 from sim.workload import client_operations
-from sim.workload.quality import DEPTH, FullRanking
-from sim.workload.stream import Pair, Stream
+from sim.workload.stream import DEPTH, Pair, Stream
+
+if TYPE_CHECKING:
+    from sim.drill.quality import Replays
 
 USERS_IN_COMMAND: Final = commands.MAX_ROWS // (2 * DEPTH)
 BAIT: Final = 2000
@@ -103,6 +104,8 @@ def check_recovery(
     faults: Sequence[Mapping[str, Any]], operations: Sequence[Operation], replays: Replays, required: Requirements
 ) -> tuple[list[Check], list[str]]:
     """Return the checks of a run with a fault of kind `poison`, and the reasons why it proves nothing."""
+    from sim.workload.quality import FullRanking  # compiles the model, which a drill of another machine does not need
+
     fault = next((fault for fault in faults if "poison" in fault), None)
     if fault is None:
         return [], []

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from consensus import marks
+from node import ranking
 from node.admin.errors import ClusterError
 from node.io.client.types import ClientError
 from sim import invocation
@@ -85,6 +86,8 @@ def run(
     if (scenario.workload.machine == "ranking") != (stream is not None):
         raise ScenarioError("a ranking machine needs training data, and no other machine can use it")
     command = command or f"{invocation.command('drill')} run {scenario.name} --seed {seed} --world {world}"
+    if stream is not None:
+        ranking.warm()  # after an installation, every node would otherwise compile the model while the drill waits for it
     if subject is not None:
         _carry_out(SystemWorld(subject, scenario, folder), scenario, None, folder, seed, command, watcher)
         return judge_system(folder, scenario, say)

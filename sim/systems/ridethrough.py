@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import closing
 from importlib import metadata
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import msgpack
 import trio
@@ -111,7 +111,7 @@ class Ridethrough(System):
         return _submit(connection, kv.cas(key.encode(), expected.encode(), value.encode())) == OK
 
     def leads(self, connection: Connection) -> bool:
-        return bool(connection.status(connection.node, timeout_s=TIMEOUT_S)["role"] == "leader")
+        return connection.status(connection.node, timeout_s=TIMEOUT_S)["role"] == "leader"
 
 
 def _configure(node: Node, cluster: Sequence[Node]) -> None:
@@ -140,7 +140,7 @@ async def _query(client: Client, node: str, key: str) -> tuple[str, str | None]:
     return answer.node, None if value is None else value.decode(errors="replace")
 
 
-def _submit(connection: Connection, command: bytes) -> Any:
+def _submit(connection: Connection, command: bytes) -> int:
     """Return the code of a command's result."""
     try:
         code, *details = msgpack.unpackb(connection.submit(command, deadline_s=TIMEOUT_S).result)
@@ -148,7 +148,7 @@ def _submit(connection: Connection, command: bytes) -> Any:
         raise Refused(str(error)) from None
     if code not in (OK, MISMATCH, LONG_MISMATCH):
         raise Refused(*details)
-    return code
+    return int(code)
 
 
 def _create_journal(folder: str, node: str) -> None:

@@ -16,7 +16,8 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import NDArray
 
-from sim.workload.quality import DEPTH, Tally, compiled
+from sim.workload.quality import Tally, compiled
+from sim.workload.stream import DEPTH
 
 LAST: Final = 3
 """Item-kNN uses this many of the user's last items."""

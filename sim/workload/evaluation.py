@@ -15,8 +15,8 @@ from node.admin.interactions import Interaction, Step, Watch, unwatched
 from node.ranking import ModelSettings, commands
 from node.ranking.ids import Id
 from sim.workload.baselines import Int64s, baselines
-from sim.workload.quality import DEPTH, GAINS, FullRanking, Lesson, Tally, model, predictable, prequential
-from sim.workload.stream import DataError
+from sim.workload.quality import GAINS, FullRanking, Lesson, Tally, model, predictable, prequential
+from sim.workload.stream import DEPTH, DataError
 
 POPULARITY: Final = "popularity"
 ITEM_KNN: Final = "item-kNN"

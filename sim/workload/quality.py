@@ -26,10 +26,8 @@ from node.machine import Machine
 from node.ranking import ModelSettings, RankingMachine, commands, queries
 from node.ranking.ids import Id
 from node.ranking.loops import mix
-from sim.workload.stream import MIN_ITEMS, DataError, Stream
+from sim.workload.stream import DEPTH, MIN_ITEMS, DataError, Stream
 
-DEPTH: Final = 10
-"""The number 10 in HR@10 and NDCG@10."""
 GAINS: Final = [*(1 / math.log2(place + 2) for place in range(DEPTH)), 0.0]
 """What an item adds at each place, from 0. The place `DEPTH` stands for all lower ones."""
 

@@ -11,6 +11,8 @@ from node.ranking import commands
 
 Pair = tuple[int, int]
 """(user, item)."""
+DEPTH: Final = 10
+"""The number 10 in HR@10 and NDCG@10."""
 MIN_ITEMS: Final = 100
 """The quality of rankings is measured among this many items: the right one, and others that the user never took."""
 
