@@ -34,7 +34,7 @@ from sim.crash.subject import (
     with_output,
 )
 from sim.local import sandbox
-from sim.local.system_calls import end_with_parent
+from sim.local.process import die_with
 from sim.systems.system import PORTS, TIMEOUT_S, Node, Refused, System
 
 NODE: Final = Node(1, "127.0.0.1", tuple(range(21001, 21001 + PORTS)), DATA, CONFIG)
@@ -170,10 +170,11 @@ class SystemSubject:
     ) -> T:
         """Returns what `work` returns in a child process. Raises _NoAnswer, also as soon as the program has ended."""
         answers, answer = Pipe(duplex=False)
+        parent = os.getpid()
         child = os.fork()
         if child == 0:
             try:
-                end_with_parent()
+                die_with(parent)
                 try:
                     result: tuple[bool, Any] = True, work()
                 except _NoAnswer as error:

@@ -19,6 +19,7 @@ from node.storage.snapshot import snapshot_indexes
 from sim.engine import processes
 from sim.local.recorded_disk.device import Device, device
 from sim.local.recorded_disk.recording import Cut, Recording
+from sim.local.sandbox import scratch
 from sim.local.system_calls import end_with_parent
 from sim.selfcheck.real_disk.losses import DiskOperation, Expected, Files, Loss, ObservedDisk, SyncedDataLost
 from sim.selfcheck.real_disk.neighbours import Neighbour, RandomFiles
@@ -198,16 +199,13 @@ def run(cuts: int, seed: int, jobs: int, syncs: bool) -> Iterator[CutResults]:
     No mount and no loop device is left, even if a process is killed: see `system_calls.private_mounts`."""
     total = CutResults()
     rounds = [(seed + number, min(ROUND, cuts - done)) for number, done in enumerate(range(0, cuts, ROUND))]
-    with (
-        tempfile.TemporaryDirectory(prefix="ridethrough-disk-") as folder,
-        processes(min(jobs, len(rounds)), end_with_parent) as engine,
-    ):
+    with scratch() as folder, processes(min(jobs, len(rounds)), end_with_parent) as engine:
         for task in as_completed([engine.executor.submit(_round, folder, number, count, syncs) for number, count in rounds]):
             total.add(task.result())
             yield total
 
 
-def _round(folder: str, seed: int, cuts: int, syncs: bool) -> CutResults:
+def _round(folder: Path, seed: int, cuts: int, syncs: bool) -> CutResults:
     with tempfile.TemporaryDirectory(dir=folder) as own, device(Path(own)) as disk:
         result = Experiment(disk, seed, cuts, syncs).run()
     result.broken = [f"seed {seed}, {text}" for text in result.broken]
