@@ -273,9 +273,10 @@ def _sentence_of_system(verdict: RunVerdict) -> str:
         words = f"{title_of(system)} kept all {writes:,} acknowledged writes{f' through {events}' if events else ''}"
         words += ", and its history is linearizable." if verdict["linearizable"] else "."
     else:
-        loss = f" lost {lost:,} of {writes:,} acknowledged writes" if lost else ""
-        words = f"{title_of(system)}{loss}. {_sentence_of_result(verdict)}"
         failed = {check["name"] for check in verdict["checks"] if not check["passed"]}
+        found = "is not linearizable" if "general_linearizable" in failed else "has not passed"
+        found = f"lost {lost:,} of {writes:,} acknowledged writes" if lost else found
+        words = f"{title_of(system)} {found}. {_sentence_of_result(verdict)}"
         if (lost and not system["durable"]) or (failed == {"general_linearizable"} and not system["linearizable"]):
             words += " This is a documented trade-off."
     if verdict["cuts"] and system["no_loss"]:

@@ -29,8 +29,8 @@ from sim.systems.system import Node, offers
 WRITER: Final = "writer-"
 """The beginning of the names of the clients that write unique keys."""
 OVERLAP_S: Final = 0.1
-"""A writer whose write takes longer begins another one. Otherwise a measured outage would be the client's timeout. Each
-open write makes it wait longer, because new connections cost CPU time that a recovering system needs."""
+"""A writer whose write takes longer begins another one. Otherwise a measured outage would be the client's timeout. Open and slow
+writes make it wait longer, because new connections cost CPU time that an overloaded machine lacks."""
 MAX_OPEN: Final = 12
 """Most writes that one writer waits for."""
 RETRY_S: Final = 0.3
@@ -124,23 +124,26 @@ class SystemLoad:
     async def _write_unique_keys(self, node: Node, period_s: float) -> None:
         client, numbers = WRITER + node.name, itertools.count(1)
         idle: list[Connection] = []
-        waiting, next_s = 0, 0.0
+        waiting, next_s, latency_s = 0, 0.0, 0.0
+
+        def close_idle() -> None:
+            while idle:
+                idle.pop().close()
 
         async def write(key: str) -> None:
-            nonlocal waiting, next_s
+            nonlocal waiting, next_s, latency_s
             connection, value = idle.pop() if idle else Connection(self._system, node), value_of(key)
             operation = await self._change(client, node, kv.put(key.encode(), value.encode()), connection.write(key, value))
             waiting -= 1
             if operation.outcome == "ok":
                 self._acknowledged.append(key)
                 self._observer.acknowledged(operation.invoke)
-                next_s = 0.0
-            elif operation.outcome == "refused" and operation.attempts:
-                self._refused.append(key)
-            if idle:
-                connection.close()
-            else:
+                next_s, latency_s = 0.0, min((self._world.now() - operation.invoke) / 1e6, 1.0)
                 idle.append(connection)
+                return
+            if operation.outcome == "refused" and operation.attempts:
+                self._refused.append(key)
+            close_idle()  # they may be broken too
 
         try:
             async with (
@@ -149,11 +152,10 @@ class SystemLoad:
             ):
                 async for _ in turns:
                     if waiting < MAX_OPEN and trio.current_time() >= next_s:
-                        waiting, next_s = waiting + 1, trio.current_time() + OVERLAP_S * (1 + waiting / 4)
+                        waiting, next_s = waiting + 1, trio.current_time() + max(OVERLAP_S, 2 * latency_s) * (1 + waiting / 4)
                         nursery.start_soon(write, f"key-{node.name}-{next(numbers)}")
         finally:
-            for connection in idle:
-                connection.close()
+            close_idle()
 
     async def _use_registers(self, client: str, node: Node, period_s: float, read_share: float) -> None:
         rng, numbers = random.Random(f"{self._seed}/{client}"), itertools.count(1)

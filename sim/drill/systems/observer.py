@@ -18,6 +18,8 @@ START_S: Final = 60.0
 """Longest wait for a new system to serve."""
 SERVED_US: Final = 1_000_000
 """A system has recovered when it has acknowledged writes for this long. The next cut then finds recent writes to lose."""
+FIRST_WRITE_US: Final = 5_000_000
+"""How long cuts wait for the first acknowledged write."""
 
 
 class Observer:
@@ -32,6 +34,7 @@ class Observer:
         """Node that is ready -> when it was asked."""
         self._leads: dict[str, bool] = {}
         """The answers of the nodes that gave one, in the order in which they changed."""
+        self._prepared_us = world.now()
         self._acknowledged: list[int] = []
         """When writes were acknowledged: the first since a node was last started, and the latest."""
 
@@ -108,7 +111,7 @@ class Observer:
         """Whether all nodes serve and writes succeed again. Also true if waiting for that is in vain: a process has ended by
         itself, or no write has ever succeeded."""
         if self.world.ended or not self._acknowledged:
-            return True
+            return bool(self.world.ended) or self.world.now() - self._prepared_us > FIRST_WRITE_US
         first, latest = self._acknowledged
         ready = all(self.serves(node.name) for node in self.world.places)
         return ready and first >= max(self.world.started_us.values()) and latest - first >= SERVED_US
@@ -126,6 +129,7 @@ class Observer:
                     waiting = [place.name for place in world.places if not self.serves(place.name)]
                     if not waiting:
                         await world.sync()
+                        self._prepared_us = world.now()
                         return
                     node, why = waiting[0], self.errors.get(waiting[0], "no answer")
                 except CallFailed as error:

@@ -20,7 +20,7 @@ from sim.systems.system import System
 pytestmark = pytest.mark.slow
 
 CUT = '[workload]\nmachine = "kv"\n[[cuts]]\nat_s = 1\ndark_s = 0.1\ndomain = "all"\n[require]\nmin_cuts = 1\n'
-ISOLATED = '[[faults]]\nat_s = 0.5\nfor_s = 2\nkind = "partition"\nshape = "follower"\nprogress = false\n'
+ISOLATED = '[[faults]]\nat_s = 0.5\nfor_s = 3\nkind = "partition"\nshape = "follower"\nprogress = false\n'
 
 
 def drill(folder: Path, system: str | type[System], text: str = CUT, kill_only: bool = False) -> DrillResult:
