@@ -43,13 +43,17 @@ _configuring: Final = threading.Lock()
 
 
 class Connection(SyncClient):
-    """A client of the whole cluster that asks one node first."""
+    """A client of the whole cluster that asks one node first. All who ask that node share it: with a thread and a TLS connection
+    to every node for each of them, a small machine would do nothing but handshakes."""
 
     def __init__(self, node: Node) -> None:
-        socket.create_connection((node.host, node.port), TIMEOUT_S).close()  # the client itself would wait for the node
         address = client_file.load(node.config)
-        self.node = node.name
+        self.place, self.node, self.users = node, node.name, 0
         super().__init__(address.members, address.tls, cluster=address.cluster)
+
+
+_shared: Final[dict[Node, Connection]] = {}
+_sharing: Final = threading.Lock()
 
 
 class Ridethrough(System):
@@ -72,7 +76,20 @@ class Ridethrough(System):
         return [*module_command("node.io"), "--config", node.config / CONFIG]
 
     def connect(self, node: Node) -> Connection:
-        return Connection(node)
+        socket.create_connection((node.host, node.port), TIMEOUT_S).close()  # the client itself would wait for the node
+        with _sharing:
+            if node not in _shared:
+                _shared[node] = Connection(node)
+            _shared[node].users += 1
+            return _shared[node]
+
+    def close(self, connection: Connection) -> None:
+        with _sharing:
+            connection.users -= 1
+            if connection.users:
+                return
+            del _shared[connection.place]
+        connection.close()
 
     def ready(self, connection: Connection) -> bool:
         async def ask(client: Client) -> bool:
