@@ -94,7 +94,7 @@ def _verify_cost_us() -> float:
     key = keys.SigningKey()
     signature = key.sign(b"")
     times = timeit.repeat(lambda: keys.verify(key.public, b"", signature), number=1, repeat=100)
-    return round(1e6 * statistics.median(times))
+    return round(1e6 * statistics.median(times), 1)
 
 
 def sync_cost_us(folder: Path | None, count: int = 50) -> float:

@@ -17,7 +17,7 @@ from node.io.client.client import Client, Consistency, Pending, QueryFailed, Set
 from node.kv import get, put
 from sim.bench.loads import Load
 from sim.bench.systems import cluster
-from sim.bench.systems.system import Missing, data_folder
+from sim.bench.systems.system import Missing, NotOffered, data_folder
 from sim.bench.throughput import OWN, PEERS, nodes_of
 
 FILLED_S: Final = 2.0
@@ -45,7 +45,7 @@ def measure_recovery(
                     running.servers.start()
                     running.first_write()
                     found[system].append((time.perf_counter() - began) * 1000)
-            except Missing as error:
+            except (Missing, NotOffered) as error:
                 del found[system]
                 say(f"{error}. The run goes on without it.")
     return found

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from math import isfinite
 from pathlib import Path
@@ -13,19 +14,35 @@ from urllib.parse import quote
 from node import escape
 from sim.bench.loads import LATENCY
 from sim.bench.machine import Environment
-from sim.bench.results import SHARES, BenchResult, Change, Figure, Run, figures
+from sim.bench.results import OUTAGE_GOES_ON, SHARES, BenchResult, Change, Figure, Group, Run, figures, name_of
 from sim.bench.statistics import Interval
-from sim.bench.targets import TARGETS
+from sim.bench.targets import TARGETS, BftCost, Comparison, beside_competitors, bft_costs, ratio_text
 from sim.report import plots
 
-COLUMNS: Final = ("system", "load", "operations/s", "p50 ms", "p99 ms", "p99.9 ms", "gap ms", "failed")
-SPARE: Final = ("gap ms", "p99.9 ms", "failed")
+COLUMNS: Final = ("system", "load", "operations/s", "p50 ms", "p99 ms", "p99.9 ms", "gap ms", "failed", "client CPU", "nodes CPU")
+SPARE: Final = ("nodes CPU", "gap ms", "p99.9 ms", "failed", "client CPU")
 """Columns that are omitted if the terminal is too narrow."""
 FIGURES: Final = ("per_s", "p50_ms", "p99_ms", "p999_ms", "longest_gap_ms")
 TARGET_COLUMNS: Final = ("target", "measured", "wanted", "result")
+RATIO_COLUMNS: Final = ("system", "load", "divided by", "throughput", "median", "p99")
+BFT_COLUMNS: Final = (
+    "system", "load", "throughput / Raft's", "median / Raft's", "verifications an update", "limit/s", "throughput / limit",
+)  # fmt: skip
 CHANGE_COLUMNS: Final = ("system", "load", "figure", "change", "95 % interval", "")
 NOISE: Final = 0.1
 """The page contains a warning if other programs used more CPU cores than this."""
+_RATIOS: Final = ("per_s", "p50_ms", "p99_ms")
+_DIFFERENCES: Final = {
+    "raft": "puts into a key-value store in memory. A majority has synced its log before the acknowledgement. Mutual TLS on all "
+    "connections; the shipped client, with sessions.",
+    "etcd": "puts into a key-value store on disk that keeps every revision, with default settings. A majority has synced its log "
+    "before the acknowledgement. No TLS; a minimal gRPC client.",
+    "nats": "appends to one subject of a stream in files, and keeps no keys. With `sync_interval: always`, each replica syncs "
+    "its log, and also its stream after every single message. No TLS; a minimal client that pipelines publications.",
+    "pysyncobj": "puts into a dictionary. Its journal is synced before a node sends a message. No TLS and no client: the load "
+    "runs inside the leader.",
+}
+"""What an update is in each system, so that a reader can judge the comparison."""
 
 
 def shown(interval: Interval) -> str:
@@ -44,26 +61,41 @@ def rows(runs: Sequence[Run]) -> list[tuple[str, ...]]:
             figure.runs[0].load,
             *(shown(figure.interval(name)) for name in FIGURES),
             str(sum(run.failed for run in figure.runs)),
+            *(f"{figure.interval(name).middle:.0%}" for name in ("client_cores", "server_cores")),
         )
         for figure in figures(runs)
     ]
 
 
 def warnings(runs: Sequence[Run]) -> list[str]:
-    """Returns why the figures may be wrong: void runs (the load client was too slow), and other programs on the same
-    processors."""
+    """Returns why the figures may be wrong: void runs (the load client was too slow), outages that outlast their load, an old
+    competitor, and other programs on the same processors."""
     found = [f"void: {run.system}, {run.load}, repetition {run.repetition}: {run.void}" for run in runs if run.void]
+    found += dict.fromkeys(f"{run.system}, {run.load}: {run.error}" for run in runs if run.error == OUTAGE_GOES_ON)
+    found += dict.fromkeys(
+        f"etcd {run.version} is past its end of life; put 3.5 or later on PATH (Debian 13 has it)"
+        for run in runs
+        if _outdated(run)
+    )
     others = fmean(run.other_cores for run in runs) if runs else 0.0
     if others > NOISE:
         found.append(f"other programs used {others:.1f} cores during the measurement, so do not trust the figures")
     return found
 
 
+def _outdated(run: Run) -> bool:
+    return run.system == "etcd" and [int(part) for part in re.findall(r"\d+", run.version)[:2]] < [3, 5]
+
+
+def _named(group: Group) -> dict[str, Any]:
+    return dict(zip(("system", "nodes", "value_bytes", "load"), group, strict=True))
+
+
 def summary(runs: Sequence[Run]) -> list[dict[str, Any]]:
     """Returns the means of all loads with their confidence intervals, for JSON."""
     return [
         {
-            **dict(zip(("system", "nodes", "value_bytes", "load"), figure.runs[0].group, strict=True)),
+            **_named(figure.runs[0].group),
             "repetitions": len(figure.runs),
             **{name: figure.interval(name).as_json() for name in FIGURES},
         }
@@ -86,8 +118,42 @@ def change_rows(changes: Sequence[Change]) -> list[tuple[str, ...]]:
 
 def limits(runs: Sequence[Run], machine: Environment) -> list[str]:
     """Returns one line for each missed target: what limits the figure. `machine`: see `sim.bench.machine.describe_machine`."""
-    cores, verify_us = machine["cores"], machine.get("verify_us", 0.0)
-    return [f"{target.text}: {limit}" for target in TARGETS if (limit := target.limit(runs, cores, verify_us))]
+    return [f"{target.text}: {limit}" for target in TARGETS if (limit := target.limit(runs, machine["cores"]))]
+
+
+def ratio_rows(runs: Sequence[Run]) -> list[tuple[str, ...]]:
+    """Returns one row of `RATIO_COLUMNS` for each of our figures and each competitor."""
+    return [
+        (name_of(one.own), one.own[3], one.other[0], *(ratio_text(getattr(one, name)) for name in _RATIOS))
+        for one in beside_competitors(runs)
+    ]
+
+
+def ratio_json(one: Comparison) -> dict[str, Any]:
+    return {**_named(one.own), "beside": one.other[0], **{name: getattr(one, name).as_json() for name in _RATIOS}}
+
+
+def bft_row(cost: BftCost) -> tuple[str, ...]:
+    """Returns a row of `BFT_COLUMNS`."""
+    raft = (ratio_text(cost.raft.per_s), ratio_text(cost.raft.p50_ms)) if cost.raft else ("-", "-")
+    return (
+        name_of(cost.group),
+        cost.group[3],
+        *raft,
+        f"{cost.verifications:.3g}",
+        f"{cost.limit_per_s:,.0f}",
+        ratio_text(cost.share),
+    )
+
+
+def bft_json(cost: BftCost) -> dict[str, Any]:
+    return {
+        **_named(cost.group),
+        "raft": {name: getattr(cost.raft, name).as_json() for name in _RATIOS} if cost.raft else None,
+        "verifications_per_update": round(cost.verifications, 4),
+        "limit_per_s": round(cost.limit_per_s),
+        "share_of_limit": cost.share.as_json(),
+    }
 
 
 def target_rows(runs: Sequence[Run]) -> list[tuple[str, ...]]:
@@ -109,7 +175,7 @@ def caption(result: BenchResult, runs: Sequence[Run]) -> str:
 
 
 def _versions(runs: Sequence[Run]) -> str:
-    return ", ".join(dict.fromkeys(f"{run.system} {run.version}" for run in runs))
+    return ", ".join(dict.fromkeys(f"{run.system} {run.version}" + " (past its end of life)" * _outdated(run) for run in runs))
 
 
 def bullets(*items: str) -> str:
@@ -126,6 +192,8 @@ def table(columns: Sequence[str], body: Sequence[Sequence[str]]) -> str:
 
 def render(result: BenchResult, runs: Sequence[Run], images: Sequence[str]) -> str:
     """Returns the section of `targets`. `images`: paths of the plots, relative to the page."""
+    ratios, measured = ratio_rows(runs), {run.system for run in runs}
+    costs = [bft_row(cost) for cost in bft_costs(runs, result["machines"])]
     missed = limits(runs, result["environment"])
     notes = [*result["missing"].values(), *result["problems"], *warnings(runs)]
     parts = [
@@ -137,10 +205,19 @@ def render(result: BenchResult, runs: Sequence[Run], images: Sequence[str]) -> s
             f"Settings: {settings_text(result['settings'])}",
         ),
         f"{LATENCY} A figure is the mean of all repetitions, ± half of its 95 % confidence interval. "
-        "`gap ms` is the longest time without an acknowledgement.",
+        "`gap ms` is the longest time without an acknowledgement. CPU is the share of one core; a client near "
+        "100 % would be the limit. The systems do not do the same work:",
+        "\n".join(f"- **{name}** {text}" for name, text in _DIFFERENCES.items() if name in measured),
         "### Targets",
         table(TARGET_COLUMNS, target_rows(runs)),
         *(["What limits the missed targets:", bullets(*missed)] if missed else []),
+        "### Beside competitors",
+        "Our figure divided by theirs, within each repetition. More throughput is better, and less latency.",
+        table(RATIO_COLUMNS, ratios) if ratios else "No competitor was measured.",
+        "### BFT",
+        "Beside a Raft cluster that tolerates as many stopped nodes, and beside the limit: the throughput if all cores did "
+        "nothing but the [verifications that the protocol needs](bench-command.md#targets), at `verify us` each.",
+        table(BFT_COLUMNS, costs) if costs else "BFT was not measured.",
         "### Figures",
         table(COLUMNS, rows(runs)),
         *(f"![Throughput and latency percentiles of each load]({quote(image)})" for image in images),

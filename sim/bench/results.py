@@ -26,6 +26,9 @@ SHARES: Final = {
     "max_ms": 1.0,
 }
 """Field of `Run` -> the percentile of the latencies that it contains, as a share."""
+OUTAGE_GOES_ON: Final = "the outage had not ended when the load did, so it is longer than `gap ms`; use more --seconds"
+Group = tuple[str, int, int, str]
+"""What repetitions have in common: system, nodes, size of the values, load."""
 
 
 @dataclass(slots=True)
@@ -55,7 +58,7 @@ class Run:
     """Longest time without an acknowledgement."""
     failed: int
     error: str
-    """The most frequent error; empty if there was none."""
+    """`OUTAGE_GOES_ON`, or else the most frequent error; empty if there was none."""
     void: str
     """Why the figures say nothing about the system; empty if they are valid."""
     client_cores: float
@@ -79,8 +82,7 @@ class Run:
         return self.client_cores + self.server_cores
 
     @property
-    def group(self) -> tuple[str, int, int, str]:
-        """What repetitions have in common: system, nodes, size of the values, load."""
+    def group(self) -> Group:
         return (self.system, self.nodes, self.value_bytes, self.load)
 
 
@@ -102,6 +104,11 @@ class BenchResult(TypedDict):
     simulated: NotRequired[list[dict[str, Any]]]
     """From `scale`: the fields of each `sim.bench.scale.Scale`."""
     targets: NotRequired[list[dict[str, str]]]
+    ratios: NotRequired[list[dict[str, Any]]]
+    """Our figures divided by those of each competitor."""
+    bft: NotRequired[list[dict[str, Any]]]
+    """From `targets`: BFT beside Raft, and beside its signature verifications."""
+    warnings: NotRequired[list[str]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,7 +150,7 @@ def summarise(setting: Setting, load: Load, repetition: int, seconds: float, mea
         **{name: round(percentile(ordered, share) * 1000, 4) for name, share in SHARES.items()},
         longest_gap_ms=round(recorder.longest_gap * 1000, 3),
         failed=recorder.errors.total(),
-        error=errors[0][0] if errors else "",
+        error=OUTAGE_GOES_ON if load.failover and recorder.gap_is_open else errors[0][0] if errors else "",
         void=why_void(usage, setting.cores_per_server, late),
         client_cores=round(usage.client, 3),
         server_cores=round(servers, 3),
@@ -151,6 +158,12 @@ def summarise(setting: Setting, load: Load, repetition: int, seconds: float, mea
         machine=setting.machine,
         **{name: round(value, 2) for name, value in measured.more.items()},
     )
+
+
+def name_of(group: Group) -> str:
+    """Returns the system with its number of nodes, and the size of the values if it is not the usual 256 bytes."""
+    system, nodes, size, _ = group
+    return f"{system}, {nodes} nodes" + (f", {size:,} bytes" if size != 256 else "")
 
 
 @dataclass(slots=True)
@@ -161,9 +174,7 @@ class Figure:
 
     @property
     def name(self) -> str:
-        """The system with its number of nodes, and the size of the values if it is not the usual 256 bytes."""
-        run = self.runs[0]
-        return f"{run.system}, {run.nodes} nodes" + (f", {run.value_bytes:,} bytes" if run.value_bytes != 256 else "")
+        return name_of(self.runs[0].group)
 
     def interval(self, name: str) -> Interval:
         """Returns the mean of a field of `Run` with its confidence interval."""
@@ -172,7 +183,7 @@ class Figure:
 
 def figures(runs: Iterable[Run]) -> list[Figure]:
     """Returns one figure for each load of each system, in the order of the first runs. Void runs are left out."""
-    groups: dict[tuple[str, int, int, str], list[Run]] = {}
+    groups: dict[Group, list[Run]] = {}
     for run in runs:
         if not run.void:
             groups.setdefault(run.group, []).append(run)

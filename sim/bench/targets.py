@@ -1,15 +1,19 @@
-"""The project's targets for its speed, and whether a benchmark met them."""
+"""Ratios between the figures of one run: the project's targets, the comparison with competitors, and what BFT costs.
+
+No target is an absolute speed, because that would be a statement about the machine.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from statistics import fmean
 from typing import Final
 
 from sim.bench.loads import READ, Load
-from sim.bench.results import Run
-from sim.bench.statistics import Interval, mean_interval, paired_ratio
+from sim.bench.machine import Environment
+from sim.bench.results import Group, Run, figures
+from sim.bench.statistics import Interval, paired_ratio
 
 ALONE: Final = Load(1)
 MANY_UPDATES: Final = Load(1000)
@@ -19,113 +23,169 @@ BUNDLED_DARK: Final = Load(1000, bundle=32, dark=True)
 SIGNED_EACH: Final = Load(1000, bundle=1)
 SIGNED_TOGETHER: Final = Load(1000, bundle=1000)
 
-SHARED: Final = (ALONE, MANY_UPDATES, READS)
+UPDATES: Final = (ALONE, MANY_UPDATES)
+SHARED: Final = (*UPDATES, READS)
 """Loads for Raft and its competitors."""
 SIGNED: Final = (ALONE, BUNDLED, BUNDLED_DARK, SIGNED_EACH, SIGNED_TOGETHER)
 """Loads for BFT."""
+LARGE: Final = 4096
+"""Bytes of a large value."""
+COMPETITORS: Final = ("etcd", "nats", "pysyncobj")
 
 
-@dataclass(frozen=True, slots=True)
-class Target:
-    """A bound for a field of `sim.bench.results.Run`, or for the ratio of this field to the same field of another system or
-    load."""
+def _repetitions(runs: Sequence[Run], group: Group) -> dict[int, Run]:
+    """Returns the valid runs of a group, by the number of their repetition."""
+    return {run.repetition: run for run in runs if run.group == group and not run.void}
 
-    text: str
-    field: str
-    system: str
-    load: Load
-    bound: float
-    unit: str
-    beside: tuple[str, Load] | None = None
-    """The system and load to compare with; None: the bound is for the field itself."""
-    at_least: bool = False
-    """Whether the value must reach the bound; otherwise it must stay below."""
-    nodes: int = 3
-    verifications: float = 0.0
-    """About how many signatures all nodes together verify for one operation."""
 
-    def measure(self, runs: Sequence[Run]) -> Interval | None:
-        """Returns the measured value; None if the runs do not contain it."""
-        own = self._values(runs, self.system, self.load)
-        if self.beside is None:
-            return mean_interval(list(own.values())) if own else None
-        other = self._values(runs, *self.beside)
-        both = [repetition for repetition in own if repetition in other]
-        return paired_ratio([own[place] for place in both], [other[place] for place in both]) if both else None
+def ratio_of(runs: Sequence[Run], field: str, own: Group, other: Group) -> Interval | None:
+    """Returns a field of `Run` in `own` divided by that in `other`, taken within each repetition. None if none has both."""
+    above, below = _repetitions(runs, own), _repetitions(runs, other)
+    both = [number for number in above if number in below]
+    if not both:
+        return None
+    return paired_ratio([getattr(above[number], field) for number in both], [getattr(below[number], field) for number in both])
 
-    def _values(self, runs: Sequence[Run], system: str, load: Load, field: str = "") -> dict[int, float]:
-        """Returns repetition number -> value of a field of `Run`, for the valid repetitions. `field`: default this target's."""
-        return {
-            run.repetition: getattr(run, field or self.field)
-            for run in runs
-            if (run.system, run.load, run.nodes, run.value_bytes) == (system, str(load), self.nodes, 256) and not run.void
-        }
 
-    def verdict(self, runs: Sequence[Run]) -> tuple[str, str, str]:
-        """Returns the measured value, the bound, and `met`, `missed by` how much, or `not measured`."""
-        wanted = f"{'at least' if self.at_least else 'below'} {self.bound:,g}{self.unit}"
-        found = self.measure(runs)
-        if found is None:
-            return "-", wanted, "not measured"
-        value = _number(found.middle)
-        if found.repetitions > 1:
-            value += f" ({_number(found.low)} to {_number(found.high)})"
-        met = found.middle >= self.bound if self.at_least else found.middle < self.bound
-        return (value + self.unit, wanted, "met" if met else f"missed by {abs(found.middle / self.bound - 1):.0%}")
-
-    def limit(self, runs: Sequence[Run], cores: int, verify_us: float = 0.0) -> str:
-        """Returns what limits the measured value if the target was missed: the CPU time that an operation needs. Otherwise
-        returns an empty string. `verify_us`: how long this machine takes to verify a signature; 0 if not known."""
-        if not self.verdict(runs)[2].startswith("missed"):
-            return ""
-        own = self._cpu_us(runs, self.system, self.load)
-        text = f"an operation takes {own:,.0f} us of CPU time in all processes together; {cores} cores "
-        if self.field == "per_s":
-            text += f"allow at most {cores * 1e6 / own:,.0f}/s"
-        else:
-            count = self.load.in_flight
-            text += f"need at least {count * own / cores / 1000:,.2f} ms for {count:,} in flight"
-        if self.beside is not None and self.beside[0] != self.system:
-            text += f". {self.beside[0]} takes {self._cpu_us(runs, *self.beside):,.0f} us"
-        if self.beside is None:
-            allowed = cores * (1e6 / self.bound if self.field == "per_s" else 1000 * self.bound / self.load.in_flight)
-            text += f". The target allows at most {allowed:,.0f} us"
-        if self.verifications and verify_us:
-            product = f"{self.verifications:g} x {verify_us:,.0f} us = {self.verifications * verify_us:,.0f} us"
-            text += f". Verifying signatures alone takes {product}"
-        return text
-
-    def _cpu_us(self, runs: Sequence[Run], system: str, load: Load) -> float:
-        """Returns the mean CPU time of an operation in microseconds, for the client and all nodes together."""
-        used, operations = (self._values(runs, system, load, field) for field in ("cores_used", "per_s"))
-        return fmean(1e6 * used[repetition] / operations[repetition] for repetition in used)
+def ratio_text(found: Interval | None) -> str:
+    """Returns a ratio with its confidence interval, such as `7.7 (7.12 to 8.32)`."""
+    if found is None:
+        return "-"
+    return _number(found.middle) + (f" ({_number(found.low)} to {_number(found.high)})" if found.repetitions > 1 else "")
 
 
 def _number(value: float) -> str:
     """Returns a number as text: with three significant digits, or without decimals from 1,000 on."""
-    return f"{value:,.0f}" if abs(value) >= 1000 else f"{value:.3g}"
+    return f"{value:,.0f}" if abs(value) >= 999.5 else f"{value:.3g}"
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """A bound for the ratio of a field of `Run` to the same field of another system or load."""
+
+    text: str
+    field: str
+    load: Load
+    bound: float
+    at_least: bool = False
+    """Whether the ratio must reach the bound; otherwise it must stay below."""
+    system: str = "raft"
+    nodes: int = 3
+    value_bytes: int = 256
+    beside: str | Load = "etcd"
+    """Another system under the same load, or another load on the same system."""
+    unit: str = " times etcd's"
+
+    @property
+    def _groups(self) -> tuple[Group, Group]:
+        system, load = (self.beside, self.load) if isinstance(self.beside, str) else (self.system, self.beside)
+        return (self.system, self.nodes, self.value_bytes, str(self.load)), (system, self.nodes, self.value_bytes, str(load))
+
+    def measure(self, runs: Sequence[Run]) -> Interval | None:
+        """Returns the measured ratio; None if the runs do not contain it."""
+        return ratio_of(runs, self.field, *self._groups)
+
+    def verdict(self, runs: Sequence[Run]) -> tuple[str, str, str]:
+        """Returns the measured ratio, the bound, and `met`, `missed by` how much, or `not measured`."""
+        wanted = f"{'at least' if self.at_least else 'below'} {self.bound:,g}{self.unit}"
+        found = self.measure(runs)
+        if found is None:
+            return "-", wanted, "not measured"
+        met = found.middle >= self.bound if self.at_least else found.middle < self.bound
+        return ratio_text(found) + self.unit, wanted, "met" if met else f"missed by {abs(found.middle / self.bound - 1):.0%}"
+
+    def limit(self, runs: Sequence[Run], cores: int) -> str:
+        """Returns the arithmetic of a missed target: the CPU time that an operation needs, and that the target allows. Otherwise
+        returns an empty string."""
+        if not self.verdict(runs)[2].startswith("missed"):
+            return ""
+        own, other = (list(_repetitions(runs, group).values()) for group in self._groups)
+        used, wanted = _cpu_us(own), self.bound * fmean(getattr(run, self.field) for run in other)
+        text = f"an operation takes {used:,.1f} us of CPU time in all processes together"
+        if isinstance(self.beside, str):
+            text += f" ({self.beside}: {_cpu_us(other):,.1f} us)"
+        text += f", and they use {fmean(run.cores_used for run in own):.2f} of {cores} cores. "
+        if self.field == "per_s":
+            return f"{text}The target is {wanted:,.0f}/s, which leaves {cores * 1e6 / wanted:,.1f} us on all cores"
+        count = self.load.in_flight
+        return f"{text}The target is {wanted:,.2f} ms; {count:,} in flight take {count * used / 1000:,.2f} ms of CPU time"
+
+
+def _cpu_us(runs: Sequence[Run]) -> float:
+    """Returns the mean CPU time of an operation in microseconds, for the client and all nodes together."""
+    return fmean(1e6 * run.cores_used / run.per_s for run in runs)
 
 
 TARGETS: Final = (
+    Target("throughput with 1,000 updates in flight", "per_s", MANY_UPDATES, 10, at_least=True),
+    Target("the same with values of 4 KiB", "per_s", MANY_UPDATES, 3, at_least=True, value_bytes=LARGE),
+    Target("p99 with 1,000 updates in flight", "p99_ms", MANY_UPDATES, 0.2),
+    Target("median with one update in flight", "p50_ms", ALONE, 1),
+    Target("throughput with 64 linearizable reads in flight", "per_s", READS, 5, at_least=True),
     Target(
-        "throughput with 1,000 updates in flight", "per_s", "raft", MANY_UPDATES, 6.5, " times etcd's",
-        ("etcd", MANY_UPDATES), at_least=True,
-    ),
-    Target(
-        "p99 with 1,000 updates in flight", "p99_ms", "raft", MANY_UPDATES, 0.2, " times etcd's", ("etcd", MANY_UPDATES)
-    ),
-    Target("median with one update in flight", "p50_ms", "raft", ALONE, 1.0, " times etcd's", ("etcd", ALONE)),
-    Target(
-        "throughput with 64 linearizable reads in flight", "per_s", "raft", READS, 5.0, " times etcd's", ("etcd", READS),
-        at_least=True,
-    ),
-    Target("BFT: median with one update in flight", "p50_ms", "bft", ALONE, 8.0, " ms", nodes=4, verifications=31),
-    Target(
-        "BFT: throughput with 32 updates per signature", "per_s", "bft", BUNDLED, 20_000, " updates/s", at_least=True, nodes=4,
-        verifications=4 / 32,
-    ),
-    Target(
-        "BFT: the same with one node stopped", "per_s", "bft", BUNDLED_DARK, 0.7, " times that with all nodes",
-        ("bft", BUNDLED), at_least=True, nodes=4,
+        "BFT: throughput with one node stopped", "per_s", BUNDLED_DARK, 0.7, at_least=True, system="bft", nodes=4, beside=BUNDLED,
+        unit=" times that with all nodes",
     ),
 )  # fmt: skip
+
+
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """The figures of one load divided by those of another system."""
+
+    own: Group
+    other: Group
+    per_s: Interval
+    p50_ms: Interval
+    p99_ms: Interval
+
+
+def _compared(runs: Sequence[Run], own: Group, other: Group) -> Comparison | None:
+    per_s, p50_ms, p99_ms = (ratio_of(runs, field, own, other) for field in ("per_s", "p50_ms", "p99_ms"))
+    return Comparison(own, other, per_s, p50_ms, p99_ms) if per_s and p50_ms and p99_ms else None
+
+
+def beside_competitors(runs: Sequence[Run]) -> Iterator[Comparison]:
+    """Compare each of our figures with every competitor that had the same nodes, values and load."""
+    for own in (figure.runs[0].group for figure in figures(runs)):
+        for competitor in () if own[0] in COMPETITORS else COMPETITORS:
+            if found := _compared(runs, own, (competitor, *own[1:])):
+                yield found
+
+
+@dataclass(frozen=True, slots=True)
+class BftCost:
+    """A load on BFT, beside Raft and beside the signature verifications that the protocol needs."""
+
+    group: Group
+    raft: Comparison | None
+    """Beside a Raft cluster that tolerates as many stopped nodes, with all of them running."""
+    verifications: float
+    """For each update, on all nodes together (`needed_verifications`)."""
+    limit_per_s: float
+    """The throughput if all cores did nothing but these verifications."""
+    share: Interval
+    """The throughput divided by that limit."""
+
+
+def needed_verifications(nodes: int, load: Load, updates_per_signature: float) -> float:
+    """Returns a lower bound of the signatures that all nodes together verify for each update of a closed loop. Every running node
+    verifies each signature of the client. Between the start of an update and its commit lie two certificates, which all updates
+    in flight can share. A node verifies all their votes but its own."""
+    quorum = nodes - (nodes - 1) // 3
+    return (nodes - load.dark) * (1 / updates_per_signature + 2 * (quorum - 1) / load.in_flight)
+
+
+def bft_costs(runs: Sequence[Run], machines: Mapping[str, Environment]) -> Iterator[BftCost]:
+    """Compare the figures of BFT under the loads `SIGNED`. `machines`: `Run.machine` -> its description."""
+    loads = {str(load): load for load in SIGNED}
+    for figure in figures(runs):
+        system, nodes, size, words = group = figure.runs[0].group
+        if system != "bft" or words not in loads:
+            continue
+        load = loads[words]
+        needed = [needed_verifications(nodes, load, max(1.0, run.updates_per_signature)) for run in figure.runs]
+        used = [machines[run.machine] for run in figure.runs]
+        limits = [one["cores"] * 1e6 / one["verify_us"] / count for one, count in zip(used, needed, strict=True)]
+        raft = _compared(runs, group, ("raft", 2 * ((nodes - 1) // 3) + 1, size, str(Load(load.in_flight))))
+        yield BftCost(group, raft, fmean(needed), fmean(limits), paired_ratio([run.per_s for run in figure.runs], limits))

@@ -19,14 +19,14 @@ from node.io.config.config import BFT, RAFT
 from sim.bench.loads import Load
 from sim.bench.machine import Environment, describe_machine
 from sim.bench.results import Run, Setting, summarise
-from sim.bench.systems import cluster, etcd, pysyncobj
-from sim.bench.systems.system import BenchError, Missing, RunningCluster, data_folder
+from sim.bench.systems import cluster, etcd, nats, pysyncobj
+from sim.bench.systems.system import BenchError, Missing, NotOffered, RunningCluster, data_folder
 from sim.bench.workers import machine_name
 
 Open = Callable[[Path, int, int], AbstractContextManager[RunningCluster]]
 """Runs a cluster during `with`. Arguments: folder for its data, number of nodes, bytes of a value."""
 OWN: Final[dict[str, Open]] = {RAFT: partial(cluster.running, protocol=RAFT), BFT: partial(cluster.running, protocol=BFT)}
-PEERS: Final[dict[str, Open]] = {"etcd": etcd.running, "pysyncobj": pysyncobj.running}
+PEERS: Final[dict[str, Open]] = {"etcd": etcd.running, "nats": nats.running, "pysyncobj": pysyncobj.running}
 """Competitors. `OWN` contains this project's protocols."""
 MAX_IN_FLIGHT: Final = 16 << 20
 """Maximum total bytes of the values in flight. With twice as many, a node refuses updates, and the benchmark would measure the
@@ -50,7 +50,7 @@ class Results:
     runs: list[Run] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
     missing: dict[str, str] = field(default_factory=dict)
-    """Competitor that is not installed -> a text that names its package."""
+    """Competitor that is not installed, or what one does not offer -> a text that says so."""
     machines: dict[str, Environment] = field(default_factory=dict)
     """Name of a machine that has measured -> its description (`describe_machine`)."""
     stopped: dict[tuple[str, int, int, str], str] = field(default_factory=dict)
@@ -130,8 +130,12 @@ def _measure_one(
                     measured = system.measure(load, min(2.0, seconds / 3), seconds)
                     results.runs.append(summarise(setting, load, repetition, seconds, measured))
                     results.stopped[results.runs[-1].group] = measured.stopped
+                except NotOffered as error:
+                    results.missing[f"{name}, {load}"] = f"{name} was not run with {load}: {error}"
                 except BenchError as error:
                     results.problems.append(f"{name}, {load}: {error}. Last log lines: {system.servers.logs()}")
+    except NotOffered as error:
+        results.missing[f"{name}, {contender.nodes} nodes"] = f"{name} was not run with {contender.nodes} nodes: {error}"
     except Missing as error:
         results.missing[name] = str(error)
         say(f"{error}. The run goes on without it.")

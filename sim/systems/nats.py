@@ -70,7 +70,7 @@ class Nats(System):
         if self.sync_interval and [int(part) for part in self.version().split(".")[:2]] < [2, 10]:
             raise SystemUnavailable(
                 f"nats-server {self.version()} cannot sync before it acknowledges: `sync_interval` needs 2.10 or later "
-                "(Debian 13 has it). Install that, or test nats-default-sync"
+                "(Debian 13 has it). Install that; a drill can also test nats-default-sync"
             )
 
     def version(self) -> str:

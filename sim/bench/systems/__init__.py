@@ -1,4 +1,5 @@
 """What the benchmarks measure: running clusters, each with a load client.
 
-Start with `system.py`, the interface. `cluster.py` implements it for this project, `etcd.py` and `pysyncobj.py` for competitors.
+Start with `system.py`, the interface. `cluster.py` implements it for this project, `pysyncobj.py` for that library, and
+`peer.py` for competitors with a network protocol (`etcd.py`, `nats.py`).
 """

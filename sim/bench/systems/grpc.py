@@ -9,8 +9,9 @@ over HTTP/2, and Protocol Buffers (https://protobuf.dev/programming-guides/encod
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass
 from typing import Final
+
+from sim.bench.systems.peer import Finished
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
@@ -54,16 +55,6 @@ def request_headers(authority: str, path: str) -> tuple[bytes, bytes]:
 def message(body: bytes) -> bytes:
     """Returns an uncompressed gRPC message with its prefix."""
     return b"\0" + len(body).to_bytes(4) + body
-
-
-@dataclass(slots=True)
-class Finished:
-    """A call that has ended."""
-
-    intended: float
-    """When the call was meant to start, as passed to `Calls.start`."""
-    error: str
-    """Why the call failed; empty if the server returned a message."""
 
 
 class Calls:

@@ -39,6 +39,10 @@ class Missing(BenchError):
     """A competitor is not installed. The text names the package that provides it."""
 
 
+class NotOffered(BenchError):
+    """A competitor cannot do what a load or a size of cluster asks for. The text says what it lacks."""
+
+
 @dataclass(slots=True)
 class Measured:
     """The raw results of one load."""

@@ -18,6 +18,7 @@ from sim.bench import page, workers
 from sim.bench.loads import LATENCY
 from sim.bench.results import FORMAT, BenchResult, Run
 from sim.bench.systems.system import BenchError
+from sim.bench.targets import beside_competitors
 from sim.bench.throughput import Contender, Results, measure_all, measure_repetition
 from sim.cli.bench.output import check_output, console, fail, say, show_machines, show_table
 from sim.cli.command_line import Finite
@@ -40,6 +41,9 @@ folder_option = click.option(
     "--folder",
     type=click.Path(path_type=Path, exists=True, file_okay=False, writable=True),
     help="folder for the nodes' data (default: the temp folder)",
+)
+from_option = click.option(
+    "--from", "source", type=click.Path(path_type=Path), help="measure nothing, but take the results from this file of --out"
 )
 json_option = click.option("--json", "as_json", is_flag=True, help="print JSON instead of text")
 
@@ -130,6 +134,8 @@ class Measurement:
     def finish(self, result: BenchResult, runs: Sequence[Run]) -> NoReturn:
         """Write the files, print the result, and exit: with 1 if a load failed or all runs are void (`Run.void`), otherwise with
         0. A competitor that is not installed does not count as a failure."""
+        result["ratios"] = [page.ratio_json(one) for one in beside_competitors(runs)]
+        result["warnings"] = page.warnings(runs)
         text = json.dumps(result, indent=2)
         valid = any(not run.void for run in runs)
         draw = partial(page.plot, runs, caption=page.caption(result, runs)) if valid else None
@@ -140,7 +146,9 @@ class Measurement:
             show_machines(result["machines"])
             console.print(f"{page.settings_text(result['settings'])}. {LATENCY}", soft_wrap=True)
             show_table(page.COLUMNS, page.rows(runs), spare=page.SPARE)
-            for line in page.warnings(runs):
+            if ratios := page.ratio_rows(runs):
+                show_table(page.RATIO_COLUMNS, ratios, spare=("p99",))
+            for line in result["warnings"]:
                 console.print(line, style="bold red", soft_wrap=True)
         for line in (*result["missing"].values(), *result["problems"]):
             echo(f"bench: {line}", err=True)

@@ -27,11 +27,11 @@ from sim.cli.bench.throughput import protocol_option
 from sim.cli.command_line import Finite, Names
 
 ELECTIONS: Final = (20, 40, 60, 90, 120, 180, 300)
-PEERS = ("etcd",)
+PEERS = ("etcd", "nats")
 """Competitors that these commands can measure. PySyncObj is not one of them: its load runs inside the leader's process, which the
 commands kill."""
 
-peer_option = click.option("--peer", "peers", default="", type=Names(PEERS), help="competitors: etcd")
+peer_option = click.option("--peer", "peers", default="", type=Names(PEERS), help="competitors: etcd,nats")
 plot_option = click.option("--plot", "image", type=click.Path(path_type=Path), help="draw the result into this .svg or .pdf file")
 nodes_option = click.option("--nodes", type=click.IntRange(3, 10), help="default: 3, with bft 4")
 

@@ -7,9 +7,11 @@ import os
 import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
 
 from node.admin.console import Console
+from node.formats import NewerFormat, check_version
+from node.io.documents import read_json
 from node.io.terminal import echo
 from sim.cli import tables
 
@@ -33,6 +35,20 @@ def check_output(path: Path, as_json: bool) -> None:
         fail(2, f"the folder of {path} does not exist", as_json)
     if path.is_dir() or not os.access(path if path.exists() else folder, os.W_OK):
         fail(2, f"{path} cannot be written", as_json)
+
+
+def read_result(path: Path, as_json: bool, version: int = 1) -> dict[str, Any]:
+    """Returns the JSON object that a benchmark has written. Exits with 2 if there is none, or its format is after `version`."""
+    try:
+        result = read_json(path, pipe=True)
+        if not isinstance(result, dict):
+            raise ValueError("it is no JSON object")
+        check_version(str(path), result.get("format", 1), version)
+    except NewerFormat as error:
+        fail(2, str(error), as_json)
+    except ValueError as error:
+        fail(2, f"{path} is not a result of this benchmark: {error}", as_json)
+    return result
 
 
 def show_environment(environment: Mapping[str, object]) -> None:

@@ -7,13 +7,11 @@ import sys
 from collections.abc import Sequence
 from dataclasses import asdict, replace
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
 import click
 
-from node.formats import NewerFormat, check_version
 from node.io.config.config import BFT, PROTOCOLS, RAFT
-from node.io.documents import read_json
 from node.io.terminal import echo
 from sim.bench import page
 from sim.bench.loads import MANY, READ, WRITE, Load
@@ -21,10 +19,10 @@ from sim.bench.page import plot
 from sim.bench.results import FORMAT, BenchResult, Run, compare, parse_runs
 from sim.bench.scale import measure_scale
 from sim.bench.systems.system import BenchError
-from sim.bench.targets import SHARED, SIGNED
+from sim.bench.targets import LARGE, MANY_UPDATES, SHARED, SIGNED, UPDATES, bft_costs
 from sim.bench.throughput import OWN, PEERS, Contender, check_bytes, nodes_of
-from sim.cli.bench.measurement import Measurement, measurement_options
-from sim.cli.bench.output import check_output, console, fail, show_table
+from sim.cli.bench.measurement import Measurement, check_files, from_option, measurement_options
+from sim.cli.bench.output import check_output, console, fail, read_result, show_table
 from sim.cli.command_line import Finite, Names
 
 SIZES: Final = (16, 256, 4096, 16_384)
@@ -156,9 +154,10 @@ def scale(measurement: Measurement, protocols: tuple[str, ...], peers: tuple[str
     type=click.Path(path_type=Path),
     help="write the results as a marked section of this Markdown page, whose other text stays, and the plots to ../images",
 )
+@from_option
 @measurement_options
-def targets(measurement: Measurement, long: bool, to: Path | None) -> None:
-    """Measure the figures for which the project has targets, and say which targets are met."""
+def targets(measurement: Measurement, long: bool, to: Path | None, source: Path | None) -> None:
+    """Measure Raft beside its competitors and BFT beside Raft, and say which targets are met."""
     if to is not None:
         for path in (to, *images_of(to)):
             check_output(path, measurement.as_json)
@@ -166,41 +165,62 @@ def targets(measurement: Measurement, long: bool, to: Path | None) -> None:
             page.with_section(to, SECTION, "")
         except (OSError, ValueError) as error:
             fail(2, f"{to} cannot take the results: {error}", measurement.as_json)
-    result, runs = measurement.run(plan(long))
-    rows = page.target_rows(runs)
+    result, runs = measurement.run(plan(long)) if source is None else read_measured(source, measurement)
+    rows, costs = page.target_rows(runs), list(bft_costs(runs, result["machines"]))
     result["targets"] = [dict(zip(page.TARGET_COLUMNS, row, strict=True)) for row in rows]
-    if to is not None and runs:
-        write_page(to, result, runs)
+    result["bft"] = [page.bft_json(cost) for cost in costs]
     if not measurement.as_json:
         show_table(page.TARGET_COLUMNS, rows)
         for line in page.limits(runs, result["environment"]):
             console.print(line, soft_wrap=True)
-    measurement.finish(result, runs)
+        show_table(page.BFT_COLUMNS, [page.bft_row(cost) for cost in costs], spare=("system", "limit/s"))
+    try:
+        measurement.finish(result, runs)
+    finally:  # the page comes last, so that the files of --out exist whatever happens to it
+        if to is not None and runs:
+            write_page(to, result, runs)
 
 
 def plan(long: bool) -> list[Contender]:
-    """Returns the systems and loads that the targets need, and with `long` more nodes and other sizes."""
+    """Returns the systems and loads that the targets need, and with `long` more nodes and small values."""
     shared = (RAFT, *PEERS)
-    contenders = [*(Contender(system, 3, 256, SHARED) for system in shared), Contender(BFT, 4, 256, SIGNED)]
+    contenders = [Contender(system, 3, 256, UPDATES if system == "nats" else SHARED) for system in shared]
+    contenders.append(Contender(BFT, 4, 256, SIGNED))
+    contenders += [Contender(system, 3, LARGE, UPDATES) for system in shared if long or system != "pysyncobj"]
     if long:
-        contenders += [Contender(system, nodes, 256, SHARED[:2]) for nodes in (5, 7) for system in shared]
-        contenders += [Contender(system, 3, size, SHARED[1:2]) for size in (16, 4096) for system in shared]
+        contenders += [Contender(system, nodes, 256, UPDATES) for nodes in (5, 7) for system in shared]
+        contenders += [Contender(system, 3, 16, (MANY_UPDATES,)) for system in shared]
         contenders.append(Contender(BFT, 7, 256, SIGNED[:2]))
     return contenders
 
 
+def read_measured(path: Path, measurement: Measurement) -> tuple[BenchResult, list[Run]]:
+    """Returns what `Measurement.run` returned when `path` was written. Exits with 2 if the file has anything else."""
+    check_files(measurement.files, measurement.as_json)
+    result = cast(BenchResult, read_result(path, measurement.as_json, FORMAT))
+    try:
+        runs = parse_runs(result["runs"])
+        page.render(result, runs, ())  # reads every field that is needed later
+    except KeyError as error:
+        fail(2, f"{path} is not a result of this benchmark: it lacks the key {error}", measurement.as_json)
+    except (ValueError, TypeError, AttributeError, ArithmeticError) as error:
+        fail(2, f"{path} is not a result of this benchmark: {error}", measurement.as_json)
+    return result, runs
+
+
 def images_of(page: Path) -> list[Path]:
-    """Returns the files of a page's plots: one for our own Raft beside its competitors, and one for BFT."""
+    """Returns the files of a page's plots: Raft beside its competitors, BFT, and large values."""
     folder = page.absolute().parent.parent / "images"
-    return [folder / "benchmarks.svg", folder / "benchmarks-bft.svg"]
+    return [folder / "benchmarks.svg", folder / "benchmarks-bft.svg", folder / "benchmarks-large.svg"]
 
 
 def write_page(path: Path, result: BenchResult, runs: Sequence[Run]) -> None:
-    """Write the section, with one plot for BFT (4 nodes) and one for the other systems (3 nodes, values of 256 bytes)."""
+    """Write the section, with the plots of `images_of`."""
     images = []
     shared = [run for run in runs if (run.nodes, run.value_bytes) == (3, 256)]
     signed = [run for run in runs if (run.system, run.nodes) == (BFT, 4)]
-    for image, chosen in zip(images_of(path), (shared, signed), strict=True):
+    large = [run for run in runs if (run.nodes, run.value_bytes) == (3, LARGE)]
+    for image, chosen in zip(images_of(path), (shared, signed, large), strict=True):
         if any(not run.void for run in chosen):
             plot(chosen, image, page.caption(result, chosen))
             images.append(f"../images/{image.name}")
@@ -229,12 +249,7 @@ def compare_(old: Path, new: Path, threshold: float, as_json: bool) -> None:
 def read_runs(path: Path, as_json: bool) -> list[Run]:
     """Returns the runs of a result. Exits with 2 if the file has none."""
     try:
-        result = read_json(path, pipe=True)
-        if isinstance(result, dict):
-            check_version(str(path), result.get("format", 1), FORMAT)
-        return parse_runs(result["runs"] if isinstance(result, dict) else None)
-    except NewerFormat as error:
-        fail(2, str(error), as_json)
+        return parse_runs(read_result(path, as_json, FORMAT)["runs"])
     except KeyError as error:
         fail(2, f"{path} is not a result of this benchmark: it lacks the key {error}", as_json)
     except ValueError as error:

@@ -19,7 +19,7 @@ from sim.bench.page import plot
 from sim.bench.results import Run, Setting, compare, figures, parse_runs, summarise
 from sim.bench.statistics import mean_interval, paired_ratio, percentile, ratio
 from sim.bench.systems.system import BenchError, Measured
-from sim.bench.targets import ALONE, MANY_UPDATES, TARGETS, Target
+from sim.bench.targets import ALONE, BUNDLED_DARK, MANY_UPDATES, TARGETS, Target, bft_costs
 from sim.cli.bench import command
 
 SETTING = Setting("raft", "0.1.0", 3, 256, 2, 1)
@@ -65,7 +65,7 @@ def test_a_summary_contains_percentiles_and_the_processor_time_of_client_servers
 
 
 @pytest.mark.parametrize(
-    ("own", "result"), [((70_000.0, 71_000.0), "met"), ((32_500.0, 32_500.0), "missed by 50%"), ((), "not measured")]
+    ("own", "result"), [((101_000.0, 102_000.0), "met"), ((50_000.0, 50_000.0), "missed by 50%"), ((), "not measured")]
 )
 def test_a_target_says_met_or_by_how_much_it_was_missed(own: tuple[float, ...], result: str) -> None:
     runs = [*make_runs("raft", *own), *make_runs("etcd", 10_000.0, 10_000.0)]
@@ -78,22 +78,54 @@ def test_targets_compare_the_same_repetitions_and_leave_void_ones_out() -> None:
     found = TARGETS[0].measure(runs)
     assert found is not None
     assert (found.middle, found.repetitions) == (pytest.approx(7.0), 2)
-    median = Target("", "p50_ms", "raft", ALONE, 8.0, " ms")
-    assert median.verdict(make_runs("raft", 10_000.0, load=ALONE)) == ("10 ms", "below 8 ms", "missed by 25%")
+    alone = [*make_runs("raft", 8_000.0, load=ALONE), *make_runs("etcd", 10_000.0, load=ALONE)]
+    assert Target("", "p50_ms", ALONE, 1).verdict(alone) == ("1.25 times etcd's", "below 1 times etcd's", "missed by 25%")
 
 
-def test_for_a_missed_target_the_limit_from_processor_time_is_reported() -> None:
-    runs = make_runs("raft", 10_000.0, load=ALONE)
-    for run in runs:
-        run.client_cores, run.server_cores, run.per_s = 0.5, 1.5, 10_000.0
-    missed = Target("", "per_s", "raft", ALONE, 20_000, "/s", at_least=True)
-    assert missed.limit(runs, 4).startswith("an operation takes 200 us of CPU time")
-    assert "4 cores allow at most 20,000/s" in missed.limit(runs, 4)
-    assert Target("", "per_s", "raft", ALONE, 9_000, "/s", at_least=True).limit(runs, 4) == ""
-    assert "2 cores need at least 0.10 ms for 1 in flight" in Target("", "p50_ms", "raft", ALONE, 8.0, " ms").limit(runs, 2)
-    assert missed.limit(runs, 2).endswith("The target allows at most 100 us")
-    signed = Target("", "p50_ms", "raft", ALONE, 8.0, " ms", verifications=31).limit(runs, 2, 150)
-    assert signed.endswith("at most 16,000 us. Verifying signatures alone takes 31 x 150 us = 4,650 us")
+def test_large_values_have_a_target_of_their_own() -> None:
+    small = [*make_runs("raft", 110_000.0), *make_runs("etcd", 10_000.0)]
+    large = [replace(run, value_bytes=4096) for run in (*make_runs("raft", 6_000.0), *make_runs("etcd", 4_000.0))]
+    assert [row[3] for row in page.target_rows([*small, *large])[:2]] == ["met", "missed by 50%"]
+
+
+def test_a_missed_target_comes_with_its_arithmetic() -> None:
+    runs = [*make_runs("raft", 26_000.0), *make_runs("etcd", 10_000.0)]  # each uses 1.3 cores
+    assert Target("", "per_s", MANY_UPDATES, 4, at_least=True).limit(runs, 2) == (
+        "an operation takes 50.0 us of CPU time in all processes together (etcd: 130.0 us), and they use 1.30 of 2 cores. "
+        "The target is 40,000/s, which leaves 50.0 us on all cores"
+    )
+    assert Target("", "per_s", MANY_UPDATES, 2, at_least=True).limit(runs, 2) == ""
+    assert Target("", "p99_ms", MANY_UPDATES, 0.2).limit(runs, 2).endswith("20.00 ms; 1,000 in flight take 50.00 ms of CPU time")
+
+
+def test_our_figures_are_divided_by_those_of_each_competitor_with_the_same_load() -> None:
+    runs = [*make_runs("raft", 40_000.0), *make_runs("etcd", 10_000.0), *make_runs("nats", 80_000.0)]
+    runs += [*make_runs("raft", 1_000.0, load=ALONE), replace(make_run("etcd", ALONE), value_bytes=4096)]
+    assert [row[2:] for row in page.ratio_rows(runs)] == [("etcd", "4", "0.25", "0.25"), ("nats", "0.5", "2", "2")]
+
+
+def test_bft_is_compared_with_raft_and_with_its_verifications() -> None:
+    alone = replace(make_run("bft", ALONE, per_s=200.0), nodes=4, updates_per_signature=1.0)
+    dark = replace(make_run("bft", BUNDLED_DARK, per_s=10_000.0), nodes=4, updates_per_signature=25.0)
+    one, many = bft_costs([alone, dark, make_run("raft", ALONE, per_s=1_000.0)], {"": {"cores": 2, "verify_us": 50.0}})
+    assert page.bft_row(one)[2:] == ("0.2", "5", "20", "2,000", "0.1")
+    assert (many.raft, many.verifications) == (None, pytest.approx(3 / 25 + 3 * 4 / 1000))
+
+
+@pytest.mark.parametrize(("version", "old"), [("3.4.23", True), ("3.5.16", False), ("3.10.0", False), ("4.0.0", False)])
+def test_an_etcd_past_its_end_of_life_is_named(version: str, old: bool) -> None:
+    runs = [replace(run, version=version) for run in make_runs("etcd", 1.0, 2.0)]
+    assert sum("end of life" in line for line in page.warnings(runs)) == old
+
+
+@pytest.mark.parametrize(("last", "warned"), [(0.5, True), (0.99, False)])
+def test_an_outage_that_outlasts_its_load_is_named(last: float, warned: bool) -> None:
+    load = Load(rate=10, failover=True)
+    recorder = LoadRecorder(load, 0.0, 0.0, 1.0)
+    for now in (0.1, 0.2, 0.3, 0.4, last):
+        recorder.finish(0.0, now)
+    run = summarise(SETTING, load, 1, 1.0, Measured(recorder, USAGE))
+    assert any("had not ended" in line for line in page.warnings([run])) is warned
 
 
 def test_a_change_counts_as_slower_only_if_it_exceeds_threshold_and_noise() -> None:
@@ -135,7 +167,7 @@ def test_runs_can_be_written_to_json_csv_and_parquet_and_read_back(tmp_path: Pat
 @pytest.mark.simulation
 def test_the_page_and_its_plots_show_all_systems(tmp_path: Path) -> None:
     runs = [*make_runs("raft", 50_000.0, 51_000.0), *make_runs("etcd", 10_000.0, 10_100.0)]
-    result = {"environment": {"cores": 2}, "settings": {"seconds": 1}, "missing": {}, "problems": ["no power"]}
+    result = {"environment": {"cores": 2}, "settings": {"seconds": 1}, "machines": {}, "missing": {}, "problems": ["no power"]}
     text = page.render(result, runs, ["../images/benchmarks.svg"])
     assert "| raft, 3 nodes | 1,000 updates in flight | 50,500 ± " in text
     assert "- no power" in text
@@ -147,6 +179,28 @@ def test_the_page_and_its_plots_show_all_systems(tmp_path: Path) -> None:
     plot(runs, tmp_path / "again.svg", page.caption(result, runs))
     assert (tmp_path / "again.svg").read_text() == drawn
     assert [len(figure.runs) for figure in figures(runs)] == [2, 2]
+
+
+@pytest.mark.simulation
+def test_the_page_is_written_again_from_stored_results(tmp_path: Path) -> None:
+    for folder in ("reference", "images"):
+        (tmp_path / folder).mkdir()
+    machine = {"cores": 2, "verify_us": 50.0}
+    runs = [asdict(run) for run in (*make_runs("raft", 50_000.0), *make_runs("nats", 10_000.0))]
+    result = {"environment": machine, "machines": {"": machine}, "settings": {}, "missing": {}, "problems": [], "runs": runs}
+    (stored := tmp_path / "stored.json").write_text(json.dumps(result))
+    arguments = ["targets", "--from", str(stored), "--page", str(tmp_path / "reference/page.md"), "--json"]
+    done = CliRunner().invoke(command.main, arguments)
+    assert done.exit_code == 0, done.output
+    assert [(one["beside"], one["per_s"]["mean"]) for one in json.loads(done.stdout)["ratios"]] == [("nats", 5.0)]
+    text = (tmp_path / "reference/page.md").read_text()
+    assert "| 1,000 updates in flight | nats | 5 | 0.2 | 0.2 |" in text
+    assert "| 20% | 110% |" in text
+    assert (tmp_path / "images/benchmarks.svg").exists()
+    for wrong in ([], {"runs": runs}, {**result, "missing": 1}, {**result, "runs": [{**runs[0], "per_s": "x"}]}):
+        stored.write_text(json.dumps(wrong))
+        done = CliRunner().invoke(command.main, arguments)
+        assert (done.exit_code, "is not a result" in done.stderr) == (2, True)
 
 
 def test_a_tool_replaces_only_its_own_section_of_a_page(tmp_path: Path) -> None:

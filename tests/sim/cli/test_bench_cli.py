@@ -149,6 +149,17 @@ def test_a_short_run_of_a_real_node(system: str, tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.slow
+def test_a_short_run_of_nats_names_what_it_does_not_offer(tmp_path: Path) -> None:
+    contenders = [Contender("nats", 7, 256, (Load(1),)), Contender("nats", 3, 256, (Load(10), Load(10, operation=READ)))]
+    results = throughput.measure_all(contenders, repeat=1, seconds=1.0, folder=tmp_path, say=lambda words: None)
+    if "nats" in results.missing:
+        pytest.skip(results.missing["nats"])
+    assert results.problems == []
+    assert [(run.load, run.failed) for run in results.runs] == [("10 updates in flight", 0)]
+    assert list(results.missing) == ["nats, 7 nodes", "nats, 10 linearizable reads in flight"]
+
+
 def test_a_page_with_half_a_section_is_refused_before_anything_is_measured(tmp_path: Path) -> None:
     for folder in ("reference", "images"):
         (tmp_path / folder).mkdir()

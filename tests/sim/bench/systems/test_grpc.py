@@ -18,7 +18,6 @@ from sim.bench.systems.grpc import (
     SETTINGS,
     WINDOW_UPDATE,
     Calls,
-    Finished,
     field,
     frame,
     message,
@@ -26,6 +25,7 @@ from sim.bench.systems.grpc import (
     request_headers,
     varint,
 )
+from sim.bench.systems.peer import Finished
 
 RESPONSE = frame(HEADERS, END_HEADERS, 1, b"\x88") + frame(DATA, 0, 1, message(b"\x0a\x00"))
 TRAILERS = frame(HEADERS, END_HEADERS | END_STREAM, 1, b"\xbf")
