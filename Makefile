@@ -9,7 +9,7 @@ DOCS := $(if $(wildcard $(READY)),$(READY),.venv/.docs)
 # Some machines forbid Python to keep what it has compiled; every start of a node would then take twice as long.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup native drill test-unit test test-slow test-all test-browser check format bench bench-full docs clean
+.PHONY: help setup native drill test-unit test test-slow test-all test-browser check format bench bench-page bench-full docs clean
 
 help: ## say what there is
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /: /' | sort
@@ -72,20 +72,42 @@ format: $(READY) ## put the sources in form
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
-BENCH_PAGE := docs/reference/benchmarks.md
-SECONDS := 5
-REPEAT ?= 5
+BENCH := $(BIN)/python scripts/bench.py
+BENCH_RESULTS := runs/bench$(if $(QUICK),-quick)
+BENCH_PAGE := $(if $(QUICK),$(BENCH_RESULTS)/reference,docs/reference)/benchmarks.md
+# Each of these commands writes its own section of the page.
+BENCH_PARTS := targets serve protocols
+# SECONDS for each load, and REPEAT, are for `targets` only.
+SECONDS := $(if $(QUICK),0.5,3)
+OPTIONS_targets = --seconds $(SECONDS) --repeat $(or $(REPEAT),$(if $(QUICK),1,4))
+ifdef QUICK
+OPTIONS_serve := --items 1000 --rate 200 --seconds 0.2 --repeat 1
+OPTIONS_protocols := --seconds 1 --repeat 1
+OPTIONS_apply := --interactions 10000
+OPTIONS_check := --operations 10000 --budget 0.1
+endif
+# A part that fails does not keep the others from running; `report` names it at the end.
+part = echo "== $(1), from $$(date +%T)"; $(BENCH) $(1) $(2) || failed="$$failed $(1)";
+report = test -z "$$failed" || { echo "these parts failed:$$failed"; exit 1; }
 
-bench: $(DRILLS) ## all benchmarks, beside etcd and PySyncObj where they are installed; says which targets are met (15 to 20 minutes)
+bench: $(DRILLS) ## all benchmarks, beside etcd, NATS and PySyncObj where they are installed (under 20 minutes; QUICK=1: a trial of 3 minutes)
+	@echo "This takes $(if $(QUICK),about 3 minutes,under 20 minutes after compiling (once: 2 to 5 minutes)). Keep the machine idle."
+	@echo "The figures go to $(BENCH_PAGE), the raw results to $(BENCH_RESULTS)."
+	@mkdir -p $(BENCH_RESULTS) $(if $(QUICK),$(BENCH_RESULTS)/reference $(BENCH_RESULTS)/images)
 	@# Nodes use the compiled modules where there are any. Without a compiler, they run interpreted.
-	-$(BIN)/python -m sim.native build
-	$(BIN)/python scripts/bench.py apply
-	$(BIN)/python scripts/bench.py check
-	$(BIN)/python scripts/bench.py targets --seconds $(SECONDS) --repeat $(REPEAT) --page $(BENCH_PAGE)
+	-$(if $(QUICK),,$(BIN)/python -m sim.native build)
+	@failed=; \
+	$(foreach name,$(BENCH_PARTS),$(call part,$(name),$(OPTIONS_$(name)) --page $(BENCH_PAGE) --out $(BENCH_RESULTS)/$(name).json)) \
+	$(foreach name,apply check,$(call part,$(name),$(OPTIONS_$(name)))) \
+	$(report)
 
-bench-full: $(DRILLS) ## the same with 60 seconds for each load, and also with 5 and 7 nodes and other sizes (three hours; REPEAT=1: 40 minutes)
+bench-page: $(DRILLS) ## write the page of the benchmarks again from the raw results, without measuring
+	@failed=; $(foreach name,$(BENCH_PARTS),$(call part,$(name),--page $(BENCH_PAGE) --from $(BENCH_RESULTS)/$(name).json)) $(report)
+
+bench-full: $(DRILLS) ## `targets` with 60 seconds for each load, and also with 5 and 7 nodes and small values (four hours; REPEAT=1: 50 minutes)
+	@mkdir -p $(BENCH_RESULTS)
 	-$(BIN)/python -m sim.native build
-	$(BIN)/python scripts/bench.py targets --long --seconds 60 --repeat $(REPEAT) --page $(BENCH_PAGE)
+	$(BENCH) targets --long --seconds 60 --repeat $(or $(REPEAT),5) --page $(BENCH_PAGE) --out $(BENCH_RESULTS)/targets.json
 
 docs: $(DOCS) ## build the documentation as a site with search in build/docs; fails on a broken link
 	@rm -rf build/docs

@@ -35,7 +35,7 @@ _RATIOS: Final = ("per_s", "p50_ms", "p99_ms")
 _DIFFERENCES: Final = {
     "raft": "puts into a key-value store in memory. A majority has synced its log before the acknowledgement. Mutual TLS on all "
     "connections; the shipped client, with sessions.",
-    "etcd": "puts into a key-value store on disk that keeps every revision, with default settings. A majority has synced its log "
+    "etcd": "puts into a key-value store on disk that keeps every revision, with default timing. A majority has synced its log "
     "before the acknowledgement. No TLS; a minimal gRPC client.",
     "nats": "appends to one subject of a stream in files, and keeps no keys. With `sync_interval: always`, each replica syncs "
     "its log, and also its stream after every single message. No TLS; a minimal client that pipelines publications.",

@@ -39,7 +39,7 @@ NOT_RUN: Final = {
 """Commands that are not run -> why."""
 
 SMALLER: Final = {
-    r"^make bench$": r"\g<0> SECONDS=1 REPEAT=1 BENCH_PAGE=benchmarks.md",
+    r"^make bench$": r"\g<0> QUICK=1",
     r"drill run default": "drill run quick",
     r"(partition explore (?!.*--(mutant|plugin|own|stop-after)).*--seeds) \d+": r"\1 8",
     r"(partition (twins|byzzfuzz) .*--(scenarios|seeds)) \d+": r"\1 20",

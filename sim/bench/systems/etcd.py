@@ -1,4 +1,4 @@
-"""etcd as a competitor, with its default settings."""
+"""etcd as a competitor, with its default settings and room for more data."""
 
 from __future__ import annotations
 
@@ -74,5 +74,6 @@ def running(folder: Path, nodes: int, size: int) -> Iterator[RunningEtcd]:
     system = installed("etcd")
     assert isinstance(system, Etcd)
     system.flags_when_alone = ()  # also a single node is measured with the default settings
+    system.flags = ("--quota-backend-bytes", str(8 << 30))  # two minutes of large values would fill the default of 2 GiB
     with started(system, folder, nodes) as (cluster, servers):
         yield RunningEtcd(system, cluster, servers, size)
