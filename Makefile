@@ -78,7 +78,7 @@ BENCH_PAGE := $(if $(QUICK),$(BENCH_RESULTS)/reference,docs/reference)/benchmark
 # Each of these commands writes its own section of the page.
 BENCH_PARTS := targets serve protocols
 # SECONDS for each load, and REPEAT, are for `targets` only.
-SECONDS := $(if $(QUICK),0.5,3)
+SECONDS := $(if $(QUICK),1,3)
 OPTIONS_targets = --seconds $(SECONDS) --repeat $(or $(REPEAT),$(if $(QUICK),1,4))
 ifdef QUICK
 OPTIONS_serve := --items 1000 --rate 200 --seconds 0.2 --repeat 1

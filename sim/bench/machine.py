@@ -93,7 +93,7 @@ def _verify_cost_us() -> float:
     """Returns the median time in microseconds that a node needs to verify a signature."""
     key = keys.SigningKey()
     signature = key.sign(b"")
-    times = timeit.repeat(lambda: keys.verify(key.public, b"", signature), number=1, repeat=100)
+    times = timeit.repeat(lambda: keys.verify(key.public, b"", signature), number=1, repeat=500)
     return round(1e6 * statistics.median(times), 1)
 
 

@@ -38,7 +38,8 @@ _DIFFERENCES: Final = {
     "etcd": "puts into a key-value store on disk that keeps every revision, with default timing. A majority has synced its log "
     "before the acknowledgement. No TLS; a minimal gRPC client.",
     "nats": "appends to one subject of a stream in files, and keeps no keys. With `sync_interval: always`, each replica syncs "
-    "its log, and also its stream after every single message. No TLS; a minimal client that pipelines publications.",
+    "its log, and also its stream after every single message, so the disk limits its throughput. No TLS; a minimal client that "
+    "pipelines publications.",
     "pysyncobj": "puts into a dictionary. Its journal is synced before a node sends a message. No TLS and no client: the load "
     "runs inside the leader.",
 }

@@ -108,7 +108,7 @@ class Target:
         if self.field == "per_s":
             return f"{text}The target is {wanted:,.0f}/s, which leaves {cores * 1e6 / wanted:,.1f} us on all cores"
         count = self.load.in_flight
-        return f"{text}The target is {wanted:,.2f} ms; {count:,} in flight take {count * used / 1000:,.2f} ms of CPU time"
+        return f"{text}The target is {wanted:,.2f} ms; the CPU time of {count:,} in flight is {count * used / 1000:,.2f} ms"
 
 
 def _cpu_us(runs: Sequence[Run]) -> float:
@@ -118,7 +118,7 @@ def _cpu_us(runs: Sequence[Run]) -> float:
 
 TARGETS: Final = (
     Target("throughput with 1,000 updates in flight", "per_s", MANY_UPDATES, 10, at_least=True),
-    Target("the same with values of 4 KiB", "per_s", MANY_UPDATES, 3, at_least=True, value_bytes=LARGE),
+    Target("throughput with 1,000 updates of 4 KiB in flight", "per_s", MANY_UPDATES, 3, at_least=True, value_bytes=LARGE),
     Target("p99 with 1,000 updates in flight", "p99_ms", MANY_UPDATES, 0.2),
     Target("median with one update in flight", "p50_ms", ALONE, 1),
     Target("throughput with 64 linearizable reads in flight", "per_s", READS, 5, at_least=True),

@@ -95,7 +95,9 @@ def test_a_missed_target_comes_with_its_arithmetic() -> None:
         "The target is 40,000/s, which leaves 50.0 us on all cores"
     )
     assert Target("", "per_s", MANY_UPDATES, 2, at_least=True).limit(runs, 2) == ""
-    assert Target("", "p99_ms", MANY_UPDATES, 0.2).limit(runs, 2).endswith("20.00 ms; 1,000 in flight take 50.00 ms of CPU time")
+    assert (
+        Target("", "p99_ms", MANY_UPDATES, 0.2).limit(runs, 2).endswith("20.00 ms; the CPU time of 1,000 in flight is 50.00 ms")
+    )
 
 
 def test_our_figures_are_divided_by_those_of_each_competitor_with_the_same_load() -> None:
