@@ -80,6 +80,7 @@ BENCH_PARTS := targets serve protocols
 # SECONDS for each load, and REPEAT, are for `targets` only.
 SECONDS := $(if $(QUICK),1,3)
 OPTIONS_targets = --seconds $(SECONDS) --repeat $(or $(REPEAT),$(if $(QUICK),1,4))
+OPTIONS_check := --operations 200000 --budget 2
 ifdef QUICK
 OPTIONS_serve := --items 1000 --rate 200 --seconds 0.2 --repeat 1
 OPTIONS_protocols := --seconds 1 --repeat 1
