@@ -167,6 +167,8 @@ class CoreView:
     first_index: int
     """First entry still in memory. Earlier entries, if there are any, are covered by a snapshot."""
     last_index: int
+    """The last entry that this node holds, committed or not. A restart recovers it. On a follower it may stay beyond the end of
+    the leader's log, in a protocol that overwrites entries and never truncates them."""
     members: tuple[NodeId, ...]
     """All members, also those that do not vote."""
     match_index: dict[NodeId, int]
@@ -276,7 +278,8 @@ class Core(Protocol):
         """Request a read barrier: a log index that covers every write acknowledged before this call. A read that is
         answered after this node has applied that index is linearizable. The answer arrives in `Out.reads` or
         `Out.refused_reads`. `lazy`: no client is waiting, so the core may delay the barrier until it sends other messages
-        anyway."""
+        anyway. Followers must serve barriers, too, usually by asking the leader; only a protocol with `vital` members
+        (`node.io.config.plugins.ProtocolDescription`) may always refuse them there."""
 
     def persisted(self, ticket: int, now: int, out: Out) -> None:
         """Called when all records up to `ticket` are durable."""
@@ -360,6 +363,14 @@ class HasPriority(Protocol):
         else the configured one."""
 
 
+class HasTimeouts(Protocol):
+    """With this, a core gets the times of a node's configuration, or of a benchmark. Otherwise it keeps its own."""
+
+    def set_timeouts(self, heartbeat: int, election: int, /) -> None:
+        """Called before `Core.recover`, but not in simulated campaigns. In microseconds: the time between two heartbeats, and the
+        shortest silence of a leader after which another node may take over."""
+
+
 class TracksTransfers(Protocol):
     """With this, a core learns which older snapshots peers are still fetching, and can keep the entries that follow them.
     Otherwise a slow peer may need one snapshot after the other."""
@@ -390,6 +401,7 @@ class CoreAbilities:
         self.member_changes: ChangesMembers | None = offering(core, "change_members")
         self.past_members: KnowsPastMembers | None = offering(core, "members_at")
         self.priority: HasPriority | None = offering(core, "set_priority")
+        self.timeouts: HasTimeouts | None = offering(core, "set_timeouts")
         self.transfers: TracksTransfers | None = offering(core, "snapshots_in_transfer")
         checkpoints: SnapshotsAtCheckpoints | None = offering(core, "snapshots_at_marks")
         self.snapshots_at_checkpoints = checkpoints is not None and bool(checkpoints.snapshots_at_marks)

@@ -10,6 +10,7 @@ from random import Random
 from typing import Final
 
 from consensus.raft import RaftCore
+from node.io.config.plugins import is_plugin
 from node.protocol import Consistency
 from sim.check.history import Operation
 from sim.virtual.base_world import BaseWorld
@@ -321,7 +322,8 @@ class Healing:
             silent = unanswered()
             raise Violation(
                 "linearizable reads",
-                f"{', '.join(silent)}: no read answered within {self._limit}, although everything is repaired",
+                f"{', '.join(silent)}: no read answered within {self._limit}, although everything is repaired; "
+                "followers must serve read barriers, too",
                 silent,
             )
 
@@ -378,6 +380,7 @@ class Healing:
         """Whether every node that is not lost has applied the whole log, and no client waits for a write."""
         world = self._world
         reached = None
+        leader = world.leader() if is_plugin(world.plan.protocol) else None
         for host in world.hosts.values():
             if host.lost:
                 continue
@@ -386,7 +389,10 @@ class Healing:
             applied = host.replica.state.applied_index
             if reached is None:
                 reached = applied
-            if applied != reached or host.replica.core.observe().last_index != applied:
+            if applied != reached:
+                return False
+            # The leader's log is the whole log. A plugin's follower may hold more, see `CoreView.last_index`.
+            if leader in (None, host.name) and host.replica.core.observe().last_index != applied:
                 return False
         return not any(client.open for client in world.clients)
 

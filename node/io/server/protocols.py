@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from consensus.core import Core
+from consensus.core import Core, CoreAbilities
 from consensus.raft import RaftCore
 from consensus.raft import Timing as RaftTiming
 from node.io.config import plugins
@@ -23,7 +23,10 @@ def make_core(config: NodeConfig, machine: Machine, rng: random.Random) -> tuple
         return _bft(config, machine, rng)
     if plugins.is_plugin(config.protocol):
         members = plugins.in_order([member.id for member in config.members])
-        return plugins.protocol(config.protocol).make(config.node, members, rng), None
+        core = plugins.protocol(config.protocol).make(config.node, members, rng)
+        if (timeouts := CoreAbilities(core).timeouts) is not None:
+            timeouts.set_timeouts(config.timing.heartbeat_ms * 1000, config.timing.election_ms * 1000)
+        return core, None
     timing = RaftTiming(
         heartbeat=config.timing.heartbeat_ms * 1000,
         election=config.timing.election_ms * 1000,
