@@ -11,6 +11,9 @@ follows the probability that it had none in the whole campaign by chance. If tha
 from __future__ import annotations
 
 import ast
+import contextlib
+import inspect
+import sys
 from collections.abc import Mapping
 from functools import cache
 from math import prod
@@ -19,6 +22,7 @@ from typing import Final
 
 import consensus
 import node
+from node.io.config import plugins
 from sim.explore.swarm import Options, drawable, usual_nodes
 from sim.faults.fault import Fault, label
 from sim.virtual.faults import catalogue
@@ -200,3 +204,18 @@ def mark_places(protocol: str = "raft") -> dict[str, str]:
     similar = protocol if protocol in OWN_MARKS else "raft"
     excluded = {mark for name in OWN_MARKS if name != similar for mark in OWN_MARKS[name]}
     return {mark: place for mark, place in all_places().items() if mark not in excluded and not place.startswith(elsewhere)}
+
+
+@cache
+def plugin_places(protocol: str) -> dict[str, str]:
+    """Returns mark -> place in the code, for the marks in a plugin protocol's module and in those of its base classes. Empty for
+    a built-in protocol. The result is cached, so callers must not change it. Raises PluginError."""
+    if not plugins.is_plugin(protocol):
+        return {}
+    bases = getattr(plugins.load(protocol, "protocol"), "__mro__", ())
+    found: dict[str, str] = {}
+    for module in dict.fromkeys([protocol.partition(":")[0], *(base.__module__ for base in bases)]):
+        # Without a source, or with names that are computed, marks are known only once they are reached.
+        with contextlib.suppress(OSError, TypeError, KeyError, MarkError):
+            found.update(in_source(inspect.getsource(sys.modules[module]), f"{module.replace('.', '/')}.py"))
+    return {mark: place for mark, place in found.items() if mark not in all_places()}

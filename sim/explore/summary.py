@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from sim.explore.coverage import all_places, counted_as, ineffective, mark_places, menu, shares_hold, without_direction
+from sim.explore.coverage import all_places, counted_as, ineffective, mark_places, menu, plugin_places, shares_hold, without_direction
 from sim.explore.request import Request
 from sim.explore.statistics import until_first, wilson
 from sim.explore.worker import Batch
@@ -117,8 +117,9 @@ class Summary:
 
     def places(self) -> dict[str, str]:
         """Returns mark -> place in the code, for every mark that the protocol can reach and every other mark that was reached.
-        The place is empty for marks in plugin code."""
-        known, everywhere = mark_places(self.request.options.protocol), all_places()
+        The place is empty if it is not known."""
+        protocol = self.request.options.protocol
+        known, everywhere = mark_places(protocol) | plugin_places(protocol), all_places()
         return {**known, **{name: everywhere.get(name, "") for name in sorted(self.marks) if name not in known}}
 
     def unreached(self) -> list[str]:

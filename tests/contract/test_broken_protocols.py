@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import Any
 
 import pytest
-from protocol_bench import Bench, storm
+from sim.conformance.protocol_bench import Bench, storm
 
 from consensus.bft import records as bft_records
 from consensus.bft.core import BftCore

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from disk_bench import FullBench
+from sim.conformance.disk_bench import FullBench
 
 from node.disk import Append, Create, NoSpace, Remove, Rename, Reserve, Sync, SyncDirectory, Truncate
 

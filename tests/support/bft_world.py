@@ -12,7 +12,7 @@ from hashlib import sha256
 from random import Random
 from typing import Any
 
-from faulty_cluster import FaultyCluster, FaultyHost
+from sim.conformance.faulty_cluster import FaultyCluster, FaultyHost
 from signed_statements import SignedStatements
 
 from consensus import wire

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any
 
 import raft_properties as properties
-from faulty_cluster import FaultyCluster, FaultyHost
+from sim.conformance.faulty_cluster import FaultyCluster, FaultyHost
 from raft_properties import LogView
 
 from consensus import wire

@@ -26,6 +26,7 @@ from sim import invocation, native
 from sim.cli.command_line import HELP, Finite, Names
 from sim.cli.partition import native_choice, output
 from sim.cli.partition import options as shared
+from sim.cli.partition.conform import conform
 from sim.cli.partition.disk import disk
 from sim.cli.partition.exhaust import exhaust
 from sim.cli.partition.listing import list_

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import json
+import pickle
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from concurrent.futures import as_completed
 from concurrent.futures.process import BrokenProcessPool
 from dataclasses import asdict
@@ -13,13 +14,14 @@ from typing import Final
 
 import click
 
-from node.io.config.plugins import PluginError, load
+from node.io.config.plugins import PluginError, check_protocol, is_plugin, load
 from node.io.terminal import echo
 from sim.cli.command_line import Finite
 from sim.cli.partition.mutants import exit_as_mutant
 from sim.cli.partition.output import fail, say
 from sim.engine import cores, processes, why_died
-from sim.explore.exhaust.scopes import SCOPES, Scope
+from sim.explore.exhaust.protocol import canonical, plugin
+from sim.explore.exhaust.scopes import PLUGIN_SCOPES, SCOPES, Scope, with_protocol
 from sim.explore.exhaust.search import Found, ScopeError, Search
 from sim.explore.summary import EXIT_BAD_INPUT, EXIT_CRASH, EXIT_OK, EXIT_VIOLATION
 
@@ -31,30 +33,34 @@ INCOMPLETE: Final = 4
 
 @click.command()
 @click.argument("names", nargs=-1, metavar="[SCOPE|MODULE:NAME]...")
+@click.option("--protocol", metavar="MODULE:CLASS", help="search your own protocol, in scopes that begin with empty disks")
 @click.option("--seconds", type=Finite(min=0, min_open=True), default=600.0, show_default=True, help="time limit for each scope")
 @click.option("--jobs", type=click.IntRange(1, 64), default=None, help="scopes searched at the same time (default: one per core)")
 @click.option("--list", "listed", is_flag=True, help="only list the built-in scopes")
 @click.option("--mutant", "mutants", multiple=True, metavar="NAME", help="search the code without one safeguard; may be repeated")
 @click.option("--json", "as_json", is_flag=True, help="print one JSON object on standard output")
 def exhaust(
-    names: tuple[str, ...], seconds: float, jobs: int | None, listed: bool, mutants: tuple[str, ...], as_json: bool
-) -> None:
+    names: tuple[str, ...], protocol: str | None, seconds: float, jobs: int | None, listed: bool, mutants: tuple[str, ...],
+    as_json: bool,
+) -> None:  # fmt: skip
     """Visit every state that a small cluster can reach, in one or more scopes (default: all).
 
     A scope is a prepared cluster with limits on what may happen. Exit codes: 0 every search is complete and found nothing, 1 a
     property does not hold, 2 bad input, 4 a search was not completed in time, 5 a process that searched has died."""
     if mutants:
         exit_as_mutant(mutants, as_json)
+    known = _built_in(protocol)
     if listed:
-        echo(json.dumps({scope.name: scope.text for scope in SCOPES.values()}) if as_json else "\n".join(_list()))
+        texts = {name: scope.text for name, scope in known.items()}
+        echo(json.dumps(texts) if as_json else "\n".join(f"{name}\n    {text}" for name, text in texts.items()))
         return
     try:
-        chosen = names or tuple(SCOPES)
+        chosen = names or tuple(known)
         for name in chosen:
-            _scope(name)
+            _scope(name, protocol)
     except PluginError as error:
         fail(str(error), as_json)
-    results, errors = _run(chosen, seconds, jobs, as_json)
+    results, errors = _run(chosen, protocol, seconds, jobs, as_json)
     if as_json:
         echo(json.dumps([asdict(found) for found in results]))
     for text in errors:
@@ -64,13 +70,13 @@ def exhaust(
     sys.exit(max(errors.values(), default=EXIT_OK if all(found.complete for found in results) else INCOMPLETE))
 
 
-def _run(names: Sequence[str], seconds: float, jobs: int | None, as_json: bool) -> tuple[list[Found], dict[str, int]]:
+def _run(names: Sequence[str], protocol: str | None, seconds: float, jobs: int | None, as_json: bool) -> tuple[list[Found], dict[str, int]]:
     """Search scopes in parallel, and print each result. Returns the results, and for scopes without a result: error -> exit
     code."""
     results: list[Found] = []
     errors: dict[str, int] = {}
     with processes(jobs or cores()) as engine:
-        for task in as_completed([engine.executor.submit(_search, name, seconds) for name in names]):
+        for task in as_completed([engine.executor.submit(_search, name, protocol, seconds) for name in names]):
             try:
                 results.append(task.result())
                 say(_words(results[-1]), as_json)
@@ -81,21 +87,50 @@ def _run(names: Sequence[str], seconds: float, jobs: int | None, as_json: bool) 
     return results, errors
 
 
-def _scope(spec: str) -> Scope:
-    """Returns a built-in scope, or the user's scope `module:NAME`. Raises PluginError."""
-    if spec in SCOPES:
-        return SCOPES[spec]
+def _built_in(protocol: str | None) -> Mapping[str, Scope]:
+    return SCOPES if protocol is None else PLUGIN_SCOPES
+
+
+def _scope(spec: str, protocol: str | None) -> Scope:
+    """Returns a scope, with the user's `protocol` if there is one. Raises PluginError."""
+    scope = _named(spec, _built_in(protocol))
+    if protocol is None:
+        return scope
+    if not is_plugin(protocol):
+        raise PluginError(f"--protocol takes your own as module:Class, not {protocol!r:.60}; built-in scopes know their protocol")
+    check_protocol(protocol, scope.members)
+    explored = plugin(protocol)
+    try:
+        core = explored.make(scope.members[0], scope.members)
+        core.recover([], None)
+        hash(canonical(core))
+        pickle.dumps(core)
+    except Exception as error:
+        raise PluginError(
+            f"protocol {protocol!r} cannot be searched: its state must consist of numbers, texts, bytes, containers and objects "
+            f"that pickle can copy ({type(error).__name__}: {error})"
+        ) from error
+    try:
+        return with_protocol(scope, explored)
+    except ValueError as error:
+        raise PluginError(str(error)) from None
+
+
+def _named(spec: str, known: Mapping[str, Scope]) -> Scope:
+    """Returns one of the `known` scopes, or the user's scope `module:NAME`. Raises PluginError."""
+    if spec in known:
+        return known[spec]
     if ":" not in spec:
-        raise PluginError(f"there is no scope {spec!r:.60}; there are: {', '.join(SCOPES)}; or give your own as module:NAME")
+        raise PluginError(f"there is no scope {spec!r:.60}; there are: {', '.join(known)}; or give your own as module:NAME")
     scope = load(spec, "scope")
     if not isinstance(scope, Scope):
         raise PluginError(f"{spec} is not a sim.explore.exhaust.scopes.Scope")
     return scope
 
 
-def _search(spec: str, seconds: float) -> Found:
+def _search(spec: str, protocol: str | None, seconds: float) -> Found:
     """Search a scope in this process, and report the progress on standard error."""
-    scope = _scope(spec)
+    scope = _scope(spec, protocol)
     reported = time.monotonic()
 
     def watch(states: int) -> None:
@@ -105,10 +140,6 @@ def _search(spec: str, seconds: float) -> Found:
             echo(f"{scope.name}: {states:,} states so far", err=True)
 
     return Search(scope, watch).run(seconds)
-
-
-def _list() -> Sequence[str]:
-    return [f"{scope.name}\n    {scope.text}" for scope in SCOPES.values()]
 
 
 def _words(found: Found) -> list[str]:

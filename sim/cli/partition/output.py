@@ -12,9 +12,11 @@ from rich.progress import BarColumn, MofNCompleteColumn, TextColumn, TimeElapsed
 from rich.progress import Progress as Bar
 
 from node.admin.console import Console
+from node.io.config.plugins import is_plugin
 from node.io.terminal import echo
 from sim.cli import command_line
 from sim.explore.campaign import FOR_EVER, Campaign, Progress
+from sim.explore.coverage import all_places
 from sim.explore.replay import seconds
 from sim.explore.summary import EXIT_BAD_INPUT, Summary
 from sim.virtual.result import OK, RunResult
@@ -132,7 +134,22 @@ def window(result: RunResult, around_ms: float, at_s: float | None) -> str:
 
 def ending(summary: Summary, replays: Mapping[int, str]) -> list[str]:
     """Returns the results of a campaign as lines of text. `replays`: failing seed -> the command that replays it."""
-    return [*_faults(summary), *_marks(summary), *_figures(summary), *_failures(summary, replays), *_verdict(summary)]
+    options = summary.request.options
+    if is_plugin(options.protocol):  # its author cares for their own marks, and for the faults that they have chosen
+        coverage = [*(_faults(summary) if options.kinds else _faults_in_brief(summary)), *_own_marks(summary)]
+    else:
+        coverage = [*_faults(summary), *_marks(summary, summary.places())]
+    return [*coverage, *_figures(summary), *_failures(summary, replays), *_verdict(summary)]
+
+
+def _faults_in_brief(summary: Summary) -> list[str]:
+    effects = summary.faults().values()
+    return [f"faults: {sum(map(bool, effects))} of {len(effects)} kinds took effect, {sum(effects):,} times; --json has each"]
+
+
+def _own_marks(summary: Summary) -> list[str]:
+    own = {name: place for name, place in summary.places().items() if name not in all_places()}
+    return _marks(summary, own) if own else ["marks: none; consensus.marks.sometimes counts the rare branches of your code"]
 
 
 def _faults(summary: Summary) -> list[str]:
@@ -143,11 +160,10 @@ def _faults(summary: Summary) -> list[str]:
     return lines
 
 
-def _marks(summary: Summary) -> list[str]:
-    places = summary.places()
+def _marks(summary: Summary, places: Mapping[str, str]) -> list[str]:
     lines = ["marks (rare branches of the code) reached: number of times, name, place in the code"]
     lines += [f"  {summary.marks[name]:>12,}  {name}  [{place}]" for name, place in places.items() if summary.marks[name]]
-    unreached = summary.unreached()
+    unreached = [name for name in places if not summary.marks[name]]
     if unreached:
         lines.append(f"marks never reached: {len(unreached)} of {len(places)}")
         lines += [f"{'':14}  {name}  [{places[name]}]" for name in unreached]

@@ -85,6 +85,7 @@ class Facts:
 class _Node:
     """The complete state of a node."""
 
+    name: NodeId
     core: Core
     finished: int = 0
     """The ticket (number) of the last finished write of the journal."""
@@ -143,7 +144,7 @@ class NodeTable:
 
     def first(self, name: NodeId, journal: Sequence[Record], snapshot: SnapshotMeta | None) -> Transition:
         """Start a node whose disk has this journal and this snapshot. Returns its first state and what it does."""
-        return self._start(_Node(self.protocol.make(name, self._founders), snapshot=snapshot, journal=list(journal)))
+        return self._start(_Node(name, self.protocol.make(name, self._founders), snapshot=snapshot, journal=list(journal)))
 
     def step(self, state: int, what: str | int) -> Transition:
         """Return what a node in state `state` does after an input. `what`: the number of a message, or one of the constants
@@ -227,9 +228,8 @@ class NodeTable:
             sent: list[tuple[NodeId, Any]] = []
             return self._collect(node, lambda out: self._finish_write(node, out, sent), sent)
         assert what == RESTART
-        name = core.node  # type: ignore[attr-defined]
-        fresh = self.protocol.make(name, self._founders)
-        return self._start(_Node(fresh, snapshot=node.snapshot, journal=node.journal, reads=node.reads))
+        fresh = self.protocol.make(node.name, self._founders)
+        return self._start(_Node(node.name, fresh, snapshot=node.snapshot, journal=node.journal, reads=node.reads))
 
     def _receive(self, node: _Node, sender: NodeId, message: Any) -> Transition:
         """Handle a message. The core gets it, except a request for this node's snapshot and the answer, which is the description
@@ -250,9 +250,9 @@ class NodeTable:
             node.core.recover(node.journal, node.snapshot)
             node.core.start(NOW, out)
             raft: Any = node.core
-            if raft.node in self._priorities:
-                raft.set_priority(self._priorities[raft.node])
-            if raft.node in self._witnesses:
+            if node.name in self._priorities:
+                raft.set_priority(self._priorities[node.name])
+            if node.name in self._witnesses:
                 node.core.resign(NOW, out)
 
         return self._collect(node, start)
@@ -278,13 +278,12 @@ class NodeTable:
                 self._carry_out(node, out, sent, applied)
             if self._restarts and node.finished:
                 # Two journals count as equal if a core reads the same state from them.
-                disk = self.protocol.make(node.core.node, self._founders)  # type: ignore[attr-defined]
+                disk = self.protocol.make(node.name, self._founders)
                 disk.recover(node.journal, node.snapshot)
                 node.journal = [*disk.state_records()]
             error = self.protocol.alarm(node.core)
         except Exception as raised:
             error = f"{type(raised).__name__}: {raised}"
-        name = node.core.node  # type: ignore[attr-defined]
         byzantine = self.protocol.byzantine
         if byzantine is not None:
             seen = [(byzantine.name, byzantine.seen(receiver, message)) for receiver, message in sent]
@@ -292,7 +291,7 @@ class NodeTable:
         numbers = 0
         for receiver, message in sent:
             if receiver in self.members:  # the others are down
-                numbers |= 1 << self._message((name, receiver, message))
+                numbers |= 1 << self._message((node.name, receiver, message))
         return Transition(self._number(node), numbers, tuple(applied), error, granted=granted)
 
     def _carry_out(self, node: _Node, out: Out, sent: list[tuple[NodeId, Any]], applied: list[tuple[int, bytes]]) -> None:
@@ -326,11 +325,12 @@ class NodeTable:
 
     def _number(self, node: _Node) -> int:
         """Return the number of a node's state. Equal states have the same number."""
-        shift = node.finished
-        self.protocol.reset(node.core, shift)
-        node.finished, node.ticket = 0, node.ticket - shift
-        node.writing = [(ticket - shift, records) for ticket, records in node.writing]
-        node.waiting = [(ticket - shift, receiver, message) for ticket, receiver, message in node.waiting]
+        if self.protocol.reset is not None:
+            shift = node.finished
+            self.protocol.reset(node.core, shift)
+            node.finished, node.ticket = 0, node.ticket - shift
+            node.writing = [(ticket - shift, records) for ticket, records in node.writing]
+            node.waiting = [(ticket - shift, receiver, message) for ticket, receiver, message in node.waiting]
         key = canonical(node)
         number = self._numbers.get(key)
         if number is None:

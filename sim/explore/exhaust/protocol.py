@@ -13,8 +13,9 @@ from random import Random
 from types import BuiltinMethodType, FunctionType, MethodType
 from typing import Any, Final
 
-from consensus.core import Core, NodeId, SnapshotMeta
+from consensus.core import NEVER, Core, NodeId, SnapshotMeta
 from consensus.raft import RaftCore, Timing
+from node.io.config import plugins
 
 NOW: Final = 1 << 50
 """The time of most inputs, in microseconds. No other numbers in a core are near this one, so times can be recognised."""
@@ -155,14 +156,15 @@ class Explored:
     name: str
     make: Callable[[NodeId, Sequence[NodeId]], Core]
     """Creates the core of a member."""
-    reset: Callable[[Any, int], None]
+    reset: Callable[[Any, int], None] | None = None
     """(core, ticket) -> subtract `ticket` from all tickets (numbers of journal writes) in the core, and forget what makes no
     difference for the search. Otherwise, for example, states that differ only in how many writes came before would count as
-    different."""
-    leads: Callable[[Any], bool]
+    different. None: tickets stay as they are."""
+    leads: Callable[[Any], bool] = lambda core: core.observe().role == "leader"
     """Returns whether a core is the leader of its term."""
-    log: Callable[[Any], tuple[int, Sequence[bytes]]]
-    """Returns (index before the first entry in memory, entries in memory)."""
+    log: Callable[[Any], tuple[int, Sequence[bytes]]] = lambda core: (NEVER, ())
+    """Returns (index before the first entry in memory, entries in memory). By default the log is unknown, and a leader that lacks
+    a committed entry is noticed only when a node applies another one in its place."""
     term: Callable[[Any], int] = lambda core: core.observe().term
     """Returns the term of a core, or always 0 if a term may have several leaders."""
     byzantine: Byzantine | None = None
@@ -172,6 +174,12 @@ class Explored:
     """(core, index) -> the description of such a snapshot."""
     alarm: Callable[[Any], str] = lambda core: ""
     """Returns the alarm that a core raises although no disk is ever rolled back in a search, or an empty string."""
+
+
+def plugin(spec: str) -> Explored:
+    """Returns a user's protocol `module:Class`, of which the search uses only `consensus.core.Core`. Raises PluginError."""
+    make = plugins.protocol(spec).make
+    return Explored(spec, lambda node, members: make(node, members, NO_CHANCE))
 
 
 def _make(node: NodeId, members: Sequence[NodeId]) -> Core:

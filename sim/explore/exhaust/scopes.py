@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Any, Final
 
@@ -35,6 +35,7 @@ class Disk:
     members: Mapping[int, tuple[str, ...]] = field(default_factory=dict, hash=False)
 
     def journal(self) -> list[Record]:
+        """Returns the records of Raft that describe this disk."""
         base = self.snapshot
         found = [records.hard_state(self.term, self.voted_for), records.base(base, self.log[base - 1] if base else 0)]
         for index, term in enumerate(self.log[base:], base + 1):
@@ -99,6 +100,24 @@ class Scope:
     @property
     def members(self) -> tuple[NodeId, ...]:
         return tuple(self.disks)
+
+
+class EmptyDisk(Disk):
+    """The disk of a node that has never run, whatever its protocol."""
+
+    def journal(self) -> list[Record]:
+        return []
+
+
+def with_protocol(scope: Scope, protocol: Explored) -> Scope:
+    """Returns a scope with another protocol. Raises ValueError if it needs Raft or BFT."""
+    special = ("changes", "snapshots", "snapshot_requests", "founders", "witnesses", "priorities")
+    needs = [name for name in special if getattr(scope, name)]
+    if any(disk not in (Disk(), EmptyDisk()) for disk in scope.disks.values()):
+        needs.insert(0, "disks that are not empty")
+    if needs:
+        raise ValueError(f"scope {scope.name} is only for a built-in protocol, because it has {', '.join(needs)}")
+    return replace(scope, disks=dict.fromkeys(scope.disks, EmptyDisk()), protocol=protocol)
 
 
 def _alike(count: int, disk: Disk) -> dict[NodeId, Disk]:
@@ -263,3 +282,27 @@ SCOPES: Final = {
         ),
     )
 }
+
+PLUGIN_SCOPES: Final = {
+    scope.name: scope
+    for scope in (
+        SCOPES["elections"],
+        SCOPES["late-votes"],
+        Scope(
+            "command-and-election",
+            "three servers; a client writes at the first leader, while another server has a time-out",
+            _alike(3, Disk()),
+            timeouts={"n1": 1, "n2": 1},
+            proposals=1,
+        ),
+        Scope(
+            "read-and-election",
+            "the same with a read",
+            _alike(3, Disk()),
+            timeouts={"n1": 1, "n2": 1},
+            reads=1,
+        ),
+        SCOPES["restart-in-election"],
+    )
+}
+"""The scopes in which a user's protocol is searched. They begin with empty disks."""

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Any
 
-from faulty_cluster import FaultyCluster, FaultyHost
+from sim.conformance.faulty_cluster import FaultyCluster, FaultyHost
 
 from consensus import wire
 from consensus.core import Core, CoreAbilities, CoreView, EntryKind, NodeId, Out, Record, Refusal, SnapshotMeta, entry_position
