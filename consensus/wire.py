@@ -170,6 +170,18 @@ def register(
     return enter
 
 
+def apart(first: int, load: Callable[[], T]) -> T:
+    """Call `load`, which may register kinds from `first` on although they are taken. Messages of such a kind are still decoded as
+    the class that had it before."""
+    taken = {kind: _by_kind.pop(kind) for kind in list(_by_kind) if kind >= first}
+    lists = {kind: _lists_of[kind] for kind in taken}
+    try:
+        return load()
+    finally:
+        _by_kind.update(taken)
+        _lists_of.update(lists)
+
+
 def _show(value: Any) -> str:
     """Format a value for an error message. Containers are shown only by type: one from an untrusted sender may be deeply
     nested or very long."""

@@ -205,6 +205,15 @@ class Cluster(Driver[Host[Core]]):
             self.hosts[name].boot(core)
             self.give(self.hosts[name], "start")
 
+    def leader(self) -> NodeId | None:
+        """Returns the node that leads in the highest term, if there is one."""
+        views = [host.up.observe() for host in self.hosts.values()]
+        return max(((view.term, view.node) for view in views if view.role == "leader"), default=(0, None))[1]
+
+    def is_leaderless(self) -> bool:
+        """Whether the protocol has no leader, so that every node accepts proposals."""
+        return all(host.up.observe().role == "replica" for host in self.hosts.values())
+
     def propose(self, name: NodeId, payload: tuple[int, bytes]) -> bool:
         """Propose a log entry (kind, payload) at a node. Returns whether its core accepts it."""
         return self.give(self.hosts[name], "propose", [payload]) is None

@@ -18,7 +18,7 @@ from node.kv import get, put
 from sim.bench.loads import Load
 from sim.bench.systems import cluster
 from sim.bench.systems.system import Missing, NotOffered, data_folder
-from sim.bench.throughput import OWN, PEERS, nodes_of
+from sim.bench.throughput import nodes_of, opener
 
 FILLED_S: Final = 2.0
 """How long a cluster gets updates before its nodes are killed."""
@@ -38,7 +38,7 @@ def measure_recovery(
         for system in list(found):
             say(f"{repetition} of {repeat}: {system}")
             try:
-                with data_folder(folder) as home, (OWN | PEERS)[system](home, nodes_of(system, nodes), 256) as running:
+                with data_folder(folder) as home, opener(system)(home, nodes_of(system, nodes), 256) as running:
                     running.measure(Load(100), 0.0, FILLED_S)
                     running.servers.kill()
                     began = time.perf_counter()

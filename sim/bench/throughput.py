@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from node.io.config.config import BFT, RAFT
+from node.io.config.plugins import is_plugin
 from sim.bench.loads import Load
 from sim.bench.machine import Environment, describe_machine
 from sim.bench.results import Run, Setting, summarise
@@ -64,6 +65,11 @@ class Results:
         self.missing = other.missing | self.missing
         for name, description in other.machines.items():
             self.machines.setdefault(name, description)
+
+
+def opener(system: str) -> Open:
+    """Returns what runs a competitor, a built-in protocol, or a user's protocol `module:Class`."""
+    return partial(cluster.running, protocol=system) if is_plugin(system) else (OWN | PEERS)[system]
 
 
 def nodes_of(system: str, wanted: int | None) -> int:
@@ -116,7 +122,7 @@ def _measure_one(
     """Start a cluster, put all loads on it, and stop it."""
     name = contender.system
     try:
-        with data_folder(folder) as home, (OWN | PEERS)[name](home, contender.nodes, contender.value_bytes) as system:
+        with data_folder(folder) as home, opener(name)(home, contender.nodes, contender.value_bytes) as system:
             setting = Setting(
                 name, system.version, contender.nodes, contender.value_bytes, os.cpu_count() or 1, system.cores_per_server,
                 machine_name(),

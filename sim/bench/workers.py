@@ -12,7 +12,7 @@ import pickle
 import socket
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import as_completed
 from functools import partial
 from pathlib import Path
@@ -53,14 +53,20 @@ def machine_reserved(lock: Path, say: Callable[[str], None]) -> Iterator[None]:
 
 
 def on_workers(
-    address: str, measure: Callable[[int], T], repeat: int, lock: Path | None, say: Callable[[str], None]
+    address: str,
+    measure: Callable[[int], T],
+    repeat: int,
+    lock: Path | None,
+    say: Callable[[str], None],
+    modules: Sequence[str] = (),
 ) -> tuple[list[T], list[str]]:
     """Call `measure` with 1 to `repeat` on the cluster whose scheduler is at `address`. `lock`: the file with which a call
-    reserves its machine; None if calls may share a machine. Returns the results in the order of the repetitions, and a text for
-    each repetition that failed. Raises EngineError, also if a worker lacks the package or runs other sources."""
+    reserves its machine; None if calls may share a machine. `modules`: the user's modules to send along, for such calls.
+    Returns the results in the order of the repetitions, and a text for each repetition that failed. Raises EngineError, also
+    if a worker lacks the package or runs other sources."""
     results: dict[int, T] = {}
     problems = []
-    with engine.connected(address, one_per_machine=lock is not None, begin=partial(_load, measure)) as workers:
+    with engine.connected(address, one_per_machine=lock is not None, modules=modules, begin=partial(_load, measure)) as workers:
         numbers = {workers.executor.submit(_run_task, measure, number, lock): number for number in range(1, repeat + 1)}
         say(f"{repeat} repetitions were sent to the workers at {address}")
         for future in as_completed(numbers):

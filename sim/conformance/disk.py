@@ -13,13 +13,13 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from sim.conformance.options import chosen
-from sim.conformance.disk_bench import Bench
-from sim.conformance.disk_operations import OPERATIONS, Promised, possible
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from node.disk import Append, Create, DiskError, Op, Reload, Remove, Rename, Sync, SyncDirectory, Truncate
+from sim.conformance.disk_bench import Bench
+from sim.conformance.disk_operations import OPERATIONS, Promised, possible
+from sim.conformance.options import chosen
 from sim.virtual.disk.unsynced_bytes import PowerLoss
 
 

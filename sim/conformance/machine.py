@@ -13,7 +13,6 @@ from typing import Any
 
 import msgpack
 import pytest
-from sim.conformance.options import chosen
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -22,6 +21,7 @@ from node.kv import machine as kv
 from node.machine import Machine, QueryError
 from node.ranking import RankingMachine, RankingSettings, commands, queries
 from node.ranking.commands import Status, decode_result
+from sim.conformance.options import chosen
 from sim.virtual import subjects
 
 _pairs = st.lists(st.tuples(st.integers(0, 20), st.integers(0, 60)), min_size=1, max_size=6)

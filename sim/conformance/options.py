@@ -14,9 +14,6 @@ OPTIONS: Final = {
     "protocol": "a class that meets consensus.core.Core",
 }
 
-# pytest shows the values of a failed assertion only in the modules that it rewrites.
-pytest.register_assert_rewrite(*(f"sim.conformance.{suite}" for suite in OPTIONS))
-
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("contract", "conformance suites")

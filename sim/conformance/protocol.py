@@ -14,13 +14,13 @@ from random import Random
 from typing import Any
 
 import pytest
-from sim.conformance.options import chosen
-from sim.conformance.protocol_bench import Bench, stand, storm
 
 from consensus import wire
 from consensus.bft.core import BftCore
 from consensus.bft.timing import Timing
 from consensus.core import Core, Out
+from sim.conformance.options import chosen
+from sim.conformance.protocol_bench import Bench, stand, storm
 from sim.explore.swarm import Options, draw
 from sim.faults.byzantine.committee import committee, notary
 from sim.virtual import subjects

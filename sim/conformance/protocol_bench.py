@@ -14,10 +14,9 @@ from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Any
 
-from sim.conformance.faulty_cluster import FaultyCluster, FaultyHost
-
 from consensus import wire
 from consensus.core import Core, CoreAbilities, CoreView, EntryKind, NodeId, Out, Record, Refusal, SnapshotMeta, entry_position
+from sim.conformance.faulty_cluster import FaultyCluster, FaultyHost
 from sim.cores import Input
 
 Make = Callable[[NodeId, Sequence[NodeId], Random], Core]

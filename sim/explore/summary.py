@@ -8,7 +8,16 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from sim.explore.coverage import all_places, counted_as, ineffective, mark_places, menu, plugin_places, shares_hold, without_direction
+from sim.explore.coverage import (
+    all_places,
+    counted_as,
+    ineffective,
+    mark_places,
+    menu,
+    plugin_places,
+    shares_hold,
+    without_direction,
+)
 from sim.explore.request import Request
 from sim.explore.statistics import until_first, wilson
 from sim.explore.worker import Batch

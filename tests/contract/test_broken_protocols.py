@@ -9,7 +9,6 @@ from collections.abc import Sequence
 from typing import Any
 
 import pytest
-from sim.conformance.protocol_bench import Bench, storm
 
 from consensus.bft import records as bft_records
 from consensus.bft.core import BftCore
@@ -17,6 +16,7 @@ from consensus.bft.timing import Timing as BftTiming
 from consensus.core import CoreView, Out, Record, Refusal, encode_entry
 from consensus.raft import RaftCore, Timing, records
 from docs.examples.fixed_leader import Append, FixedLeader
+from sim.conformance.protocol_bench import Bench, storm
 from sim.faults.byzantine.committee import committee, notary
 from sim.selfcheck.mutants.catalogue import ROOT
 

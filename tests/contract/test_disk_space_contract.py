@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from sim.conformance.disk_bench import FullBench
 
 from node.disk import Append, Create, NoSpace, Remove, Rename, Reserve, Sync, SyncDirectory, Truncate
+from sim.conformance.disk_bench import FullBench
 
 
 @pytest.fixture(params=["memory", "files", "platter"])  # explained at `disk_bench.BUILT_IN`

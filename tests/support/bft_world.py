@@ -12,7 +12,6 @@ from hashlib import sha256
 from random import Random
 from typing import Any
 
-from sim.conformance.faulty_cluster import FaultyCluster, FaultyHost
 from signed_statements import SignedStatements
 
 from consensus import wire
@@ -21,6 +20,7 @@ from consensus.bft.core import BftCore
 from consensus.bft.messages import Proposal, Timeout, Vote
 from consensus.bft.timing import Timing
 from consensus.core import EntryKind, Refusal, SnapshotMeta, entry_position
+from sim.conformance.faulty_cluster import FaultyCluster, FaultyHost
 from sim.faults.byzantine.keys import Notary
 
 QUICK = Timing(

@@ -12,7 +12,6 @@ from collections.abc import Callable
 from typing import Any
 
 import raft_properties as properties
-from sim.conformance.faulty_cluster import FaultyCluster, FaultyHost
 from raft_properties import LogView
 
 from consensus import wire
@@ -22,6 +21,7 @@ from consensus.raft import RaftCore, Timing, records
 from consensus.raft.membership import of_names
 from consensus.raft.messages import RequestVoteReply
 from consensus.raft.records import replay
+from sim.conformance.faulty_cluster import FaultyCluster, FaultyHost
 from sim.cores import Write
 
 

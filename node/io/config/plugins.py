@@ -21,7 +21,7 @@ from consensus import wire
 from consensus.core import Core, NodeId
 from node.machine import Machine
 
-_FIRST_KIND: Final = 100
+FIRST_KIND: Final = 100
 """The messages of plugin protocols have kinds (type numbers) from here on (`consensus.wire`)."""
 PATH_VARIABLE: Final = "RIDETHROUGH_PLUGIN_PATH"
 """Environment variable with more folders to search for plugins, after Python's own. `LocalCluster` sets it for its nodes."""
@@ -85,7 +85,7 @@ def in_order(members: Sequence[NodeId]) -> list[NodeId]:
 
 def message_kinds(protocol: str) -> frozenset[int]:
     """Returns the kinds of the messages that plugins have registered. Empty if the protocol called `protocol` is built in."""
-    return frozenset(kind for kind in wire.kinds() if kind >= _FIRST_KIND) if is_plugin(protocol) else frozenset()
+    return frozenset(kind for kind in wire.kinds() if kind >= FIRST_KIND) if is_plugin(protocol) else frozenset()
 
 
 def protocol(spec: str) -> ProtocolDescription:

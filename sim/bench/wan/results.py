@@ -10,6 +10,7 @@ from pathlib import Path
 from time import strftime
 from typing import Any, Final
 
+from node.io.config.plugins import is_plugin
 from sim.bench.machine import Environment, environment
 from sim.bench.page import shown
 from sim.bench.statistics import Interval, mean_interval, percentile
@@ -65,6 +66,11 @@ def simulate(setup: Setup, protocols: Sequence[str], clients: Sequence[str], fir
                 latencies, failed = Simulation(setup, protocol, client, seed).run()
             except BenchError as error:
                 latencies, failed, problem = [], 0, str(error)
+            except Exception as error:
+                if not is_plugin(protocol):
+                    raise
+                found.problems.append(f"{protocol}, client in {client}, seed {seed}: it raised {type(error).__name__}: {error}")
+                continue
             if failed:
                 problem = f"{failed} updates were never acknowledged"
             if problem:

@@ -1,6 +1,7 @@
 """Simulates one client and a cluster of real protocol cores in regions, and measures the latency of the client's updates.
 
-Raft: the first member is made the leader. The client sends each update to the leader, which replies when it is committed.
+Raft and a user's protocol: the first member is made the leader. The client sends each update to the leader, which replies when it is committed.
+If a user's protocol has no leader, the nearest member takes that part.
 BFT: the client sends each update to the nearest member. Every member replies when it has committed the update, and the client
 waits for r + 1 replies, of which one is from an honest member.
 
@@ -16,11 +17,12 @@ from typing import Any, Final
 from consensus.bft.committee import Committee
 from consensus.bft.core import BftCore
 from consensus.bft.timing import Timing as BftTiming
-from consensus.core import Core, EntryKind, NodeId, entry_kind, entry_payload
+from consensus.core import Core, CoreAbilities, EntryKind, NodeId, entry_kind, entry_payload
 from consensus.raft.core import RaftCore
 from consensus.raft.messages import PreVote
 from consensus.raft.timing import Timing as RaftTiming
-from node.io.config.config import RAFT
+from node.io.config.config import BFT, RAFT
+from sim.bench import plugins
 from sim.bench.systems.system import BenchError
 from sim.bench.wan.network import Conditions, Network
 from sim.cores import Cluster
@@ -53,40 +55,46 @@ class Setup:
 
 
 class Simulation:
-    """One run of `protocol` (`raft` or `bft`) with a client in `client_region`. Equal arguments give equal results."""
+    """One run of `protocol` (`raft`, `bft` or `module:Class`) with a client in `client_region`. Equal arguments give equal
+    results."""
 
     def __init__(self, setup: Setup, protocol: str, client_region: str, seed: int) -> None:
         self._setup = setup
         self._rng = random.Random(f"{seed}/cluster")
-        self._names = names = tuple(f"n{number}" for number in range(1, len(setup.regions) + 1))
+        self._names = names = plugins.names(len(setup.regions))
         regions = {**dict(zip(names, setup.regions, strict=True)), CLIENT: client_region}
         self._network = Network(setup.conditions, regions, seed)
-        self._raft = self._raft_cores() if protocol == RAFT else {}
-        """The cores if the protocol is Raft, otherwise empty."""
-        self._electing = bool(self._raft)
+        self._protocol = protocol
+        self._electing = protocol != BFT
         self._replies_needed = 1
-        cores: dict[NodeId, Core] = dict(self._raft)
-        if self._raft:
-            self._contact = names[0]
-        else:
+        usual = self._network.usual_us
+        self._contact = min(names, key=lambda name: usual[CLIENT, name] + usual[name, CLIENT])
+        if protocol == BFT:
             committee = Committee.usual("wan", 1, names)
             cores = self._bft_cores(committee)
             self._replies_needed = committee.honest
-            usual = self._network.usual_us
-            self._contact = min(names, key=lambda name: usual[CLIENT, name] + usual[name, CLIENT])
+        else:
+            cores = self._raft_cores() if protocol == RAFT else self._plugin_cores()
+            for core in cores.values():
+                core.recover([], None)
         self._replies: dict[int, set[NodeId]] = {}
         """Number of an update that is not acknowledged yet -> the members whose reply has arrived."""
         self._acknowledged: dict[int, int] = {}
         """Number of an update -> when it was acknowledged."""
         self._timeline = Timeline()
         self._cluster = Cluster(cores, self._route, setup.sync_us, self._on_commit, self._timeline)
+        self._leaderless = self._cluster.is_leaderless()
 
-    def _raft_cores(self) -> dict[NodeId, RaftCore]:
+    def _raft_cores(self) -> dict[NodeId, Core]:
         timeout = self._setup.timeout_us
         timing = RaftTiming(heartbeat=timeout // 10, election=timeout, stall=4 * timeout)
-        cores = {name: RaftCore(name, self._names, random.Random(self._rng.getrandbits(60)), timing) for name in self._names}
+        return {name: RaftCore(name, self._names, random.Random(self._rng.getrandbits(60)), timing) for name in self._names}
+
+    def _plugin_cores(self) -> dict[NodeId, Core]:
+        cores = plugins.new_cores(self._protocol, self._names, self._rng)
         for core in cores.values():
-            core.recover([], None)
+            if (timeouts := CoreAbilities(core).timeouts) is not None:
+                timeouts.set_timeouts(self._setup.timeout_us // 10, self._setup.timeout_us)
         return cores
 
     def _bft_cores(self, committee: Committee) -> dict[NodeId, Core]:
@@ -105,8 +113,8 @@ class Simulation:
         """Send updates at fixed times. Returns the latencies of the measured updates in microseconds, and how many of them were
         never acknowledged. Raises BenchError if no leader is elected."""
         setup, timeline = self._setup, self._timeline
-        if self._electing and not timeline.run_until(MAX_TIMEOUTS * setup.timeout_us, lambda: self._leader() is not None):
-            raise BenchError("no leader was elected")
+        if not self._leaderless:
+            self._elect()
         self._electing = False
         interval = 1_000_000 / setup.rate
         first = timeline.now + self._rng.uniform(0, interval)
@@ -120,10 +128,30 @@ class Simulation:
         latencies = [at - starts[number] for number, at in self._acknowledged.items() if number >= unmeasured]
         return latencies, count - unmeasured - len(latencies)
 
+    def _elect(self) -> None:
+        """Make the first member the leader; or any, if a user's protocol does not let it lead. Raises BenchError."""
+        cluster, timeline = self._cluster, self._timeline
+
+        def elected() -> bool:
+            return timeline.run_until(timeline.now + MAX_TIMEOUTS * self._setup.timeout_us, lambda: cluster.leader() is not None)
+
+        if self._protocol != RAFT and cluster.leader() is None:  # for Raft, see `_route`
+            others = [cluster.hosts[name] for name in self._names[1:]]
+            for host in others:
+                cluster.give(host, "resign")
+            elected()
+            for host in others:
+                cluster.give(host, "rejoin")
+        if cluster.leader() is None and not elected():
+            raise BenchError("no leader was elected")
+
     def _leader(self) -> NodeId | None:
-        """Returns the Raft leader with the highest term, if there is a leader."""
-        leaders = [(core.term, name) for name, core in self._raft.items() if core.leading]
-        return max(leaders)[1] if leaders else None
+        return None if self._leaderless else self._cluster.leader()
+
+    def _replies_to_client(self, member: NodeId) -> bool:
+        if self._leaderless:
+            return self._protocol == BFT or member == self._contact
+        return self._cluster.hosts[member].up.observe().role == "leader"
 
     def _route(self, sender: NodeId, receiver: NodeId, message: Any) -> int | None:
         if self._electing and type(message) is PreVote and sender != self._names[0]:
@@ -131,7 +159,7 @@ class Simulation:
         return self._network.delay_us(sender, receiver, self._timeline.now)
 
     def _send(self, number: int) -> None:
-        """The client sends an update, unless it is acknowledged. It learns of a new Raft leader without delay."""
+        """The client sends an update, unless it is acknowledged. It learns of a new leader without delay."""
         if number in self._replies:
             self._contact = self._leader() or self._contact
             timeline = self._timeline
@@ -143,7 +171,7 @@ class Simulation:
         self._cluster.propose(member, (EntryKind.BLOCK, b"%d" % number))
 
     def _on_commit(self, member: NodeId, entry: bytes) -> None:
-        if entry_kind(entry) == EntryKind.BLOCK and (not self._raft or self._raft[member].leading):
+        if entry_kind(entry) == EntryKind.BLOCK and self._replies_to_client(member):
             timeline = self._timeline
             delay = self._network.delay_us(member, CLIENT, timeline.now)
             timeline.after(delay, self._on_reply, (member, int(entry_payload(entry))))

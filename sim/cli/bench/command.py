@@ -14,6 +14,7 @@ from sim.bench import check as check_bench
 from sim.cli.bench.cluster import cluster
 from sim.cli.bench.outages import failover, recovery, soak_, staleness, timeouts_
 from sim.cli.bench.output import console, show_environment, show_table
+from sim.cli.bench.protocols import protocols_
 from sim.cli.bench.reproduce import reproduce
 from sim.cli.bench.size import size
 from sim.cli.bench.systems import systems_
@@ -29,7 +30,7 @@ def main() -> None:
 
 for command in (
     throughput, cluster, payload, scale, wan, targets, compare_, failover, timeouts_, recovery, staleness, soak_, reproduce,
-    size, systems_,
+    size, systems_, protocols_,
 ):  # fmt: skip
     main.add_command(command)
 

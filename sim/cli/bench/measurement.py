@@ -21,6 +21,7 @@ from sim.bench.systems.system import BenchError
 from sim.bench.targets import beside_competitors
 from sim.bench.throughput import Contender, Results, measure_all, measure_repetition
 from sim.cli.bench.output import check_output, console, fail, say, show_machines, show_table
+from sim.cli.bench.protocol_option import check_protocol
 from sim.cli.command_line import Finite
 from sim.engine import EngineError
 from sim.local.folder.ports import NoPorts
@@ -93,6 +94,8 @@ class Measurement:
         first whether the results can be written to `files`, and exits with 2 if not. Exits with 2 also if the engine cannot be
         used, and with 1 if the measurement is not possible."""
         check_files(self.files, self.as_json)
+        for one in contenders:
+            check_protocol(one.system, one.nodes, self.as_json, one.loads)
         try:
             results = self._on_workers(contenders, self.engine) if self.engine else self._here(contenders)
         except EngineError as error:

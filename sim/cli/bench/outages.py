@@ -23,6 +23,7 @@ from sim.bench.systems.system import BenchError
 from sim.bench.throughput import Contender, nodes_of
 from sim.cli.bench.measurement import PLOTS, Measurement, folder_option, json_option, measurement_options
 from sim.cli.bench.output import check_output, console, fail, say, show_environment, show_table
+from sim.cli.bench.protocol_option import check_protocol
 from sim.cli.bench.throughput import protocol_option
 from sim.cli.command_line import Finite, Names
 
@@ -141,6 +142,8 @@ def recovery(
     protocols: tuple[str, ...], peers: tuple[str, ...], nodes: int | None, repeat: int, folder: Path | None, as_json: bool
 ) -> None:
     """Measure the time from the start of all nodes after a crash until the first acknowledged update."""
+    for protocol in protocols:
+        check_protocol(protocol, nodes_of(protocol, nodes), as_json)
     try:
         environment = describe_machine(folder)
         found = measure_recovery((*protocols, *peers), nodes, repeat, folder, say)

@@ -11,18 +11,20 @@ from typing import Final, cast
 
 import click
 
-from node.io.config.config import BFT, PROTOCOLS, RAFT
+from node.io.config.config import BFT, RAFT
+from node.io.config.plugins import is_plugin
 from node.io.terminal import echo
 from sim.bench import page
 from sim.bench.loads import MANY, READ, WRITE, Load
 from sim.bench.page import plot
 from sim.bench.results import FORMAT, BenchResult, Run, compare, parse_runs
-from sim.bench.scale import measure_scale
+from sim.bench.scale import Scale, measure_scale
 from sim.bench.systems.system import BenchError
 from sim.bench.targets import LARGE, MANY_UPDATES, SHARED, SIGNED, UPDATES, bft_costs
-from sim.bench.throughput import OWN, PEERS, Contender, check_bytes, nodes_of
+from sim.bench.throughput import PEERS, Contender, check_bytes, nodes_of
 from sim.cli.bench.measurement import Measurement, check_files, from_option, measurement_options
-from sim.cli.bench.output import check_output, console, fail, read_result, show_table
+from sim.cli.bench.output import check_output, console, fail, read_result, say, show_table
+from sim.cli.bench.protocol_option import protocols_option
 from sim.cli.command_line import Finite, Names
 
 SIZES: Final = (16, 256, 4096, 16_384)
@@ -34,7 +36,7 @@ SIMULATED: Final = (3, 9, 25, 51, 101, 201)
 SECTION: Final = "ridethrough bench targets"
 """The name in the markers around the part of a page that `targets` writes."""
 
-protocol_option = click.option("--protocol", "protocols", default=RAFT, type=Names(PROTOCOLS), show_default=True, help="raft,bft")
+protocol_option = protocols_option(RAFT)
 peer_option = click.option("--peer", "peers", default="", type=Names(tuple(PEERS)), help="competitors: " + ",".join(PEERS))
 
 
@@ -106,7 +108,7 @@ def contender(
         loads = [
             replace(load, bundle=bundle) for load in loads for bundle in (per_signature if load.operation == WRITE else (MANY,))
         ]
-    if dark and system in OWN and count >= 4:
+    if dark and system not in PEERS and count >= 4:
         loads = [*loads, *(replace(load, dark=True) for load in loads)]
     return Contender(system, count, size, tuple(loads))
 
@@ -128,22 +130,36 @@ def payload(measurement: Measurement, protocols: tuple[str, ...], peers: tuple[s
 @peer_option
 @measurement_options
 def scale(measurement: Measurement, protocols: tuple[str, ...], peers: tuple[str, ...]) -> None:
-    """Measure 3 to 9 real nodes, and Raft with up to 201 simulated nodes.
+    """Measure 3 to 9 real nodes, and up to 201 simulated nodes of Raft and of your own protocols.
 
     All real nodes share this machine's processors. Each simulated node has its own."""
     loads = chosen_loads((1, 1000), (), ())
     systems = (*protocols, *peers)
     contenders = [contender(system, count, 256, loads, (MANY,), False) for count in NODES for system in systems]
     result, runs = measurement.run(contenders)
-    simulated = [measure_scale(count) for count in SIMULATED]
+    simulated = _simulate([RAFT, *filter(is_plugin, protocols)], result["problems"])
     result["simulated"] = [asdict(one) for one in simulated]
     if not measurement.as_json:
         rows = [
-            (str(one.nodes), f"{one.election_ms:.0f}", f"{one.commit_ms:.2f}", f"{one.messages_per_entry:.0f}")
+            (one.protocol, str(one.nodes), f"{one.election_ms:.0f}", f"{one.commit_ms:.2f}", f"{one.messages_per_entry:.0f}")
             for one in simulated
         ]
-        show_table(("simulated nodes", "first election ms", "commit ms", "messages/entry"), rows)
+        show_table(("protocol", "simulated nodes", "first election ms", "commit ms", "messages/entry"), rows)
     measurement.finish(result, runs)
+
+
+def _simulate(protocols: Sequence[str], problems: list[str]) -> list[Scale]:
+    """Simulate ever larger clusters of each protocol. If one fails, that is added to `problems`, and no larger one is tried."""
+    found = []
+    for protocol in protocols:
+        for count in SIMULATED:
+            say(f"{count} simulated nodes of {protocol}")
+            try:
+                found.append(measure_scale(count, protocol=protocol))
+            except Exception as error:  # a user's protocol may raise anything, which must not cost the other results
+                problems.append(f"{protocol}, {count} simulated nodes: {type(error).__name__}: {error}")
+                break
+    return found
 
 
 @click.command()

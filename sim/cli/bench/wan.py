@@ -14,9 +14,11 @@ import click
 
 from consensus.bft.committee import MAX_MEMBERS
 from node.io.config.config import PROTOCOLS
+from node.io.config.plugins import is_plugin
 from node.io.terminal import echo
 from sim.bench.loads import LATENCY
 from sim.bench.page import settings_text
+from sim.bench.plugins import has_own_timeouts
 from sim.bench.reproduce import geography
 from sim.bench.wan import network
 from sim.bench.wan.results import Figures, Repetition, WanRun, simulate
@@ -24,7 +26,8 @@ from sim.bench.wan.simulation import Setup
 from sim.bench.workers import on_workers
 from sim.cli.bench.measurement import check_files, engine_option, json_option, out_option, write_files
 from sim.cli.bench.output import console, fail, say, show_machines, show_table
-from sim.cli.command_line import Finite, Names
+from sim.cli.bench.protocol_option import check_protocol, protocols_option
+from sim.cli.command_line import Finite
 from sim.engine import EngineError
 
 REGIONS: Final = "us-east-1,us-west-1,eu-west-1,eu-central-1,ap-northeast-1"
@@ -32,8 +35,8 @@ _option = partial(click.option, show_default=True)
 
 
 @click.command()
-@_option("--protocol", "protocols", default=",".join(PROTOCOLS), type=Names(PROTOCOLS))
-@_option("--regions", default=REGIONS, help="the region of each member, with commas; Raft's leader is in the first")
+@protocols_option(*PROTOCOLS)
+@_option("--regions", default=REGIONS, help="the region of each member, with commas; the leader is in the first")
 @_option("--client", "clients", multiple=True, help="the client's region (default: each member's region in turn); repeatable")
 @_option(
     "--latencies",
@@ -66,6 +69,10 @@ def wan(
         fail(2, f"--regions must name 1 to {MAX_MEMBERS} regions, one for each member, not {len(members)}", as_json)
     if not protocols:
         fail(2, f"--protocol must name at least one of {', '.join(PROTOCOLS)}", as_json)
+    for protocol in protocols:
+        check_protocol(protocol, len(members), as_json)
+        if has_own_timeouts(protocol, len(members)):
+            say(f"{protocol} has no method set_timeouts, so it keeps its own time-outs, whatever --timeout-ms is")
     clients = tuple(dict.fromkeys(clients or members))
     source = str(latencies or network.SOURCE)
     try:
@@ -74,7 +81,8 @@ def wan(
     except (OSError, geography.LatencyError) as error:
         fail(2, str(error), as_json)
     measure = partial(simulate, _setup(members, times, numbers), protocols, clients, numbers["seed"])
-    repetitions, problems = _repeat(measure, numbers["repeat"], engine, as_json)
+    modules = [protocol.partition(":")[0] for protocol in protocols if is_plugin(protocol)]
+    repetitions, problems = _repeat(measure, numbers["repeat"], engine, modules, as_json)
     settings = {
         "regions": ",".join(members), "round_trips": source,
         **{f"{name}_percent": numbers[name] for name in ("jitter", "asymmetry", "outliers")},
@@ -82,6 +90,13 @@ def wan(
         "repetitions": numbers["repeat"], "first_seed": numbers["seed"], "time": "virtual",
     }  # fmt: skip
     _finish(repetitions, problems, settings, files, as_json)
+
+
+def usual_setup(seconds: float) -> Setup:
+    """Returns the setup that `wan` has without options, with runs of this virtual length."""
+    members = tuple(REGIONS.split(","))
+    times = geography.round_trips_between(network.ROUND_TRIPS_MS, set(members), "the built-in table")
+    return _setup(members, times, {option.name or "": option.default for option in wan.params} | {"seconds": seconds})
 
 
 def _setup(members: tuple[str, ...], times: geography.RoundTrips, numbers: dict[str, Any]) -> Setup:
@@ -104,13 +119,13 @@ def _setup(members: tuple[str, ...], times: geography.RoundTrips, numbers: dict[
 
 
 def _repeat(
-    measure: Callable[[int], Repetition], repeat: int, engine: str | None, as_json: bool
+    measure: Callable[[int], Repetition], repeat: int, engine: str | None, modules: Sequence[str], as_json: bool
 ) -> tuple[list[Repetition], list[str]]:
     """Returns the results of all repetitions, and a text for each that failed on a worker. Exits with 2 if the engine cannot be
     used."""
     if engine:
         try:
-            return on_workers(engine, measure, repeat, None, say)
+            return on_workers(engine, measure, repeat, None, say, modules)
         except EngineError as error:
             fail(2, str(error), as_json)
     repetitions = []

@@ -258,7 +258,7 @@ def start() -> None:
     main(prog_name=invocation.name("partition"), **HELP)
 
 
-for command in (list_, replay_, shrink, debug, mutants, sweep, exhaust, disk, twins, byzzfuzz):
+for command in (list_, replay_, shrink, debug, mutants, sweep, exhaust, conform, disk, twins, byzzfuzz):
     main.add_command(command)
 for command in (twins, byzzfuzz):
     add_mutant_option(command)

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
+import json
 import os
 import sys
 from importlib.util import find_spec
 from pathlib import Path
+from typing import Any
 
 import click
 
 from node.io.config import plugins
+from node.io.terminal import echo
 from sim import conformance
 from sim.cli.partition.output import fail
 from sim.explore.summary import EXIT_BAD_INPUT, EXIT_INTERRUPTED, EXIT_OK, EXIT_VIOLATION
@@ -20,17 +24,18 @@ from sim.virtual import subjects
 @click.option("--protocol", metavar="MODULE:CLASS", help="a consensus.core.Core")
 @click.option("--machine", metavar="MODULE:CLASS", help="a node.machine.Machine")
 @click.option("--disk", metavar="MODULE:CLASS", help="a node.disk.Disk")
+@click.option("--json", "as_json", is_flag=True, help="print one JSON object on standard output")
 @click.argument("arguments", nargs=-1, metavar="[-- OPTIONS OF PYTEST]")
-def conform(arguments: tuple[str, ...], **given: str | None) -> None:
+def conform(arguments: tuple[str, ...], as_json: bool, **given: str | None) -> None:
     """Test whether your own protocol, state machine or disk keeps its contract. Needs pytest.
 
     Exit codes: 0 all tests passed, 1 a test failed, 2 bad input."""
     specs = {suite: spec for suite, spec in given.items() if spec is not None}
     if not specs:
-        fail("name what to test: --protocol, --machine or --disk, as module:Class", False)
+        fail("name what to test: --protocol, --machine or --disk, as module:Class", as_json)
     needed = ("pytest",) if set(specs) == {"protocol"} else ("pytest", "hypothesis")
     if missing := [name for name in needed if find_spec(name) is None]:
-        fail(f"the conformance suite needs more packages: pip install {' '.join(missing)}", False)
+        fail(f"the conformance suite needs more packages: pip install {' '.join(missing)}", as_json)
     try:
         for suite, spec in specs.items():
             plugins.load(spec, suite)
@@ -40,11 +45,27 @@ def conform(arguments: tuple[str, ...], **given: str | None) -> None:
             plugins.check_machine(specs["machine"])
             subjects.machine(specs["machine"])
     except plugins.PluginError as error:
-        fail(str(error), False)
-    sys.exit(_run(specs, arguments))
+        fail(str(error), as_json)
+    outcomes = _Outcomes()
+    with contextlib.redirect_stdout(sys.stderr if as_json else sys.stdout):
+        code = _run(specs, arguments, outcomes)
+    if as_json:
+        echo(json.dumps({"tests": outcomes.tests, "exit_code": code}))
+    sys.exit(code)
 
 
-def _run(specs: dict[str, str], arguments: tuple[str, ...]) -> int:
+class _Outcomes:
+    """A plugin for pytest that notes for each test whether it has `passed`, `failed` or was `skipped`."""
+
+    def __init__(self) -> None:
+        self.tests: dict[str, str] = {}
+
+    def pytest_runtest_logreport(self, report: Any) -> None:
+        if report.when == "call" or not report.passed:
+            self.tests[report.nodeid] = report.outcome
+
+
+def _run(specs: dict[str, str], arguments: tuple[str, ...], outcomes: _Outcomes) -> int:
     """Run the suites, without the configuration and the plugins that pytest would find around them. Returns the exit code."""
     import pytest
 
@@ -56,7 +77,8 @@ def _run(specs: dict[str, str], arguments: tuple[str, ...]) -> int:
             *("-p", "no:cacheprovider", "-p", "sim.conformance.options", "-o", "markers=simulation\nslow\nprocess"),
             *(word for suite, spec in specs.items() for word in (str(folder / f"{suite}.py"), f"--{suite}={spec}")),
             *arguments,
-        ]
+        ],
+        plugins=[outcomes],
     )
     codes = pytest.ExitCode
     known: dict[int, int] = {codes.OK: EXIT_OK, codes.TESTS_FAILED: EXIT_VIOLATION, codes.INTERRUPTED: EXIT_INTERRUPTED}

@@ -70,7 +70,9 @@ def exhaust(
     sys.exit(max(errors.values(), default=EXIT_OK if all(found.complete for found in results) else INCOMPLETE))
 
 
-def _run(names: Sequence[str], protocol: str | None, seconds: float, jobs: int | None, as_json: bool) -> tuple[list[Found], dict[str, int]]:
+def _run(
+    names: Sequence[str], protocol: str | None, seconds: float, jobs: int | None, as_json: bool
+) -> tuple[list[Found], dict[str, int]]:
     """Search scopes in parallel, and print each result. Returns the results, and for scopes without a result: error -> exit
     code."""
     results: list[Found] = []

@@ -295,13 +295,7 @@ PLUGIN_SCOPES: Final = {
             timeouts={"n1": 1, "n2": 1},
             proposals=1,
         ),
-        Scope(
-            "read-and-election",
-            "the same with a read",
-            _alike(3, Disk()),
-            timeouts={"n1": 1, "n2": 1},
-            reads=1,
-        ),
+        Scope("read-and-election", "the same with a read", _alike(3, Disk()), timeouts={"n1": 1, "n2": 1}, reads=1),
         SCOPES["restart-in-election"],
     )
 }

@@ -1,0 +1,47 @@
+"""A user's protocol (`module:Class`) in a benchmark: loading it beside others, and what it must be able to do."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from random import Random
+
+from consensus import wire
+from consensus.core import Core, CoreAbilities, NodeId
+from node.io.config import plugins
+from node.io.config.plugins import PluginError, ProtocolDescription, is_plugin
+from sim.bench.loads import Load
+
+
+def names(nodes: int) -> tuple[NodeId, ...]:
+    return tuple(f"n{number}" for number in range(1, nodes + 1))
+
+
+def load(spec: str) -> ProtocolDescription:
+    """Returns a protocol. A changed copy of another one has the same kinds of messages. That does no harm, because a benchmark's
+    own process decodes none of them. Raises PluginError."""
+    return wire.apart(plugins.FIRST_KIND, partial(plugins.protocol, spec))
+
+
+def new_cores(spec: str, members: Sequence[NodeId], rng: Random) -> dict[NodeId, Core]:
+    """Returns a core for each member. They have not recovered yet. Raises PluginError."""
+    make = load(spec).make
+    return {name: make(name, members, Random(rng.getrandbits(60))) for name in members}
+
+
+def has_own_timeouts(system: str, nodes: int) -> bool:
+    """Whether this is a user's protocol whose time-outs a benchmark cannot set. Raises PluginError."""
+    return is_plugin(system) and CoreAbilities(new_cores(system, names(nodes), Random(0))["n1"]).timeouts is None
+
+
+def check(system: str, nodes: int, loads: Sequence[Load] = ()) -> None:
+    """Check that a user's protocol can run on so many nodes, and survives what the loads do to them. Other systems pass. Raises
+    PluginError."""
+    if not is_plugin(system):
+        return
+    protocol, members = load(system), names(nodes)
+    plugins.check_protocol(system, members)
+    if any(load.failover for load in loads) and (why := protocol.stopped_without(members, members[:1])):
+        raise PluginError(f"{system} cannot fail over: when its leader is killed, {why}; `recovery` measures a restart")
+    if any(load.dark for load in loads) and (why := protocol.stopped_without(members, members[1:2])):
+        raise PluginError(f"{system} cannot be measured with --dark: with a stopped node, {why}")

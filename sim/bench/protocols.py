@@ -1,0 +1,85 @@
+"""One table and one plot with a column for each protocol: throughput and failover of real clusters, and the latency of simulated
+ones that span regions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from statistics import fmean
+from textwrap import fill
+from typing import Final
+
+from sim.bench.loads import Load
+from sim.bench.page import shown
+from sim.bench.results import Run
+from sim.bench.statistics import Interval, mean_interval
+from sim.bench.wan.results import WanRun
+from sim.report import plots
+
+ONE: Final = Load(1)
+FULL: Final = Load(1000)
+FAILOVER: Final = Load(rate=200, failover=True)
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """A figure of all protocols. `values`: protocol -> mean of its repetitions; missing if it has no valid run."""
+
+    title: str
+    values: Mapping[str, Interval]
+
+
+def labels(protocols: Sequence[str]) -> dict[str, str]:
+    """Returns protocol -> the title of its column: the name of a user's class, with its module only if two have that name."""
+    short = [protocol.rpartition(":")[2] for protocol in protocols]
+    return {protocol: name if short.count(name) == 1 else protocol for protocol, name in zip(protocols, short, strict=True)}
+
+
+def rows(protocols: Sequence[str], runs: Sequence[Run], wan: Sequence[WanRun]) -> list[Row]:
+    def row(title: str, samples: Callable[[str], list[float]]) -> Row:
+        return Row(title, {protocol: mean_interval(found) for protocol in protocols if (found := samples(protocol))})
+
+    def real(title: str, load: Load, value: Callable[[Run], float]) -> Row:
+        valid = [run for run in runs if run.load == str(load) and not run.void]
+        return row(title, lambda protocol: [value(run) for run in valid if run.system == protocol])
+
+    def simulated(title: str, chosen: Sequence[WanRun]) -> Row:
+        def samples(protocol: str) -> list[float]:
+            own = [run for run in chosen if run.protocol == protocol]
+            return [fmean(run.p50_ms for run in own if run.seed == seed) for seed in {run.seed for run in own}]
+
+        return row(title, samples)
+
+    return [
+        real("updates/s, 1,000 in flight", FULL, lambda run: run.per_s),
+        real("CPU µs of all nodes for an update, 1,000 in flight", FULL, lambda run: run.server_cores * 1e6 / run.per_s),
+        real("median ms, one update in flight", ONE, lambda run: run.p50_ms),
+        real("failover: longest gap, ms", FAILOVER, lambda run: run.longest_gap_ms),
+        simulated("WAN: median ms, client in the first region", [run for run in wan if run.client == run.regions.split(";")[0]]),
+        simulated("WAN: median ms, mean of all regions", wan),
+    ]
+
+
+def table(protocols: Sequence[str], found: Sequence[Row]) -> tuple[list[str], list[list[str]]]:
+    """Returns the titles of the columns, and the rows."""
+    body = [[row.title, *(shown(row.values[one]) if one in row.values else "-" for one in protocols)] for row in found]
+    return ["figure", *labels(protocols).values()], body
+
+
+def plot(protocols: Sequence[str], found: Sequence[Row], path: Path, caption: str) -> None:
+    """Draw a chart for each row, with a bar for each protocol. Raises OSError."""
+    with plots.plotting(path, 7.0, 2.2 + 0.45 * len(protocols), caption) as canvas:
+        charts = canvas.subplots(2, (len(found) + 1) // 2, sharey=True).flat
+        for axes, row in zip(charts, found, strict=False):
+            for place, protocol in enumerate(protocols):
+                if (value := row.values.get(protocol)) is not None:
+                    plots.bar(axes, place, value.middle, value.high, height=0.7, color=plots.colour(place))
+                else:
+                    axes.text(0, place, " not measured", va="center")
+            axes.set_title(fill(row.title, 34))
+            axes.set_yticks(range(len(protocols)), list(labels(protocols).values()))
+            axes.set_ylim(len(protocols) - 0.5, -0.5)
+            axes.set_xlim(left=0)
+            axes.locator_params(axis="x", nbins=4)
+            axes.xaxis.set_major_formatter("{x:,.12g}")

@@ -1,0 +1,40 @@
+"""The option `--protocol` of the benchmarks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, TypeVar
+
+import click
+
+from node.io.config.config import PROTOCOLS
+from node.io.config.plugins import PluginError, is_plugin
+from sim.bench import plugins
+from sim.bench.loads import Load
+from sim.cli.bench.output import fail
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+def protocols_option(*default: str) -> Callable[[F], F]:
+    """Returns the option. The command gets `protocols`, each once."""
+    return click.option(
+        "--protocol", "protocols", multiple=True, default=default, show_default=True, callback=_split, metavar="NAMES",
+        help="raft, bft, or your own as module:Class; with commas, or repeated",
+    )  # fmt: skip
+
+
+def _split(ctx: click.Context, param: click.Parameter, values: Sequence[str]) -> tuple[str, ...]:
+    names = tuple(dict.fromkeys(name.strip() for value in values for name in value.split(",") if name.strip()))
+    for name in names:
+        if name not in PROTOCOLS and not is_plugin(name):
+            raise click.BadParameter(f"{name!r} is not one of {', '.join(PROTOCOLS)}; give your own as module:Class")
+    return names
+
+
+def check_protocol(system: str, nodes: int, as_json: bool, loads: Sequence[Load] = ()) -> None:
+    """Exit with 2, before a long measurement, if a user's protocol cannot be loaded or cannot take these loads."""
+    try:
+        plugins.check(system, nodes, loads)
+    except PluginError as error:
+        fail(2, str(error), as_json)
