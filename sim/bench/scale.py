@@ -1,4 +1,4 @@
-"""How a protocol behaves with more and more nodes, in a simulation: messages take a millisecond, a write to disk 200 microseconds.
+"""How a protocol behaves with more and more simulated nodes: messages take a millisecond, a write to disk 200 microseconds.
 
 A hundred real processes would only measure the processor that they share. Here each node has a processor and a network to itself,
 so the figures show the protocol: how many messages an entry needs, and how long until it is committed.
@@ -45,7 +45,8 @@ class Scale:
 
 def measure_scale(nodes: int, entries: int = 100, seed: int = 1, protocol: str = RAFT) -> Scale:
     """Elect a leader, and commit entries one after the other. `nodes`: size of the cluster. `entries`: how many to commit.
-    `protocol`: `raft` or `module:Class`. Raises PluginError, and TimeoutError if the election or an entry takes longer than `LIMIT_US`."""
+    `protocol`: `raft` or `module:Class`. Raises PluginError, and TimeoutError if the election or an entry takes longer than
+    `LIMIT_US`."""
     rng = random.Random(seed)
     names = plugins.names(nodes)
     cores: dict[NodeId, Core]

@@ -56,7 +56,8 @@ class Bench:
             self.disk.restart()
         else:
             self.disk = self.open()
-        return self.disk
+        disk: Disk = self.disk
+        return disk
 
     def cut(self, rng: Random) -> PowerLoss:
         if self.platter is None:

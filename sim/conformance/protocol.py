@@ -289,7 +289,12 @@ def test_messages_from_other_senders_than_peers_and_of_other_protocols_are_ignor
     bench = Bench(make, 3, seed=6)
     heard: list[Any] = []
     plain = bench.deliver
-    bench.deliver = lambda source, dest, data: (heard.append(wire.decode(data)), plain(source, dest, data))[1]  # type: ignore[func-returns-value,method-assign]
+
+    def deliver(sender: str, receiver: str, data: bytes) -> None:
+        heard.append(wire.decode(data))
+        plain(sender, receiver, data)
+
+    bench.deliver = deliver  # type: ignore[method-assign]
     bench.settle()
     bench.run(200_000)
     assert heard
@@ -300,7 +305,8 @@ def test_messages_from_other_senders_than_peers_and_of_other_protocols_are_ignor
         # If the members can change, an unknown sender may be a new one.
         strangers = () if hasattr(core, "change_members") else ("n9", "")
         given = [(sender, message) for message in kinds.values() for sender in (*strangers, node.name)]
-        given += [(other, what) for other in bench.names for what in (None, b"", 7, [], {}, Stranger())]
+        foreign: tuple[Any, ...] = (None, b"", 7, [], {}, Stranger())
+        given += [(other, what) for other in bench.names for what in foreign]
         for sender, message in given:
             out = Out()
             out.ticket = node.out.ticket
@@ -317,9 +323,9 @@ def test_messages_that_arrive_again_much_later_do_no_harm(seed: int, make: Any) 
     heard: list[tuple[str, str, bytes]] = []
     plain = bench.deliver
 
-    def deliver(source: str, dest: str, data: bytes) -> None:
-        heard.append((source, dest, data))
-        plain(source, dest, data)
+    def deliver(sender: str, receiver: str, data: bytes) -> None:
+        heard.append((sender, receiver, data))
+        plain(sender, receiver, data)
 
     bench.deliver = deliver  # type: ignore[method-assign]
     storm(bench, 50)

@@ -52,6 +52,7 @@ SMALLER: Final = {
     r"(partition disk --cuts) 1000": r"\1 100",
     r"(partition disk --system \S+ --cuts) 100": r"\1 10 --seconds 1",
     r"bench (throughput|failover|targets).*": r"\g<0> --seconds 1 --repeat 1",
+    r"bench protocols.*": r"\g<0> --seconds 1.5 --repeat 1",
     r"bench wan.*": r"\g<0> --seconds 2 --repeat 1",
     r"bench apply$": r"\g<0> --interactions 10000",
     r"bench size$": r"\g<0> --users 3000 --items 1000 --seconds 0.5",

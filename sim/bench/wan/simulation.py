@@ -1,7 +1,7 @@
 """Simulates one client and a cluster of real protocol cores in regions, and measures the latency of the client's updates.
 
-Raft and a user's protocol: the first member is made the leader. The client sends each update to the leader, which replies when it is committed.
-If a user's protocol has no leader, the nearest member takes that part.
+Raft and a user's protocol: the first member is made the leader. The client sends each update to the leader, which replies
+when it is committed. If a user's protocol has no leader, the nearest member takes that part.
 BFT: the client sends each update to the nearest member. Every member replies when it has committed the update, and the client
 waits for r + 1 replies, of which one is from an honest member.
 
