@@ -55,6 +55,7 @@ class Promised:
         elif isinstance(op, Sync):
             self.files[op.name][1] = self.files[op.name][0]
         else:
+            assert isinstance(op, Truncate), op
             file = self.files[op.name]
             file[0] = file[0][: op.size].ljust(op.size, b"\0")
             file[1] = file[1][: op.size]  # after a truncation only the part before the new end is certain

@@ -6,7 +6,8 @@ behave alike, and `canonical` replaces every time in a core by NOW.
 
 from __future__ import annotations
 
-from collections import deque
+import pickle
+from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from random import Random
@@ -28,8 +29,6 @@ _ATOMS: Final = frozenset({int, str, bytes, bool, type(None), float})
 _OPAQUE: Final = (FunctionType, MethodType, BuiltinMethodType, type, Random)
 """Values of these types are compared only by type. The value itself is the same in all states, or does not matter."""
 _slots: Final[dict[type, tuple[str, ...]]] = {}
-_frozen: Final[set[type]] = set()
-"""Immutable dataclasses that were met. They are compared as they are, and have no times."""
 
 
 class NoChance(Random):
@@ -61,49 +60,54 @@ def _canonical(value: Any, met: dict[int, int]) -> Any:
     kind = type(value)
     if kind in _ATOMS:
         return value
-    if kind is tuple:
+    if isinstance(value, tuple):
         return tuple([element if type(element) in _ATOMS else _canonical(element, met) for element in value])
     if isinstance(value, int):  # an enumeration
         return int(value)
     if isinstance(value, _OPAQUE):
         return kind.__name__
-    if kind in _frozen or _is_frozen(value):
+    if _is_frozen(value):
         return value
     if id(value) in met:
         return "again", met[id(value)]
     met[id(value)] = len(met)
-    if kind is set or kind is frozenset:
+    if isinstance(value, (set, frozenset)):
         return frozenset([_canonical(element, met) for element in value])
-    if kind is list or kind is deque:
+    if isinstance(value, (list, deque)):
         found = []
         for place, element in enumerate(value):
             if type(element) is int and _is_time(element):
                 value[place] = element = NOW
             found.append(element if type(element) in _ATOMS else _canonical(element, met))
         return tuple(found)
-    if kind is dict:
+    if isinstance(value, dict):
         pairs = []
         for key, element in value.items():
             if type(element) is int and _is_time(element):
                 value[key] = element = NOW
             pairs.append((_canonical(key, met), element if type(element) in _ATOMS else _canonical(element, met)))
-        return frozenset(pairs)
+        return tuple(pairs) if kind is OrderedDict else frozenset(pairs)
+    if not (hasattr(kind, "__slots__") or hasattr(value, "__dict__")):
+        return pickle.dumps(value)  # its contents are not in attributes
     found = [kind.__name__]
     for name in attributes(value):
         element = getattr(value, name)
         if type(element) is int and _is_time(element):
             element = NOW
-            setattr(value, name, NOW)
+            object.__setattr__(value, name, NOW)
         found.append(element if type(element) in _ATOMS else _canonical(element, met))
     return tuple(found)
 
 
 def _is_frozen(value: Any) -> bool:
-    """Whether a value is an immutable dataclass."""
+    """Whether a value is an immutable dataclass with immutable fields. It is compared as it is, and has no times."""
     parameters = getattr(value, "__dataclass_params__", None)
     if parameters is None or not parameters.frozen:
         return False
-    _frozen.add(type(value))
+    try:
+        hash(value)
+    except TypeError:
+        return False
     return True
 
 
