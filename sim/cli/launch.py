@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import importlib
+import itertools
 import os
 import signal
 import sys
@@ -98,6 +99,10 @@ def _load(tool: str, words: list[str]) -> ModuleType:
         from sim.cli.partition.native_choice import choose
 
         choose(words)
+    elif tool == "bench" and _measures_plugin(words):
+        from sim import native
+
+        native.forgo()
     elif tool == "bench":
         from sim import native
 
@@ -106,6 +111,13 @@ def _load(tool: str, words: list[str]) -> ModuleType:
             echo(f"bench: {modules}", err=True)
     with _ended_by_ctrl_c():
         return importlib.import_module(TOOLS[tool].module)
+
+
+def _measures_plugin(words: list[str]) -> bool:
+    """Whether a benchmark has a user's protocol, as `protocols` has by default. That cannot inherit from compiled classes, so
+    all protocols of the run are interpreted, which also keeps the comparison fair."""
+    given = [word for before, word in itertools.pairwise(words) if before == "--protocol" or word.startswith("--protocol=")]
+    return any(":" in word for word in given) or (words[:1] == ["protocols"] and not given)
 
 
 @contextlib.contextmanager

@@ -9,6 +9,6 @@ sources, so an outdated build is never used.
 Start with `finder.py`. This package may not import `sim.local` or the packages that run experiments.
 """
 
-from sim.native.finder import CHANGED, NATIVE, active, node_program, sources_changed, use
+from sim.native.finder import CHANGED, NATIVE, active, forgo, node_program, sources_changed, use
 
-__all__ = ["CHANGED", "NATIVE", "active", "node_program", "sources_changed", "use"]
+__all__ = ["CHANGED", "NATIVE", "active", "forgo", "node_program", "sources_changed", "use"]

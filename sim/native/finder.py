@@ -22,6 +22,7 @@ NATIVE: Final = "native"
 """Returned by `use` if compiled modules are loaded. Any other result begins with `interpreted: ` and gives the reason."""
 CHANGED: Final = "interpreted: this process runs changed sources"
 """Returned by `use` if a mutant is active. No build can be used then."""
+_forgone = False
 
 
 class _Loader(importlib.machinery.ExtensionFileLoader):
@@ -65,11 +66,17 @@ def sources_changed() -> bool:
     return any(getattr(finder, "changes_sources", False) for finder in sys.meta_path)
 
 
+def forgo() -> None:
+    """Let `node_program` start interpreted nodes from now on, even if there is a build."""
+    global _forgone
+    _forgone = True
+
+
 def node_program(root: Path = ROOT) -> list[str]:
     """Returns the beginning of the command that runs a node. The node uses compiled modules if a build of the current sources
     exists. It then handles about an eighth more updates a second."""
     folder = home(root) / key(root)
-    if folder.is_dir() and NativeFinder(folder).complete:
+    if not _forgone and folder.is_dir() and NativeFinder(folder).complete:
         return [*module_command("sim.native.node"), str(folder)]
     return module_command("node.io")
 

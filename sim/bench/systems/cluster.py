@@ -29,6 +29,7 @@ from node.io.client.commands import Pending
 from node.io.client.types import ClientError, Settings, Signing
 from node.io.config import config
 from node.io.config.config import BFT
+from node.io.config.plugins import is_plugin
 from node.io.net import reactor
 from node.io.net.frames import FrameError, FrameStream, HandshakeError, connect
 from node.io.net.listen import listen
@@ -52,6 +53,7 @@ from sim.bench.systems.system import (
     timer,
 )
 from sim.exception_groups import first
+from sim.installation import module_command
 from sim.local.folder.ports import HOST, find_row
 from sim.local.process import NodeProcess
 from sim.native import node_program
@@ -296,7 +298,8 @@ def running(folder: Path, nodes: int, size: int, protocol: str, timing: dict[str
     # Keep old files of the journal as archives, so that all bytes written can be counted.
     settings: dict[str, dict[str, Any]] = {"storage": {"archive": True}, "log": {"level": "warning"}, "timing": timing or {}}
     members = write_cluster(folder, nodes, protocol, settings)
-    program = node_program()
+    # A user's protocol cannot inherit from compiled classes.
+    program = module_command("node.io") if is_plugin(protocol) else node_program()
     commands = {member.id: [*program, "--config", str(folder / member.id / "config.toml")] for member in members}
     with Servers(folder, commands) as servers:
         yield OwnCluster(folder, protocol, members, servers, size)

@@ -13,7 +13,7 @@ from urllib.parse import quote
 import click
 
 from node.io.config.config import BFT, RAFT
-from node.io.config.plugins import PluginError, is_plugin
+from node.io.config.plugins import PluginError
 from node.io.terminal import echo
 from sim.bench import page, plugins
 from sim.bench import protocols as comparison
@@ -102,8 +102,6 @@ def _measure(protocols: Sequence[str], measurement: Measurement) -> dict[str, An
         if plugins.has_own_timeouts(protocol, nodes):
             notes.append(f"{protocol} has no method set_timeouts, so it runs with its own time-outs")
     result, _ = measurement.run(contenders)
-    if result["environment"].get("nodes") == "compiled":
-        notes += [f"{one} is interpreted, while the built-in cores are compiled" for one in protocols if is_plugin(one)]
     wan = []
     for number in range(1, measurement.repeat + 1):
         say(f"{number} of {measurement.repeat}: simulated regions")

@@ -17,6 +17,7 @@ from sim.bench.results import Run
 from sim.bench.scale import measure_scale
 from sim.bench.wan.results import WanRun
 from sim.cli.bench import command
+from sim.cli.launch import _measures_plugin
 
 PAXOS, FIXED = "docs.examples.paxos:Paxos", "docs.examples.fixed_leader:FixedLeader"
 STEADY = ("--jitter", "0", "--outliers", "0", "--seconds", "1", "--rate", "4", "--repeat", "1", "--client", "eu-west-1")
@@ -99,3 +100,17 @@ def test_real_nodes_of_paxos_fill_their_column_and_the_page_can_be_written_again
     page.unlink()
     assert bench("protocols", "--from", result, "--page", page).exit_code == 0
     assert page.read_text() == written
+
+
+@pytest.mark.parametrize(
+    ("line", "interpreted"),
+    [
+        ("protocols", True),
+        ("protocols --protocol raft,bft", False),
+        ("wan --protocol=raft,a:B", True),
+        ("scale --protocol raft --protocol a:B", True),
+        ("throughput --engine tcp://127.0.0.1:1", False),
+    ],
+)
+def test_a_run_with_a_users_protocol_uses_no_compiled_modules(line: str, interpreted: bool) -> None:
+    assert _measures_plugin(line.split()) == interpreted
