@@ -209,10 +209,13 @@ def mark_places(protocol: str = "raft") -> dict[str, str]:
 @cache
 def plugin_places(protocol: str) -> dict[str, str]:
     """Returns mark -> place in the code, for the marks in a plugin protocol's module and in those of its base classes. Empty for
-    a built-in protocol. The result is cached, so callers must not change it. Raises PluginError."""
+    a built-in protocol. The result is cached, so callers must not change it."""
     if not plugins.is_plugin(protocol):
         return {}
-    bases = getattr(plugins.load(protocol, "protocol"), "__mro__", ())
+    try:
+        bases = getattr(plugins.load(protocol, "protocol"), "__mro__", ())
+    except plugins.PluginError:
+        return {}  # the runs report it
     found: dict[str, str] = {}
     for module in dict.fromkeys([protocol.partition(":")[0], *(base.__module__ for base in bases)]):
         # Without a source, or with names that are computed, marks are known only once they are reached.
