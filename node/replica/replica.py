@@ -33,6 +33,7 @@ from consensus.raft.membership import read_texts
 from node.disk import SNAPSHOT, Disk
 from node.effects import Connection, Effects
 from node.protocol import (
+    Answer,
     ChangeMembers,
     Chunk,
     ChunkRequest,
@@ -224,6 +225,13 @@ class Replica:
                 answer = self._change_members(message, owner, now)
                 self._carry_out(now)
             self._effects.clients.append((connection, answer))
+
+    def query_now(self, query: bytes, now: int) -> Answer | None:
+        """Answer a query with `Consistency.ANY` outside of a turn. Returns None if it must go through `receive_client`, which
+        knows how to refuse it or to let it wait."""
+        if self.stopping or self._repair.reason or self.state.witness:
+            return None
+        return self.queries.answer_now(query, self.state, now)
 
     def _change_members(self, message: ChangeMembers, owner: str, now: int) -> MembersAnswer:
         """Ask the core to change the members, and return the answer for the client `owner`."""

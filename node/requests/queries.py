@@ -370,6 +370,18 @@ class QueryScheduler:
                 return
             effects.clients.append((chosen.connection, self._run(chosen, chosen.query.query, state, node, now, effects)))
 
+    def answer_now(self, query: bytes, state: ReplicatedState, now: int) -> Answer | None:
+        """Answer a client's query from `state` without a queue. Returns None if others come first, if the model is simulated, or
+        if the query fails."""
+        if self.answerable or self.settings.model:
+            return None
+        try:
+            result = state.query(query)
+        except Exception:  # `_run` reports it when the query comes again
+            return None
+        self.answered += 1
+        return Answer(0, state.applied_index, state.chain, self.age(now), self.tier(now), result)
+
     def _run(
         self, item: Waiting, query: bytes, state: ReplicatedState, node: NodeId, now: int, effects: Effects
     ) -> Answer | QueryRefused:

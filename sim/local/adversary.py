@@ -85,6 +85,9 @@ class LyingNode(Node):
         finally:
             self._lies.write()
 
+    def query_now(self, query: bytes) -> None:
+        """Every answer must pass through the strategy, in `_carry_out`."""
+
     def _carry_out(self, effects: Effects) -> None:
         now = now_us()
         effects.peers = self._altered(effects.peers, now)

@@ -112,6 +112,9 @@ class FakeNode:
         self.index += 1
         return Answer(1, self.index, bytes([self.index % 256]) * 32, self.age, self.tier, self._answer(wanted))
 
+    def query_now(self, query: bytes) -> Answer | None:
+        return None
+
     def _popular(self, k: int) -> Answer:
         """Returns the popular items, which the HTTP interface requests by itself every second."""
         counts = [9 - place for place in range(len(self.known))]

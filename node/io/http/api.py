@@ -17,6 +17,7 @@ from node.io.config import plugins
 from node.io.config.config import BFT, Address, TlsFiles
 from node.io.http.calls import Backend, Call, Handler, Request, Route, ServerState, mark_unverified
 from node.io.http.connection import Disconnected
+from node.io.http.direct import DirectRanking
 from node.io.http.limits import Limits
 from node.io.http.listen import HttpServer
 from node.io.http.origin import Origins, host_names
@@ -70,7 +71,8 @@ async def serve_http(
     app = App(backend, names=names, metrics=metrics, limits=limits)
     popular = app.overload.popular
     background = [] if popular is None else [popular.run]
-    await HttpServer(app.state, app.answer, app.overload.response, listen, tls, listeners).run(task_status, background)
+    server = HttpServer(app.state, app.answer, app.overload.response, listen, tls, listeners, app.direct.response)
+    await server.run(task_status, background)
 
 
 def _routes_of(backend: Backend) -> list[Route]:
@@ -115,6 +117,7 @@ class App:
         self.state = state = ServerState(backend, limits or Limits(), metrics)
         self._origins = Origins(names)
         self.overload = Overload(state, self._origins)
+        self.direct = DirectRanking(state, self._origins)
         self._document: bytes | None = None  # the OpenAPI document, once it has been requested
         slots = {"reads": state.reads, "waits": state.waits, "checks": state.checks}
         routes = [*_routes_of(backend), Route("GET", "/openapi.json", self._describe, "checks")]

@@ -48,6 +48,10 @@ class Backend(Protocol):
         microseconds at the latest. `max_age_us`: the highest acceptable age of the state, for `Consistency.BOUNDED` only.
         `min_index`: the state must contain the log entry with this index."""
 
+    def query_now(self, query: bytes) -> Answer | None:
+        """Answer a query with `Consistency.ANY` in this thread. Returns None if it must go through `query`: the replica is busy,
+        or would refuse it."""
+
     async def submit(self, command: bytes, deadline_s: float, caller: str) -> Result:
         """Submit a command to the leader, in a client session that belongs to `caller`. It is applied at most once. Returns its
         result after it was committed and applied.
@@ -157,6 +161,8 @@ class ServerState:
     """Rank requests refused without being handled, since the last request for metrics."""
     given_popular: int = 0
     """Rank requests answered with popular items because of overload, since the last request for metrics."""
+    ranked_directly_at: float = 0.0
+    """When `node.io.http.direct` last answered a request (`time.monotonic`)."""
     inferences: defaultdict[str, InferenceStatistics] = field(default_factory=lambda: defaultdict(InferenceStatistics))
     """Model -> its inference requests since the node started."""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import select
 import socket
+import time
 from collections.abc import Callable
 from typing import Final
 
@@ -29,6 +30,10 @@ _LAST_DATA_RECEIVED: Final = slice(52, 56)
 
 IDLE_AT_ONCE: Final = 64
 """Number of idle connections handled in a row before other tasks, such as requests in progress, may run."""
+STAY_S: Final = 0.004
+NEXT_S: Final = 0.001
+"""While requests are answered without tasks, `IdleWatch` waits up to `NEXT_S` for the next one without returning to trio, whose
+loop takes as long as a ranking. It returns after `STAY_S`, so that new connections are accepted and timers run."""
 _EVENTS: Final = select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLONESHOT
 
 
@@ -67,6 +72,10 @@ class Connection:
         """Whether a request has been received whose response has not been sent yet."""
         self.followed = False
         """Whether the next request had already been read when the response to the previous one was sent."""
+        self.offered = False
+        """Whether the next request has been offered for a direct response already."""
+        self.unsent = b""
+        """The part of a response for which `send_now` found no room."""
         self._data = bytearray()
         """Bytes received and not yet parsed. A bytearray, because removing its first bytes does not copy the rest."""
         self._request_size = 0
@@ -100,11 +109,13 @@ class Connection:
         return bool(data)
 
     def send_now(self, data: bytes) -> bool:
-        """Send a short response on a plain connection, without waiting. Returns False if it could not be sent completely."""
+        """Send a response on a plain connection, without waiting. Returns False if it could not be sent completely; the rest is
+        then in `unsent`."""
         try:
-            return self.socket.send(data) == len(data)
+            self.unsent = data[self.socket.send(data) :]
         except OSError:
-            return False
+            self.unsent = data
+        return not self.unsent
 
     async def send(self, data: bytes) -> None:
         """Send bytes. Raises OSError or trio.BrokenResourceError if the client has disconnected."""
@@ -260,12 +271,13 @@ def _too_long(limit: int) -> WireError:
 
 
 class IdleWatch:
-    """Calls `ready(connection)` when data has arrived on an idle connection, or when its client has disconnected.
+    """Calls `ready(connection)` when data has arrived on an idle connection, or when its client has disconnected. It
+    returns whether it has sent a direct response, and no connection has a task.
 
     One epoll descriptor watches them all. Waking a trio task for each connection would take longer than refusing a request. Under
     overload, most requests are refused, so this would leave less time for the requests that the node can handle."""
 
-    def __init__(self, ready: Callable[[Connection], None]) -> None:
+    def __init__(self, ready: Callable[[Connection], bool]) -> None:
         self._ready = ready
         self._epoll = select.epoll()
         self._connections: dict[int, Connection] = {}
@@ -289,10 +301,19 @@ class IdleWatch:
         """Watch the connections until cancelled."""
         while True:
             await trio.lowlevel.wait_readable(self._epoll.fileno())
-            for number, _ in self._epoll.poll(0, IDLE_AT_ONCE):
-                connection = self._connections.get(number)
-                if connection is not None:  # `ready` may have closed it when it was called for an earlier connection
-                    self._ready(connection)
+            until = time.monotonic() + STAY_S
+            stay = self._serve(0)
+            while stay and time.monotonic() < until:
+                stay = self._serve(NEXT_S)
+
+    def _serve(self, seconds: float) -> bool:
+        """Block for at most `seconds`, and call `ready` for the connections that have data. Returns its last result."""
+        stay = False
+        for number, _ in self._epoll.poll(seconds, IDLE_AT_ONCE):
+            connection = self._connections.get(number)
+            if connection is not None:  # `ready` may have closed it when it was called for an earlier connection
+                stay = self._ready(connection)
+        return stay
 
     def close(self) -> None:
         """Close the epoll descriptor. Call this after all connections were removed."""

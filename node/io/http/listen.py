@@ -11,7 +11,6 @@ pool of connections looks the same at first, but soon stops. `Burst` tells the t
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import socket
 import time
@@ -65,6 +64,10 @@ OverloadResponse = Callable[[Head, bytes, float, str], bytes]
 busy to handle the request, returns a complete response: popular items, or a refusal. Otherwise returns b"". It must be fast,
 because an overloaded node answers most requests in this way. The connection stays open, because a new one would take longer than
 the response."""
+
+DirectResponse = Callable[[Head, bytes, float], bytes]
+"""Called with a request's head, its body, and the seconds since it arrived, if the node is not overloaded. Returns a complete
+response if that needs no waiting, and otherwise b""."""
 
 log = structlog.get_logger()
 
@@ -182,8 +185,9 @@ class HttpServer:
         address: Address,
         tls: Credentials | TlsFiles | None,
         listeners: Sequence[trio.SocketListener] = (),
+        direct_response: DirectResponse = lambda head, body, waited: b"",
     ) -> None:
-        """`answer` returns the response to a request. `overload_response` is called before it; see `OverloadResponse`.
+        """`answer` returns the response to a request. `overload_response` and `direct_response` are tried before it.
         `listeners`: sockets already bound to `address`, which this object takes over. Without them, `run` binds the address.
 
         Raises ConfigError for plain HTTP on an address that other machines can reach, and CertificateError for unusable
@@ -194,6 +198,7 @@ class HttpServer:
         self._state = state
         self._answer = answer
         self._overload_response = overload_response
+        self._direct_response = direct_response
         self._address = address
         self._listeners = list(listeners)
         self._limits = state.limits
@@ -207,6 +212,8 @@ class HttpServer:
         self._arriving: dict[trio.CancelScope, int] = {}
         """The bodies that are still being received, oldest first: cancel scope -> bytes reserved for the body. Cancelling the
         scope drops the body, and its client gets an error response."""
+        self._tasks = 0
+        """Number of connections that have a task."""
         self._stopping = False
         self._nursery: trio.Nursery | None = None
         self._idle_watch = IdleWatch(self._on_data)
@@ -318,33 +325,49 @@ class HttpServer:
         else:
             self._start_task(connection)
 
-    def _on_data(self, connection: Connection) -> None:
+    def _on_data(self, connection: Connection) -> bool:
         """Called for a new connection without TLS, and when data has arrived on a connection that has no task. Sends overload
-        responses directly. Starts a task for the first request that needs another response, or that is still incomplete."""
+        responses and direct ones. Starts a task for the first request that needs another response, or that is still incomplete.
+        Returns what `IdleWatch` expects."""
         if not connection.receive_now():
             self._close(connection)
-            return
+            return False
         if connection.has_more:
             self._unused.pop(connection, None)
+        direct = b""
         while connection.has_more:
             request = connection.next_request()
             response = b""
-            if request is not None and request[0].keep_alive:
-                with contextlib.suppress(Exception):  # then a task answers the request, and reports the error
-                    response = self._overload_response(*request, connection.waited_unread(), connection.caller)
-            if not response:
+            # After one direct response, a task answers the client's further requests, and lets others have their turn.
+            if request is not None and request[0].keep_alive and not direct:
+                head, body = request
+                try:
+                    waited = connection.waited()
+                    response = self._overload_response(head, body, 0.0 if connection.followed else waited, connection.caller)
+                    if not response:
+                        response = direct = self._offer(connection, head, body, waited)
+                except Exception:  # then a task answers the request, and reports the error
+                    response = b""
+                connection.offered = not response
+            if response:
+                connection.skip_request()
+            if not response or not connection.send_now(response):
                 self._start_task(connection)
-                return
-            connection.skip_request()
-            if not connection.send_now(response):
-                self._close(connection)
-                return
+                return False
             connection.followed = connection.has_more
         self._start_idle_time(connection)
         self._idle_watch.add(connection)
+        return bool(direct) and not self._tasks
+
+    def _offer(self, connection: Connection, head: Head, body: bytes, waited: float) -> bytes:
+        """Returns the direct response to a request, or b"" if it needs `answer`."""
+        if connection.offered or not head.keep_alive or self._stopping or connection.has_disconnected():
+            return b""
+        return self._direct_response(head, body, waited)
 
     def _start_task(self, connection: Connection) -> None:
         connection.has_task = True
+        self._tasks += 1
         connection.scope = trio.CancelScope(shield=True)
         assert self._nursery is not None
         self._nursery.start_soon(self._serve, connection)
@@ -394,6 +417,7 @@ class HttpServer:
             # A bug in handling one connection must not affect the others.
             log.exception("http_connection_failed")
         connection.has_task = False
+        self._tasks -= 1
         # `scope` may have been cancelled, to close the connection, after its last response was sent.
         if keep_open and not self._stopping and not connection.scope.cancel_called:
             self._idle_watch.add(connection)
@@ -441,6 +465,11 @@ class HttpServer:
 
         Over TLS, answers all requests of the connection. Over plain HTTP, returns when all requests that have arrived are
         answered, because `IdleWatch` can wait for the next one."""
+        if connection.unsent:
+            unsent, connection.unsent, connection.owes_response = connection.unsent, b"", True
+            await self._reply(connection, unsent)
+            if not connection.has_more:
+                return True
         keep_alive = True
         while keep_alive:
             with_body = True
@@ -452,9 +481,11 @@ class HttpServer:
                     self._start_idle_time(connection)  # the time before this request does not count
                     body = await self._wait_for_body(connection, head)
                 waited, unread, caller = connection.waited(), connection.waited_unread(), connection.caller
-                overload_response = self._overload_response(head, body, unread, caller) if head.keep_alive else b""
-                if overload_response:
-                    await self._reply(connection, overload_response)
+                ready = self._overload_response(head, body, unread, caller) if head.keep_alive else b""
+                ready = ready or self._offer(connection, head, body, waited)
+                connection.offered = False
+                if ready:
+                    await self._reply(connection, ready)
                 else:
                     self._idle.pop(connection, None)
                     connection.owes_response = True
@@ -463,8 +494,8 @@ class HttpServer:
                     keep_alive = head.keep_alive and not self._stopping
             except WireError as error:
                 response = error.response()
-                keep_alive, overload_response = False, b""
-            if not overload_response:
+                keep_alive, ready = False, b""
+            if not ready:
                 if connection.has_disconnected():
                     return False
                 await self._reply(connection, response.render(keep_alive=keep_alive, with_body=with_body))

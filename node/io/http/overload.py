@@ -1,6 +1,6 @@
 """Decides when a node is overloaded, and then answers rank requests with popular items, or refuses them.
 
-Both happen before the request is handled, and take a tenth of the time of a computed ranking. A node is overloaded if the number
+Both happen before the request is handled, and take less time than a computed ranking. A node is overloaded if the number
 of requests in progress reaches a limit. The limit falls when new requests have to wait in the kernel before the node reads them.
 
 Refused clients retry, at this node or at another, so refusals would make the overload worse. That is why the node prefers popular
@@ -194,7 +194,10 @@ class Overload:
         if head.method != "POST" or not head.path.endswith("/infer"):
             return b""
         reads = self._state.reads
-        if self._adaptive_limit.allows(reads.taken + reads.waiting, waited) and reads.free > 0:
+        in_progress = reads.taken + reads.waiting
+        if waited > BEHIND_S > time.monotonic() - self._state.ranked_directly_at:
+            in_progress += 1  # direct rankings need no slot, but they are what this request has waited for
+        if self._adaptive_limit.allows(in_progress, waited) and reads.free > 0:
             return b""
         if caller and reads.owes(caller):
             return b""  # it gets the place of a client that has more

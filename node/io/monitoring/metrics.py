@@ -7,6 +7,7 @@ from the replica's status, which `update` sets whenever metrics are requested.
 from __future__ import annotations
 
 import threading
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
@@ -26,6 +27,7 @@ FSYNC_BUCKETS: Final = (0.000_064, 0.000_125, 0.000_25, 0.000_5, *(0.001 * 2**n 
 millisecond."""
 ROUND_TRIP_BUCKETS: Final = tuple(0.000_1 * 2**n for n in range(16))
 REQUEST_BUCKETS: Final = tuple(0.000_25 * 2**n for n in range(16))
+DIRECT_AT_ONCE: Final = 64
 
 # (status key, metric, help text)
 _GAUGES: Final = (
@@ -91,6 +93,8 @@ class Metrics:
         self._lock = threading.Lock()
         self._children: dict[tuple[Any, ...], Any] = {}
         self._leader: tuple[str, int] | None = None
+        self._direct: deque[tuple[str, float]] = deque()
+        """The arguments of `direct_ranking` that are not recorded yet."""
 
         self._leader_changes = self._counter("server_leader_changes_seen", "How often this node learnt of another leader or term")
         self._events = self._counter("server_events", "Events of the log, by name", ("event",))
@@ -181,6 +185,26 @@ class Metrics:
         self._child(self._http_requests, path, status).inc()
         self._child(self._http_seconds, path).observe(seconds)
 
+    def direct_ranking(self, path: str, seconds: float) -> None:
+        """Record both the query and the response of a successful rank request with the consistency `any`. This is done in groups,
+        because each ranking displaces the library's code from the processor's caches."""
+        self._direct.append((path, seconds))
+        if len(self._direct) >= DIRECT_AT_ONCE:
+            self._record_direct()
+
+    def _record_direct(self) -> None:
+        by_path: dict[str, list[float]] = {}
+        with self._lock:
+            while self._direct:
+                path, seconds = self._direct.popleft()
+                by_path.setdefault(path, []).append(seconds)
+        for path, times in by_path.items():
+            self._child(self._queries, "http", "any", "ok").inc(len(times))
+            self._child(self._http_requests, path, 200).inc(len(times))
+            for histogram in (self._child(self._query_seconds, "http", "any"), self._child(self._http_seconds, path)):
+                for seconds in times:
+                    histogram.observe(seconds)
+
     def rank_overload(self, turned_away: int, given_popular: int) -> None:
         """Count rank requests that were refused without being handled, or answered with popular items, because of overload."""
         self._http_turned_away.inc(turned_away)
@@ -201,6 +225,7 @@ class Metrics:
 
     def render(self) -> bytes:
         """Returns all metrics as text (`CONTENT_TYPE`)."""
+        self._record_direct()
         data: bytes = generate_latest(self.registry)
         return data
 

@@ -145,6 +145,7 @@ class RunningNode(Protocol):
     settled: Callable[[], None]
 
     def from_client(self, connection: Any, batch: list[Any]) -> None: ...
+    def query_now(self, query: bytes) -> Answer | None: ...
     def figures(self) -> dict[str, int]: ...
     def prove(self, index: int) -> Proof: ...
     def report_connections(self) -> None: ...
@@ -267,6 +268,9 @@ class NodeBackend:
         message = Query(next(self._numbers), int(consistency), max_age_us, timeout_us, query, 0, min_index)
         answer: Answer | QueryRefused = await self._ask(caller, message)
         return answer
+
+    def query_now(self, query: bytes) -> Answer | None:
+        return self._running_node.query_now(query)
 
     async def status(self) -> dict[str, Any]:
         answer: Status = await self._ask("", StatusRequest(next(self._numbers)))

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import os
 import random
+import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -44,7 +45,7 @@ from node.io.server.protocols import proof_of
 from node.io.server.recovery import NodeFailed, explain, recover
 from node.io.server.watches import RemovalWatch, watch_battery, watch_certificates, watch_members
 from node.machine import ApplyFailed
-from node.protocol import Agreed
+from node.protocol import Agreed, Answer
 from node.replica.finality import Proof
 from node.replica.replica import Effects
 from node.storage.snapshot import SnapshotError
@@ -65,6 +66,8 @@ ELECTION_S: Final = 0.4
 """Longest time that a starting node waits for a leader before it loads the HTTP modules, which takes much CPU time."""
 MESSAGES_US: Final = 20_000
 """A turn stops handling messages from peers and disk threads after this time. The rest waits for the next turn."""
+TURN_WAIT_S: Final = 0.001
+"""Longest time that `Node.query_now` waits for the end of a turn."""
 SHORTEST_WAIT_S: Final = 0.0002
 """Shortest wait for a deadline of the replica. It prevents a busy loop if the replica reports a deadline in the past again and
 again."""
@@ -146,6 +149,13 @@ class Node:
         """Functions that the next turn calls: they pass messages of peers and results of disk threads to the replica."""
         self.reactor = Reactor()
         """The main loop. It calls `_turn`. `node.io.net.reactor` explains how it shares the thread with trio."""
+        self._state_lock = threading.Lock()
+        """Held during a turn, and while the HTTP thread reads the replica's state."""
+        self._entry_lock = threading.Lock()
+        """Must be held to wait for `_state_lock`. Python's locks are not fair: without this one, a turn could wait for many
+        queries."""
+        self._readable = False
+        """Whether the last turn has ended without an error, which may leave the state half changed."""
         self._intake = Intake(self.reactor.wake)
         self._client_pace = Pace(self.reactor.wake)
         self._peer_pace = Pace(self.reactor.wake)
@@ -318,11 +328,30 @@ class Node:
         nothing arrives."""
         if self._failure is not None:
             return None
+        self._entry_lock.acquire()
+        self._state_lock.acquire()
         try:
-            return self._take_turn()
+            self._readable = False
+            wait = self._take_turn()
+            self._readable = True
+            return wait
         except (DiskError, ApplyFailed) as error:  # any call of the replica may ask for the free space of a failed disk
             self._stop_after(error)
             return None
+        finally:
+            self._state_lock.release()
+            self._entry_lock.release()
+
+    def query_now(self, query: bytes) -> Answer | None:
+        """Like `Replica.query_now`, between two turns. Also returns None if a turn takes long. Called in the HTTP thread."""
+        if not self._entry_lock.acquire(True, TURN_WAIT_S):
+            return None
+        self._state_lock.acquire()
+        self._entry_lock.release()
+        try:
+            return self.replica.query_now(query, now_us()) if self._readable and self._failure is None else None
+        finally:
+            self._state_lock.release()
 
     def _take_turn(self) -> float | None:
         """Pass received messages to the replica, and carry out the effects that it returns. Returns the same as `_turn`. Raises

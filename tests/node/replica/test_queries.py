@@ -142,3 +142,17 @@ def test_a_query_that_has_waited_half_of_its_time_limit_gets_the_result_of_a_che
     assert [(answer.request, answer.result) for answer in said(bench)] == [(1, b"full result")]
     bench.now += 50_000
     assert [(answer.request, answer.result) for answer in said(bench)] == [(2, b"cheap result")]
+
+
+def test_a_query_outside_a_turn_gets_the_same_answer_or_none() -> None:
+    bench = leading()
+    ask(bench, submit(1))
+    commit_proposed(bench)
+    replica, query = bench.replica, get(b"k")
+    replica.receive_client("alice", Query(0, Consistency.ANY, 0, 100_000, query), bench.now)
+    assert replica.query_now(query, bench.now) is None, "it must not overtake a waiting query"
+    assert said(bench) == [replica.query_now(query, bench.now)]
+    assert replica.queries.answered == 2
+    assert replica.query_now(b"no query", bench.now) is None
+    replica.leave(bench.now)
+    assert replica.query_now(query, bench.now) is None

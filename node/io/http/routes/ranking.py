@@ -250,23 +250,27 @@ async def _rank_all(call: Call, wanted: Inference, version: str) -> list[tuple[A
 
 
 async def _rank(call: Call, wanted: Inference, user: Id | None, version: str) -> tuple[Answer, Ranking]:
-    parameters = wanted.parameters
-    if wanted.similar and user is not None:
-        query = queries.similar(user, parameters.k, wanted.candidates, exclude=wanted.exclude, version=version)
-    else:
-        query = queries.rank(
-            user,
-            parameters.k,
-            wanted.candidates,
-            exclude_seen=parameters.exclude_seen,
-            version=version,
-            strict=parameters.strict and user is not None,
-            fallback=parameters.fallback,
-            exclude=wanted.exclude,
-            session=wanted.session,
-        )
+    parameters, query = wanted.parameters, query_for(wanted, user, version)
     answer = await ask(call, query, *parameters.consistency, parameters.timeout_us, parameters.min_index)
     return answer, queries.decode_ranking(answer.result)
+
+
+def query_for(wanted: Inference, user: Id | None, version: str) -> bytes:
+    """Returns the query for one row of the response to a rank request."""
+    parameters = wanted.parameters
+    if wanted.similar and user is not None:
+        return queries.similar(user, parameters.k, wanted.candidates, exclude=wanted.exclude, version=version)
+    return queries.rank(
+        user,
+        parameters.k,
+        wanted.candidates,
+        exclude_seen=parameters.exclude_seen,
+        version=version,
+        strict=parameters.strict and user is not None,
+        fallback=parameters.fallback,
+        exclude=wanted.exclude,
+        session=wanted.session,
+    )
 
 
 def response_to(wanted: Inference, rows: list[tuple[Answer, Ranking]], backend: Backend) -> Response:

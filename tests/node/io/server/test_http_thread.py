@@ -18,6 +18,7 @@ import pytest
 import trio
 from real_node import RealCluster
 
+from node import kv
 from node.disk import DiskError, Op
 from node.io.client.client import NotDone, OutcomeUnknown, open_client
 from node.io.monitoring import metrics
@@ -437,3 +438,26 @@ async def test_requests_from_foreign_web_pages_are_refused(tmp_path: Path) -> No
                 assert json.loads(body)["code"] in ("cross_site", "wrong_host")
         assert node.replica.state.commands_applied == 0
         assert (await trio.to_thread.run_sync(ask, "PUT", {"host": "x"}))[0] == 200, "a request of a program is accepted"
+
+
+async def test_another_thread_reads_the_state_only_between_turns(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    made, query = RealCluster(tmp_path / "c", 1), kv.get(b"a")
+    during: list[Any] = []
+    async with running(made) as node, open_client(made.members, made.tls, cluster=made.cluster) as client:
+        await client.submit(put(b"a", b"1"), deadline_s=10)
+        answer = node.query_now(query)
+        assert answer is not None
+        assert answer.result == (await client.query(query)).result
+        carry_out = node._carry_out
+
+        def ask_meanwhile(effects: Any) -> None:
+            other = threading.Thread(target=lambda: during.append(node.query_now(query)))
+            other.start()
+            other.join()
+            carry_out(effects)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(node, "_carry_out", ask_meanwhile)
+            await client.query(query)
+    assert set(during) == {None}
+    assert node.query_now(query) is None

@@ -1,0 +1,155 @@
+"""Rank requests that are answered without a task get the same response as from their handler, or are left to it."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any
+
+import msgpack
+import pytest
+import trio
+from http_world import FakeNode, ask_for
+
+from node.io.config.config import Address
+from node.io.http import direct, overload
+from node.io.http.api import App, serve_http
+from node.io.http.calls import Request
+from node.io.http.routes.ranking import INFER_PATH
+from node.io.http.wire import Head
+from node.io.monitoring.metrics import Metrics
+from node.protocol import Answer
+from node.ranking import queries
+
+
+class FreeNode(FakeNode):
+    """Answers at once, and the same in both ways."""
+
+    def __init__(self, **changes: Any) -> None:
+        super().__init__()
+        vars(self).update(changes)
+        self.direct: list[Any] = []
+
+    def _answer_to(self, query: bytes) -> Answer:
+        return Answer(0, 7, b"\x07" * 32, self.age, self.tier, self._answer(queries.decode_query(query)))
+
+    def query_now(self, query: bytes) -> Answer | None:
+        self.direct.append(queries.decode_query(query))
+        return self._answer_to(query)
+
+    async def query(self, query: bytes, *how: Any) -> Answer:
+        return self._answer_to(query)
+
+
+@pytest.fixture(autouse=True)
+def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
+    time = SimpleNamespace(now=100.0, monotonic=lambda: time.now, thread_time=lambda: time.now)
+    monkeypatch.setattr(direct, "time", time)
+    monkeypatch.setattr(overload, "time", time)
+    return time
+
+
+def posted(body: Any, **headers: str) -> tuple[Head, bytes]:
+    data = body if isinstance(body, bytes) else json.dumps(body).encode()
+    return Head("POST", INFER_PATH, "", {"host": "127.0.0.1", **headers}, len(data)), data
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [{}, {"age": None}, {"age": 1, "tier": "stale"}, {"source": "popularity"}, {"protocol": "bft"}, {"domain": 'ö "x"'},
+     {"known": list(range(500))}, {"_answer": lambda _: msgpack.packb(["model", 'v"', ["it's a", 1], [2, -1]])}],
+)  # fmt: skip
+async def test_both_ways_give_the_same_bytes(changes: dict[str, Any]) -> None:
+    app = App(FreeNode(**changes))
+    for user in (5, 6, 0, 10**15 - 1 >> 20):
+        for body in (
+            ask_for(user, k=2), ask_for(user, k=3), ask_for(user, k=400), ask_for(user, k=2, ids="text"),
+            ask_for(user, k=2, binary_data_output=True), ask_for(user, k=2, colour=1), ask_for(user, k=2, candidates=[10, 20]),
+            {**ask_for(user, k=2), "id": 'ä"\n'}, {**ask_for(user, k=2), "id": ""},
+            {**ask_for(user, k=2), "outputs": [{"name": "scores"}]},
+        ):  # fmt: skip
+            for head, data in (posted(body), posted(body, **{"accept-encoding": "gzip"})):
+                expected = await app.answer(Request(head, data, "", 0.0, lambda: False))
+                assert expected.status == 200
+                assert app.direct.response(head, data, 0.0) == expected.render(keep_alive=True)
+
+
+def test_only_the_user_may_differ_within_a_form() -> None:
+    node = FreeNode()
+    app = App(node)
+    for number in (3, 4):
+        assert app.direct.response(*posted(ask_for(number)), 0.0)
+        assert app.direct.response(*posted({"note": {"data": [number]}, **ask_for(3)}), 0.0)
+    assert [asked.user for asked in node.direct] == [3, 3, 4, 3]
+    half = json.dumps(ask_for(7)).replace("INT64", "FP16")
+    assert app.direct.response(*posted(half.encode()), 0.0)
+    assert not app.direct.response(*posted(half.replace("[7]", "[5000]").encode()), 0.0)
+    assert not app.direct.response(*posted(json.dumps(ask_for(7)).replace("[7]", "[07]").encode()), 0.0)
+
+
+@pytest.mark.parametrize(
+    ("body", "headers", "waited"),
+    [
+        (ask_for(1, 2), {}, 0), (ask_for(1, consistency="linearizable"), {}, 0), (ask_for(1, consistency="bounded(50)"), {}, 0),
+        (ask_for(1, min_index=9), {}, 0), (ask_for(1, k=0), {}, 0), (b"{", {}, 0), (ask_for(1), {"origin": "http://other"}, 0),
+        (ask_for(1), {"content-encoding": "gzip"}, 0), (ask_for(1), {}, 0.02), (ask_for(1, patience_ms=3), {}, 0.004),
+    ],
+)  # fmt: skip
+def test_other_requests_are_left_to_the_handler(body: Any, headers: dict[str, str], waited: float) -> None:
+    node = FreeNode()
+    assert App(node).direct.response(*posted(body, **headers), waited) == b""
+    assert not node.direct
+
+
+def test_a_slow_model_is_left_to_the_replicas_thread(clock: SimpleNamespace) -> None:
+    class SlowNode(FreeNode):
+        def query_now(self, query: bytes) -> Answer | None:
+            clock.now += 2 * direct.QUICK_S
+            return super().query_now(query)
+
+    app = App(SlowNode())
+    assert [bool(app.direct.response(*posted(ask_for(1)), 0.0)) for _ in range(5)] == [True, True, True, False, False]
+    clock.now += direct.PAUSE_S
+    assert [bool(app.direct.response(*posted(ask_for(1)), 0.0)) for _ in range(2)] == [True, False]
+
+
+async def test_a_request_that_waits_behind_direct_rankings_gets_popular_items(clock: SimpleNamespace) -> None:
+    app = App(FreeNode())
+    await app.overload.popular.fetch()
+    head, body = posted(ask_for(1))
+    assert not app.overload.response(head, body, 0.02, "")
+    assert app.direct.response(head, body, 0.0)
+    assert not app.overload.response(head, body, 0.0, "")
+    assert app.overload.response(head, body, 0.02, "")
+    assert app.state.given_popular == 1
+    assert not app.direct.response(replace(head, method="PUT"), body, 0.0)
+
+
+def test_each_direct_ranking_is_counted() -> None:
+    metrics = Metrics(process=False)
+    app = App(FreeNode(), metrics=metrics)
+    for user in range(70):
+        app.direct.response(*posted(ask_for(user)), 0.0)
+    text = metrics.render().decode()
+    assert 'queries_total{consistency="any",outcome="ok",via="http"} 70' in text
+    assert 'http_requests_total{path="/v2/models/{name}/infer",status="200"} 70' in text
+    assert 'http_request_seconds_count{path="/v2/models/{name}/infer"} 70' in text
+    assert app.state.inferences["feed"].succeeded == 70
+
+
+async def test_responses_that_exceed_the_sockets_buffer_arrive_whole_and_in_order(
+    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(direct, "BEHIND_S", 100.0)
+    monkeypatch.setattr(overload, "BEHIND_S", 100.0)
+    node = FreeNode(domain="x" * 8_000_000)
+    address = await nursery.start(serve_http, node, Address("127.0.0.1", 0), None)
+    bodies = [json.dumps({**ask_for(1, k=2, patience_ms=10_000), "id": name}) for name in "ab"]
+    requests = [f"POST {INFER_PATH} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {len(body)}\r\n\r\n{body}" for body in bodies]
+    async with await trio.open_tcp_stream(address.host, address.port) as stream:
+        await stream.send_all("".join(requests).encode() + b"GET /livez HTTP/1.0\r\n\r\n")
+        received = b"".join([data async for data in stream])
+    answers = [json.loads(part.partition(b"\r\n\r\n")[2]) for part in received.split(b"HTTP/1.1 200")[1:3]]
+    assert [(answer["id"], answer["parameters"]["domain"] == node.domain) for answer in answers] == [("a", True), ("b", True)]
+    assert len(node.direct) == 2
