@@ -14,7 +14,7 @@ unexport PYTHONDONTWRITEBYTECODE
 help: ## say what there is
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /: /' | sort
 
-.venv/.drills: PACKAGES := -e '.[data,systems]' mypy setuptools
+.venv/.drills: PACKAGES := -e '.[baselines,data,systems]' mypy setuptools
 .venv/.docs: PACKAGES := -e '.[docs]'
 $(READY): PACKAGES := -e '.[data,dev]'
 .venv/.drills .venv/.docs $(READY): pyproject.toml constraints.txt

@@ -16,6 +16,7 @@ from sim.cli.bench.outages import failover, recovery, soak_, staleness, timeouts
 from sim.cli.bench.output import console, show_environment, show_table
 from sim.cli.bench.protocols import protocols_
 from sim.cli.bench.reproduce import reproduce
+from sim.cli.bench.serve import serve
 from sim.cli.bench.size import size
 from sim.cli.bench.systems import systems_
 from sim.cli.bench.throughput import compare_, payload, scale, targets, throughput
@@ -30,7 +31,7 @@ def main() -> None:
 
 for command in (
     throughput, cluster, payload, scale, wan, targets, compare_, failover, timeouts_, recovery, staleness, soak_, reproduce,
-    size, systems_, protocols_,
+    serve, size, systems_, protocols_,
 ):  # fmt: skip
     main.add_command(command)
 

@@ -1,0 +1,187 @@
+"""Measures three nodes, the baselines behind uvicorn, and the scoring loop alone, with the same model and requests."""
+
+from __future__ import annotations
+
+import importlib.util
+import json
+import os
+import socket
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field
+from itertools import cycle
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+import trio
+
+from node.ranking import queries
+from node.ranking.machine import RankingMachine
+from sim.bench.loads import Load, LoadRecorder, why_void
+from sim.bench.serve import workload
+from sim.bench.serve.baseline import PACKAGES
+from sim.bench.serve.generator import DEGRADED, WARM_UP, Stream, drive, exchange
+from sim.bench.serve.results import DARK, NUMPY, OWN, SAME, Limit, Run, Serving
+from sim.bench.statistics import percentile
+from sim.bench.systems.system import START_S, BenchError, Meter, Servers, data_folder
+from sim.installation import ROOT
+from sim.local.folder.ports import HOST, find_row
+from sim.local.local_cluster import LocalCluster
+
+NODES: Final = 3
+SHARES: Final = (0.1, 0.25, 0.5, 0.75, 1.0)
+"""The offered loads, as shares of what the scoring loop alone does on one core."""
+CONNECTIONS: Final = (1, 16)
+"""Of the closed loops. An open loop has the larger number to each server."""
+_WRITE_CONNECTIONS: Final = 4
+_FRESH: Final = b'"tier":"fresh"'
+"""A node says this only of an answer from the model, from a state that is known to be current."""
+_FROM_MODEL: Final = b'"source":"model"'
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """`seconds`: measured time of each load. `repeat`: repetitions of the closed loops. `rates`: empty for those of `SHARES`."""
+
+    seconds: float
+    repeat: int
+    rates: Sequence[float]
+    folder: Path | None
+
+
+@dataclass(slots=True)
+class _System:
+    """Running servers. A closed loop asks only the first."""
+
+    name: str
+    ports: list[int]
+    pids: list[int]
+    mark: bytes
+    write_ports: list[int] = field(default_factory=list)
+    """Where interactions are sent. A baseline makes its own."""
+
+
+def measure(sizes: Sequence[int], plan: Plan, say: Callable[[str], None]) -> Serving:
+    """Measure with each number of items in `sizes`. Raises BenchError, ClusterError, ClientError, NoPorts and OSError."""
+    result = Serving()
+    if lacking := [name for name in PACKAGES if importlib.util.find_spec(name) is None]:
+        result.missing.append(f"uvicorn was not run, for lack of {', '.join(lacking)}; the extra `baselines` installs them")
+    for items in sizes:
+        with data_folder(plan.folder) as folder:
+            _measure_size(items, plan, folder, result, say)
+    return result
+
+
+def _measure_size(items: int, plan: Plan, folder: Path, result: Serving, say: Callable[[str], None]) -> None:
+    def run(system: _System, load: Load) -> None:
+        what = f"{load.rate:,.0f} requests a second" if load.rate else f"closed loop of {load.in_flight}"
+        say(f"{items:,} items, {system.name}: {what}")
+        result.runs.append(_run(system, items, load, plan.seconds))
+
+    say(f"{items:,} items: the scoring loop alone")
+    machine = workload.model(items)
+    limit = _limit(machine, items, plan.seconds)
+    result.limits.append(limit)
+    loads = [Load(rate=rate) for rate in plan.rates or [float(f"{share * limit.per_s:.2g}") for share in SHARES]]
+    say(f"{items:,} items: starting the servers")
+    with ExitStack() as stack:
+        settings = {"ranking": {"max_items": items}}
+        cluster = stack.enter_context(LocalCluster(folder / "cluster", nodes=NODES, domains=NODES, settings=settings))
+        trio.run(_fill, cluster, items)
+        cluster.wait_caught_up()
+        systems = [_nodes(cluster, OWN)]
+        if not result.missing:
+            systems.append(stack.enter_context(_baseline(SAME, "same", NODES, items, folder)))
+            systems.append(stack.enter_context(_baseline(NUMPY, "numpy", 1, items, folder)))
+        for system in systems[:2]:
+            _check_scoring(system, machine)
+        for repetition in range(plan.repeat):
+            for connections in CONNECTIONS:
+                for system in systems[:: -1 if repetition % 2 else 1]:
+                    run(system, Load(in_flight=connections))
+        for load in loads:
+            for system in systems[:2]:
+                run(system, load)
+        cluster.cut(cluster.domain_of(cluster.leader()))
+        survivors = _nodes(cluster, DARK)
+        for load in loads:
+            run(survivors, load)
+
+
+async def _fill(cluster: LocalCluster, items: int) -> None:
+    async with cluster.open_client() as client:
+        for command in workload.first_commands(items):  # one by one, because their order decides the model
+            await client.submit(command, deadline_s=START_S)
+
+
+def _nodes(cluster: LocalCluster, name: str) -> _System:
+    """Returns the nodes that run, the leader first. Writes go to a follower."""
+    leader = cluster.leader()
+    pids = {node: found.pid for node, found in cluster.status().nodes.items() if found.pid is not None}
+    nodes = sorted(pids, key=lambda node: node != leader)
+    ports = [urlsplit(cluster.http_url(node)).port or 0 for node in nodes]
+    return _System(name, ports, [pids[node] for node in nodes], _FRESH, ports[-1:] * _WRITE_CONNECTIONS)
+
+
+@contextmanager
+def _baseline(name: str, scoring: str, processes: int, items: int, folder: Path) -> Iterator[_System]:
+    """Run processes of `sim.bench.serve.baseline` during `with`. Raises BenchError if one does not answer in time."""
+    base = find_row(processes)
+    ports = list(range(base, base + processes))
+    # Threads would only slow down so small a product.
+    program = ["env", f"PYTHONPATH={ROOT}", "OPENBLAS_NUM_THREADS=1", sys.executable, "-m", "sim.bench.serve.baseline"]
+    with Servers(folder, {f"{scoring}-{port}": [*program, scoring, str(items), str(port)] for port in ports}) as servers:
+        deadline = time.monotonic() + 2 * START_S
+        for port in ports:
+            while not _listens(port):
+                if time.monotonic() > deadline:
+                    raise BenchError(f"{name} did not start; {servers.logs()}")
+                time.sleep(0.1)
+        yield _System(name, ports, servers.pids, _FROM_MODEL)
+
+
+def _listens(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex((HOST, port)) == 0
+
+
+def _check_scoring(system: _System, machine: RankingMachine) -> None:
+    """Raises BenchError unless the system's first answer has the scores that `machine` computes."""
+    expected = queries.decode_ranking(machine.query(queries.rank(0, workload.K)))
+    answer = exchange(system.ports[0], workload.rank_request(0, fallback=False))
+    if json.dumps(expected.scores, separators=(",", ":")).encode() not in answer:
+        raise BenchError(f"{system.name} does not rank with the benchmark's model; it answered {answer[:1000]!r}")
+
+
+def _limit(machine: RankingMachine, items: int, seconds: float) -> Limit:
+    asked = cycle([queries.rank(user, workload.K) for user in range(workload.USERS)])
+    began, count = time.perf_counter(), 0
+    while (took := time.perf_counter() - began) < seconds:
+        machine.query(next(asked))
+        count += 1
+    return Limit(items, round(count / took, 1))
+
+
+def _run(system: _System, items: int, load: Load, seconds: float) -> Run:
+    """Put one load on a system, together with the writes."""
+    ranks = cycle([workload.rank_request(user) for user in range(workload.USERS)])
+    writes = map(workload.write_request, workload.writes(items))
+    ports = system.ports * max(CONNECTIONS) if load.rate else system.ports[:1] * load.in_flight
+    meter, began, warm_up = Meter(os.getpid(), system.pids), time.perf_counter(), min(0.5, seconds)
+    ranking = LoadRecorder(load, began, warm_up, seconds)
+    learning = LoadRecorder(Load(rate=workload.WRITES_PER_S), began, warm_up, seconds)
+    streams = [Stream(ranking, ports, ranks, system.mark)]
+    if system.write_ports:
+        streams.append(Stream(learning, system.write_ports, writes, b'"learned"'))
+    drive(streams)
+    usage, latencies = meter.read(), sorted(ranking.latencies)
+    p50, p99 = (round(1000 * percentile(latencies, share), 3) if latencies else None for share in (0.5, 0.99))
+    errors = {text: count for text, count in ranking.errors.items() if text not in (DEGRADED, WARM_UP)}
+    learned = round(learning.acknowledged * workload.ROWS_A_WRITE / seconds) if system.write_ports else None
+    return Run(
+        system.name, items, load.in_flight, load.rate, round(ranking.acknowledged / seconds, 1), p50, p99, len(latencies),
+        ranking.errors[DEGRADED], errors, learned, round(sum(usage.servers), 2), round(usage.client, 2), why_void(usage, 1),
+    )  # fmt: skip

@@ -1,0 +1,172 @@
+"""The figures of `bench serve`, and their tables, plot and section of a page."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from statistics import fmean, median
+from typing import Any, Final
+
+from sim.bench import page
+from sim.bench.statistics import mean_interval, paired_ratio
+from sim.report import plots
+
+OWN: Final = "ridethrough"
+DARK: Final = "ridethrough, one domain dark"
+SAME: Final = "uvicorn, same scoring"
+NUMPY: Final = "uvicorn, numpy"
+LIMIT: Final = "scoring loop alone"
+
+CLOSED_COLUMNS: Final = (
+    "items", "system", "answers/s, 16 connections", "ridethrough / this", "p99 ms", "not counted", "generator CPU",
+    "p50 ms, 1 connection",
+)  # fmt: skip
+OPEN_COLUMNS: Final = (
+    "items", "system", "offered/s", "answers/s", "p50 ms", "p99 ms", "not counted", "learned/s", "servers' CPU", "generator CPU",
+)  # fmt: skip
+LEGEND: Final = (
+    "Only fresh answers from the model count, also for latency. Not counted: popular items, stale answers, errors, no answer.",
+    "A closed loop asks one server: the leader, or one uvicorn. An open loop asks all: three nodes (two while dark), or three "
+    "uvicorns. CPU is in cores.",
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Run:
+    """One load on one system: a closed loop with `connections`, or an open loop with `offered_per_s`. The other one is 0."""
+
+    system: str
+    items: int
+    connections: int
+    offered_per_s: float
+    answers_per_s: float
+    p50_ms: float | None
+    p99_ms: float | None
+    counted: int
+    """Requests of the measured time that got a fresh answer from the model."""
+    degraded: int
+    errors: dict[str, int]
+    learned_per_s: int | None
+    """Interactions that the cluster has acknowledged meanwhile. None for a baseline."""
+    server_cores: float
+    generator_cores: float
+    void: str
+    """Why the generator was the bottleneck; empty if it was not."""
+
+
+@dataclass(frozen=True, slots=True)
+class Limit:
+    """How many rankings a second `RankingMachine.query` computes on one core."""
+
+    items: int
+    per_s: float
+
+
+@dataclass(slots=True)
+class Serving:
+    runs: list[Run] = field(default_factory=list)
+    limits: list[Limit] = field(default_factory=list)
+    missing: list[str] = field(default_factory=list)
+
+    @classmethod
+    def read(cls, table: Mapping[str, Any]) -> Serving:
+        """Returns the figures in the JSON result. Raises KeyError and TypeError if it is another."""
+        return cls([Run(**run) for run in table["runs"]], [Limit(**limit) for limit in table["limits"]], list(table["missing"]))
+
+    def of(self, items: int, system: str, connections: int) -> list[Run]:
+        """Returns the runs with this many connections; with 0, those of the open loops."""
+        return [run for run in self.runs if (run.items, run.system, run.connections) == (items, system, connections)]
+
+    def problems(self) -> list[str]:
+        """Returns the systems that did not do the job. A single load may get no answer that counts: that is overload."""
+        found = []
+        for items, system in dict.fromkeys((run.items, run.system) for run in self.runs):
+            runs = [run for run in self.runs if (run.items, run.system) == (items, system)]
+            if not any(run.counted for run in runs):
+                found.append(f"{items:,} items, {system}: no fresh answer from the model; errors: {runs[0].errors or 'none'}")
+            if all(run.learned_per_s == 0 for run in runs):
+                found.append(f"{items:,} items, {system}: no write was acknowledged, so the model did not learn")
+        return found
+
+    def notes(self) -> list[str]:
+        void = (f"{run.items:,} items, {run.system}: {run.void}" for run in self.runs if run.void)
+        return [*LEGEND, *self.missing, *dict.fromkeys(void), *self.problems()]
+
+    def closed_rows(self) -> list[tuple[str, ...]]:
+        rows: list[tuple[str, ...]] = []
+        for limit in self.limits:
+            size, own = f"{limit.items:,}", [run.answers_per_s for run in self.of(limit.items, OWN, 16)]
+            for system in (OWN, SAME, NUMPY):
+                many, one = self.of(limit.items, system, 16), self.of(limit.items, system, 1)
+                rates = [run.answers_per_s for run in many]
+                if not rates:
+                    rows.append((size, system, "not run", *[""] * 5))
+                    continue
+                rows.append((
+                    size, system, page.shown(mean_interval(rates)), "" if system == OWN else _ratio(own, rates),
+                    _ms([run.p99_ms for run in many]), _not_counted(many), f"{fmean(run.generator_cores for run in many):.2f}",
+                    _ms([run.p50_ms for run in one]),
+                ))  # fmt: skip
+            share = f"{fmean(own) / limit.per_s:.2f}"
+            rows.append((size, LIMIT, f"{limit.per_s:,.0f}", share, "", "", "", f"{1000 / limit.per_s:.3f}"))
+        return rows
+
+    def open_rows(self) -> list[tuple[str, ...]]:
+        return [
+            (
+                f"{run.items:,}", system, f"{run.offered_per_s:,.0f}", f"{run.answers_per_s:,.0f}", _ms([run.p50_ms]),
+                _ms([run.p99_ms]), _not_counted([run]), "" if run.learned_per_s is None else f"{run.learned_per_s:,}",
+                f"{run.server_cores:.2f}", f"{run.generator_cores:.2f}",
+            )
+            for limit in self.limits
+            for system in (OWN, DARK, SAME)
+            for run in self.of(limit.items, system, 0)
+        ]  # fmt: skip
+
+
+def _ms(values: Sequence[float | None]) -> str:
+    known = [value for value in values if value is not None]
+    return f"{median(known):,.3f}" if known else "-"
+
+
+def _not_counted(runs: Sequence[Run]) -> str:
+    others = sum(run.degraded + sum(run.errors.values()) for run in runs)
+    return f"{others / (others + sum(run.counted for run in runs)):.1%}" if others else "0"
+
+
+def _ratio(above: Sequence[float], below: Sequence[float]) -> str:
+    if not all([*above, *below]):
+        return "-"
+    found = paired_ratio(above, below)
+    return f"{found.middle:.2f}" + (f" ({found.low:.2f} to {found.high:.2f})" if found.repetitions > 1 else "")
+
+
+def plot(serving: Serving, path: Path, caption: str) -> None:
+    """Draw latency and counted answers against the offered load, in a column for each size of the model. Raises OSError."""
+    with plots.plotting(path, max(5.5, 3.2 * len(serving.limits)), 4.4, caption) as canvas:
+        columns = canvas.subplots(2, len(serving.limits), sharex="col", squeeze=False).T
+        for (latency, answers), limit in zip(columns, serving.limits, strict=True):
+            for number, system in enumerate((OWN, DARK, SAME)):
+                if runs := sorted(serving.of(limit.items, system, 0), key=lambda run: run.offered_per_s):
+                    offered, style = [run.offered_per_s for run in runs], {"color": plots.colour(number), "markersize": 3}
+                    latency.plot(offered, [run.p50_ms for run in runs], "o-", **style)
+                    latency.plot(offered, [run.p99_ms for run in runs], "o--", **style)
+                    answers.plot(offered, [run.answers_per_s for run in runs], "o-", label=system, **style)
+            answers.axhline(limit.per_s, color="grey", linestyle=":", label=f"{LIMIT}, one core")
+            latency.set(title=f"{limit.items:,} items", ylabel="ms: p50, and p99 (dashed)", yscale="log")
+            answers.set(xlabel="offered requests a second", ylabel="answers from the model a second", ylim=(0, None))
+        plots.legend(canvas, answers, 2)
+
+
+def render(serving: Serving, caption: str, image: str) -> str:
+    """Returns the section of a Markdown page. `image`: the link to the plot."""
+    parts = (
+        "## Ranking over HTTP while the model learns",
+        "`ridethrough bench serve --page FILE` [measures this](bench-command.md#serve) and writes this section.",
+        page.bullets(caption, *serving.notes()),
+        page.table(CLOSED_COLUMNS, serving.closed_rows()),
+        f"![Latency and answers from the model against the offered load]({image})",
+        page.table(OPEN_COLUMNS, serving.open_rows()),
+    )
+    return "\n\n".join(parts)

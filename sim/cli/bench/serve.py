@@ -1,0 +1,124 @@
+"""`ridethrough bench serve`."""
+
+from __future__ import annotations
+
+import json
+import sys
+from dataclasses import asdict
+from importlib import metadata
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from node.io.terminal import echo
+from sim.bench import page, workers
+from sim.bench.loads import LATENCY
+from sim.bench.machine import describe_machine
+from sim.bench.serve import results
+from sim.bench.serve.results import Run, Serving
+from sim.bench.systems.system import BenchError
+from sim.cli.bench.measurement import check_files, folder_option, from_option, json_option, out_option, write_files
+from sim.cli.bench.output import check_output, console, fail, read_result, say, show_environment, show_table
+from sim.cli.command_line import Finite
+from sim.local.folder.ports import NoPorts
+
+SECTION: Final = "ridethrough bench serve"
+"""The name in the markers around the part of a page that the command writes."""
+IMAGE: Final = "images/benchmarks-serve.svg"
+
+
+@click.command()
+@click.option(
+    "--items", "sizes", multiple=True, default=(10_000, 200_000), type=click.IntRange(100, 1_000_000), show_default=True,
+    help="items of the model; repeatable",
+)  # fmt: skip
+@click.option(
+    "--rate", "rates", multiple=True, type=Finite(10, 100_000),
+    help="offered requests a second; repeatable (default: five, up to the rate of the scoring loop alone)",
+)  # fmt: skip
+@click.option("--seconds", default=2.0, type=Finite(0.1, 60), show_default=True, help="length of each load")
+@click.option("--repeat", default=3, type=click.IntRange(1, 100), show_default=True, help="repetitions of the closed loops")
+@click.option("--page", "to", type=click.Path(path_type=Path), help="write a marked section of this Markdown page, and ../images")
+@folder_option
+@out_option
+@from_option
+@json_option
+def serve(
+    sizes: tuple[int, ...], rates: tuple[float, ...], seconds: float, repeat: int, to: Path | None, folder: Path | None,
+    files: tuple[Path, ...], source: Path | None, as_json: bool,
+) -> None:  # fmt: skip
+    """Measure rank requests over HTTP while the model learns, beside uvicorn and the scoring loop alone.
+
+    Takes about four minutes. Exits with 1 if a system gave no answer from the model, or the cluster did not learn."""
+    check_files(files, as_json)
+    if to is not None:
+        for path in (to, _image_of(to)):
+            check_output(path, as_json)
+        try:
+            page.with_section(to, SECTION, "")
+        except (OSError, ValueError) as error:
+            fail(2, f"{to} cannot take the results: {error}", as_json)
+    result = read_result(source, as_json) if source else _measure(sizes, rates, seconds, repeat, folder, as_json)
+    text = json.dumps(result, indent=2)
+    try:
+        serving, caption = Serving.read(result), _caption(result)
+        closed, opened, problems = serving.closed_rows(), serving.open_rows(), serving.problems()
+    except (KeyError, TypeError, ValueError, AttributeError, ArithmeticError) as error:
+        if source is None:
+            raise
+        fail(2, f"{source} is not a result of `bench serve`: {error!r}", as_json)
+    plots_last = sorted(files, key=lambda path: path.suffix != ".json")
+    write_files(plots_last, text, Run, serving.runs, lambda path: results.plot(serving, path, caption))
+    if to is not None:
+        results.plot(serving, _image_of(to), caption)
+        to.write_text(page.with_section(to, SECTION, results.render(serving, caption, f"../{IMAGE}")), encoding="utf-8")
+    if as_json:
+        echo(text)
+    else:
+        show_environment(result["environment"])
+        console.print(f"{page.settings_text(result['settings'])}. {LATENCY}", soft_wrap=True)
+        show_table(results.CLOSED_COLUMNS, closed, spare=("generator CPU", "p99 ms"))
+        show_table(results.OPEN_COLUMNS, opened, spare=("servers' CPU", "learned/s", "generator CPU"))
+        for line in serving.notes():
+            console.print(line, soft_wrap=True)
+    sys.exit(1 if problems else 0)
+
+
+def _image_of(page: Path) -> Path:
+    return page.absolute().parent.parent / IMAGE
+
+
+def _measure(
+    sizes: tuple[int, ...], rates: tuple[float, ...], seconds: float, repeat: int, folder: Path | None, as_json: bool
+) -> dict[str, Any]:
+    """Returns the result as it is printed in JSON. Exits with 1 if the measurement is not possible."""
+    from node.admin.errors import ClusterError
+    from node.io.client.types import ClientError
+    from sim.bench.serve.baseline import PACKAGES
+    from sim.bench.serve.measure import Plan, measure
+
+    try:
+        with workers.machine_reserved(workers.LOCK, say):
+            machine = describe_machine(folder)
+            serving = measure(sorted(set(sizes)), Plan(seconds, repeat, sorted(set(rates)), folder), say)
+    except (BenchError, ClusterError, ClientError, NoPorts, OSError) as error:
+        fail(1, str(error), as_json)
+    except KeyboardInterrupt:
+        fail(130, "interrupted", as_json)
+    versions = {} if serving.missing else {name: metadata.version(name) for name in PACKAGES}
+    return {
+        "latency": LATENCY,
+        "environment": machine,
+        "settings": {"seconds": seconds, "repetitions": repeat, "network": "loopback, plain HTTP", **versions},
+        **asdict(serving),
+        "problems": serving.problems(),
+    }
+
+
+def _caption(result: dict[str, Any]) -> str:
+    machine = result["environment"]
+    return (
+        f"Measured on {machine['date']}: {machine['cpu']}, {machine['cores']} cores for servers and generator, Python "
+        f"{machine['python']}, nodes {machine['nodes']}; {page.settings_text(result['settings'])}. {LATENCY}"
+    )

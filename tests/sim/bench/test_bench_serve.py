@@ -1,0 +1,82 @@
+"""Tests of the benchmark `serve`."""
+
+from __future__ import annotations
+
+import json
+import socket
+import threading
+import time
+from dataclasses import asdict, replace
+from itertools import repeat
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from sim.bench import workers
+from sim.bench.loads import Load, LoadRecorder
+from sim.bench.serve import generator, results
+from sim.bench.serve.generator import DEGRADED, Stream
+from sim.bench.serve.results import DARK, NUMPY, OWN, SAME, Limit, Run, Serving
+from sim.cli.bench.serve import serve
+
+RUN = Run(OWN, 100, 16, 0, 300.0, 1.0, 2.0, 90, 6, {"status 503": 4}, 1000, 1.0, 0.2, "")
+
+
+def test_only_whole_responses_with_the_mark_count_and_waiting_is_latency(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(generator, "DRAIN_S", 30.0)
+    replies = [(200, b"good"), (200, b"poor"), (503, b"good"), (200, b"good")]
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+
+        def answer() -> None:
+            with listener.accept()[0] as connection:
+                for status, body in replies:
+                    connection.recv(1)
+                    connection.sendall(b"HTTP/1.1 %d X\r\ncontent-length: 4\r\n\r\n%b" % (status, body[:2]))
+                    time.sleep(0.3)
+                    connection.sendall(body[2:])
+
+        server = threading.Thread(target=answer, daemon=True)
+        server.start()
+        recorder = LoadRecorder(Load(rate=4), time.perf_counter(), 0, 0.9)
+        generator.drive([Stream(recorder, [listener.getsockname()[1]], repeat(b"?"), b"good")])
+    assert recorder.errors == {DEGRADED: 1, "status 503": 1}
+    first, last = recorder.latencies
+    assert first >= 0.3
+    assert last >= 4 * 0.3 - 0.75, "it counts from the planned start"
+
+
+def test_the_table_has_ratios_and_names_what_was_not_run() -> None:
+    serving = Serving([RUN, replace(RUN, system=SAME, answers_per_s=200.0)], [Limit(100, 600.0)])
+    own, same, numpy, limit = serving.closed_rows()
+    assert (own[5], same[3], numpy[2], limit[3]) == ("10.0%", "1.50", "not run", "0.50")
+    assert not serving.problems()
+    assert len(Serving([replace(RUN, counted=0, learned_per_s=0)]).problems()) == 2
+
+
+def test_a_file_that_is_no_such_result_is_refused(tmp_path: Path) -> None:
+    (tmp_path / "other.json").write_text(json.dumps({"runs": [asdict(RUN)]}))
+    done = CliRunner().invoke(serve, ["--from", str(tmp_path / "other.json")])
+    assert (done.exit_code, "is not a result of `bench serve`" in done.stderr) == (2, True)
+
+
+@pytest.mark.process
+def test_all_systems_are_measured_and_the_page_is_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(workers, "LOCK", tmp_path / "lock")
+    for folder in ("images", "reference"):
+        (tmp_path / folder).mkdir()
+    page, out = tmp_path / "reference/page.md", tmp_path / "result.json"
+    small = ["--items", "500", "--rate", "100", "--seconds", "0.2", "--repeat", "1", "--folder", str(tmp_path)]
+    done = CliRunner().invoke(serve, [*small, "--page", str(page), "--out", str(out), "--json"], catch_exceptions=False)
+    assert "runs" in done.stdout, done.output
+    serving = Serving.read(json.loads(done.stdout))
+    assert {(run.system, run.connections) for run in serving.runs} == {
+        *((system, connections) for system in (OWN, SAME, NUMPY) for connections in (1, 16)), (OWN, 0), (SAME, 0), (DARK, 0),
+    }  # fmt: skip
+    assert {OWN, SAME, NUMPY} <= {run.system for run in serving.runs if run.counted}
+    written = page.read_text()
+    assert results.LIMIT in written
+    assert DARK in (tmp_path / "images/benchmarks-serve.svg").read_text()
+    page.unlink()
+    CliRunner().invoke(serve, ["--from", str(out), "--page", str(page)], catch_exceptions=False)
+    assert page.read_text() == written
