@@ -61,6 +61,9 @@ class Settings:
     snapshot_rest: int = 5_000_000
     """Minimum time between two snapshots that are taken because of `snapshot_commands`. Without it, they would reduce throughput
     under full load."""
+    snapshot_bytes_at_most: int = 0
+    """During `snapshot_rest`, a snapshot of a large state also waits although the journal has grown by `snapshot_bytes`, but not
+    beyond this many bytes (`node.replica.snapshots.JOURNAL_A_SNAPSHOT`). 0: it never waits."""
     snapshot_growth: int = 0
     """Disk space is reserved for the next snapshot: the size of the newest one, plus a quarter of it, plus this many bytes. 0: no
     space is reserved."""

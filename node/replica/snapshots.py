@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from consensus.core import NEVER, NodeId, SnapshotMeta
+from consensus.core import NEVER, UNLIMITED_SPACE, NodeId, SnapshotMeta
 from node.effects import Effects
 from node.protocol import StateOffer, StateWanted
 from node.replica.backlog import Backlog
@@ -35,6 +35,9 @@ STALL_TIMEOUT: Final = 2_500_000
 WITNESS_STALL_TIMEOUT: Final = 20_000_000
 """A witness waits for the next piece of a snapshot for this many microseconds before it asks another peer. It is in no hurry, and
 its connection may be slow."""
+JOURNAL_A_SNAPSHOT: Final = 8
+"""A snapshot waits (`Settings.snapshot_bytes_at_most`) only until the journal has this many times the size of the last one.
+Without waiting, a busy node with a large state would write more for snapshots than for its log."""
 
 
 class SnapshotSearch:
@@ -152,7 +155,7 @@ class SnapshotSchedule:
         self._search = search
         self._at_checkpoints = at_checkpoints
         self._requested = False  # whether `request` was called and no snapshot has been taken since
-        self._rested_at = 0  # earliest time of the next snapshot that is taken only because of the number of commands
+        self._rested_at = 0  # earliest time of the next snapshot that can wait
         self._asks_at = 0  # a witness does not ask for a snapshot before this time
 
     def is_due(self, now: int, quarantined: str) -> bool:
@@ -164,12 +167,21 @@ class SnapshotSchedule:
             return grown and now >= self._asks_at
         if not grown and (self._backlog.state.work <= self._compaction.due_at_commands or now < self._rested_at):
             return False
+        if now < self._rested_at and self._can_wait():
+            return False
         # A quarantined replica takes no snapshots, because its state is wrong. After a snapshot, the journal may continue in a
         # new file, which must repeat every entry that the snapshot does not cover. So a snapshot waits until all committed
         # entries are applied, unless the journal has reached its full size (`snapshot_bytes`).
         return not (quarantined or self._at_checkpoints) and (
             not self._backlog.entries or self._gate.journal_bytes >= self._settings.snapshot_bytes
         )
+
+    def _can_wait(self) -> bool:
+        """Return whether the snapshot for a journal that has grown can wait until `Settings.snapshot_rest` is over."""
+        newest = self._compaction.newest
+        if newest is None or self._requested or self._space.full or self._gate.room < UNLIMITED_SPACE:
+            return False
+        return self._gate.journal_bytes < min(self._settings.snapshot_bytes_at_most, JOURNAL_A_SNAPSHOT * newest.size)
 
     def request(self) -> None:
         """Take a snapshot soon, so that the next start is fast. Has no effect if snapshots are taken only at checkpoints."""

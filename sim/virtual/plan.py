@@ -58,6 +58,7 @@ SETTINGS: Final[Mapping[str, Check]] = {
     "snapshot_bytes": _ROOM,
     "snapshot_commands": _COUNT,
     "snapshot_rest": _TIME,
+    "snapshot_bytes_at_most": _SIZE,
     "snapshot_growth": _SIZE,
     "model": _TIME,
     "cold": _TIME,

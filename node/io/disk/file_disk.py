@@ -50,6 +50,13 @@ LARGE_FILE: Final = 64 << 20
 FREED_AT_ONCE: Final = 8 << 20
 """The space of a removed file of at least `LARGE_FILE` bytes is freed in steps of this size. Freeing 500 MB at once can delay the
 journal's writes for so long that the leader resigns."""
+PLENTY: Final = 4
+"""If this many times its size is free, another thread frees a large segment, so that the journal's writes do not wait for it."""
+SEGMENT_SUFFIX: Final = ".seg"
+"""How the names of the journal's files end."""
+UNCACHE_BYTES: Final = 2 << 20
+"""The journal's files are read only at a start. So whenever this many more bytes are synced, they are dropped from the kernel's
+page cache. Later writes then reuse these pages, which is much faster than getting unused ones, above all in a virtual machine."""
 _ZEROS: Final = bytes(1 << 16)
 _sync_data: Callable[[int], None] = getattr(os, "fdatasync", os.fsync)
 
@@ -85,7 +92,9 @@ class FileDisk:
         """Open the folder, and create it if it does not exist. Raises DiskError if another process has it open, if the marks in
         `platter` are invalid, or if a system call fails."""
         self._folder = folder
-        self._removed: dict[int, list[int]] = {}  # thread -> descriptors of removed files whose space is not freed yet
+        self._removed: dict[int, list[tuple[str, int]]] = {}
+        """Thread -> names and descriptors of removed files whose space is not freed yet."""
+        self._freeing: threading.Thread | None = None
         self._files: dict[str, _File] = {}
         self._names = threading.RLock()
         """Protects name operations and `_files`. Never locked during a write or an fsync of a file."""
@@ -257,7 +266,7 @@ class FileDisk:
                 os.close(file.fd)
             self._files.clear()
             while self._removed:
-                for fd in self._removed.popitem()[1]:
+                for _, fd in self._removed.popitem()[1]:
                     os.close(fd)
             if self._marks is not None:
                 self._marks.close()
@@ -344,9 +353,11 @@ class FileDisk:
         if self._marks is not None and end > file.synced:
             self._marks.wait_in_trap()  # a simulated power cut may kill this process here
         self._call("fdatasync", op.name, _sync_data, file.fd)
-        file.synced = end
+        before, file.synced = file.synced, end
         if self._marks is not None:
             self._write_mark(op.name, self._marks.synced, op.name, end, size)
+        if end // UNCACHE_BYTES > before // UNCACHE_BYTES and op.name.endswith(SEGMENT_SUFFIX):
+            page_cache.release(file.fd, end - end % UNCACHE_BYTES)
 
     def _reload(self, op: Reload) -> None:
         if not self._call("reload", op.name, page_cache.drop, self._path(op.name)):
@@ -455,7 +466,8 @@ class FileDisk:
                 return
             if self.size(op.name) >= LARGE_FILE:
                 with contextlib.suppress(OSError):
-                    self._removed.setdefault(threading.get_ident(), []).append(os.open(path, os.O_RDWR | os.O_CLOEXEC))
+                    fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
+                    self._removed.setdefault(threading.get_ident(), []).append((op.name, fd))
             if self._marks is None:
                 self._call("unlink", op.name, os.unlink, path)
             else:
@@ -477,13 +489,34 @@ class FileDisk:
 
     def _free_removed(self, gradually: bool) -> None:
         """Free the space of the large files that this thread has removed."""
-        for fd in self._removed.pop(threading.get_ident(), []):
-            try:
-                found = self._call("fstat", ".", os.fstat, fd)
-                # A file with another name, such as a hard link in a backup, must stay as it is.
-                for size in range(found.st_size - FREED_AT_ONCE, 0, -FREED_AT_ONCE) if gradually and not found.st_nlink else ():
-                    with contextlib.suppress(OSError):  # closing frees the rest
-                        os.ftruncate(fd, size)
-                    self._call("fsync", ".", os.fsync, fd)
-            finally:
-                os.close(fd)
+        for name, fd in self._removed.pop(threading.get_ident(), []):
+            if gradually and name.endswith(SEGMENT_SUFFIX) and self._can_free_later(fd):
+                self._freeing = threading.Thread(target=self._free_quietly, args=(fd,), name="free", daemon=True)
+                self._freeing.start()
+            else:
+                self._free(fd, gradually)
+
+    def _can_free_later(self, fd: int) -> bool:
+        """Whether nobody needs the space of a removed file soon, and no other one is being freed in the background."""
+        if self._freeing is not None and self._freeing.is_alive():
+            return False
+        try:
+            return self.free() >= PLENTY * os.fstat(fd).st_size
+        except (OSError, DiskError):
+            return False
+
+    def _free_quietly(self, fd: int) -> None:
+        with contextlib.suppress(DiskError):  # the next operation raises it
+            self._free(fd, True)
+
+    def _free(self, fd: int, gradually: bool) -> None:
+        """Free the space of a removed file, and close its descriptor."""
+        try:
+            found = self._call("fstat", ".", os.fstat, fd)
+            # A file with another name, such as a hard link in a backup, must stay as it is.
+            for size in range(found.st_size - FREED_AT_ONCE, 0, -FREED_AT_ONCE) if gradually and not found.st_nlink else ():
+                with contextlib.suppress(OSError):  # closing frees the rest
+                    os.ftruncate(fd, size)
+                self._call("fsync", ".", os.fsync, fd)
+        finally:
+            os.close(fd)

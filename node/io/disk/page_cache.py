@@ -7,6 +7,7 @@ Failures?", USENIX ATC 2020).
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import errno
 import fcntl
@@ -47,6 +48,12 @@ def drop(path: Path) -> bool:
         windows = [(start, min(_WINDOW, size - start)) for start in range(0, size, _WINDOW)]
         kept = [window for window in windows if _is_cached(fd, *window)]
         return all(_is_on_disk(path, start, os.pread(fd, length, start)) for start, length in kept)
+
+
+def release(fd: int, size: int) -> None:
+    """Tell the kernel that the first `size` bytes of a file, which are synced, will not be read soon. It may ignore this."""
+    with contextlib.suppress(OSError):
+        os.posix_fadvise(fd, 0, size, os.POSIX_FADV_DONTNEED)
 
 
 def _flush_and_drop(fd: int) -> None:

@@ -16,6 +16,9 @@ LONG: Final = 1 << 16
 WRITE_SIZE: Final = 1 << 18
 """Maximum number of bytes in one write, unless a single message is longer. Larger writes would use more memory, because up to
 three copies of the data exist meanwhile."""
+LONG_FLUSH: Final = 3 << 20
+"""`flush_bytes` for the few connections that carry commands to a node. Handing a write to a task takes longer than encrypting
+it."""
 
 
 class Outbox:
@@ -26,8 +29,8 @@ class Outbox:
     (rule 5 of `consensus.core`)."""
 
     __slots__ = (
-        "_account", "_closing", "_direct", "_event", "_flush_soon", "_frames", "_queue", "_writing", "dropped", "limit", "queued",
-        "sent",
+        "_account", "_closing", "_direct", "_event", "_flush_bytes", "_flush_soon", "_frames", "_queue", "_writing", "dropped",
+        "limit", "queued", "sent",
     )  # fmt: skip
 
     def __init__(
@@ -36,13 +39,15 @@ class Outbox:
         limit: int = 16 << 20,
         account: Account | None = None,
         flush_soon: Callable[[Outbox], None] | None = None,
+        flush_bytes: int = WRITE_SIZE,
     ) -> None:
         """`account`: counts the memory of the queued messages. `flush_soon(self)` is called when a message is put into the empty
-        queue, and must arrange that `flush` is called soon. Without it, only `run` sends."""
+        queue, and must arrange that `flush` is called soon. Without it, only `run` sends. `flush_bytes`: see `flush`."""
         self._frames = frames
         self._direct = frames.direct
         self._account = account
         self._flush_soon = flush_soon
+        self._flush_bytes = flush_bytes
         self._queue: list[bytes] = []
         self._writing = 0  # number of messages that were taken from the queue and are not written completely
         self._event: trio.Event | None = None  # `run` waits for it; None while `run` is sending, or is not running
@@ -77,12 +82,12 @@ class Outbox:
         return True
 
     def flush(self) -> None:
-        """Send as much as the socket accepts, without waiting. `run` sends the rest. If more than `WRITE_SIZE` bytes are queued,
+        """Send as much as the socket accepts, without waiting. `run` sends the rest. If more than `flush_bytes` are queued,
         `run` sends them all."""
         direct, batch = self._direct, self._queue
         if not batch or self._event is None:
             return  # nothing to send, or `run` is sending and will take the new messages as well
-        if direct is not None and direct.can_send_now and self.queued <= WRITE_SIZE:
+        if direct is not None and direct.can_send_now and self.queued <= self._flush_bytes:
             data = pack(batch, self._frames.max_frame)
             try:
                 complete = direct.send_now(data)

@@ -14,6 +14,8 @@ RECORD: Final = 1 << 14
 """Longest TLS record."""
 READ: Final = 1 << 18
 """Maximum number of bytes read from the socket at once."""
+PORTION: Final = 1 << 18
+"""Maximum number of bytes encrypted at once. Encryption makes a copy, in a buffer of OpenSSL that never shrinks."""
 
 _read: Final = os.read
 _write: Final = os.write
@@ -40,7 +42,7 @@ class Direct:
         # The methods of `SSLObject` are interpreted, and only pass their arguments on to those of this object.
         inner: Any = getattr(self.tls, "_sslobj", self.tls)
         self._decrypt: Callable[[int], bytes] = inner.read
-        self._encrypt: Callable[[bytes], int] = inner.write
+        self._encrypt: Callable[[bytes | memoryview], int] = inner.write
         self._feed = self.incoming.write
         self._drain = self.outgoing.read
 
@@ -82,8 +84,24 @@ class Direct:
         """Encrypt data and send as much as the socket accepts, without waiting. Returns False if some could not be sent. Then the
         caller must call `TlsStream.send_all`, which sends the rest first; `send_all(b"")` sends only the rest. Call `send_now`
         only if `can_send_now`. Raises ssl.SSLError if the connection has failed."""
+        if len(data) > PORTION:
+            return self._send_portions(data)
         self._encrypt(data)
-        data = self._drain()
+        return self._send_encrypted(self._drain())
+
+    def _send_portions(self, data: bytes) -> bool:
+        view = memoryview(data)
+        unsent: list[bytes] = []
+        for start in range(0, len(data), PORTION):
+            self._encrypt(view[start : start + PORTION])
+            if unsent:
+                unsent.append(self._drain())
+            elif not self._send_encrypted(self._drain()):
+                unsent.append(self.unsent)
+        self.unsent = b"".join(unsent)
+        return not unsent
+
+    def _send_encrypted(self, data: bytes) -> bool:
         try:
             sent = _write(self.fileno(), data)
         except OSError:

@@ -20,7 +20,7 @@ from typing import Any, Final
 import trio
 
 from node.io.security.certificates import CertificateError, Identity, identity_from_uris
-from node.io.security.direct import READ, RECORD, Direct
+from node.io.security.direct import PORTION, READ, RECORD, Direct
 from node.io.security.tls_files import key_of
 
 HANDSHAKE_TIMEOUT_S: Final = 3.0
@@ -30,8 +30,6 @@ _NO_CHECK_TIME: Final = ssl.VerifyFlags(0x200000)
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python's ssl has no name for."""
 _ACKNOWLEDGED: Final = slice(120, 128)
 """Position of `tcpi_bytes_acked` in Linux's struct tcp_info."""
-_PORTION: Final = 1 << 18
-"""Maximum number of bytes encrypted at once."""
 
 # Numbers of OpenSSL's verification errors (X509_V_ERR_*) for which this module has clearer messages.
 _NOT_YET_VALID: Final = 9
@@ -185,11 +183,10 @@ class TlsStream(trio.abc.HalfCloseableStream):
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         """Encrypt and send data. Raises trio.BrokenResourceError if the connection fails."""
         async with self._sending():
-            while len(data) > _PORTION:
-                # Encrypt and send long data in portions: encryption makes a copy, in a buffer of OpenSSL that never shrinks.
-                self._encrypt(data[:_PORTION])
+            while len(data) > PORTION:
+                self._encrypt(data[:PORTION])
                 await self._send_outgoing()
-                data = memoryview(data)[_PORTION:]
+                data = memoryview(data)[PORTION:]
             if data:
                 self._encrypt(data)
             await self._send_outgoing()

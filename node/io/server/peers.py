@@ -21,7 +21,7 @@ from node.io.logs import RateLimitedLog
 from node.io.net.frames import FrameError, FrameStream, HandshakeError
 from node.io.net.listen import listen
 from node.io.net.memory import Account
-from node.io.net.outbox import Outbox
+from node.io.net.outbox import LONG_FLUSH, WRITE_SIZE, Outbox
 from node.io.net.reactor import Reactor, run_timer
 from node.protocol import Agreed, Goodbye, Hello, Ping, Pong
 
@@ -143,7 +143,8 @@ class PeerLink:
 
     async def _serve(self, frames: FrameStream) -> tuple[bool, str]:
         """Send on one connection until it ends. Returns (whether the peer had accepted it with a Hello, why it ended)."""
-        outbox = Outbox(frames, QUEUE_BYTES, self._account, self._reactor.flush_soon)
+        flush_bytes = LONG_FLUSH if self.role == "peer" else WRITE_SIZE
+        outbox = Outbox(frames, QUEUE_BYTES, self._account, self._reactor.flush_soon, flush_bytes)
         outbox.put(wire.encode(Hello(self.version, self._cluster, self.role)))
         if self._agreed is not None:
             outbox.put(wire.encode_for(self._agreed(), self.version))

@@ -10,7 +10,7 @@ import structlog
 
 from node.formats import NewerFormat
 from node.io.config import plugins
-from node.io.config.config import NodeConfig
+from node.io.config.config import NodeConfig, Storage
 from node.io.disk.file_disk import FileDisk
 from node.io.security.keys import SigningKeyError
 from node.io.server.applied_log import AppliedLog
@@ -23,6 +23,8 @@ from node.storage.segment import Identity
 
 SNAPSHOT_SHARE: Final = 16
 """The node takes a snapshot at the latest when the journal has grown by 1/16 of the file system's size."""
+BUSY_JOURNAL_BYTES: Final = 256 << 20
+"""`Settings.snapshot_bytes_at_most`, unless the operator has asked for a shorter journal than the default."""
 
 log = structlog.get_logger()
 
@@ -59,11 +61,12 @@ def make_machine(name: str) -> Machine:
     return KvMachine()
 
 
-def staggered(snapshot_bytes: int, config: NodeConfig) -> int:
-    """Returns after how many bytes this node takes a snapshot: up to a quarter earlier than configured, and each member at
-    another point. All journals grow alike. If all members took their snapshots together, no majority would be quick meanwhile."""
+def staggered(interval: int, config: NodeConfig) -> int:
+    """Returns after how many bytes or microseconds this node takes a snapshot: up to a quarter less than `interval`, and each
+    member at another point. All journals grow alike. If all members took their snapshots together, no majority would be quick
+    meanwhile."""
     earlier = sum(member.id < config.node for member in config.members)
-    return snapshot_bytes - snapshot_bytes * earlier // (4 * len(config.members))
+    return interval - interval * earlier // (4 * len(config.members))
 
 
 def recover(config: NodeConfig, disk: FileDisk) -> Replica:
@@ -73,6 +76,7 @@ def recover(config: NodeConfig, disk: FileDisk) -> Replica:
     identity = Identity(config.cluster, config.node)
     reserve = disk.journal_reserve(config.storage.reserve_bytes)
     growth = min(config.storage.snapshot_bytes, disk.capacity // SNAPSHOT_SHARE)
+    at_most = min(BUSY_JOURNAL_BYTES, disk.capacity // SNAPSHOT_SHARE) if growth >= Storage().snapshot_bytes else 0
     machine = make_machine(config.machine)
     try:
         core, requests = make_core(config, machine, random.Random(os.urandom(16)))
@@ -98,6 +102,8 @@ def recover(config: NodeConfig, disk: FileDisk) -> Replica:
         witness=config.witness,
         queries_in_queue=config.limits.queries_in_queue,
         snapshot_bytes=staggered(growth, config),
+        snapshot_bytes_at_most=staggered(at_most, config),
+        snapshot_rest=staggered(Settings().snapshot_rest, config),
         snapshot_growth=growth if reserve else 0,
         model=config.serving.model_us,
         cold=config.serving.cold_ms * 1000,

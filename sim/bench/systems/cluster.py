@@ -23,6 +23,7 @@ import trio
 from consensus import wire
 from consensus.hashing import BLAKE3
 from node.admin.folder import LOOPBACK, SIGNING_KEY, ClusterFolder, member_tables, with_hash
+from node.disk import written_bytes
 from node.io.client.bft_writes import BftWrites
 from node.io.client.client import Client, open_client
 from node.io.client.commands import Pending
@@ -62,6 +63,7 @@ READ_TIMEOUT_MS: Final = 10_000
 """How long a read may take. Reads that time out are not part of the latencies, so a short limit would hide slow reads."""
 _DEADLINE_S: Final = 30.0
 """How long an update may take."""
+_BLOCK: Final = 1 << 20
 
 
 class _BenchFolder(ClusterFolder):
@@ -109,8 +111,17 @@ def _disk_bytes(folder: Path) -> int:
     for path in folder.iterdir():
         if path.suffix == ".seg":
             with contextlib.suppress(FileNotFoundError):
-                total += len(path.read_bytes().rstrip(b"\0"))
+                total += _written_bytes(path)
     return total
+
+
+def _written_bytes(path: Path) -> int:
+    """Returns the size of a file without the zeros at its end. Reads only these, because a journal may have gigabytes."""
+    with path.open("rb") as file:
+        for start in reversed(range(0, path.stat().st_size, _BLOCK)):
+            if written := written_bytes(os.pread(file.fileno(), _BLOCK, start)):
+                return start + written
+    return 0
 
 
 class OwnCluster:

@@ -3,6 +3,7 @@ installation, with power cuts at every moment."""
 
 from __future__ import annotations
 
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -18,7 +19,7 @@ from node.replica.backlog import Backlog
 from node.replica.digests import DigestWatch
 from node.replica.repair import FILE, Repair
 from node.replica.replica import Settings
-from node.replica.snapshots import PACE, STALL_TIMEOUT, SnapshotSchedule, SnapshotSearch
+from node.replica.snapshots import JOURNAL_A_SNAPSHOT, PACE, STALL_TIMEOUT, SnapshotSchedule, SnapshotSearch
 from node.state.blocks import PLACES, commands_group, open_group
 from node.state.state import ReplicatedState
 from node.storage import snapshot
@@ -362,8 +363,9 @@ class Parts:
     """The parts of a replica that deal with snapshots. `marked`: the disk has the file that records a quarantine."""
 
     def __init__(
-        self, members: tuple[str, ...] = ("me", "you"), witness: bool = False, bft: bool = False, marked: bool = False
-    ) -> None:
+        self, members: tuple[str, ...] = ("me", "you"), witness: bool = False, bft: bool = False, marked: bool = False,
+        settings: Settings = SETTINGS,
+    ) -> None:  # fmt: skip
         self.disk = disk = MemoryDisk()
         disk.perform(Journal.create_ops(ME, 4096, 77))
         self.gate = Gate(Journal.open(disk, ME, reserve=4096)[0], disk)
@@ -376,8 +378,8 @@ class Parts:
         self.compaction = compaction = Compaction(ME, disk, None, 0, bft, COMMANDS)
         self.search = SnapshotSearch(digests, backlog, compaction)
         self.repair = Repair(disk, digests, backlog, compaction, self.search)
-        space = Space(disk, self.gate, compaction, BYTES)
-        self.schedule = SnapshotSchedule(SETTINGS, lambda index: members, backlog, self.gate, space, compaction, self.search, bft)
+        self.space = space = Space(disk, self.gate, compaction, BYTES)
+        self.schedule = SnapshotSchedule(settings, lambda index: members, backlog, self.gate, space, compaction, self.search, bft)
 
     def commit(self) -> None:
         self.backlog.last_index += 1
@@ -434,6 +436,36 @@ def test_commands_cause_a_snapshot_if_they_exceed_the_limit_and_the_rest_is_over
     parts.take()
     parts.state.work = commands
     assert parts.schedule.is_due(now, "") is due
+
+
+def after_a_large_snapshot(at_most: int) -> Parts:
+    parts = Parts(settings=replace(SETTINGS, snapshot_bytes_at_most=at_most))
+    parts.state.machine.apply([append(b"k", bytes(BYTES))])
+    parts.take()
+    parts.gate.journal_bytes = BYTES
+    return parts
+
+
+@pytest.mark.parametrize("at_most", [2 * BYTES, 100 * BYTES])
+def test_the_snapshot_of_a_large_state_waits_for_a_limited_time_and_journal(at_most: int) -> None:
+    parts = after_a_large_snapshot(at_most)
+    assert [parts.schedule.is_due(now, "") for now in (REST - 1, REST)] == [False, True]
+    assert parts.compaction.newest is not None
+    parts.gate.journal_bytes = min(at_most, JOURNAL_A_SNAPSHOT * parts.compaction.newest.size) - 1
+    assert not parts.schedule.is_due(0, "")
+    parts.gate.journal_bytes += 1
+    assert parts.schedule.is_due(0, "")
+
+
+@pytest.mark.parametrize("reason", ["switched off", "requested", "full", "scarce"])
+def test_the_snapshot_of_a_large_state_does_not_wait_if_it_is_needed(reason: str) -> None:
+    parts = after_a_large_snapshot(0 if reason == "switched off" else 2 * BYTES)
+    parts.space.full = reason == "full"
+    if reason == "requested":
+        parts.schedule.request()
+    if reason == "scarce":
+        parts.gate._entries_end = 3 * BYTES
+    assert parts.schedule.is_due(0, "")
 
 
 def test_a_request_causes_only_one_snapshot() -> None:

@@ -279,3 +279,17 @@ def test_no_two_members_take_their_snapshots_at_the_same_point_and_none_later_th
             disk.perform(Journal.create_ops(Identity(CLUSTER, name), 0))
             points.append(recover(node, disk).settings.snapshot_bytes)
     assert points == [120_000, 110_000, 100_000]
+
+
+@pytest.mark.parametrize(
+    ("storage", "capacity", "at_most"),
+    [({}, 1 << 40, 256 << 20), ({}, 1 << 30, 64 << 20), ({"snapshot_bytes": 1 << 24}, 1 << 40, 0)],
+)
+def test_a_busy_journal_is_limited_by_the_file_system_and_by_a_lowered_setting(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, storage: dict[str, int], capacity: int, at_most: int
+) -> None:
+    monkeypatch.setattr(FileDisk, "capacity", capacity)
+    node, _ = load(tmp_path, good(node="n1", machine="kv", storage={**storage, "reserve_bytes": 0}))
+    with closing(FileDisk(tmp_path / "n1")) as disk:
+        disk.perform(Journal.create_ops(Identity(CLUSTER, "n1"), 0))
+        assert recover(node, disk).settings.snapshot_bytes_at_most == at_most

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import queue
 import signal
 import subprocess
 import sys
@@ -17,6 +18,8 @@ from node.disk import Append, Create, DiskError, NoSpace, Remove, Rename, Sync, 
 from node.io.disk import durability_marks
 from node.io.disk import file_disk as module
 from node.io.disk.file_disk import FileDisk
+from node.storage.journal import segment_name
+from node.storage.snapshot import snapshot_name
 
 
 @pytest.fixture
@@ -261,3 +264,35 @@ def test_a_large_file_is_freed_in_steps_once_its_removal_is_durable(
         disk.perform([SyncDirectory()])
         assert os.fstat(file.fileno()).st_size == (100 if linked else 20)
     disk.close()
+
+
+@pytest.mark.parametrize(("name", "expected"), [(segment_name(1), [100, 300]), (snapshot_name(1), [])])
+def test_only_synced_bytes_of_the_journal_leave_the_page_cache(
+    disk: FileDisk, monkeypatch: pytest.MonkeyPatch, name: str, expected: list[int]
+) -> None:
+    released: list[int] = []
+    monkeypatch.setattr(module, "UNCACHE_BYTES", 100)
+    monkeypatch.setattr(os, "posix_fadvise", lambda fd, start, size, advice: released.append(size))
+    disk.perform([Create(name)])
+    for size in (99, 2, 50, 170):
+        disk.perform([Append(name, b"x" * size), Sync(name)])
+    disk.perform([Append(name, b"x" * 200)])
+    assert released == expected
+
+
+@pytest.mark.parametrize("free", [399, 400])
+def test_the_journal_waits_until_a_large_segment_is_freed_only_if_space_is_short(
+    disk: FileDisk, monkeypatch: pytest.MonkeyPatch, free: int
+) -> None:
+    monkeypatch.setattr(module, "LARGE_FILE", 100)
+    monkeypatch.setattr(module, "FREED_AT_ONCE", 60)
+    monkeypatch.setattr(FileDisk, "free", lambda disk: free)
+    name = segment_name(1)
+    disk.perform([Create(name), Append(name, b"x" * 100), Sync(name), SyncDirectory()])
+    cuts: queue.SimpleQueue[tuple[threading.Thread, int]] = queue.SimpleQueue()
+    monkeypatch.setattr(os, "ftruncate", lambda fd, size: cuts.put((threading.current_thread(), size)))
+    disk.perform([Remove(name), SyncDirectory()])
+    thread, size = cuts.get(timeout=30)
+    assert (thread is threading.current_thread(), size) == (free < 400, 40)
+    if free == 400:
+        thread.join()
