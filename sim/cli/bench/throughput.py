@@ -11,6 +11,7 @@ from typing import Final, cast
 
 import click
 
+from consensus.raft.membership import MOST_MEMBERS
 from node.io.config.config import BFT, RAFT
 from node.io.config.plugins import is_plugin
 from node.io.terminal import echo
@@ -130,7 +131,7 @@ def payload(measurement: Measurement, protocols: tuple[str, ...], peers: tuple[s
 @peer_option
 @measurement_options
 def scale(measurement: Measurement, protocols: tuple[str, ...], peers: tuple[str, ...]) -> None:
-    """Measure 3 to 9 real nodes, and up to 201 simulated nodes of Raft and of your own protocols.
+    """Measure 3 to 9 real nodes, and simulated ones: up to 31 of Raft, which is its limit, and 201 of your own protocols.
 
     All real nodes share this machine's processors. Each simulated node has its own."""
     loads = chosen_loads((1, 1000), (), ())
@@ -152,7 +153,7 @@ def _simulate(protocols: Sequence[str], problems: list[str]) -> list[Scale]:
     """Simulate ever larger clusters of each protocol. If one fails, that is added to `problems`, and no larger one is tried."""
     found = []
     for protocol in protocols:
-        for count in SIMULATED:
+        for count in dict.fromkeys(min(count, MOST_MEMBERS) if protocol == RAFT else count for count in SIMULATED):
             say(f"{count} simulated nodes of {protocol}")
             try:
                 found.append(measure_scale(count, protocol=protocol))

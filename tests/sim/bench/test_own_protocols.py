@@ -16,7 +16,7 @@ from sim.bench import protocols
 from sim.bench.results import Run
 from sim.bench.scale import measure_scale
 from sim.bench.wan.results import WanRun
-from sim.cli.bench import command
+from sim.cli.bench import command, throughput
 from sim.cli.launch import _measures_plugin
 
 PAXOS, FIXED = "docs.examples.paxos:Paxos", "docs.examples.fixed_leader:FixedLeader"
@@ -47,6 +47,13 @@ def test_a_protocol_whose_timeouts_cannot_be_set_is_measured_with_a_note() -> No
 
 def test_paxos_needs_two_messages_for_each_follower_and_entry() -> None:
     assert measure_scale(9, 20, protocol=PAXOS).messages_per_entry == pytest.approx(16, abs=2)
+
+
+@pytest.mark.simulation
+def test_raft_is_simulated_with_as_many_nodes_as_it_can_have() -> None:
+    problems: list[str] = []
+    assert [one.nodes for one in throughput._simulate(["raft"], problems)] == [3, 9, 25, 31]
+    assert not problems
 
 
 @pytest.mark.parametrize(
