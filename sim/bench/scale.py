@@ -86,4 +86,4 @@ def measure_scale(nodes: int, entries: int = 100, seed: int = 1, protocol: str =
             raise TimeoutError(f"{nodes} nodes committed no entry within {LIMIT_US // 1_000_000} s")
         times.append((cluster.now - proposed) / 1000)
     spent = time.process_time() - began
-    return Scale(nodes, election / 1000, median(times), (messages - before) / entries, spent * 1e6 / entries)
+    return Scale(nodes, election / 1000, median(times), (messages - before) / entries, spent * 1e6 / entries, protocol)

@@ -46,7 +46,8 @@ def test_a_protocol_whose_timeouts_cannot_be_set_is_measured_with_a_note() -> No
 
 
 def test_paxos_needs_two_messages_for_each_follower_and_entry() -> None:
-    assert measure_scale(9, 20, protocol=PAXOS).messages_per_entry == pytest.approx(16, abs=2)
+    found = measure_scale(9, 20, protocol=PAXOS)
+    assert (found.protocol, found.messages_per_entry) == (PAXOS, pytest.approx(16, abs=2))
 
 
 @pytest.mark.simulation
