@@ -66,8 +66,8 @@ because an overloaded node answers most requests in this way. The connection sta
 the response."""
 
 DirectResponse = Callable[[Head, bytes, float], bytes]
-"""Called with a request's head, its body, and the seconds since it arrived, if the node is not overloaded. Returns a complete
-response if that needs no waiting, and otherwise b""."""
+"""Called with a request's head, its body, and the seconds since it arrived. Returns a complete response if the request is
+not late and needs no waiting, and otherwise b""."""
 
 log = structlog.get_logger()
 
@@ -187,7 +187,7 @@ class HttpServer:
         listeners: Sequence[trio.SocketListener] = (),
         direct_response: DirectResponse = lambda head, body, waited: b"",
     ) -> None:
-        """`answer` returns the response to a request. `overload_response` and `direct_response` are tried before it.
+        """`answer` returns the response to a request. `direct_response` and `overload_response` are tried before it.
         `listeners`: sockets already bound to `address`, which this object takes over. Without them, `run` binds the address.
 
         Raises ConfigError for plain HTTP on an address that other machines can reach, and CertificateError for unusable
@@ -343,9 +343,9 @@ class HttpServer:
                 head, body = request
                 try:
                     waited = connection.waited()
-                    response = self._overload_response(head, body, 0.0 if connection.followed else waited, connection.caller)
-                    if not response:
-                        response = direct = self._offer(connection, head, body, waited)
+                    direct = self._offer(connection, head, body, waited)
+                    unread = 0.0 if connection.followed else waited
+                    response = direct or self._overload_response(head, body, unread, connection.caller)
                 except Exception:  # then a task answers the request, and reports the error
                     response = b""
                 connection.offered = not response
@@ -481,8 +481,8 @@ class HttpServer:
                     self._start_idle_time(connection)  # the time before this request does not count
                     body = await self._wait_for_body(connection, head)
                 waited, unread, caller = connection.waited(), connection.waited_unread(), connection.caller
-                ready = self._overload_response(head, body, unread, caller) if head.keep_alive else b""
-                ready = ready or self._offer(connection, head, body, waited)
+                ready = self._offer(connection, head, body, waited)
+                ready = ready or (self._overload_response(head, body, unread, caller) if head.keep_alive else b"")
                 connection.offered = False
                 if ready:
                     await self._reply(connection, ready)

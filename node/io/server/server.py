@@ -150,7 +150,7 @@ class Node:
         self.reactor = Reactor()
         """The main loop. It calls `_turn`. `node.io.net.reactor` explains how it shares the thread with trio."""
         self._state_lock = threading.Lock()
-        """Held during a turn, and while the HTTP thread reads the replica's state."""
+        """Held while a turn changes the replica, and while the HTTP thread reads its state."""
         self._entry_lock = threading.Lock()
         """Must be held to wait for `_state_lock`. Python's locks are not fair: without this one, a turn could wait for many
         queries."""
@@ -328,19 +328,11 @@ class Node:
         nothing arrives."""
         if self._failure is not None:
             return None
-        self._entry_lock.acquire()
-        self._state_lock.acquire()
         try:
-            self._readable = False
-            wait = self._take_turn()
-            self._readable = True
-            return wait
+            return self._take_turn()
         except (DiskError, ApplyFailed) as error:  # any call of the replica may ask for the free space of a failed disk
             self._stop_after(error)
             return None
-        finally:
-            self._state_lock.release()
-            self._entry_lock.release()
 
     def query_now(self, query: bytes) -> Answer | None:
         """Like `Replica.query_now`, between two turns. Also returns None if a turn takes long. Called in the HTTP thread."""
@@ -359,15 +351,23 @@ class Node:
         replica, times = self.replica, self._turn_times
         self._client_pace.renew()
         times.begin(now_us())
-        self._take_messages(times.began + MESSAGES_US)
-        times.done("messages", now_us())
-        if self._intake:
-            self._intake.serve(self._handle_request, now_us)
-        times.done("requests", now_us())
-        if self.leaving and not replica.stopping:
-            self._shutdown_deadline = trio.current_time() + SHUTDOWN_S
-            self._begin_shutdown()
-        effects = replica.turn(now_us())
+        self._entry_lock.acquire()
+        self._state_lock.acquire()
+        try:
+            self._readable = False
+            self._take_messages(times.began + MESSAGES_US)
+            times.done("messages", now_us())
+            if self._intake:
+                self._intake.serve(self._handle_request, now_us)
+            times.done("requests", now_us())
+            if self.leaving and not replica.stopping:
+                self._shutdown_deadline = trio.current_time() + SHUTDOWN_S
+                self._begin_shutdown()
+            effects = replica.turn(now_us())
+            self._readable = True
+        finally:  # before sending, because the receiver of a message often takes this thread's processor
+            self._state_lock.release()
+            self._entry_lock.release()
         times.done("replica", now_us())
         again = effects.again
         self._carry_out(effects)

@@ -448,16 +448,16 @@ async def test_another_thread_reads_the_state_only_between_turns(tmp_path: Path,
         answer = node.query_now(query)
         assert answer is not None
         assert answer.result == (await client.query(query)).result
-        carry_out = node._carry_out
+        take_messages = node._take_messages
 
-        def ask_meanwhile(effects: Any) -> None:
+        def ask_meanwhile(until: int) -> None:
             other = threading.Thread(target=lambda: during.append(node.query_now(query)))
             other.start()
             other.join()
-            carry_out(effects)
+            take_messages(until)
 
         with monkeypatch.context() as patch:
-            patch.setattr(node, "_carry_out", ask_meanwhile)
+            patch.setattr(node, "_take_messages", ask_meanwhile)
             await client.query(query)
     assert set(during) == {None}
     assert node.query_now(query) is None
