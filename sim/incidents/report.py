@@ -22,11 +22,11 @@ HEIGHT: Final = 150
 LEFT: Final = 60
 
 HEADINGS: Final = (
-    "configuration", "in time", "worst second", "well again", "fresh again", "NDCG@10", "writes lost", "warned",
+    "configuration", "goodput", "worst second", "recovery time", "fresh again", "NDCG@10", "writes lost", "alert lead",
 )  # fmt: skip
 
 CAVEATS: Final = (
-    "Alert lead times (warned) come from the drill's own evaluation of the alarms, many times a second; Prometheus adds its "
+    "Alert lead times come from the drill's own evaluation of the alarms, many times a second; Prometheus adds its "
     "scrape and evaluation intervals. NDCG@10 says how well an answer predicts the user's next three items, and counts an "
     "unanswered request as 0. The data is synthetic, with trends that last some ten seconds."
 )
