@@ -14,7 +14,7 @@ from installing import PROJECT, copy_sources, install, run
 
 pytestmark = pytest.mark.slow
 
-EXTRAS = ("data", "cluster", "tables")
+EXTRAS = ("data", "cluster", "systems", "tables")
 """The extras that the installed code can use."""
 OLDEST, NEWEST = PROJECT["requires-python"].removeprefix(">="), "3.14"
 
