@@ -131,7 +131,7 @@ class Ranker:
         state = self._state
         if self._blend and (exclude_seen or state.dislikes[user]):
             compiled.apply_history(
-                user, exclude_seen, state.ring, state.total, state.seen_last, state.seen_count, state.pages, slots, scores,
+                user, int(exclude_seen), state.ring, state.total, state.seen_last, state.seen_count, state.pages, slots, scores,
                 self._places,
             )  # fmt: skip
         elif exclude_seen:
