@@ -97,6 +97,13 @@ class HasCheaperQueries(Protocol):
         none, or if the query is malformed."""
 
 
+class HasCostlyQueries(Protocol):
+    """Optional addition to `Machine`, for a machine whose queries take longer when its state is larger."""
+
+    def queries_a_turn(self) -> int:
+        """Return how many of the slowest queries take about 10 ms together. A turn answers no more, but at least one."""
+
+
 class HasFormats(Protocol):
     """Optional addition to `Machine`, for a machine that has gained commands since an earlier release. Formats are numbered, and
     each has all commands of the one before. `node.requests.formats` says how nodes use this."""
@@ -133,6 +140,7 @@ class MachineAbilities:
         self.lazy_snapshots: HasLazySnapshots | None = offering(machine, "freeze_lazily")
         self.costly_commands: HasCostlyCommands | None = offering(machine, "cost")
         self.cheaper_queries: HasCheaperQueries | None = offering(machine, "cheaper")
+        self.costly_queries: HasCostlyQueries | None = offering(machine, "queries_a_turn")
         self.formats: HasFormats | None = offering(machine, "format_of")
         self.surges: WatchesSurges | None = offering(machine, "surge_percent")
 

@@ -4,7 +4,7 @@ the tables themselves."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -30,7 +30,7 @@ from node.ranking.commands import (
 from node.ranking.ids import Id
 from node.ranking.layout import LEARNED, LIMIT, RECORDED
 from node.ranking.learner import Learner
-from node.ranking.queries import Imported, Rank, Rows, decode_query, rank
+from node.ranking.queries import Imported, Rank, Ranking, Rows, decode_query, rank
 from node.ranking.ranker import Ranker
 from node.ranking.rows import encode_rows
 from node.ranking.settings import FIXED, RankingSettings
@@ -42,6 +42,8 @@ _ROW_BYTES: Final = 8
 """Bytes of an interaction with integer ids in a command."""
 MAX_IMPORTS: Final = 1024
 """Maximum number of sources from which rows can be imported. For each, the state contains the number of rows recorded so far."""
+PRODUCTS_A_TURN: Final = 16_000_000
+"""Scoring an item takes a product for each factor. With fewer than 16, its other parts take most of the time."""
 
 _CONFIGURE: Final = int(Kind.CONFIGURE)
 _INTERACTIONS: Final = frozenset({Kind.OBSERVE, Kind.IMPORT, Kind.OBSERVE_SIGNED, Kind.IMPORT_SIGNED})
@@ -398,7 +400,14 @@ class RankingMachine:
             return rows
         if isinstance(wanted, Rows):
             return encode_rows(self._state, self._version(wanted.version)[1], wanted.table, wanted.first, wanted.details)
-        return self._ranker.rank(wanted, *self._version(wanted.version))
+        (ranking,) = self.rank_each(wanted, (wanted.user,))
+        answer: bytes = msgpack.packb((ranking.source, ranking.version, ranking.items, ranking.scores))
+        return answer
+
+    def rank_each(self, wanted: Rank, users: Iterable[Id | None]) -> Iterator[Ranking]:
+        """Yield the answer to a decoded query for each of `users`, who count instead of its own user. Their ids must have the
+        stored form (`node.ranking.ids`). Nothing may be applied meanwhile. Raises QueryError."""
+        return self._ranker.rank(wanted, users, *self._version(wanted.version))
 
     def cheaper(self, query: bytes) -> bytes | None:
         """Return a query for popular items, which an overloaded node may answer instead, because it costs less. Returns None if
@@ -412,6 +421,11 @@ class RankingMachine:
         if wanted.strict or wanted.exclude_seen or wanted.exclude or not wanted.fallback:
             return None
         return rank(None, wanted.k, version=wanted.version)
+
+    def queries_a_turn(self) -> int:
+        """Return how many rankings of all items fit into a turn (`node.machine.HasCostlyQueries`)."""
+        state = self._state
+        return PRODUCTS_A_TURN // (max(state.item_count, 1) * max(state.settings.factors, 16))
 
     def surge_percent(self, now: int) -> int:
         """Return the level of `node.ranking.surge` (`node.machine.WatchesSurges`)."""

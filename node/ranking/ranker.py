@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator, Sequence
 from math import isqrt
 from typing import Any, Final
 
-import msgpack
 import numpy as np
 
 from node.machine import QueryError
@@ -13,14 +13,17 @@ from node.ranking import compiled, recent
 from node.ranking.commands import show
 from node.ranking.ids import Id
 from node.ranking.layout import RECORDED, SHRINK, SKIP, SLOT, UNKNOWN_SCORE, Int32s, Int64s
-from node.ranking.queries import MODEL, POPULARITY, STATIC, Rank
+from node.ranking.queries import MODEL, POPULARITY, STATIC, Rank, Ranking
 from node.ranking.settings import ModelSettings
 from node.ranking.state import NEIGHBOUR_COLUMNS, State, Version
 from node.ranking.store import grown
 
 History = tuple[int, Int32s, Int64s]
 """(row, rings, totals): a row of arrays like `State.ring` and `State.total`."""
+Blending = tuple[Int64s, tuple[Any, ...]]
+"""An array for scores, and the arguments after the first with which `node.ranking.blend_loops.blend` fills it."""
 _FACTOR_COLUMNS: Final = ("items", "history", "biases")
+_BLENDED: Final = ("users", *_FACTOR_COLUMNS, *NEIGHBOUR_COLUMNS)
 
 
 class Ranker:
@@ -35,41 +38,62 @@ class Ranker:
         self._narrow: Int32s = np.zeros(state.settings.factors, np.int32)
         self._places: Int32s = np.zeros(0, np.int32)
 
-    def rank(self, wanted: Rank, name: str, version: Version) -> bytes:
-        """Return the answer to a query from a version, whose name is `name`. Raises QueryError."""
+    def rank(self, wanted: Rank, users: Iterable[Id | None], name: str, version: Version) -> Iterator[Ranking]:
+        """Yield the answer to a query for each of `users`, who count instead of `wanted.user`. `name`: that of the version. The
+        state must not change meanwhile. Raises QueryError."""
         state = self._state
-        user = None if wanted.user is None else state.user_slots.get(wanted.user)
-        if user is None and wanted.strict:
-            raise QueryError(f"user {show(wanted.user)} is unknown: nothing was observed of that user")
         identities, slots = state.candidates(wanted.candidates, wanted.has_text_candidates)
         if self._blend and len(self._places) < state.item_count:
             self._places = grown(self._places, state.item_count)
         session, excluded = self._known(wanted.session), self._known(wanted.exclude)
-        history = self._history(user, session)
-        if wanted.similar_to is not None:
-            source, scores = MODEL, self._similarities(wanted.similar_to, slots, name, version)
-            excluded.append(state.item_slots[wanted.similar_to])
-        elif history is not None and self._knows(version, user, history):
-            source, scores = MODEL, self._model_scores(user, history, slots, version)
-        elif state.counters[RECORDED]:
-            source, scores = POPULARITY, self._popularity_scores(slots, version)
-        else:
-            source, scores = STATIC, self._leave_out_hidden(state.live(), slots, self._static_scores(wanted.candidates))
-        if user is not None:
-            self._apply_history(user, wanted.exclude_seen, slots, scores)
         if wanted.exclude_seen:
             excluded += session
-        if excluded:
-            _leave_out(excluded, slots, scores)
-        size = min(wanted.k, len(scores))
-        top_scores = np.empty(size, np.int64)
-        top_items = np.empty(size, np.int64)
-        filled = compiled.best(scores, identities, top_scores, top_items, size) if size else 0
-        items: list[Id] = top_items[:filled].tolist()
-        if state.item_texts or wanted.has_text_candidates:
-            items = [state.item_id(code, wanted.candidates) for code in top_items[:filled].tolist()]
-        answer: bytes = msgpack.packb((source, name, items, top_scores[:filled].tolist()))
-        return answer
+        if wanted.similar_to is not None:
+            excluded += self._known([wanted.similar_to])
+        size = min(wanted.k, len(identities))
+        top_scores, top_items = np.empty(size, np.int64), np.empty(size, np.int64)
+        has_texts = bool(state.item_texts) or wanted.has_text_candidates
+        shared = self._shared_arguments(wanted, session, slots, version)
+        for identity in users:
+            user = None if identity is None else state.user_slots.get(identity)
+            if user is None and wanted.strict:
+                raise QueryError(f"user {show(identity)} is unknown: nothing was observed of that user")
+            if user is not None and shared is not None:
+                source, (scores, arguments) = MODEL, shared
+                compiled.blend(user, *arguments)
+            else:
+                source, scores = self._scores(wanted, user, session, slots, name, version)
+            if user is not None:
+                self._apply_history(user, wanted.exclude_seen, slots, scores)
+            if excluded:
+                _leave_out(excluded, slots, scores)
+            filled = compiled.best(scores, identities, top_scores, top_items, size) if size else 0
+            codes: list[Any] = top_items.tolist()[:filled]
+            items = [state.item_id(code, wanted.candidates) for code in codes] if has_texts else codes
+            yield Ranking(source, name, items, top_scores.tolist()[:filled])
+
+    def _shared_arguments(self, wanted: Rank, session: list[int], slots: Int64s, version: Version) -> Blending | None:
+        """Return what `_blending` does if that is the same for all known users, as it usually is. Gathering it takes as long as
+        scoring some thousand items."""
+        blend, state = self._blend, self._state
+        if blend is None or session or wanted.similar_to is not None or not version.learned or version.is_copying(_BLENDED):
+            return None
+        tables = version.users, version.items, version.history, version.biases
+        neighbours = version.neighbours, version.strengths, version.strength_sums
+        return self._blending(blend, state.ring, state.total, tables, neighbours, slots, version)
+
+    def _scores(
+        self, wanted: Rank, user: int | None, session: list[int], slots: Int64s, name: str, version: Version
+    ) -> tuple[str, Int64s]:
+        """Return the best source that there is for this user, and its scores."""
+        if wanted.similar_to is not None:
+            return MODEL, self._similarities(wanted.similar_to, slots, name, version)
+        history = self._history(user, session)
+        if history is not None and self._knows(version, user, history):
+            return MODEL, self._model_scores(user, history, slots, version)
+        if self._state.counters[RECORDED]:
+            return POPULARITY, self._popularity_scores(slots, version)
+        return STATIC, self._leave_out_hidden(self._state.live(), slots, self._static_scores(wanted.candidates))
 
     def _known(self, items: list[Id] | None) -> list[int]:
         """Return the slots of those items that exist."""
@@ -100,26 +124,31 @@ class Ranker:
         users = version.some("users", [] if user is None else [user])
         if ring is not self._state.ring:  # the loop uses the same row of both
             users = users[:0] if user is None else users[user : user + 1]
-        scores: Int64s = np.empty(len(slots) or self._state.item_count, np.int64)
         if version.is_copying(_FACTOR_COLUMNS):
-            items, latest, biases = _factors_for(history, window, slots, version)
+            tables = users, *_factors_for(history, window, slots, version)
         else:
-            items, latest, biases = version.items, version.history, version.biases
-        blend = self._blend
-        if blend is None:
-            tables = users, items, latest, biases
+            tables = users, version.items, version.history, version.biases
+        if self._blend is None:
+            scores: Int64s = np.empty(len(slots) or self._state.item_count, np.int64)
             compiled.score(row, slots, version.item_count, window, *tables, ring, total, scores, self._context, self._narrow)
             return scores
         if version.is_copying(NEIGHBOUR_COLUMNS):
-            neighbours, strengths, sums = _neighbours_of(history, window, version)
+            neighbours = _neighbours_of(history, window, version)
         else:
-            neighbours, strengths, sums = version.neighbours, version.strengths, version.strength_sums
-        compiled.blend(
-            row, ring, total, window, users, items, latest, biases, blend.neighbour_weight, neighbours, strengths, sums,
-            version.recent, recent.clock(version), blend.recent_weight, self._state.hidden, slots, scores,
-            self._places, self._context, self._narrow,
-        )  # fmt: skip
+            neighbours = [version.neighbours, version.strengths, version.strength_sums]
+        scores, arguments = self._blending(self._blend, ring, total, tables, neighbours, slots, version)
+        compiled.blend(row, *arguments)
         return scores
+
+    def _blending(
+        self, blend: ModelSettings, ring: Int32s, total: Int64s, tables: Sequence[Any], neighbours: Sequence[Any], slots: Int64s,
+        version: Version,
+    ) -> Blending:  # fmt: skip
+        scores: Int64s = np.empty(len(slots) or self._state.item_count, np.int64)
+        return scores, (
+            ring, total, blend.window, *tables, blend.neighbour_weight, *neighbours, version.recent, recent.clock(version),
+            blend.recent_weight, self._state.hidden, slots, scores, self._places, self._context, self._narrow,
+        )  # fmt: skip
 
     def _leave_out_hidden(self, version: Version, slots: Int64s, scores: Int64s) -> Int64s:
         if self._blend:

@@ -51,7 +51,7 @@ from node.replica.digests import PORTION_PAUSE, ByzantineDigestWatch, DigestWatc
 from node.replica.repair import Repair
 from node.replica.snapshots import SnapshotSchedule, SnapshotSearch
 from node.replica.status import MISSED_US, SILENT_US, OptionalFields, StatusFields
-from node.requests.queries import QueryScheduler
+from node.requests.queries import QueryScheduler, Read, T
 from node.requests.signed import SignedWrites
 from node.requests.writes import CODES, IdleWatch, WriteBatcher
 from node.settings import Settings
@@ -226,12 +226,12 @@ class Replica:
                 self._carry_out(now)
             self._effects.clients.append((connection, answer))
 
-    def query_now(self, query: bytes, now: int) -> Answer | None:
-        """Answer a query with `Consistency.ANY` outside of a turn. Returns None if it must go through `receive_client`, which
-        knows how to refuse it or to let it wait."""
+    def read_now(self, read: Read[T], now: int) -> tuple[Answer, list[T]] | None:
+        """Answer queries with `Consistency.ANY` outside of a turn (`QueryScheduler.read_now`). Returns None if they must go
+        through `receive_client`, which knows how to refuse them or to let them wait."""
         if self.stopping or self._repair.reason or self.state.witness:
             return None
-        return self.queries.answer_now(query, self.state, now)
+        return self.queries.read_now(read, self.state, now)
 
     def _change_members(self, message: ChangeMembers, owner: str, now: int) -> MembersAnswer:
         """Ask the core to change the members, and return the answer for the client `owner`."""

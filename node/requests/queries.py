@@ -11,9 +11,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from heapq import heapify, heappop, heappush
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from consensus.core import NEVER, NodeId, Refusal, RefusalCode, Token
 from consensus.marks import sometimes
@@ -41,6 +41,9 @@ MAX_BLOCKING: Final = 64
 OWN: Final = "node"
 """The owner of queries that a node sends to its own replica."""
 
+T = TypeVar("T")
+Read = Callable[[Any], list[T]]
+"""Called with the state machine, which it must not change. Returns one result for each query that it has answered."""
 Refusals = list[tuple[Connection, Any]]
 """Pairs (connection, QueryRefused), in the format of `Effects.clients`."""
 
@@ -153,6 +156,8 @@ class QueryScheduler:
         """A heap of (time, number, query) for queries in `ready`. At that time, `take_overdue` checks whether to answer the query
         more cheaply or to refuse it. `number` only makes the order unique."""
         self._number = 0
+        self._a_turn = QUERIES_A_TURN
+        """Fewer with a large state (`node.machine.HasCostlyQueries`)."""
         self.pace = pace
         self.fresh = fresh
         self.fresh_at: int | None = None
@@ -355,14 +360,23 @@ class QueryScheduler:
             self.due = None
 
     def answer(self, state: ReplicatedState, node: NodeId, now: int, effects: Effects) -> None:
-        """Answer up to `QUERIES_A_TURN` queries from `state`, and refuse those whose time limit has passed. In addition, each
+        """Answer as many queries from `state` as fit into a turn, and refuse those whose time limit has passed. In addition, each
         query that has waited for half of its time limit gets the result of a cheaper query, if there is one."""
         effects.clients += self.give_up(now)
-        if self.answerable > QUERIES_A_TURN:
+        if (costly := state.abilities.costly_queries) is not None:
+            self._a_turn = min(max(costly.queries_a_turn(), 1), QUERIES_A_TURN)
+        if self.answerable > self._a_turn:
             sometimes("more queries are ready than one turn answers")
+        substitutes: dict[bytes, Answer] = {}  # most are the same, and with a large state even they take milliseconds
         for item, substitute in self.take_overdue(now, state.cheaper, effects.clients):
-            effects.clients.append((item.connection, self._run(item, substitute, state, node, now, effects)))
-        for _ in range(min(QUERIES_A_TURN, self.answerable)):
+            reply: Answer | QueryRefused
+            if substitute in substitutes:
+                reply = replace(substitutes[substitute], request=item.query.request)
+                self.answered += item.owner != OWN
+            elif isinstance(reply := self._run(item, substitute, state, node, now, effects), Answer):
+                substitutes[substitute] = reply
+            effects.clients.append((item.connection, reply))
+        for _ in range(min(self._a_turn, self.answerable)):
             if now < self.model_free_at:
                 return
             chosen = self.take(state.applied_index, now, effects.clients)
@@ -370,17 +384,17 @@ class QueryScheduler:
                 return
             effects.clients.append((chosen.connection, self._run(chosen, chosen.query.query, state, node, now, effects)))
 
-    def answer_now(self, query: bytes, state: ReplicatedState, now: int) -> Answer | None:
-        """Answer a client's query from `state` without a queue. Returns None if others come first, if the model is simulated, or
-        if the query fails."""
+    def read_now(self, read: Read[T], state: ReplicatedState, now: int) -> tuple[Answer, list[T]] | None:
+        """Call `read` without a queue. Returns an answer without a result, which describes the state, and the results of `read`.
+        Returns None if other queries come first, if the model is simulated, or if `read` fails."""
         if self.answerable or self.settings.model:
             return None
         try:
-            result = state.query(query)
+            results = read(state.machine)
         except Exception:  # `_run` reports it when the query comes again
             return None
-        self.answered += 1
-        return Answer(0, state.applied_index, state.chain, self.age(now), self.tier(now), result)
+        self.answered += len(results)
+        return Answer(0, state.applied_index, state.chain, self.age(now), self.tier(now), b""), results
 
     def _run(
         self, item: Waiting, query: bytes, state: ReplicatedState, node: NodeId, now: int, effects: Effects
@@ -452,7 +466,7 @@ class QueryScheduler:
         self.ready.put(item.owner, item)
         self.answerable += 1
         # No check is needed for queries that the next turn answers. These are nearly all.
-        if self.answerable > QUERIES_A_TURN or self.settings.model > 0:
+        if self.answerable > self._a_turn or self.settings.model > 0:
             may_be_cheaper = self._may_be_cheaper(item.query)
             self._check_at(item, (item.since + item.until) // 2 if may_be_cheaper else item.until + 1)
 

@@ -85,7 +85,7 @@ class LyingNode(Node):
         finally:
             self._lies.write()
 
-    def query_now(self, query: bytes) -> None:
+    def read_now(self, read: object) -> None:
         """Every answer must pass through the strategy, in `_carry_out`."""
 
     def _carry_out(self, effects: Effects) -> None:

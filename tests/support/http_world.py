@@ -112,7 +112,7 @@ class FakeNode:
         self.index += 1
         return Answer(1, self.index, bytes([self.index % 256]) * 32, self.age, self.tier, self._answer(wanted))
 
-    def query_now(self, query: bytes) -> Answer | None:
+    def read_now(self, read: Any) -> Any:
         return None
 
     def _popular(self, k: int) -> Answer:

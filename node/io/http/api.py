@@ -71,7 +71,7 @@ async def serve_http(
     app = App(backend, names=names, metrics=metrics, limits=limits)
     popular = app.overload.popular
     background = [] if popular is None else [popular.run]
-    server = HttpServer(app.state, app.answer, app.overload.response, listen, tls, listeners, app.direct.response)
+    server = HttpServer(app.state, app.answer, app.overload.response, listen, tls, listeners, app.direct.responses)
     await server.run(task_status, background)
 
 

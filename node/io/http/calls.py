@@ -22,7 +22,7 @@ from node.io.http.wire import JSON, RETRY_AFTER, Head, HttpError, Response, unav
 from node.io.monitoring.metrics import Metrics
 from node.protocol import Answer, Code, Consistency, QueryRefused
 from node.replica.finality import Proof
-from node.requests.queries import OWN
+from node.requests.queries import OWN, Read, T
 
 UNMEASURED: Final = ("queue", "compute_input", "compute_infer", "compute_output", "cache_hit", "cache_miss")
 """Durations in Triton's statistics that a node does not measure."""
@@ -48,9 +48,9 @@ class Backend(Protocol):
         microseconds at the latest. `max_age_us`: the highest acceptable age of the state, for `Consistency.BOUNDED` only.
         `min_index`: the state must contain the log entry with this index."""
 
-    def query_now(self, query: bytes) -> Answer | None:
-        """Answer a query with `Consistency.ANY` in this thread. Returns None if it must go through `query`: the replica is busy,
-        or would refuse it."""
+    def read_now(self, read: Read[T]) -> tuple[Answer, list[T]] | None:
+        """Answer queries with `Consistency.ANY` in this thread (`node.requests.queries.QueryScheduler.read_now`). Returns None if
+        they must go through `query`: the replica is busy, or would refuse them."""
 
     async def submit(self, command: bytes, deadline_s: float, caller: str) -> Result:
         """Submit a command to the leader, in a client session that belongs to `caller`. It is applied at most once. Returns its
@@ -109,16 +109,16 @@ class InferenceStatistics:
     last_ms: int = 0
     """Time of the last request, in milliseconds since 1970."""
 
-    def add(self, seconds: float, rows: int) -> None:
-        """Count a request that took this time. `rows`: number of its users; 0 if it failed."""
+    def add(self, seconds: float, rows: int, requests: int = 1) -> None:
+        """Count requests that took this time each. `rows`: number of the users of each; 0 if they failed."""
         self.last_ms = time.time_ns() // 1_000_000
         if rows:
-            self.succeeded += 1
-            self.succeeded_s += seconds
-            self.rows += rows
+            self.succeeded += requests
+            self.succeeded_s += seconds * requests
+            self.rows += rows * requests
         else:
-            self.failed += 1
-            self.failed_s += seconds
+            self.failed += requests
+            self.failed_s += seconds * requests
 
     def to_json(self, name: str) -> dict[str, Any]:
         """Returns the statistics of model `name` as an element of `model_stats`. They count all versions together, so `version`

@@ -34,7 +34,7 @@ STAY_S: Final = 0.004
 NEXT_S: Final = 0.001
 """While requests are answered without tasks, `IdleWatch` waits up to `NEXT_S` for the next one without returning to trio, whose
 loop takes as long as a ranking. It returns after `STAY_S`, so that new connections are accepted and timers run."""
-_EVENTS: Final = select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLONESHOT
+_EVENTS: Final = select.EPOLLIN | select.EPOLLRDHUP
 
 
 class Disconnected(Exception):
@@ -90,6 +90,11 @@ class Connection:
     def waited(self) -> float:
         """See the function `waited`."""
         return waited(self.socket)
+
+    def waited_if_open(self) -> float | None:
+        """Like `waited`, but returns None if the client has disconnected. One system call tells both."""
+        info = self.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_RECEIVED.stop)
+        return int.from_bytes(info[_LAST_DATA_RECEIVED], "little") / 1000 if info[0] == _TCP_ESTABLISHED else None
 
     def waited_unread(self) -> float:
         """Returns how many seconds the next request waited before this process read it. This shows whether the node is late. A
@@ -271,23 +276,21 @@ def _too_long(limit: int) -> WireError:
 
 
 class IdleWatch:
-    """Calls `ready(connection)` when data has arrived on an idle connection, or when its client has disconnected. It
-    returns whether it has sent a direct response, and no connection has a task.
+    """Calls `ready` with the idle connections on which data has arrived, or whose client has disconnected. It must read or remove
+    each. It returns whether it has sent a direct response, and no connection has a task.
 
     One epoll descriptor watches them all. Waking a trio task for each connection would take longer than refusing a request. Under
     overload, most requests are refused, so this would leave less time for the requests that the node can handle."""
 
-    def __init__(self, ready: Callable[[Connection], bool]) -> None:
+    def __init__(self, ready: Callable[[list[Connection]], bool]) -> None:
         self._ready = ready
         self._epoll = select.epoll()
         self._connections: dict[int, Connection] = {}
 
     def add(self, connection: Connection) -> None:
-        """Watch a connection until `ready` has been called for it once."""
+        """Watch a connection until it is removed."""
         number = connection.socket.fileno()
-        if number in self._connections:
-            self._epoll.modify(number, _EVENTS)
-        else:
+        if number not in self._connections:
             self._connections[number] = connection
             self._epoll.register(number, _EVENTS)
 
@@ -307,13 +310,9 @@ class IdleWatch:
                 stay = self._serve(NEXT_S)
 
     def _serve(self, seconds: float) -> bool:
-        """Block for at most `seconds`, and call `ready` for the connections that have data. Returns its last result."""
-        stay = False
-        for number, _ in self._epoll.poll(seconds, IDLE_AT_ONCE):
-            connection = self._connections.get(number)
-            if connection is not None:  # `ready` may have closed it when it was called for an earlier connection
-                stay = self._ready(connection)
-        return stay
+        """Block for at most `seconds`, and call `ready` if connections have data. Returns its result."""
+        events = self._epoll.poll(seconds, IDLE_AT_ONCE)
+        return bool(events) and self._ready([self._connections[number] for number, _ in events])
 
     def close(self) -> None:
         """Close the epoll descriptor. Call this after all connections were removed."""

@@ -11,6 +11,7 @@ pool of connections looks the same at first, but soon stops. `Burst` tells the t
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import socket
 import time
@@ -45,6 +46,8 @@ _BROKEN: Final = frozenset({errno.EBADF, errno.EINVAL, errno.ENOTSOCK, errno.EOP
 
 MAX_AT_ONCE: Final = 32
 """Number of new connections set up in a row before other tasks, such as requests in progress, may run."""
+BATCH: Final = 16
+"""Maximum number of requests that are read before the first of them is answered."""
 MAX_UNUSED: Final = 32
 """Maximum number of connections whose client has not sent anything yet. Without this limit, thousands of clients could connect
 faster than the node can read their requests. All of them would time out and connect again. For the pools of
@@ -65,9 +68,11 @@ busy to handle the request, returns a complete response: popular items, or a ref
 because an overloaded node answers most requests in this way. The connection stays open, because a new one would take longer than
 the response."""
 
-DirectResponse = Callable[[Head, bytes, float], bytes]
-"""Called with a request's head, its body, and the seconds since it arrived. Returns a complete response if the request is
-not late and needs no waiting, and otherwise b""."""
+Offer = tuple[Head, bytes, float]
+"""A request's head, its body, and the seconds since it arrived."""
+DirectResponses = Callable[[list[Offer], bool], list[bytes]]
+"""Called with requests, and whether more may be waiting than the server would queue. Returns for each a complete response if the
+request is not late and needs no waiting, and otherwise b""."""
 
 log = structlog.get_logger()
 
@@ -185,9 +190,9 @@ class HttpServer:
         address: Address,
         tls: Credentials | TlsFiles | None,
         listeners: Sequence[trio.SocketListener] = (),
-        direct_response: DirectResponse = lambda head, body, waited: b"",
+        direct_responses: DirectResponses = lambda offers, is_crowded: [b""] * len(offers),
     ) -> None:
-        """`answer` returns the response to a request. `direct_response` and `overload_response` are tried before it.
+        """`answer` returns the response to a request. `direct_responses` and `overload_response` are tried before it.
         `listeners`: sockets already bound to `address`, which this object takes over. Without them, `run` binds the address.
 
         Raises ConfigError for plain HTTP on an address that other machines can reach, and CertificateError for unusable
@@ -198,7 +203,7 @@ class HttpServer:
         self._state = state
         self._answer = answer
         self._overload_response = overload_response
-        self._direct_response = direct_response
+        self._direct_responses = direct_responses
         self._address = address
         self._listeners = list(listeners)
         self._limits = state.limits
@@ -321,51 +326,82 @@ class HttpServer:
         self._state.connections = len(self._open)
         self._start_idle_time(connection)
         if self._tls is None:
-            self._on_data(connection)
+            self._serve_without_tasks([connection], is_crowded=True)
         else:
             self._start_task(connection)
 
-    def _on_data(self, connection: Connection) -> bool:
-        """Called for a new connection without TLS, and when data has arrived on a connection that has no task. Sends overload
-        responses and direct ones. Starts a task for the first request that needs another response, or that is still incomplete.
-        Returns what `IdleWatch` expects."""
-        if not connection.receive_now():
-            self._close(connection)
-            return False
-        if connection.has_more:
-            self._unused.pop(connection, None)
-        direct = b""
-        while connection.has_more:
+    def _on_data(self, connections: list[Connection]) -> bool:
+        """Called when data has arrived on connections that have no task. Returns what `IdleWatch` expects."""
+        is_crowded, directly = len(connections) > self._limits.reads + self._limits.queue, False
+        for start in range(0, len(connections), BATCH):
+            directly |= self._serve_without_tasks(connections[start : start + BATCH], is_crowded)
+        return directly and not self._tasks
+
+    def _serve_without_tasks(self, connections: list[Connection], is_crowded: bool) -> bool:
+        """Read from plain connections, and offer the first request of each for a direct response. Returns whether one got it."""
+        asking: list[Connection] = []
+        offers: list[Offer] = []
+        for connection in connections:
+            if not connection.receive_now():
+                self._close(connection)
+                continue
             request = connection.next_request()
-            response = b""
-            # After one direct response, a task answers the client's further requests, and lets others have their turn.
-            if request is not None and request[0].keep_alive and not direct:
-                head, body = request
-                try:
-                    waited = connection.waited()
-                    direct = self._offer(connection, head, body, waited)
-                    unread = 0.0 if connection.followed else waited
-                    response = direct or self._overload_response(head, body, unread, connection.caller)
-                except Exception:  # then a task answers the request, and reports the error
-                    response = b""
-                connection.offered = not response
-            if response:
-                connection.skip_request()
-            if not response or not connection.send_now(response):
+            if request is not None and (offer := self._offer_of(connection, *request)):
+                asking.append(connection)
+                offers.append(offer)
+            else:
+                self._serve_rest(connection)
+        try:
+            responses = self._direct_responses(offers, is_crowded) if offers else []
+        except Exception:  # then tasks answer the requests, and report the error
+            for connection in asking:
                 self._start_task(connection)
-                return False
-            connection.followed = connection.has_more
+            return False
+        for connection, response in zip(asking, responses, strict=True):
+            connection.offered = not response
+            if not response:
+                self._serve_rest(connection)
+            elif self._send_now(connection, response) and not connection.has_more:
+                self._wait_for_request(connection)
+            else:  # a task answers the client's further requests, and lets others have their turn
+                self._start_task(connection)
+        return any(responses)
+
+    def _serve_rest(self, connection: Connection) -> None:
+        """Send overload responses to the requests that have been read from a connection. Starts a task for the first request that
+        needs another response, or that is still incomplete."""
+        while connection.has_more:
+            request, response = connection.next_request(), b""
+            if request is not None and request[0].keep_alive:
+                with contextlib.suppress(Exception):  # then a task answers the request, and reports the error
+                    response = self._overload_response(*request, connection.waited_unread(), connection.caller)
+            if not response or not self._send_now(connection, response):
+                self._start_task(connection)
+                return
+        self._wait_for_request(connection)
+
+    def _offer_of(self, connection: Connection, head: Head, body: bytes) -> Offer | None:
+        """Returns None if a request must not get a direct response."""
+        if connection.offered or not head.keep_alive or self._stopping or (waited := connection.waited_if_open()) is None:
+            return None
+        return head, body, waited
+
+    def _send_now(self, connection: Connection, response: bytes) -> bool:
+        """Answer the request that `Connection.next_request` has returned. Returns False if a task must send the rest."""
+        is_sent = connection.send_now(response)
+        connection.skip_request()
+        connection.offered, connection.followed = False, connection.has_more
+        self._unused.pop(connection, None)
+        return is_sent
+
+    def _wait_for_request(self, connection: Connection) -> None:
         self._start_idle_time(connection)
         self._idle_watch.add(connection)
-        return bool(direct) and not self._tasks
-
-    def _offer(self, connection: Connection, head: Head, body: bytes, waited: float) -> bytes:
-        """Returns the direct response to a request, or b"" if it needs `answer`."""
-        if connection.offered or not head.keep_alive or self._stopping or connection.has_disconnected():
-            return b""
-        return self._direct_response(head, body, waited)
 
     def _start_task(self, connection: Connection) -> None:
+        self._idle_watch.remove(connection)
+        if connection.has_more:
+            self._unused.pop(connection, None)
         connection.has_task = True
         self._tasks += 1
         connection.scope = trio.CancelScope(shield=True)
@@ -481,7 +517,8 @@ class HttpServer:
                     self._start_idle_time(connection)  # the time before this request does not count
                     body = await self._wait_for_body(connection, head)
                 waited, unread, caller = connection.waited(), connection.waited_unread(), connection.caller
-                ready = self._offer(connection, head, body, waited)
+                offer = self._offer_of(connection, head, body)
+                ready = self._direct_responses([offer], True)[0] if offer else b""
                 ready = ready or (self._overload_response(head, body, unread, caller) if head.keep_alive else b"")
                 connection.offered = False
                 if ready:

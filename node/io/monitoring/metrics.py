@@ -94,7 +94,7 @@ class Metrics:
         self._children: dict[tuple[Any, ...], Any] = {}
         self._leader: tuple[str, int] | None = None
         self._direct: deque[tuple[str, float]] = deque()
-        """The arguments of `direct_ranking` that are not recorded yet."""
+        """(path, seconds) for each of `direct_rankings` that is not recorded yet."""
 
         self._leader_changes = self._counter("server_leader_changes_seen", "How often this node learnt of another leader or term")
         self._events = self._counter("server_events", "Events of the log, by name", ("event",))
@@ -185,10 +185,10 @@ class Metrics:
         self._child(self._http_requests, path, status).inc()
         self._child(self._http_seconds, path).observe(seconds)
 
-    def direct_ranking(self, path: str, seconds: float) -> None:
-        """Record both the query and the response of a successful rank request with the consistency `any`. This is done in groups,
+    def direct_rankings(self, path: str, seconds: float, count: int) -> None:
+        """Record both the query and the response of successful rank requests with the consistency `any`. This is done in groups,
         because each ranking displaces the library's code from the processor's caches."""
-        self._direct.append((path, seconds))
+        self._direct += [(path, seconds)] * count
         if len(self._direct) >= DIRECT_AT_ONCE:
             self._record_direct()
 

@@ -24,6 +24,7 @@ from node.io.net.reactor import Reactor
 from node.io.security.credentials import Credentials
 from node.protocol import Answer, Consistency, Query, QueryRefused, Status, StatusRequest
 from node.replica.finality import NoProof, Proof
+from node.requests.queries import Read, T
 
 if TYPE_CHECKING:
     from node.io.client.client import Client, Result
@@ -145,7 +146,7 @@ class RunningNode(Protocol):
     settled: Callable[[], None]
 
     def from_client(self, connection: Any, batch: list[Any]) -> None: ...
-    def query_now(self, query: bytes) -> Answer | None: ...
+    def read_now(self, read: Read[T]) -> tuple[Answer, list[T]] | None: ...
     def figures(self) -> dict[str, int]: ...
     def prove(self, index: int) -> Proof: ...
     def report_connections(self) -> None: ...
@@ -269,8 +270,8 @@ class NodeBackend:
         answer: Answer | QueryRefused = await self._ask(caller, message)
         return answer
 
-    def query_now(self, query: bytes) -> Answer | None:
-        return self._running_node.query_now(query)
+    def read_now(self, read: Read[T]) -> tuple[Answer, list[T]] | None:
+        return self._running_node.read_now(read)
 
     async def status(self) -> dict[str, Any]:
         answer: Status = await self._ask("", StatusRequest(next(self._numbers)))

@@ -48,6 +48,7 @@ from node.machine import ApplyFailed
 from node.protocol import Agreed, Answer
 from node.replica.finality import Proof
 from node.replica.replica import Effects
+from node.requests.queries import Read, T
 from node.storage.snapshot import SnapshotError
 
 SLOW_TURN_US: Final = 50_000
@@ -66,8 +67,8 @@ ELECTION_S: Final = 0.4
 """Longest time that a starting node waits for a leader before it loads the HTTP modules, which takes much CPU time."""
 MESSAGES_US: Final = 20_000
 """A turn stops handling messages from peers and disk threads after this time. The rest waits for the next turn."""
-TURN_WAIT_S: Final = 0.001
-"""Longest time that `Node.query_now` waits for the end of a turn."""
+TURN_WAIT_S: Final = 0.005
+"""Longest time that `Node.read_now` waits for the end of a turn."""
 SHORTEST_WAIT_S: Final = 0.0002
 """Shortest wait for a deadline of the replica. It prevents a busy loop if the replica reports a deadline in the past again and
 again."""
@@ -334,14 +335,14 @@ class Node:
             self._stop_after(error)
             return None
 
-    def query_now(self, query: bytes) -> Answer | None:
-        """Like `Replica.query_now`, between two turns. Also returns None if a turn takes long. Called in the HTTP thread."""
+    def read_now(self, read: Read[T]) -> tuple[Answer, list[T]] | None:
+        """Like `Replica.read_now`, between two turns. Also returns None if a turn takes long. Called in the HTTP thread."""
         if not self._entry_lock.acquire(True, TURN_WAIT_S):
             return None
         self._state_lock.acquire()
         self._entry_lock.release()
         try:
-            return self.replica.query_now(query, now_us()) if self._readable and self._failure is None else None
+            return self.replica.read_now(read, now_us()) if self._readable and self._failure is None else None
         finally:
             self._state_lock.release()
 

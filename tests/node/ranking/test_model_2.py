@@ -15,6 +15,7 @@ from node.ranking import ModelSettings, RankingMachine, commands, queries
 from node.ranking.batches import observe_batches
 from node.ranking.commands import MAX_VALUE, Result, Status, decode_result
 from node.ranking.ids import Id
+from node.ranking.ranker import Ranker
 from node.ranking.rows import TableRows, decode_rows
 from node.ranking.settings import ONE
 
@@ -347,3 +348,29 @@ def test_the_manual_lists_every_setting_with_its_default() -> None:
     page = (Path(__file__).parents[3] / "docs/explanation/ranking.md").read_text(encoding="utf-8")
     listed = re.findall(r"^\| `(\w+)` \| ([\d,]+) \| [\d,]+ - ", page, re.MULTILINE)
     assert {name: int(value.replace(",", "")) for name, value in listed} == ModelSettings().to_table()
+
+
+@pytest.mark.parametrize("options", [{}, {"exclude_seen": True}, {"candidates": [3, 25, "new", 999]}, {"exclude": [0, 20]}])
+def test_users_ranked_together_get_what_each_gets_alone(
+    shop: RankingMachine, options: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    users = [1, "nobody", 2, None, 1, "late", 11, 3]
+    wanted = queries.decode_query(queries.rank(None, 30, **options))
+    changes = [
+        commands.observe([(2, 41, -1)]), commands.observe([("late", 5)]), commands.hide([21]), commands.publish("v"),
+        commands.observe([(1, "new"), *((user, 7) for user in range(1000, 1250))]), commands.forget_users([11]),
+        commands.rollback("v", reset=True), commands.rollback("live"), commands.observe([(3, 61)]),
+    ]  # fmt: skip
+    for command in changes:
+        assert do(shop, command).ok
+        together = list(shop.rank_each(wanted, users))
+        with monkeypatch.context() as patch:
+            patch.setattr(Ranker, "_shared_arguments", lambda *_: None)
+            assert together == [ask(shop, user, 30, **options) for user in users]
+
+
+def test_a_turn_has_room_for_fewer_rankings_of_more_items_or_factors() -> None:
+    narrow, wide = new(), new(factors=64)
+    for machine in (narrow, wide):
+        feed(machine, [(0, item) for item in range(1000)])
+    assert (narrow.queries_a_turn(), wide.queries_a_turn()) == (1000, 250)

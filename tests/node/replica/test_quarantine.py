@@ -201,9 +201,9 @@ def test_a_quarantined_replica_answers_no_client_and_neither_sends_nor_takes_sna
     bench.replica.receive_client("alice", waits, bench.now)
     bench.turn()
     bench.replica.receive_client("alice", Submit(session, 0, [2], [put(b"a", b"c")]), bench.now)
-    assert bench.replica.query_now(get(b"a"), bench.now) is not None
+    assert bench.replica.read_now(lambda machine: [], bench.now) is not None
     hear(bench, ("n2", other(report)), ("n3", other(report)))
-    assert bench.replica.query_now(get(b"a"), bench.now) is None
+    assert bench.replica.read_now(lambda machine: [], bench.now) is None
     assert [(m.code, bool(m.reason)) for _, m in bench.turn().clients] == [(Code.QUARANTINED, True)] * 2
     asked = (Query(3, Consistency.ANY, 0, 1000, get(b"a")), Submit(session, 0, [3], [put(b"a", b"d")]), OpenSession(4))
     for message in asked:

@@ -3,6 +3,10 @@ answered from the state right after the log entry that it names."""
 
 from __future__ import annotations
 
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any
+
 import pytest
 from replica_bench import Bench
 from replica_requests import SESSION, ask, commit_proposed, leading, said, submit
@@ -150,9 +154,37 @@ def test_a_query_outside_a_turn_gets_the_same_answer_or_none() -> None:
     commit_proposed(bench)
     replica, query = bench.replica, get(b"k")
     replica.receive_client("alice", Query(0, Consistency.ANY, 0, 100_000, query), bench.now)
-    assert replica.query_now(query, bench.now) is None, "it must not overtake a waiting query"
-    assert said(bench) == [replica.query_now(query, bench.now)]
-    assert replica.queries.answered == 2
-    assert replica.query_now(b"no query", bench.now) is None
+
+    def read_now(*queries: bytes) -> Any:
+        return replica.read_now(lambda machine: [machine.query(one) for one in queries], bench.now)
+
+    assert read_now(query) is None, "it must not overtake a waiting query"
+    (expected,) = said(bench)
+    assert read_now(query, query) == (replace(expected, result=b""), [expected.result] * 2)
+    assert replica.queries.answered == 3
+    assert read_now(query, b"no query") is None
     replica.leave(bench.now)
-    assert replica.query_now(query, bench.now) is None
+    assert read_now(query) is None
+
+
+@pytest.mark.parametrize(("offered", "answered"), [(0, 1), (3, 3), (1000, QUERIES_A_TURN)])
+def test_a_machine_with_costly_queries_gets_fewer_in_a_turn(offered: int, answered: int) -> None:
+    bench = leading()
+    bench.state.abilities.costly_queries = SimpleNamespace(queries_a_turn=lambda: offered)
+    for request in range(40):
+        bench.replica.receive_client("alice", Query(request, Consistency.ANY, 0, 1000, get(b"k")), bench.now)
+    assert len(said(bench)) == answered
+    assert bench.effects.again
+
+
+def test_a_turn_computes_each_cheaper_answer_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    bench, computed = leading(), []
+    bench.state.abilities.cheaper_queries = SimpleNamespace(cheaper=lambda query: get(b"cheap" + query[-1:]))
+    monkeypatch.setattr(bench.state.machine, "query", lambda query: computed.append(query) or query)
+    keys = [b"k"] * QUERIES_A_TURN + [b"a", b"b"] * 5
+    for request, key in enumerate(keys):
+        bench.replica.receive_client("alice", Query(request, Consistency.ANY, 0, 1000, get(key)), bench.now)
+    bench.now += 600
+    heard = {answer.request: answer.result for answer in said(bench)}
+    assert heard == {request: get(key if key == b"k" else b"cheap" + key) for request, key in enumerate(keys)}
+    assert (len(computed), bench.replica.queries.answered) == (QUERIES_A_TURN + 2, len(keys))

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import json
+import socket
+from collections.abc import Iterator
+from contextlib import ExitStack
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
@@ -16,6 +19,7 @@ from node.io.config.config import Address
 from node.io.http import direct, overload
 from node.io.http.api import App, serve_http
 from node.io.http.calls import Request
+from node.io.http.listen import HttpServer
 from node.io.http.routes.ranking import INFER_PATH
 from node.io.http.wire import Head
 from node.io.monitoring.metrics import Metrics
@@ -30,13 +34,20 @@ class FreeNode(FakeNode):
         super().__init__()
         vars(self).update(changes)
         self.direct: list[Any] = []
+        self.batches: list[int] = []
 
     def _answer_to(self, query: bytes) -> Answer:
         return Answer(0, 7, b"\x07" * 32, self.age, self.tier, self._answer(queries.decode_query(query)))
 
-    def query_now(self, query: bytes) -> Answer | None:
-        self.direct.append(queries.decode_query(query))
-        return self._answer_to(query)
+    def read_now(self, read: Any) -> Any:
+        rankings = read(self)
+        self.batches.append(len(rankings))
+        return self._answer_to(queries.rank(1)), rankings
+
+    def rank_each(self, wanted: queries.Rank, users: list[Any]) -> Iterator[queries.Ranking]:
+        for user in users:
+            self.direct.append(replace(wanted, user=user))
+            yield queries.decode_ranking(self._answer(self.direct[-1]))
 
     async def query(self, query: bytes, *how: Any) -> Answer:
         return self._answer_to(query)
@@ -53,6 +64,11 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
 def posted(body: Any, **headers: str) -> tuple[Head, bytes]:
     data = body if isinstance(body, bytes) else json.dumps(body).encode()
     return Head("POST", INFER_PATH, "", {"host": "127.0.0.1", **headers}, len(data)), data
+
+
+def respond(app: App, head: Head, body: bytes, waited: float, is_crowded: bool = True) -> bytes:
+    (response,) = app.direct.responses([(head, body, waited)], is_crowded)
+    return response
 
 
 @pytest.mark.parametrize(
@@ -72,20 +88,20 @@ async def test_both_ways_give_the_same_bytes(changes: dict[str, Any]) -> None:
             for head, data in (posted(body), posted(body, **{"accept-encoding": "gzip"})):
                 expected = await app.answer(Request(head, data, "", 0.0, lambda: False))
                 assert expected.status == 200
-                assert app.direct.response(head, data, 0.0) == expected.render(keep_alive=True)
+                assert respond(app, head, data, 0.0) == expected.render(keep_alive=True)
 
 
 def test_only_the_user_may_differ_within_a_form() -> None:
     node = FreeNode()
     app = App(node)
     for number in (3, 4):
-        assert app.direct.response(*posted(ask_for(number)), 0.0)
-        assert app.direct.response(*posted({"note": {"data": [number]}, **ask_for(3)}), 0.0)
+        assert respond(app, *posted(ask_for(number)), 0.0)
+        assert respond(app, *posted({"note": {"data": [number]}, **ask_for(3)}), 0.0)
     assert [asked.user for asked in node.direct] == [3, 3, 4, 3]
     half = json.dumps(ask_for(7)).replace("INT64", "FP16")
-    assert app.direct.response(*posted(half.encode()), 0.0)
-    assert not app.direct.response(*posted(half.replace("[7]", "[5000]").encode()), 0.0)
-    assert not app.direct.response(*posted(json.dumps(ask_for(7)).replace("[7]", "[07]").encode()), 0.0)
+    assert respond(app, *posted(half.encode()), 0.0)
+    assert not respond(app, *posted(half.replace("[7]", "[5000]").encode()), 0.0)
+    assert not respond(app, *posted(json.dumps(ask_for(7)).replace("[7]", "[07]").encode()), 0.0)
 
 
 @pytest.mark.parametrize(
@@ -98,20 +114,77 @@ def test_only_the_user_may_differ_within_a_form() -> None:
 )  # fmt: skip
 def test_other_requests_are_left_to_the_handler(body: Any, headers: dict[str, str], waited: float) -> None:
     node = FreeNode()
-    assert App(node).direct.response(*posted(body, **headers), waited) == b""
+    assert respond(App(node), *posted(body, **headers), waited) == b""
     assert not node.direct
 
 
-def test_a_slow_model_is_left_to_the_replicas_thread(clock: SimpleNamespace) -> None:
-    class SlowNode(FreeNode):
-        def query_now(self, query: bytes) -> Answer | None:
-            clock.now += 2 * direct.QUICK_S
-            return super().query_now(query)
+class SlowNode(FreeNode):
+    """Each ranking takes `seconds`."""
 
-    app = App(SlowNode())
-    assert [bool(app.direct.response(*posted(ask_for(1)), 0.0)) for _ in range(5)] == [True, True, True, False, False]
-    clock.now += direct.PAUSE_S
-    assert [bool(app.direct.response(*posted(ask_for(1)), 0.0)) for _ in range(2)] == [True, False]
+    def rank_each(self, wanted: queries.Rank, users: list[Any]) -> Iterator[queries.Ranking]:
+        for ranking in super().rank_each(wanted, users):
+            self.clock.now += self.seconds
+            yield ranking
+
+
+def test_a_slow_model_is_left_to_the_replicas_thread(clock: SimpleNamespace) -> None:
+    app = App(SlowNode(clock=clock, seconds=2 * direct.QUICK_S))
+    assert [bool(respond(app, *posted(ask_for(1)), 0.0)) for _ in range(5)] == [True, True, True, False, False]
+    clock.now += direct.PAUSE_FACTOR * direct.QUICK_S
+    assert not respond(app, *posted(ask_for(1)), 0.0)
+    clock.now += 1.1 * direct.PAUSE_FACTOR * direct.QUICK_S
+    assert [bool(respond(app, *posted(ask_for(1)), 0.0)) for _ in range(2)] == [True, False]
+
+
+@pytest.mark.parametrize(("seconds", "batches"), [(0.0001, [16]), (0.0003, [7, 7, 2]), (0.015, [1, 1, 1])])
+def test_the_replica_can_take_a_turn_within_a_long_batch(clock: SimpleNamespace, seconds: float, batches: list[int]) -> None:
+    node = SlowNode(clock=clock, seconds=seconds)
+    responses = App(node).direct.responses([(*posted(ask_for(user)), 0.0) for user in range(16)], False)
+    assert node.batches == batches
+    assert [bool(response) for response in responses] == [place < sum(batches) for place in range(16)]
+
+
+async def test_each_request_of_a_batch_gets_its_own_response(clock: SimpleNamespace) -> None:
+    node = SlowNode(clock=clock, seconds=0.0003)
+    node._answer = lambda wanted: msgpack.packb(["model", "v1", [wanted.user] * wanted.k, [-wanted.user] * wanted.k])
+    app = App(node)
+    requests = [
+        posted(ask_for(user, k=300 if user % 4 else 2, **({"min_index": 1} if user == 5 else {})), **headers)
+        for user, headers in enumerate([{}, {}, {"accept-encoding": "gzip"}] * 5)
+    ]
+    responses = app.direct.responses([(*request, 0.0) for request in requests], False)
+    assert node.batches == [4, 7, 3]
+    for user, (request, response) in enumerate(zip(requests, responses, strict=True)):
+        expected = await app.answer(Request(*request, "", 0.0, lambda: False))
+        assert response == (b"" if user == 5 else expected.render(keep_alive=True))
+
+
+def test_a_late_request_is_ranked_if_few_are_waiting() -> None:
+    app = App(FreeNode())
+    late = [bool(respond(app, *posted(ask_for(1)), waited, is_crowded=False)) for waited in (0.02, 0.1, 0.11)]
+    assert late == [True, True, False]
+
+
+@pytest.mark.parametrize(("clients", "calls"), [(24, [(16, False), (8, False)]), (25, [(16, True), (9, True)])])
+async def test_requests_that_arrive_together_are_offered_together(nursery: trio.Nursery, clients: int, calls: list[Any]) -> None:
+    app, seen = App(FreeNode()), []
+
+    def echo(offers: list[Any], is_crowded: bool) -> list[bytes]:
+        seen.append((len(offers), is_crowded))
+        return [head.path.encode() for head, _, _ in offers]
+
+    server = HttpServer(app.state, app.answer, app.overload.response, Address("127.0.0.1", 0), None, (), echo)
+    address = await nursery.start(lambda task_status: server.run(task_status))
+    with ExitStack() as stack:
+        sockets = [stack.enter_context(socket.create_connection((address.host, address.port))) for _ in range(clients)]
+        while app.state.connections < clients:
+            await trio.sleep(0.01)
+        for number, one in enumerate(sockets):  # without a checkpoint
+            one.sendall(b"GET /%d HTTP/1.1\r\nhost: localhost\r\n\r\n" % number)
+        for number, one in enumerate(sockets):
+            await trio.lowlevel.wait_readable(one)
+            assert one.recv(100) == b"/%d" % number
+    assert seen == calls
 
 
 async def test_a_request_that_waits_behind_direct_rankings_gets_popular_items(clock: SimpleNamespace) -> None:
@@ -119,18 +192,18 @@ async def test_a_request_that_waits_behind_direct_rankings_gets_popular_items(cl
     await app.overload.popular.fetch()
     head, body = posted(ask_for(1))
     assert not app.overload.response(head, body, 0.02, "")
-    assert app.direct.response(head, body, 0.0)
+    assert respond(app, head, body, 0.0)
     assert not app.overload.response(head, body, 0.0, "")
     assert app.overload.response(head, body, 0.02, "")
     assert app.state.given_popular == 1
-    assert not app.direct.response(replace(head, method="PUT"), body, 0.0)
+    assert not respond(app, replace(head, method="PUT"), body, 0.0)
 
 
 def test_each_direct_ranking_is_counted() -> None:
     metrics = Metrics(process=False)
     app = App(FreeNode(), metrics=metrics)
     for user in range(70):
-        app.direct.response(*posted(ask_for(user)), 0.0)
+        respond(app, *posted(ask_for(user)), 0.0)
     text = metrics.render().decode()
     assert 'queries_total{consistency="any",outcome="ok",via="http"} 70' in text
     assert 'http_requests_total{path="/v2/models/{name}/infer",status="200"} 70' in text

@@ -443,15 +443,18 @@ async def test_requests_from_foreign_web_pages_are_refused(tmp_path: Path) -> No
 async def test_another_thread_reads_the_state_only_between_turns(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     made, query = RealCluster(tmp_path / "c", 1), kv.get(b"a")
     during: list[Any] = []
+
+    def read(machine: Any) -> list[bytes]:
+        return [machine.query(query)]
+
     async with running(made) as node, open_client(made.members, made.tls, cluster=made.cluster) as client:
         await client.submit(put(b"a", b"1"), deadline_s=10)
-        answer = node.query_now(query)
-        assert answer is not None
-        assert answer.result == (await client.query(query)).result
+        _, results = node.read_now(read)
+        assert results == [(await client.query(query)).result]
         take_messages = node._take_messages
 
         def ask_meanwhile(until: int) -> None:
-            other = threading.Thread(target=lambda: during.append(node.query_now(query)))
+            other = threading.Thread(target=lambda: during.append(node.read_now(read)))
             other.start()
             other.join()
             take_messages(until)
@@ -460,4 +463,4 @@ async def test_another_thread_reads_the_state_only_between_turns(tmp_path: Path,
             patch.setattr(node, "_take_messages", ask_meanwhile)
             await client.query(query)
     assert set(during) == {None}
-    assert node.query_now(query) is None
+    assert node.read_now(read) is None
