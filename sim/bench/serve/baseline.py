@@ -26,13 +26,13 @@ Rank = Callable[[int, int], dict[str, Any]]
 
 
 def same_scoring(items: int) -> Rank:
-    """Rank as a node does, with `RankingMachine.query`, and learn as much as the cluster."""
+    """Rank as a node does, with `RankingMachine.rank_each`, and learn as much as the cluster."""
     machine, writes, due = workload.model(items), workload.writes(items), 0.0
 
     def rank(user: int, k: int) -> dict[str, Any]:
         nonlocal due
         now = time.monotonic()
-        ranking = queries.decode_ranking(machine.query(queries.rank(user, k)))
+        (ranking,) = machine.rank_each(workload.query(user, k), (user,))
         if now >= due:  # no timer, which would use the processor while another system is measured
             machine.apply([commands.observe(next(writes))])
             due = max(due + 1 / workload.WRITES_PER_S, now)

@@ -101,9 +101,9 @@ def is_whole(response: bytes) -> bool:
     return len(response) >= end + 4 + int(response[start + len(_LENGTH) : response.find(b"\r", start + 2)])
 
 
-def exchange(port: int, request: bytes) -> bytes:
+def exchange(port: int, request: bytes, timeout_s: float) -> bytes:
     """Send one request, and return the body of the response. Raises OSError and BenchError."""
-    with socket.create_connection((HOST, port), CONNECT_S) as connection:
+    with socket.create_connection((HOST, port), timeout_s) as connection:
         connection.sendall(request)
         data = b""
         while not is_whole(data):

@@ -1,10 +1,13 @@
-"""Measures three nodes, the baselines behind uvicorn, and the scoring loop alone, with the same model and requests."""
+"""Measures one and three nodes, the baselines behind uvicorn, and the scoring loop alone, with the same model and requests.
+
+The nodes are no `LocalCluster`, whose relay would take as long for each request as a node does."""
 
 from __future__ import annotations
 
 import importlib.util
 import json
 import os
+import signal
 import socket
 import sys
 import time
@@ -14,22 +17,23 @@ from dataclasses import dataclass, field
 from itertools import cycle
 from pathlib import Path
 from typing import Final
-from urllib.parse import urlsplit
 
 import trio
 
-from node.ranking import queries
+from node.io.client.types import Settings
+from node.io.config.config import RAFT, Member
+from node.ranking import commands, queries
 from node.ranking.machine import RankingMachine
 from sim.bench.loads import Load, LoadRecorder, why_void
 from sim.bench.serve import workload
 from sim.bench.serve.baseline import PACKAGES
 from sim.bench.serve.generator import DEGRADED, WARM_UP, Stream, drive, exchange
-from sim.bench.serve.results import DARK, NUMPY, OWN, SAME, Limit, Run, Serving
+from sim.bench.serve.results import DARK, NUMPY, OWN, SAME, SINGLE, Limit, Run, Serving
 from sim.bench.statistics import percentile
+from sim.bench.systems.cluster import OwnCluster, http_port, servers_of, write_cluster
 from sim.bench.systems.system import START_S, BenchError, Meter, Servers, data_folder
 from sim.installation import ROOT
 from sim.local.folder.ports import HOST, find_row
-from sim.local.local_cluster import LocalCluster
 
 NODES: Final = 3
 SHARES: Final = (0.1, 0.25, 0.5, 0.75, 1.0)
@@ -65,7 +69,7 @@ class _System:
 
 
 def measure(sizes: Sequence[int], plan: Plan, say: Callable[[str], None]) -> Serving:
-    """Measure with each number of items in `sizes`. Raises BenchError, ClusterError, ClientError, NoPorts and OSError."""
+    """Measure with each number of items in `sizes`. Raises BenchError, ClientError, NoPorts and OSError."""
     result = Serving()
     if lacking := [name for name in PACKAGES if importlib.util.find_spec(name) is None]:
         result.missing.append(f"uvicorn was not run, for lack of {', '.join(lacking)}; the extra `baselines` installs them")
@@ -88,42 +92,71 @@ def _measure_size(items: int, plan: Plan, folder: Path, result: Serving, say: Ca
     loads = [Load(rate=rate) for rate in plan.rates or [float(f"{share * limit.per_s:.2g}") for share in SHARES]]
     say(f"{items:,} items: starting the servers")
     with ExitStack() as stack:
-        settings = {"ranking": {"max_items": items}}
-        cluster = stack.enter_context(LocalCluster(folder / "cluster", nodes=NODES, domains=NODES, settings=settings))
-        trio.run(_fill, cluster, items)
-        cluster.wait_caught_up()
-        systems = [_nodes(cluster, OWN)]
+        three = stack.enter_context(_cluster(NODES, items, folder / "three"))
+        systems = [three.system(OWN)]
         if not result.missing:
             systems.append(stack.enter_context(_baseline(SAME, "same", NODES, items, folder)))
-            systems.append(stack.enter_context(_baseline(NUMPY, "numpy", 1, items, folder)))
-        for system in systems[:2]:
+        replicated = systems.copy()
+        systems.append(stack.enter_context(_cluster(1, items, folder / "one")).system(SINGLE))
+        for system in systems:
             _check_scoring(system, machine)
+        if not result.missing:
+            systems.append(stack.enter_context(_baseline(NUMPY, "numpy", 1, items, folder)))
         for repetition in range(plan.repeat):
             for connections in CONNECTIONS:
                 for system in systems[:: -1 if repetition % 2 else 1]:
                     run(system, Load(in_flight=connections))
         for load in loads:
-            for system in systems[:2]:
+            for system in replicated:
                 run(system, load)
-        cluster.cut(cluster.domain_of(cluster.leader()))
-        survivors = _nodes(cluster, DARK)
+        three.stop_leader()
+        three.submit([commands.observe(next(workload.writes(items)))])
         for load in loads:
-            run(survivors, load)
+            run(three.system(DARK), load)
 
 
-async def _fill(cluster: LocalCluster, items: int) -> None:
-    async with cluster.open_client() as client:
-        for command in workload.first_commands(items):  # one by one, because their order decides the model
-            await client.submit(command, deadline_s=START_S)
+class _Nodes:
+    """A running cluster of the ranking model."""
+
+    def __init__(self, folder: Path, members: tuple[Member, ...], servers: Servers) -> None:
+        self.ports = {member.id: http_port(member, len(members)) for member in members}
+        """Of the nodes that run."""
+        self._cluster = OwnCluster(folder, RAFT, members, servers, size=1)
+        self._leader = ""
+
+    def submit(self, in_order: Sequence[bytes]) -> None:
+        """Submit commands one by one, because their order decides the model, and note who is the leader. Raises ClientError."""
+
+        async def submit() -> None:
+            async with self._cluster.client(Settings(), connected=False) as client:
+                for command in in_order:
+                    await client.submit(command, deadline_s=2 * START_S)
+                self._leader = client.leader or next(iter(self.ports))
+
+        trio.run(submit)
+
+    def stop_leader(self) -> None:
+        """Like a machine without power, a stopped process closes no connection."""
+        self._cluster.servers.processes[self._leader].signal_group(signal.SIGSTOP)
+        del self.ports[self._leader]
+
+    def system(self, name: str) -> _System:
+        """Returns the nodes that run, the leader first. Writes go to a follower, if there is one."""
+        nodes = sorted(self.ports, key=lambda node: node != self._leader)
+        ports, processes = [self.ports[node] for node in nodes], self._cluster.servers.processes
+        return _System(name, ports, [processes[node].pid for node in nodes], _FRESH, ports[-1:] * _WRITE_CONNECTIONS)
 
 
-def _nodes(cluster: LocalCluster, name: str) -> _System:
-    """Returns the nodes that run, the leader first. Writes go to a follower."""
-    leader = cluster.leader()
-    pids = {node: found.pid for node, found in cluster.status().nodes.items() if found.pid is not None}
-    nodes = sorted(pids, key=lambda node: node != leader)
-    ports = [urlsplit(cluster.http_url(node)).port or 0 for node in nodes]
-    return _System(name, ports, [pids[node] for node in nodes], _FRESH, ports[-1:] * _WRITE_CONNECTIONS)
+@contextmanager
+def _cluster(nodes: int, items: int, folder: Path) -> Iterator[_Nodes]:
+    """Run nodes with the benchmark's model during `with`."""
+    folder.mkdir()
+    members = write_cluster(folder, nodes, RAFT, {"ranking": {"model": 2, "max_items": items}}, "ranking")
+    with servers_of(folder, members, RAFT) as servers:
+        cluster = _Nodes(folder, members, servers)
+        _wait_for_ports(OWN, list(cluster.ports.values()), servers)
+        cluster.submit(workload.first_commands(items))
+        yield cluster
 
 
 @contextmanager
@@ -134,13 +167,17 @@ def _baseline(name: str, scoring: str, processes: int, items: int, folder: Path)
     # Threads would only slow down so small a product.
     program = ["env", f"PYTHONPATH={ROOT}", "OPENBLAS_NUM_THREADS=1", sys.executable, "-m", "sim.bench.serve.baseline"]
     with Servers(folder, {f"{scoring}-{port}": [*program, scoring, str(items), str(port)] for port in ports}) as servers:
-        deadline = time.monotonic() + 2 * START_S
-        for port in ports:
-            while not _listens(port):
-                if time.monotonic() > deadline:
-                    raise BenchError(f"{name} did not start; {servers.logs()}")
-                time.sleep(0.1)
+        _wait_for_ports(name, ports, servers)
         yield _System(name, ports, servers.pids, _FROM_MODEL)
+
+
+def _wait_for_ports(name: str, ports: Sequence[int], servers: Servers) -> None:
+    deadline = time.monotonic() + 2 * START_S
+    for port in ports:
+        while not _listens(port):
+            if time.monotonic() > deadline:
+                raise BenchError(f"{name} did not start; {servers.logs()}")
+            time.sleep(0.1)
 
 
 def _listens(port: int) -> bool:
@@ -149,18 +186,20 @@ def _listens(port: int) -> bool:
 
 
 def _check_scoring(system: _System, machine: RankingMachine) -> None:
-    """Raises BenchError unless the system's first answer has the scores that `machine` computes."""
+    """Raises BenchError unless each server's first answer has the scores that `machine` computes."""
     expected = queries.decode_ranking(machine.query(queries.rank(0, workload.K)))
-    answer = exchange(system.ports[0], workload.rank_request(0, fallback=False))
-    if json.dumps(expected.scores, separators=(",", ":")).encode() not in answer:
-        raise BenchError(f"{system.name} does not rank with the benchmark's model; it answered {answer[:1000]!r}")
+    request = workload.rank_request(0, fallback=False, consistency="linearizable", patience_ms=10_000)
+    for port in system.ports:
+        answer = exchange(port, request, START_S)
+        if json.dumps(expected.scores, separators=(",", ":")).encode() not in answer:
+            raise BenchError(f"{system.name} does not rank with the benchmark's model; it answered {answer[:1000]!r}")
 
 
 def _limit(machine: RankingMachine, items: int, seconds: float) -> Limit:
-    asked = cycle([queries.rank(user, workload.K) for user in range(workload.USERS)])
+    rankings = machine.rank_each(workload.query(None), cycle(range(workload.USERS)))
     began, count = time.perf_counter(), 0
     while (took := time.perf_counter() - began) < seconds:
-        machine.query(next(asked))
+        next(rankings)
         count += 1
     return Limit(items, round(count / took, 1))
 

@@ -13,22 +13,23 @@ from sim.bench.statistics import mean_interval, paired_ratio
 from sim.report import plots
 
 OWN: Final = "ridethrough"
+SINGLE: Final = "ridethrough, one node"
 DARK: Final = "ridethrough, one domain dark"
 SAME: Final = "uvicorn, same scoring"
 NUMPY: Final = "uvicorn, numpy"
 LIMIT: Final = "scoring loop alone"
 
 CLOSED_COLUMNS: Final = (
-    "items", "system", "answers/s, 16 connections", "ridethrough / this", "p99 ms", "not counted", "generator CPU",
-    "p50 ms, 1 connection",
+    "items", "system", "answers/s, 16 connections", "three nodes / this", "one node / this", "p99 ms", "not counted",
+    "generator CPU", "p50 ms, 1 connection",
 )  # fmt: skip
 OPEN_COLUMNS: Final = (
     "items", "system", "offered/s", "answers/s", "p50 ms", "p99 ms", "not counted", "learned/s", "servers' CPU", "generator CPU",
 )  # fmt: skip
 LEGEND: Final = (
     "Only fresh answers from the model count, also for latency. Not counted: popular items, stale answers, errors, no answer.",
-    "A closed loop asks one server: the leader, or one uvicorn. An open loop asks all: three nodes (two while dark), or three "
-    "uvicorns. CPU is in cores.",
+    "A closed loop asks one server: the leader of three nodes, a node without followers, or one uvicorn. An open loop asks all: "
+    "three nodes (two while dark), or three uvicorns. CPU is in cores.",
 )
 
 
@@ -57,7 +58,7 @@ class Run:
 
 @dataclass(frozen=True, slots=True)
 class Limit:
-    """How many rankings a second `RankingMachine.query` computes on one core."""
+    """How many rankings a second `RankingMachine.rank_each` computes on one core."""
 
     items: int
     per_s: float
@@ -96,20 +97,22 @@ class Serving:
     def closed_rows(self) -> list[tuple[str, ...]]:
         rows: list[tuple[str, ...]] = []
         for limit in self.limits:
-            size, own = f"{limit.items:,}", [run.answers_per_s for run in self.of(limit.items, OWN, 16)]
-            for system in (OWN, SAME, NUMPY):
+            size = f"{limit.items:,}"
+            ours = [[run.answers_per_s for run in self.of(limit.items, system, 16)] for system in (OWN, SINGLE)]
+            for system in (OWN, SINGLE, SAME, NUMPY):
                 many, one = self.of(limit.items, system, 16), self.of(limit.items, system, 1)
                 rates = [run.answers_per_s for run in many]
                 if not rates:
-                    rows.append((size, system, "not run", *[""] * 5))
+                    rows.append((size, system, "not run", *[""] * 6))
                     continue
+                ratios = ["" if system in (OWN, SINGLE) else _ratio(own, rates) for own in ours]
                 rows.append((
-                    size, system, page.shown(mean_interval(rates)), "" if system == OWN else _ratio(own, rates),
+                    size, system, page.shown(mean_interval(rates)), *ratios,
                     _ms([run.p99_ms for run in many]), _not_counted(many), f"{fmean(run.generator_cores for run in many):.2f}",
                     _ms([run.p50_ms for run in one]),
                 ))  # fmt: skip
-            share = f"{fmean(own) / limit.per_s:.2f}"
-            rows.append((size, LIMIT, f"{limit.per_s:,.0f}", share, "", "", "", f"{1000 / limit.per_s:.3f}"))
+            shares = [f"{fmean(own) / limit.per_s:.2f}" if own else "-" for own in ours]
+            rows.append((size, LIMIT, f"{limit.per_s:,.0f}", *shares, "", "", "", f"{1000 / limit.per_s:.3f}"))
         return rows
 
     def open_rows(self) -> list[tuple[str, ...]]:
@@ -136,7 +139,7 @@ def _not_counted(runs: Sequence[Run]) -> str:
 
 
 def _ratio(above: Sequence[float], below: Sequence[float]) -> str:
-    if not all([*above, *below]):
+    if not above or not all([*above, *below]):
         return "-"
     found = paired_ratio(above, below)
     return f"{found.middle:.2f}" + (f" ({found.low:.2f} to {found.high:.2f})" if found.repetitions > 1 else "")

@@ -9,8 +9,9 @@ from itertools import islice
 from typing import Any, Final
 
 from node.ranking import commands
-from node.ranking.commands import MAX_ROWS
+from node.ranking.commands import MAX_ROWS, SERVING
 from node.ranking.machine import RankingMachine
+from node.ranking.queries import Rank
 from node.ranking.settings import ModelSettings
 
 USERS: Final = 2000
@@ -51,6 +52,10 @@ def writes(items: int) -> Iterator[list[tuple[int, int]]]:
     rows = interactions(items, seed=2)
     while True:
         yield list(islice(rows, ROWS_A_WRITE))
+
+
+def query(user: int | None, k: int = K) -> Rank:
+    return Rank(user, k, candidates=None, exclude_seen=False, version=SERVING, strict=False)
 
 
 def rank_request(user: int, **parameters: Any) -> bytes:

@@ -76,11 +76,13 @@ class _BenchFolder(ClusterFolder):
         return self.folder / "client"
 
 
-def write_cluster(folder: Path, nodes: int, protocol: str, settings: dict[str, dict[str, Any]]) -> tuple[config.Member, ...]:
+def write_cluster(
+    folder: Path, nodes: int, protocol: str, settings: dict[str, dict[str, Any]], machine: str = "kv"
+) -> tuple[config.Member, ...]:
     """Create the folders of a cluster whose nodes connect to each other directly. `nodes`: their number. `settings`: further
-    tables of their configuration. Returns the members."""
+    tables of their configuration. Only nodes of the `ranking` machine serve HTTP. Returns the members."""
     files = _BenchFolder(folder, certificates.new_cluster_id())
-    base = find_row(nodes)
+    base = find_row(2 * nodes)
     members = tuple(config.Member(f"n{place + 1}", f"N{place + 1}", config.Address(HOST, base + place)) for place in range(nodes))
     files.create_certificates({member.id: LOOPBACK for member in members}, ["bench"])
     tables, further = member_tables(members), with_hash(settings)
@@ -94,7 +96,8 @@ def write_cluster(folder: Path, nodes: int, protocol: str, settings: dict[str, d
             "node": member.id,
             "listen": str(member.address),
             "data": "data",
-            "machine": "kv",
+            **({"http": f"{HOST}:{http_port(member, nodes)}"} if machine == "ranking" else {}),
+            "machine": machine,
             "protocol": protocol,
             "tls": {"ca": "../ca/ca.pem", "certificate": "cert.pem", "key": "key.pem"},
             "members": tables,
@@ -103,6 +106,11 @@ def write_cluster(folder: Path, nodes: int, protocol: str, settings: dict[str, d
         files.write_config(member.id, values)
     (folder / "cluster").write_text(files.cluster, encoding="utf-8")
     return members
+
+
+def http_port(member: config.Member, nodes: int) -> int:
+    """Returns the HTTP port of a member of a cluster that `write_cluster` has created."""
+    return member.address.port + nodes
 
 
 def _disk_bytes(folder: Path) -> int:
@@ -309,11 +317,15 @@ def running(folder: Path, nodes: int, size: int, protocol: str, timing: dict[str
     # Keep old files of the journal as archives, so that all bytes written can be counted.
     settings: dict[str, dict[str, Any]] = {"storage": {"archive": True}, "log": {"level": "warning"}, "timing": timing or {}}
     members = write_cluster(folder, nodes, protocol, settings)
+    with servers_of(folder, members, protocol) as servers:
+        yield OwnCluster(folder, protocol, members, servers, size)
+
+
+def servers_of(folder: Path, members: Sequence[config.Member], protocol: str) -> Servers:
+    """Returns the processes of a cluster that `write_cluster` has created."""
     # A user's protocol cannot inherit from compiled classes.
     program = module_command("node.io") if is_plugin(protocol) else node_program()
-    commands = {member.id: [*program, "--config", str(folder / member.id / "config.toml")] for member in members}
-    with Servers(folder, commands) as servers:
-        yield OwnCluster(folder, protocol, members, servers, size)
+    return Servers(folder, {member.id: [*program, "--config", str(folder / member.id / "config.toml")] for member in members})
 
 
 _DRAIN_US: Final = int(DRAIN_S * 1e6)

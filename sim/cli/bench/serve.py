@@ -93,7 +93,6 @@ def _measure(
     sizes: tuple[int, ...], rates: tuple[float, ...], seconds: float, repeat: int, folder: Path | None, as_json: bool
 ) -> dict[str, Any]:
     """Returns the result as it is printed in JSON. Exits with 1 if the measurement is not possible."""
-    from node.admin.errors import ClusterError
     from node.io.client.types import ClientError
     from sim.bench.serve.baseline import PACKAGES
     from sim.bench.serve.measure import Plan, measure
@@ -102,7 +101,7 @@ def _measure(
         with workers.machine_reserved(workers.LOCK, say):
             machine = describe_machine(folder)
             serving = measure(sorted(set(sizes)), Plan(seconds, repeat, sorted(set(rates)), folder), say)
-    except (BenchError, ClusterError, ClientError, NoPorts, OSError) as error:
+    except (BenchError, ClientError, NoPorts, OSError) as error:
         fail(1, str(error), as_json)
     except KeyboardInterrupt:
         fail(130, "interrupted", as_json)
