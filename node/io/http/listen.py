@@ -354,15 +354,13 @@ class HttpServer:
         try:
             responses = self._direct_responses(offers, is_crowded) if offers else []
         except Exception:  # then tasks answer the requests, and report the error
-            for connection in asking:
-                self._start_task(connection)
-            return False
+            responses = [b""] * len(offers)
         for connection, response in zip(asking, responses, strict=True):
             connection.offered = not response
             if not response:
                 self._serve_rest(connection)
             elif self._send_now(connection, response) and not connection.has_more:
-                self._wait_for_request(connection)
+                self._idle_watch.add(connection)
             else:  # a task answers the client's further requests, and lets others have their turn
                 self._start_task(connection)
         return any(responses)
@@ -378,7 +376,7 @@ class HttpServer:
             if not response or not self._send_now(connection, response):
                 self._start_task(connection)
                 return
-        self._wait_for_request(connection)
+        self._idle_watch.add(connection)
 
     def _offer_of(self, connection: Connection, head: Head, body: bytes) -> Offer | None:
         """Returns None if a request must not get a direct response."""
@@ -392,11 +390,8 @@ class HttpServer:
         connection.skip_request()
         connection.offered, connection.followed = False, connection.has_more
         self._unused.pop(connection, None)
-        return is_sent
-
-    def _wait_for_request(self, connection: Connection) -> None:
         self._start_idle_time(connection)
-        self._idle_watch.add(connection)
+        return is_sent
 
     def _start_task(self, connection: Connection) -> None:
         self._idle_watch.remove(connection)

@@ -80,7 +80,9 @@ async def more_than_a_node_can_rank(target: Target) -> str:
 async def storm_of_newcomers(target: Target) -> str:
     """A client that has connected can send its request, however many others connect after it."""
     place = (HOST, target.cluster.node("n1").http)
-    pause, attempts_s = 0.05, 5.0  # a busy client sends its request some time after it has connected
+    # A busy client sends its request some time after it has connected. By then, its connection must be older than all those of
+    # the storm, because the node lets some hundred of them wait (`node.io.http.listen.Burst`).
+    pause, attempts_s = 0.17, 5.0
 
     async def storm() -> None:
         """Open about 3,000 connections a second. Each is closed after 0.1 s."""

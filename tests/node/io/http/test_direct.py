@@ -7,6 +7,7 @@ import socket
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import replace
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -17,7 +18,7 @@ from http_world import FakeNode, ask_for
 
 from node.io.config.config import Address
 from node.io.http import direct, overload
-from node.io.http.api import App, serve_http
+from node.io.http.api import App, Limits, serve_http
 from node.io.http.calls import Request
 from node.io.http.listen import HttpServer
 from node.io.http.routes.ranking import INFER_PATH
@@ -226,3 +227,16 @@ async def test_responses_that_exceed_the_sockets_buffer_arrive_whole_and_in_orde
     answers = [json.loads(part.partition(b"\r\n\r\n")[2]) for part in received.split(b"HTTP/1.1 200")[1:3]]
     assert [(answer["id"], answer["parameters"]["domain"] == node.domain) for answer in answers] == [("a", True), ("b", True)]
     assert len(node.direct) == 2
+
+
+async def test_empty_lines_do_not_keep_a_connection_open(nursery: trio.Nursery) -> None:
+    address = await nursery.start(partial(serve_http, limits=Limits(idle_s=0.5)), FreeNode(), Address("127.0.0.1", 0), None)
+
+    async def send_empty_lines() -> None:
+        while True:
+            await trio.sleep(0.02)
+            await stream.send_all(b"\r\n")
+
+    async with await trio.open_tcp_stream(address.host, address.port) as stream:
+        with trio.fail_after(20), pytest.raises(trio.BrokenResourceError):
+            await send_empty_lines()
