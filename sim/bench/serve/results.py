@@ -157,8 +157,9 @@ def plot(serving: Serving, path: Path, caption: str) -> None:
                     latency.plot(offered, [run.p99_ms for run in runs], "o--", **style)
                     answers.plot(offered, [run.answers_per_s for run in runs], "o-", label=system, **style)
             answers.axhline(limit.per_s, color="grey", linestyle=":", label=f"{LIMIT}, one core")
-            latency.set(title=f"{limit.items:,} items", ylabel="ms: p50, and p99 (dashed)", yscale="log")
-            answers.set(xlabel="offered requests a second", ylabel="answers from the model a second", ylim=(0, None))
+            latency.set(title=f"{limit.items:,} items", ylabel="latency, ms\np50, and p99 (dashed)", yscale="log")
+            answers.set(xlabel="offered requests a second", ylabel="answers from the\nmodel a second", ylim=(0, None))
+            answers.locator_params(axis="x", nbins=4)
         plots.legend(canvas, answers, 2)
 
 
