@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from heapq import heapify, heappop, heappush
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 from consensus.core import NEVER, NodeId, Refusal, RefusalCode, Token
 from consensus.marks import sometimes
@@ -46,6 +46,19 @@ Read = Callable[[Any], list[T]]
 """Called with the state machine, which it must not change. Returns one result for each query that it has answered."""
 Refusals = list[tuple[Connection, Any]]
 """Pairs (connection, QueryRefused), in the format of `Effects.clients`."""
+
+
+class Queryable(Protocol):
+    """What the answering of queued queries needs of a `ReplicatedState`. The simulation of overload has a state without data."""
+
+    applied_index: int
+    chain: bytes
+
+    def query(self, query: bytes) -> bytes: ...
+
+    def cheaper(self, query: bytes) -> bytes | None: ...
+
+    def queries_a_turn(self) -> int | None: ...
 
 
 @dataclass(slots=True, eq=False)
@@ -359,12 +372,12 @@ class QueryScheduler:
             self.blocking = min(self.blocking + len(free), MAX_BLOCKING)
             self.due = None
 
-    def answer(self, state: ReplicatedState, node: NodeId, now: int, effects: Effects) -> None:
+    def answer(self, state: Queryable, node: NodeId, now: int, effects: Effects) -> None:
         """Answer as many queries from `state` as fit into a turn, and refuse those whose time limit has passed. In addition, each
         query that has waited for half of its time limit gets the result of a cheaper query, if there is one."""
         effects.clients += self.give_up(now)
-        if (costly := state.abilities.costly_queries) is not None:
-            self._a_turn = min(max(costly.queries_a_turn(), 1), QUERIES_A_TURN)
+        if (fitting := state.queries_a_turn()) is not None:
+            self._a_turn = min(max(fitting, 1), QUERIES_A_TURN)
         if self.answerable > self._a_turn:
             sometimes("more queries are ready than one turn answers")
         substitutes: dict[bytes, Answer] = {}  # most are the same, and with a large state even they take milliseconds
@@ -397,7 +410,7 @@ class QueryScheduler:
         return Answer(0, state.applied_index, state.chain, self.age(now), self.tier(now), b""), results
 
     def _run(
-        self, item: Waiting, query: bytes, state: ReplicatedState, node: NodeId, now: int, effects: Effects
+        self, item: Waiting, query: bytes, state: Queryable, node: NodeId, now: int, effects: Effects
     ) -> Answer | QueryRefused:
         """Run `query` on the current state, and return the reply to the waiting request `item`. `query` is the client's own query
         or, if that has waited too long, a cheaper one in its place (`take_overdue`)."""

@@ -297,6 +297,11 @@ class ReplicatedState:
         machine = self.abilities.cheaper_queries
         return None if machine is None else machine.cheaper(query)
 
+    def queries_a_turn(self) -> int | None:
+        """Return how many queries fit into a turn, or None if the machine sets no limit (`node.machine.HasCostlyQueries`)."""
+        machine = self.abilities.costly_queries
+        return None if machine is None else machine.queries_a_turn()
+
     def digest(self) -> bytes:
         """Return a 32-byte hash of the state machine, the sessions and the limits."""
         return sha256(self.machine.digest() + self._digest_of_rest()).digest()

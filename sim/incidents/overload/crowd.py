@@ -12,13 +12,12 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from heapq import heappop, heappush
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from node.effects import Effects
 from node.protocol import Answer, Consistency, Query
 from node.requests.queries import QueryScheduler
 from node.settings import Settings
-from node.state.state import ReplicatedState
 from sim.workload.retries import Budget, Users
 
 HOP: Final = 500
@@ -59,7 +58,7 @@ class _Request:
 
 
 class _Model:
-    """The part of a replicated state that a `QueryScheduler` uses. It contains no data, because only the timing matters here."""
+    """A `node.requests.queries.Queryable` without data, because only the timing matters here."""
 
     applied_index = 0
     chain = b""
@@ -69,6 +68,9 @@ class _Model:
 
     def cheaper(self, query: bytes) -> bytes | None:
         return CHEAP
+
+    def queries_a_turn(self) -> int | None:
+        return None
 
 
 class _Node:
@@ -197,7 +199,7 @@ class Crowd:
             return
         now, queries, effects = self._now, node.queries, node.effects
         while True:
-            queries.answer(cast(ReplicatedState, _MODEL), "", now, effects)
+            queries.answer(_MODEL, "", now, effects)
             if not queries.can_answer(now):
                 break
         for _, message in effects.clients:
