@@ -1,16 +1,21 @@
-"""Command-line options and signals for all tests."""
+"""Command-line options, signals and the sharing of cores for all tests."""
 
 from __future__ import annotations
 
 import signal
+from collections.abc import Generator
+from pathlib import Path
 
 import pytest
+from cores import Cores
 from hypothesis import HealthCheck, settings
 
 # Tests share the cores with other tests, so the time that an example takes says nothing about the code.
 # Where the variable CI is set, `settings()` is Hypothesis's own profile for CI: a commit then always gets the same examples.
 settings.register_profile("untimed", settings(), deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("untimed")
+
+CORES = pytest.StashKey[Cores]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -19,6 +24,20 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
 
 
-def pytest_configure() -> None:
-    """Let the tests of Ctrl-C work even if a shell has started them in the background, and so with this signal ignored."""
+def pytest_configure(config: pytest.Config) -> None:
+    # The tests of Ctrl-C must work even if a shell has started them in the background, and so with this signal ignored.
     signal.signal(signal.SIGINT, signal.default_int_handler)
+    # pytest-xdist puts the temporary folders of a run's workers side by side.
+    config.stash[CORES] = Cores(Path(config.option.basetemp).parent if hasattr(config, "workerinput") else None)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """A hook, because a fixture would not cover the set-up of a module's fixtures."""
+    with item.config.stash[CORES].shared():
+        return (yield)
+
+
+@pytest.fixture
+def cores(pytestconfig: pytest.Config) -> Cores:
+    return pytestconfig.stash[CORES]

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 import pytest
+from cores import Cores
 from documented_commands import PAGES, ROOT, Sandbox, Step, is_shown, parse, saved_files, steps
 
 from sim.local.network import namespaces
@@ -197,8 +198,9 @@ def test_the_commands_of_a_page_print_what_it_shows(page: Path, sandbox: Sandbox
 
 @pytest.mark.slow
 @pytest.mark.parametrize("page", WITH_EXPERIMENTS, ids=name_of)
-def test_the_drills_campaigns_and_benchmarks_of_a_page_print_what_it_shows(page: Path, sandbox: Sandbox) -> None:
-    follow(page, sandbox)
+def test_the_drills_campaigns_and_benchmarks_of_a_page_print_what_it_shows(page: Path, sandbox: Sandbox, cores: Cores) -> None:
+    with cores.alone():
+        follow(page, sandbox)
 
 
 @pytest.mark.process

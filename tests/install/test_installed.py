@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from cores import Cores
 from installing import ROOT, attempt, copy_sources, environment, install, run
 
 from sim.local.folder.ports import find_row
@@ -54,8 +55,11 @@ def programs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
     shutil.rmtree(folder)
 
 
-def test_the_quick_drill_passes_on_synthetic_data_and_the_dashboard_plays_it_back(programs: Path, tmp_path: Path) -> None:
-    done = attempt(tmp_path, programs / "ridethrough", "drill", "run", "quick")
+def test_the_quick_drill_passes_on_synthetic_data_and_the_dashboard_plays_it_back(
+    programs: Path, tmp_path: Path, cores: Cores
+) -> None:
+    with cores.alone():
+        done = attempt(tmp_path, programs / "ridethrough", "drill", "run", "quick")
     assert done.returncode == 0, done.stderr
     assert "learns from synthetic data" in done.stderr
     (report,) = tmp_path.glob("runs/*/report.html")

@@ -10,6 +10,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from cores import Cores
 from installing import PROJECT, copy_sources, install, run
 
 pytestmark = pytest.mark.slow
@@ -58,11 +59,12 @@ def lowest_packages() -> list[str]:
 
 
 @pytest.mark.parametrize(("version", "packages"), [(OLDEST, "lowest"), (NEWEST, "newest"), (f"{NEWEST}t", "newest")])
-def test_every_module_is_imported_and_the_quick_drill_passes(version: str, packages: str, tmp_path: Path) -> None:
+def test_every_module_is_imported_and_the_quick_drill_passes(version: str, packages: str, tmp_path: Path, cores: Cores) -> None:
     python, sources = find_python(version), copy_sources(tmp_path / "sources")
     programs = install(python, tmp_path, f"{sources}[{','.join(EXTRAS)}]", *(lowest_packages() if packages == "lowest" else []))
     shutil.rmtree(sources)
     assert "node.ranking.compiled" in run(tmp_path, programs / "python", "-c", IMPORT_ALL).split()
-    verdict = json.loads(run(tmp_path, programs / "ridethrough", "drill", "run", "quick", "--out", "run", "--json"))
+    with cores.alone():
+        verdict = json.loads(run(tmp_path, programs / "ridethrough", "drill", "run", "quick", "--out", "run", "--json"))
     assert verdict["passed"] is True
     assert (tmp_path / "run" / "report.html").is_file()
