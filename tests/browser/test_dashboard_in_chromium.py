@@ -135,10 +135,12 @@ def test_a_finished_run_is_played_back_in_a_narrow_dark_window(tmp_path: Path) -
             page.open(url)
             assert page.wait_for(LEADER) == "n1"
             page.evaluate("document.querySelector('#speed').value = '16'")
+            # The playback takes under a second, so polling could miss the label that the click gives the button.
+            page.evaluate("addEventListener('click', (event) => { window.label = event.target.textContent; })")
             page.click("#play")
-            page.wait_for("document.querySelector('#play').textContent === 'Pause'")
+            assert page.wait_for("window.label") == "Pause"
             page.wait_for("document.querySelector('#play').textContent === 'Play'")
-            assert page.evaluate(LEADER) == "n5"
+            page.wait_for(f"{LEADER} === 'n5'")  # the table is drawn one animation frame after the button
             assert page.evaluate("document.documentElement.scrollWidth - innerWidth") <= 0
             assert page.evaluate("document.querySelector('[data-power]').getAttribute('aria-disabled')") == "true"
             check_loads(page, url)
