@@ -13,12 +13,24 @@ from typing import Any, Final
 import numpy as np
 
 from sim.check.history import SYSTEM, Operation
-from sim.check.verdict import Check, Requirements
+from sim.check.verdict import Check, Cut, Requirements
 
 RANK_LIMIT_US: Final = 500_000
 """A rank request fails if no node's model answers it within this time."""
 NEW_GAP_US: Final = 50_000
 """If writes had stopped for less than this when the power was cut again, the rest of the gap counts only for the later cut."""
+REJOIN_US: Final = 3_000_000
+"""After the power is back, nodes start and rejoin. A gap that begins later than this is not charged to the cut."""
+
+
+@dataclass(slots=True)
+class Gap:
+    """A time without an acknowledged write. `Outage` explains the fields."""
+
+    gap_us: int
+    begin_us: int
+    end_us: int
+    ended: bool = True
 
 
 @dataclass(slots=True)
@@ -39,6 +51,9 @@ class Outage:
     offered_per_s: float
     """Writes invoked per second from the cut until the next cut at least `NEW_GAP_US` later, or until the load ended. Without
     load, a gap means nothing."""
+    later: Gap | None = None
+    """The longest gap from `until_us` to the next cut or the end of the load. The cut did not cause it, but it has the same
+    limit. None if no gap begins in that time."""
 
     @property
     def gap_ms(self) -> float:
@@ -46,13 +61,31 @@ class Outage:
         return self.gap_us / 1000
 
 
-def write_outages(operations: Sequence[Operation], cuts_us: Sequence[int], end_us: int | None = None) -> list[Outage]:
+def ends_of_effects(cuts: Sequence[Cut], faults: Sequence[Mapping[str, Any]]) -> list[int | None]:
+    """Return for each cut until when it may cause a gap: `REJOIN_US` after the power is back, or until a fault begins within
+    that time. None if the power did not come back."""
+    ends: list[int | None] = []
+    for cut in cuts:
+        if cut.restored_at_us is None:
+            ends.append(None)
+            continue
+        later_faults = [fault["at_us"] for fault in faults if fault["at_us"] >= cut.restored_at_us]
+        ends.append(min([cut.restored_at_us + REJOIN_US, *later_faults]))
+    return ends
+
+
+def write_outages(
+    operations: Sequence[Operation], cuts_us: Sequence[int], end_us: int | None = None, effects_end_us: Sequence[int | None] = ()
+) -> list[Outage]:
     """Find the longest gap between consecutive acknowledged writes after each cut.
 
     A gap counts for a cut if it overlaps [cut, next cut), or [cut, end of load) for the last cut. Only the part after the cut is
     counted. A gap that spans two cuts counts for both, but see `NEW_GAP_US`. If the return of power stops writes again, that gap
     counts for the cut before the return. The load ends at `end_us`, by default with the last invoked write. If no write is
     acknowledged after the cut, the gap lasts until the load ends. Raises ValueError if the cuts are not in order.
+
+    `effects_end_us`: see `ends_of_effects`. A gap that begins after the effects of all cuts so far is not charged to a cut, but
+    kept in `Outage.later`.
     """
     if list(cuts_us) != sorted(cuts_us):
         raise ValueError("cuts must come in the order of time")
@@ -62,21 +95,29 @@ def write_outages(operations: Sequence[Operation], cuts_us: Sequence[int], end_u
     outages = []
     for number, cut in enumerate(cuts_us):
         until = cuts_us[number + 1] if number + 1 < len(cuts_us) else max(end, cut)
-        begin, best, ended = cut, (0, cut, cut), True
+        # An earlier cut may outlast this one.
+        effects = effects_end_us[: number + 1] or [None]
+        charged_until = min(until, max(until if at is None else at for at in effects))
+        begin, own, later_gap = cut, Gap(0, cut, cut), None
         for ack in [*acks[bisect_right(acks, cut) :], None]:  # None: a gap that was still open when the load ended
             if begin >= until:
                 break
             gap_end = end if ack is None else ack
             # If the gap had only just begun at the next cut, only its part before that cut counts here.
             end_here = until if gap_end > until and until - begin < NEW_GAP_US else gap_end
-            if end_here - begin > best[0]:
-                best, ended = (end_here - begin, begin, end_here), ack is not None or end_here < gap_end
+            gap = Gap(end_here - begin, begin, end_here, ended=ack is not None or end_here < gap_end)
+            # Likewise, a gap that had only just begun when the effects ended belongs to what came next, such as a fault.
+            comes_later = end_here > charged_until and charged_until < until and charged_until - begin < NEW_GAP_US
+            if comes_later and gap.gap_us > (later_gap.gap_us if later_gap else 0):
+                later_gap = gap
+            elif not comes_later and gap.gap_us > own.gap_us:
+                own = gap
             begin = gap_end
         # Cuts at almost the same moment share their load: between them there is no time to send writes.
         load_until = next((later for later in cuts_us if later - cut >= NEW_GAP_US), max(end, cut))
         offered = int(np.searchsorted(invoked, load_until) - np.searchsorted(invoked, cut))
         rate = offered * 1e6 / (load_until - cut) if load_until > cut else 0.0
-        outages.append(Outage(cut, until, best[0], best[1], best[2], ended, round(rate, 1)))
+        outages.append(Outage(cut, charged_until, own.gap_us, own.begin_us, own.end_us, own.ended, round(rate, 1), later_gap))
     return outages
 
 
@@ -200,12 +241,35 @@ def check_outages(outages: Sequence[Outage], required: Requirements, stopping: M
         for number, outage in enumerate(outages, 1)
         if (outage.gap_ms >= required.max_outage_ms and number not in stopping) or not outage.ended
     ]
+    problems += _later_problems(outages, required, stopping)
     worst = max((outage.gap_ms for number, outage in enumerate(outages, 1) if number not in stopping), default=0.0)
     detail = f"{len(outages)} cuts; longest write outage {worst:.0f} ms, allowed below {required.max_outage_ms:.0f} ms"
+    later_ms = max((outage.later.gap_us / 1000 for outage in outages if outage.later), default=0.0)
+    if later_ms > worst:
+        detail += f"; not caused by a cut: {later_ms:.0f} ms"
     for number, reason in stopping.items():
         detail += f"; cut {number} may stop writes, because {reason}: {outages[number - 1].gap_ms:.0f} ms"
     loaded = sum(outage.offered_per_s >= required.min_writes_per_s for outage in outages)
     return Check("write_outages", not problems, "; ".join(problems) or detail, loaded)
+
+
+def _later_problems(outages: Sequence[Outage], required: Requirements, stopping: Mapping[int, str]) -> list[str]:
+    """Describe the gaps that were too long, but that no cut caused."""
+    problems = []
+    for number, outage in enumerate(outages, 1):
+        gap = outage.later
+        if gap is None:
+            continue
+        too_long = gap.gap_us / 1000 >= required.max_outage_ms and number not in stopping
+        longer = gap.gap_us > outage.gap_us
+        # The last gap is always open when the load ends. It is an outage only if it is also the longest.
+        if too_long or (longer and not gap.ended):
+            length = f"{gap.gap_us / 1000:.0f} ms{'' if gap.ended else ' or more'}"
+            problems.append(
+                f"not caused by a cut: no write was acknowledged for {length}, "
+                f"beginning {(gap.begin_us - outage.at_us) / 1e6:.1f} s after cut {number}"
+            )
+    return problems
 
 
 def check_ranking(availability: Availability, required: Requirements) -> Check:

@@ -14,7 +14,14 @@ from sim.check.formats import convert
 from sim.check.general import READ, Op, Outcome, check_history, describe
 from sim.check.history import Operation
 from sim.check.run.all_checks import bare_verdict
-from sim.check.run.availability import acknowledgements, check_outages, rank_availability, time_to_first, write_outages
+from sim.check.run.availability import (
+    acknowledgements,
+    check_outages,
+    ends_of_effects,
+    rank_availability,
+    time_to_first,
+    write_outages,
+)
 from sim.check.verdict import Check, NotMade, RunVerdict, write_verdict
 from sim.drill import judge as own
 from sim.drill.judge import GENERAL_S, RecordedRun
@@ -37,7 +44,7 @@ def judge(folder: Path, scenario: Scenario, say: Callable[[str], None] = lambda 
     read = {node: ReadBack(**found) for node, found in facts.get("read_back", {}).items() if found["complete"]}
     lost = set(acked).intersection(*(found.missing for found in read.values())) if read else set()
     acks = acknowledgements(operations)
-    outages = write_outages(operations, [cut.at_us for cut in cuts])
+    outages = write_outages(operations, [cut.at_us for cut in cuts], effects_end_us=ends_of_effects(cuts, facts["faults"]))
     void = own.reasons_for_void(run, scenario)
     results: list[_Result] = []
     if acked:

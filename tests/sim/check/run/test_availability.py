@@ -7,9 +7,13 @@ import pytest
 
 from sim.check.history import Operation
 from sim.check.run.availability import (
+    Gap,
+    Outage,
     Window,
+    check_outages,
     check_progress_after,
     check_progress_during,
+    ends_of_effects,
     failure,
     longest_gap,
     percentiles,
@@ -18,6 +22,7 @@ from sim.check.run.availability import (
     time_to_first,
     write_outages,
 )
+from sim.check.verdict import Cut, Requirements
 
 MS = 1000
 
@@ -81,6 +86,35 @@ def test_cuts_at_the_same_moment_share_the_load_that_was_offered_after_them() ->
     for second_ms in (300, 301):
         outages = write_outages(operations, [300 * MS, second_ms * MS, 700 * MS])
         assert [outage.offered_per_s for outage in outages] == pytest.approx([100, 100, 100], rel=0.05)
+
+
+def outages_with_pause(begin_ms: int, end_ms: int, *cuts: tuple[int, int], fault_ms: int | None = None) -> list[Outage]:
+    """Writes are acknowledged every 10 ms for 12 s, except in the pause. `cuts`: when the power went and came back."""
+    operations = writes([at for at in range(10, 12_001, 10) if not begin_ms < at < end_ms])
+    made = [Cut("A", at * MS, False, False, 0, restored_at_us=back * MS) for at, back in cuts]
+    faults = [] if fault_ms is None else [{"at_us": fault_ms * MS}]
+    return write_outages(operations, [cut.at_us for cut in made], 12_000 * MS, ends_of_effects(made, faults))
+
+
+def test_a_pause_long_after_the_restore_is_not_charged_to_the_cut_but_fails_the_check() -> None:
+    outages = outages_with_pause(8000, 10_000, (1000, 2000))
+    assert (outages[0].gap_ms, outages[0].later) == (10, Gap(2000 * MS, 8000 * MS, 10_000 * MS))
+    check = check_outages(outages, Requirements())
+    assert not check.passed
+    assert check.detail == "not caused by a cut: no write was acknowledged for 2000 ms, beginning 7.0 s after cut 1"
+    assert not check_outages(outages_with_pause(11_500, 13_000, (1000, 2000)), Requirements()).passed  # it never ends
+    short = check_outages(outages_with_pause(8000, 8300, (1000, 2000)), Requirements())
+    assert short.passed
+    assert short.detail.endswith("longest write outage 10 ms, allowed below 1000 ms; not caused by a cut: 300 ms")
+
+
+def test_a_pause_while_nodes_rejoin_is_charged_to_the_cut_unless_a_fault_has_begun() -> None:
+    assert outages_with_pause(4000, 6000, (1000, 2000))[0].gap_ms == 2000
+    assert outages_with_pause(4000, 6000, (1000, 2000), fault_ms=4005)[0].gap_ms == 10
+
+
+def test_a_pause_while_an_earlier_cut_lasts_is_caused_by_a_cut() -> None:
+    assert outages_with_pause(8000, 9000, (500, 9000), (1000, 2000))[1].gap_ms == 1000
 
 
 def test_cuts_out_of_order_are_refused() -> None:
