@@ -9,6 +9,7 @@ import ctypes
 from collections.abc import Callable
 from typing import Any, Final
 
+import numpy as np
 from llvmlite import ir
 from numba import config, njit, types
 from numba.core import cgutils
@@ -63,7 +64,9 @@ def _operation(plain: Callable[..., Any], generate: Callable[..., Any]) -> Any:
     """Return a function of three integers for use in loops. `generate(builder, a, b, c)` emits its machine code and returns its
     result, if any. `plain` is used if the loops are not compiled."""
     if config.DISABLE_JIT:  # type: ignore[attr-defined]
-        return lambda a, b, c: plain(int(a), int(b), int(c))
+        # An int64, as in the machine code. numpy would convert a Python int to the type of the other operand, and an address does
+        # not fit the int32 of a row's number.
+        return lambda a, b, c: np.int64(plain(int(a), int(b), int(c)) or 0)
 
     def emit(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         result = generate(builder, *arguments)

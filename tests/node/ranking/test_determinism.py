@@ -235,3 +235,15 @@ def test_the_counter_based_generator_is_evenly_distributed_and_reproducible() ->
     counts = np.bincount(np.array([(draw * 50) >> 32 for draw in draws]), minlength=50)
     assert counts.min() > 300
     assert counts.max() < 500
+
+
+@pytest.mark.process
+def test_an_address_that_the_uncompiled_loops_load_can_be_added_to_an_int32() -> None:
+    """The test of the uncompiled loops shows this only with a Python whose heap lies above 2 GiB."""
+    code = (
+        "import numpy as np; from node.ranking.store_loops import _load64;"
+        "addresses = np.array([1 << 46], np.int64); print(_load64(addresses.ctypes.data, 0, 0) + np.int32(3) * 8)"
+    )
+    environment = {**os.environ, "NUMBA_DISABLE_JIT": "1", "PYTHONPATH": str(Path(__file__).resolve().parents[3])}
+    done = subprocess.run([sys.executable, "-c", code], env=environment, capture_output=True, text=True, timeout=60, check=False)
+    assert done.stdout == f"{(1 << 46) + 24}\n", done.stderr
