@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from node.io.documents import UnreadableFile, read_text
 from sim.check.history import Operation, read_history
+from sim.check.run.availability import NEW_GAP_US
 from sim.check.verdict import RunVerdict
 from sim.report.run_folder import iterate_metrics, read_verdict
 
@@ -84,6 +85,12 @@ def load_run(folder: Path) -> Run:
     scenario = _scenario_text(scenario_path)
     faults = verdict.get("faults", [])
     return Run(folder, verdict, operations, nodes, domains, dark, begin, max(end, begin + 1), scenario, faults)
+
+
+def later_gaps(verdict: RunVerdict) -> list[dict[str, Any]]:
+    """Return the pauses of writes that no cut caused (`Outage.later`), if they are long enough to be worth a mention."""
+    gaps = [outage.get("later") for outage in verdict["write_outages"]]  # older runs do not have the key
+    return [gap for gap in gaps if gap and gap["gap_us"] >= NEW_GAP_US]
 
 
 def _scenario_text(path: Path) -> str:

@@ -14,9 +14,9 @@ from typing import Any, Final
 import jinja2
 from markupsafe import Markup
 
-from sim.check.run.availability import rates
+from sim.check.run.availability import REJOIN_US, rates
 from sim.check.verdict import RunVerdict, sentence
-from sim.report.data import Run, load_run
+from sim.report.data import Run, later_gaps, load_run
 from sim.report.facts import shown_in_page
 from sim.report.svg import duration
 from sim.report.timeline import CLOSE_PANELS, fault_counts, timeline
@@ -56,6 +56,8 @@ def page(run: Run) -> str:
         system=verdict.get("system"),
         timeline=Markup(timeline(run)),
         cuts=_cuts(run),
+        rejoin=duration(REJOIN_US),
+        later=[f"{gap['gap_us'] / 1000:.0f} ms at {(gap['begin_us'] - run.begin_us) / 1e6:.2f} s" for gap in later_gaps(verdict)],
         faults=_faults(run),
         asked="Rank requests" if verdict.get("workload", "ranking") == "ranking" else "Reads",
         latencies=_latencies(verdict["availability"]),
@@ -71,12 +73,13 @@ def _card(name: str, value: str, note: str, good: bool = True) -> dict[str, Any]
 
 def _outage_card(verdict: RunVerdict, checks: Mapping[str, bool]) -> dict[str, Any]:
     outages = [outage["gap_us"] / 1000 for outage in verdict["write_outages"]]
-    return _card(
-        "Longest write outage",
-        f"{max(outages):.0f} ms" if outages else "none",
-        f"after {len(outages)} cuts: {', '.join(f'{gap:.0f}' for gap in outages)} ms" if outages else "no cut",
-        checks.get("write_outages", True),
-    )
+    if not outages:
+        return _card("Longest write outage", "none", "no cut", checks.get("write_outages", True))
+    note = f"after {len(outages)} cuts: {', '.join(f'{gap:.0f}' for gap in outages)} ms"
+    later_ms = max((gap["gap_us"] / 1000 for gap in later_gaps(verdict)), default=0.0)
+    if later_ms > max(outages):
+        note = f"not caused by a cut; {note}"
+    return _card("Longest write outage", f"{max(later_ms, *outages):.0f} ms", note, checks.get("write_outages", True))
 
 
 def _system_cards(verdict: RunVerdict) -> list[dict[str, Any]]:
@@ -186,6 +189,7 @@ def _cuts(run: Run) -> list[dict[str, Any]]:
                 "dropped": "not counted" if cut["unsynced_bytes_dropped"] is None else f"{cut['unsynced_bytes_dropped']:,}",
                 "torn": cut.get("torn", 0),
                 "outage": gap,
+                "began": _beginning(outage["begin_us"], at, restored) if outage else "",
                 "offered": f"{outage['offered_per_s']:.0f}/s" if outage else "",
                 "picture": Markup(
                     timeline(
@@ -201,6 +205,15 @@ def _cuts(run: Run) -> list[dict[str, Any]]:
             }
         )
     return rows
+
+
+def _beginning(begin_us: int, cut_us: int, restored_us: int | None) -> str:
+    """Say when the outage of a cut began."""
+    if restored_us is not None and begin_us >= restored_us:
+        return f"{duration(begin_us - restored_us)} after the restore"
+    if begin_us > cut_us:
+        return f"{duration(begin_us - cut_us)} after the cut"
+    return "at the cut"
 
 
 def _latencies(availability: Mapping[str, Any]) -> list[dict[str, Any]]:

@@ -104,6 +104,42 @@ def text(x: float, y: float, content: str, classes: str = "", anchor: str = "sta
     return f'<text x="{number(x)}" y="{number(y)}"{named}{placed}>{escape.html(content)}</text>'
 
 
+def text_width(content: str) -> float:
+    """Estimate the width of a text of 11 px. The reader's font is not known, so this assumes a wide one: DejaVu Sans, bold."""
+    return sum(4.6 if letter in " .,:-fijlrt" else 11.5 if letter in "mwMW" else 7.9 for letter in content)
+
+
+def fitting(width: float, *choices: str) -> str:
+    """Return the first text that is not wider than `width`; an empty one if there is none."""
+    return next((choice for choice in choices if text_width(choice) <= width), "")
+
+
+def shortened(content: str, width: float) -> str:
+    """Return as much of a text as fits into `width`. If a part is left out, it ends with an ellipsis."""
+    return fitting(width, content, *(content[:length] + "…" for length in range(len(content) - 1, 0, -1)))
+
+
+class LabelRow:
+    """Labels on one line between `start` and `stop`. One that would overprint an earlier one is left out, so the shape that it
+    describes needs a tooltip."""
+
+    def __init__(self, y: float, start: float, stop: float) -> None:
+        self._y = y
+        self._start = start
+        self._stop = stop
+        self._taken: list[tuple[float, float]] = []
+
+    def label(self, middle: float, content: str, classes: str) -> str:
+        """Return a text that is centred at `middle`, or as near as the ends of the row allow. Empty if that place is taken."""
+        half = text_width(content) / 2
+        middle = min(max(middle, self._start + half), self._stop - half)
+        left, right = middle - half - 2, middle + half + 2
+        if not content or any(left < end and begin < right for begin, end in self._taken):
+            return ""
+        self._taken.append((left, right))
+        return text(middle, self._y, content, classes, "middle")
+
+
 def rect(x: float, y: float, width: float, height: float, classes: str, title: str = "", radius: float = 0) -> str:
     """Return a rectangle. `title` is its tooltip."""
     rounded = f' rx="{number(radius)}"' if radius else ""

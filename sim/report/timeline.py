@@ -6,17 +6,40 @@ last successful read barrier, from which it learns how far the log is committed.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
 from sim.check.history import SYSTEM, Operation
 from sim.check.run.availability import RANK_LIMIT_US, failure, rates
-from sim.report.data import Run, Samples
-from sim.report.svg import HATCH, Scale, compact, crosses, decades, dots, duration, group, line, path, picture, rect, text, ticks
+from sim.report.data import Run, Samples, later_gaps
+from sim.report.svg import (
+    HATCH,
+    LabelRow,
+    Scale,
+    compact,
+    crosses,
+    decades,
+    dots,
+    duration,
+    fitting,
+    group,
+    line,
+    path,
+    picture,
+    rect,
+    shortened,
+    text,
+    text_width,
+    ticks,
+)
 
 LEFT: Final = 150
 RIGHT: Final = 18
+NAME_WIDTH: Final = LEFT - 30
+"""Room for the names before a row."""
+LINE_HEIGHT: Final = 13
 PANELS: Final = ("power", "faults", "nodes", "log", "writes", "ranking", "age")
 CLOSE_PANELS: Final = ("power", "faults", "nodes", "acks", "ranking")
 TIERS: Final = ("fresh", "stale")
@@ -89,11 +112,12 @@ def _axis(x: Scale, origin: int, bottom: float) -> str:
     low, high = (x.low - origin) / 1e6, (x.high - origin) / 1e6
     narrow = high - low < 5
     parts = [line(x.start, bottom - 8, x.stop, bottom - 8, "axis")]
+    labels = LabelRow(bottom + 10, 0, x.stop + RIGHT)
     for value in ticks(low, high, 10 if x.stop > 800 else 6):
         at = x(value * 1e6 + origin)
         parts.append(line(at, bottom - 8, at, bottom - 3, "axis"))
         words = f"{value * 1000:g} ms" if narrow else f"{value:g} s"
-        parts.append(text(at, bottom + 10, words, "tick", "middle"))
+        parts.append(labels.label(at, words, "tick"))
     return "".join(parts)
 
 
@@ -115,7 +139,7 @@ def _power(frame: Frame) -> tuple[str, float]:
     parts = []
     y = frame.top
     for domain in frame.run.domains:
-        parts.append(text(8, y + 12, domain, "label"))
+        parts.append(text(8, y + 12, shortened(domain, NAME_WIDTH), "label"))
         parts.append(rect(frame.x.start, y + 2, frame.x.stop - frame.x.start, 12, "power-on", f"{domain}: power on", 2))
         for begin, end in frame.run.dark.get(domain, ()):
             if end < frame.x.low or begin > frame.x.high:
@@ -123,8 +147,8 @@ def _power(frame: Frame) -> tuple[str, float]:
             left, right = frame.x(begin), frame.x(end)
             title = f"{domain}: dark from {frame.when(begin)} to {frame.when(end)} ({duration(end - begin)})"
             parts.append(rect(left, y + 2, right - left, 12, "power-off", title))
-            if right - left > 64:
-                parts.append(text((left + right) / 2, y + 11.5, f"dark {duration(end - begin)}", "on-dark", "middle"))
+            if words := fitting(right - left - 4, f"dark {duration(end - begin)}", duration(end - begin)):
+                parts.append(text((left + right) / 2, y + 11.5, words, "on-dark", "middle"))
         y += 18
     return "".join(parts), y - frame.top + 10
 
@@ -135,6 +159,8 @@ def _faults(frame: Frame) -> tuple[str, float]:
     y = frame.top
     for kind in dict.fromkeys(fault["kind"] for fault in frame.run.faults):
         parts.append(text(8, y + 12, kind, "label"))
+        # Faults of one kind may overlap. Their labels are drawn last, so that no bar covers them.
+        row, labels = LabelRow(y + 11.5, frame.x.start, frame.x.stop), []
         for fault in frame.run.faults:
             begin, end = fault["at_us"], fault["until_us"] or frame.run.end_us
             if fault["kind"] != kind or end < frame.x.low or begin > frame.x.high:
@@ -142,8 +168,8 @@ def _faults(frame: Frame) -> tuple[str, float]:
             left, right = frame.x(begin), frame.x(end)
             title = f"{fault['label']}, {kind} {fault['what']}: {frame.when(begin)} to {frame.when(end)}; {fault_counts(fault)}"
             parts.append(rect(left, y + 2, right - left, 12, "fault", title, 2))
-            if right - left > 14 + 6.2 * len(fault["what"]):
-                parts.append(text((left + right) / 2, y + 11.5, fault["what"], "on-fault", "middle"))
+            labels.append(row.label((left + right) / 2, fitting(right - left - 4, fault["what"]), "on-fault"))
+        parts += labels
         y += 18
     return "".join(parts), (y - frame.top + 10 if parts else 0.0)
 
@@ -161,8 +187,9 @@ def _nodes(frame: Frame) -> tuple[str, float]:
     parts = []
     y = frame.top
     for samples in frame.run.nodes:
-        parts.append(text(8, y + 13, samples.node, "label"))
-        parts.append(text(frame.x.start - 8, y + 13, samples.domain, "tick", "end"))
+        name = shortened(samples.node, NAME_WIDTH * 0.6)
+        parts.append(text(8, y + 13, name, "label"))
+        parts.append(text(frame.x.start - 8, y + 13, shortened(samples.domain, NAME_WIDTH - text_width(name)), "tick", "end"))
         for begin, end in frame.run.dark.get(samples.domain, ()):
             if end >= frame.x.low and begin <= frame.x.high:
                 left, right = frame.x(begin), frame.x(end)
@@ -176,21 +203,24 @@ def _nodes(frame: Frame) -> tuple[str, float]:
             title = f"{samples.node}: {words}{term}, {frame.when(stretch.begin)} to {frame.when(stretch.end)}"
             parts.append(rect(left, y + 1, right - left, 16, f"role {stretch.role.replace('serving', 'follower')}", title))
             named = stretch.role == "leader"
-            if right - left > (74 if named else 46):
-                content = f"leader, term {stretch.term}" if named else f"term {stretch.term}"
-                if named and right - left < 100:
-                    content = f"term {stretch.term}"
-                parts.append(text(left + 5, y + 13, content if term else words, "on-leader" if named else "on-follower"))
+            choices = [f"term {stretch.term}" if term else words]
+            if named and term:
+                choices.insert(0, f"leader, term {stretch.term}")
+            if content := fitting(right - left - 6, *choices):
+                parts.append(text(left + 5, y + 13, content, "on-leader" if named else "on-follower"))
         y += 21
     return "".join(parts), y - frame.top + 10
 
 
 def _grid(frame: Frame, y: Scale, values: Sequence[float], words: Callable[[float], str]) -> str:
     parts = []
+    labelled_at = math.inf
     for value in values:
         at = y(value)
         parts.append(line(frame.x.start, at, frame.x.stop, at, "grid"))
-        parts.append(text(frame.x.start - 8, at + 4, words(value), "tick", "end"))
+        if labelled_at - at >= LINE_HEIGHT:
+            parts.append(text(frame.x.start - 8, at + 4, words(value), "tick", "end"))
+            labelled_at = at
     return "".join(parts)
 
 
@@ -236,17 +266,22 @@ def _log(frame: Frame) -> tuple[str, float]:
 
 
 def _write_outages(frame: Frame, height: float) -> str:
+    verdict = frame.run.verdict
+    gaps = [(f"cut {place}", "gap", outage) for place, outage in enumerate(verdict["write_outages"], 1)]
+    gaps += [("not caused by a cut", "gap later", gap) for gap in later_gaps(verdict)]
+    # Where labels compete for a place, a close-up shows that of its own cut, and otherwise the longest gap wins.
+    gaps.sort(key=lambda row: (row[2].get("at_us") != frame.origin_us, -row[2]["gap_us"]))
+    labels = LabelRow(frame.top - 3, frame.x.start, frame.x.stop)
     parts = []
-    for place, outage in enumerate(frame.run.verdict["write_outages"], 1):
+    for cause, classes, outage in gaps:
         begin, end = outage["begin_us"], outage["end_us"]
         if end <= begin or end < frame.x.low or begin > frame.x.high:
             continue
         left, right = frame.x(begin), frame.x(end)
         words = f"{outage['gap_us'] / 1000:.0f} ms"
-        title = f"cut {place}: no write acknowledged for {words}, from {frame.when(begin)} to {frame.when(end)}"
-        parts.append(rect(left, frame.top, max(right - left, 1.5), height, "gap", title))
-        middle = (left + right) / 2
-        parts.append(text(min(max(middle, frame.x.start + 24), frame.x.stop - 24), frame.top - 3, words, "gap-text", "middle"))
+        title = f"{cause}: no write acknowledged for {words}, from {frame.when(begin)} to {frame.when(end)}"
+        parts.append(rect(left, frame.top, max(right - left, 1.5), height, classes, title))
+        parts.append(labels.label((left + right) / 2, words, classes.replace("gap", "gap-text")))
     return "".join(parts)
 
 
@@ -266,7 +301,7 @@ def _writes(frame: Frame) -> tuple[str, float]:
     for begin, value in zip(begins, values, strict=True):
         steps += [(frame.x(begin), y(value)), (frame.x(begin + bin_us), y(value))]
     parts = [
-        _title(frame, "Writes", "acked a second"),
+        _title(frame, "Writes", "acked per s"),
         _grid(frame, y, ticks(0, high, 3), compact),
         path(steps, "acked", f"acknowledged writes a second, in steps of {bin_us // 1000} ms", frame.top + height),
         _write_outages(frame, height),
@@ -296,10 +331,9 @@ def _ranking(frame: Frame) -> tuple[str, float]:
     slowest = max((time for _, time in taken), default=0)
     y = Scale(100, max(slowest * 1.3, RANK_LIMIT_US * 1.6), frame.top + height, frame.top, True)
     parts = [
-        _title(frame, "Reads" if "system" in frame.run.verdict else "Ranking", "time to answer"),
+        _title(frame, "Reads" if "system" in frame.run.verdict else "Ranking", "latency"),
         _grid(frame, y, decades(y.low, y.high), duration),
         line(frame.x.start, y(RANK_LIMIT_US), frame.x.stop, y(RANK_LIMIT_US), "limit"),
-        text(frame.x.stop, y(RANK_LIMIT_US) - 4, f"limit {duration(RANK_LIMIT_US)}", "limit-text", "end"),
     ]
     good = [(o, time) for o, time in taken if failure(o) is None]
     for tier in TIERS:
@@ -313,6 +347,8 @@ def _ranking(frame: Frame) -> tuple[str, float]:
         if failure(o) is not None
     ]
     parts.append(crosses(bad[:2000], "failed"))
+    # Last, so that no cross covers it.
+    parts.append(text(frame.x.stop, y(RANK_LIMIT_US) - 4, f"limit {duration(RANK_LIMIT_US)}", "limit-text", "end"))
     return "".join(parts), height + 26
 
 
@@ -320,7 +356,7 @@ def _age(frame: Frame) -> tuple[str, float]:
     height = 84.0
     ages = [row["age_us"] for samples in frame.run.nodes for row in samples.rows if row.get("age_us") is not None]
     y = Scale(1000, max([*ages, 100_000]) * 1.3, frame.top + height, frame.top, True)
-    parts = [_title(frame, "Staleness", "age of the state"), _grid(frame, y, decades(y.low, y.high), duration)]
+    parts = [_title(frame, "Staleness", "age of state"), _grid(frame, y, decades(y.low, y.high), duration)]
     for samples in frame.run.nodes:
         for piece in _curve(samples, frame, "age_us", y):
             title = f"{samples.node} ({samples.domain}): age of its state"

@@ -6,14 +6,17 @@ import json
 import re
 import xml.etree.ElementTree as ET
 from html.parser import HTMLParser
+from itertools import combinations
 from pathlib import Path
 
 import pytest
 
+from sim.report import html
 from sim.report.data import load_run
 from sim.report.html import render
 from sim.report.run_folder import RunFolderError
-from sim.report.svg import Scale, compact, decades, dots, duration, ticks
+from sim.report.svg import Scale, compact, decades, dots, duration, text_width, ticks
+from sim.report.timeline import timeline
 
 VOID_TAGS = {"meta", "link", "br", "hr", "img", "input"}
 
@@ -100,6 +103,39 @@ def test_every_drawing_stays_within_its_frame(run_folder, page) -> None:
                 assert 0 <= float(box.get("x", "")) <= width
                 assert float(box.get("x", "")) + float(box.get("width", "")) <= width + 1
                 assert float(box.get("y", "")) + float(box.get("height", "")) <= height
+
+
+def test_labels_do_not_overprint_in_a_crowded_timeline(run_folder) -> None:
+    run = load_run(run_folder)
+    first = run.verdict["write_outages"][0]
+    for place, outage in enumerate(run.verdict["write_outages"]):
+        outage |= {"begin_us": first["begin_us"], "end_us": first["end_us"] + place, "gap_us": 4_000_000 + place}
+    for samples in run.nodes:
+        samples.node += "-in-a-rack-with-a-long-name"
+        samples.rows[0]["age_us"] = 3_600_000_000
+        for stretch in samples.stretches:
+            stretch.term += 10**12
+    fault = {"label": "f", "kind": "delay", "what": "bridge", "at_us": run.begin_us, "until_us": run.end_us, "counts": {}}
+    run.faults = [fault, fault]
+    boxes = []
+    for label in ET.fromstring(timeline(run, width=590)).iter("{http://www.w3.org/2000/svg}text"):
+        width = text_width(label.text or "")
+        left = float(label.attrib["x"]) - width * {"start": 0, "middle": 0.5, "end": 1}[label.get("text-anchor", "start")]
+        boxes.append((label.text, left, left + width, float(label.attrib["y"])))
+    assert {"4000 ms", "bridge"} <= {box[0] for box in boxes}
+    overprinted = [(a[0], b[0]) for a, b in combinations(boxes, 2) if a[1] < b[2] and b[1] < a[2] and abs(a[3] - b[3]) < 12]
+    assert overprinted == []
+
+
+def test_a_pause_that_no_cut_caused_is_shown_but_not_in_the_table_of_cuts(run_folder) -> None:
+    run = load_run(run_folder)
+    begin_us = run.begin_us + 7_000_000
+    run.verdict["write_outages"][-1]["later"] = {"gap_us": 987_000, "begin_us": begin_us, "end_us": begin_us + 987_000}
+    shown = html.page(run)
+    assert "987 ms<small>not caused by a cut" in shown
+    assert "Pauses of writes that no cut caused, grey in the timeline: 987 ms at 7.00 s." in shown
+    assert 'class="gap later"' in shown
+    assert "<b>987 ms</b>" not in shown
 
 
 def test_a_node_shows_no_role_while_its_domain_is_dark(run_folder) -> None:
