@@ -21,6 +21,7 @@ from sim.drill.poison import Poisoner
 from sim.drill.systems.observer import Observer
 from sim.drill.world import Attacks, DiskDamage, HangingDisks, SlowDisks, SlowLinks, Upgrades, World, require
 from sim.faults.shapes import Pair, reach
+from sim.report.svg import duration
 from sim.scenario import targets
 from sim.scenario.scenario import BY_CLIENTS, MEMBERS, ON_LINKS, POISON, FaultPlan, ScenarioError
 from sim.scenario.targets import stopped_by_partition
@@ -107,7 +108,11 @@ class Faults:
                 await self._on_node(plan, record, rng)
         finally:
             self._live.faults.pop(label, None)
-        self._live.notes.append(f"healed {words}: {self._describe_counts(record)}")
+        self._note(f"healed {words}: {self._describe_counts(record)}")
+
+    def _note(self, text: str) -> None:
+        """A fault is noted before it begins, so that it stands before the alarms that it causes."""
+        self._live.note(self._world.now(), text)
 
     async def collect(self) -> None:
         """Read again how much data each fault on links has dropped and delayed. Connections that a fault broke may lose further
@@ -117,8 +122,11 @@ class Faults:
                 await self._count_effects(record)
 
     def _describe_counts(self, record: dict[str, Any]) -> str:
-        counts = ", ".join(f"{name.replace('_', ' ')} {count:,}" for name, count in record["counts"].items())
-        return counts or "no data was dropped or delayed"
+        counts = []
+        for name, count in record["counts"].items():
+            amount = duration(count) if name.endswith("_us") else f"{count:,}"
+            counts.append(f"{name.removesuffix('_us').replace('_', ' ')} {amount}")
+        return ", ".join(counts) or "no data was dropped or delayed"
 
     async def _count_effects(self, record: dict[str, Any]) -> None:
         """Copy the counted effects of a fault on links to its record, and set the field `bit`: whether the fault had an
@@ -155,11 +163,11 @@ class Faults:
         if self._protocol is not None and plan.kind == "partition":
             self._may_stop(record, stopped_by_partition(self._protocol, list(self._domains), pairs))
         label = record["label"]
+        self._note(f"{plan.kind} {plan.what}: {_list_pairs(record['pairs'])}")
         # Without the shield, the run could be cancelled after the fault begins and before the `try` below. The fault would then
         # never end.
         with trio.CancelScope(shield=True):
             record["at_us"] = await self._begin_on_links(plan, label, pairs)
-        self._live.notes.append(f"{plan.kind} {plan.what}: {_list_pairs(record['pairs'])}")
         try:
             await trio.sleep(plan.for_s)
         finally:
@@ -180,13 +188,13 @@ class Faults:
     async def _by_clients(self, plan: FaultPlan, record: dict[str, Any]) -> None:
         world, attacks = self._world, require(self._world, Attacks)
         before, memory = await self._term(), attacks.memory()
+        self._note(f"{plan.kind} {plan.what}")
         record["at_us"] = world.now()
         with trio.CancelScope(shield=True):
             if plan.kind == "hostile":
                 await attacks.attack(self._seed)
             else:
                 await attacks.burn(self._busy)
-        self._live.notes.append(f"{plan.kind} {plan.what}")
         try:
             await trio.sleep(plan.for_s)
         finally:
@@ -219,6 +227,7 @@ class Faults:
         """Change the members of the cluster. Gives up after `plan.for_s`. If the change is committed earlier, waits for the rest
         of this time."""
         world, names = self._world, plan.members
+        self._note(f"the members change to {', '.join(names)}")
         for name in names:
             if name in self.removed:
                 await self._start_again(name)
@@ -254,6 +263,7 @@ class Faults:
             return
         begin, end, count = self._operations(plan)
         cuts = self._live.cuts
+        self._note(f"{plan.kind} {node}")
         with trio.CancelScope(shield=True):
             began = self._world.now()
             begun = await self._unless_cut(cuts, begin, node)
@@ -265,7 +275,6 @@ class Faults:
                 self._live.damaged[node] = plan.kind
                 disks = require(self._world, DiskDamage)
                 await (disks.damage(node, self._seed) if plan.kind == "damage" else disks.erase(node))
-        self._live.notes.append(f"{plan.kind} {node}")
         try:
             await trio.sleep(plan.for_s)
         finally:
@@ -305,7 +314,7 @@ class Faults:
         """Stop a process periodically, so that it gets only part of its CPU time."""
         world = self._world
         began = record["at_us"] = world.now()
-        self._live.notes.append(f"throttle {node}: {plan.share:.0%} of its CPU time is taken away")
+        self._note(f"throttle {node}: {plan.share:.0%} of its CPU time is taken away")
         taken, cuts = 0, self._live.cuts
         try:
             while world.now() < began + plan.for_s * 1e6:

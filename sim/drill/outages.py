@@ -54,6 +54,7 @@ class Outages:
             if plan.domain == "leader":
                 # A leader on battery hands over the leadership. So choose the domain before, and cut the same one later.
                 plan = replace(plan, domain=(await self._choose(plan))[0])
+            self._live.note(self._world.now(), f"on battery: {plan.domain}")
             await self._battery(plan, on=True)
         try:
             if plan.battery_s:
@@ -84,23 +85,33 @@ class Outages:
 
     async def _cut_and_restore(self, plan: PowerCut) -> None:
         """With `plan.network`, only the network loses its power. The nodes keep running, on battery if the scenario says so."""
-        live, world = self._live, self._world
         domain, leading = await self._choose(plan)
         domains = list(dict.fromkeys(self._domains.values())) if domain == ALL else [domain]
+        # Without the shield, the run could be cancelled after the cut and before the `try` below. The power would then never be
+        # restored.
+        with trio.CancelScope(shield=True), self._live.holding_notes():
+            record = await self._cut(plan, domain, domains, leading)
+        try:
+            await trio.sleep(plan.dark_s)
+        finally:
+            # Restore the power even if the drill is cancelled.
+            with trio.CancelScope(shield=True), self._live.holding_notes():
+                await self._restore(plan, domains, record)
+
+    async def _cut(self, plan: PowerCut, domain: str, domains: Sequence[str], leading: str | None) -> dict[str, Any]:
+        """Cut the power, and return the cut's record. `domain` may be `ALL`; `domains` are the names that it stands for."""
+        live, world = self._live, self._world
         nodes = {name: [node for node, at in self._domains.items() if at == name] for name in domains}
         self._cut_domains += domains
         for name in domains:
             live.dark[name] = ", ".join(nodes[name])
         seed = self._rng.getrandbits(32)
-        network = require(world, NetworkOutages) if plan.network else None
-        # Without the shield, the run could be cancelled after the cut and before the `try` below. The power would then never be
-        # restored.
-        with trio.CancelScope(shield=True):
-            if network is not None:
-                cut = CutEffects(min([await network.silence(name) for name in domains]))
-            else:
-                cut = await world.cut(domain, plan.trap, seed)
-                await self._battery(replace(plan, domain=domain), on=False)
+        if plan.network:
+            network = require(world, NetworkOutages)
+            cut = CutEffects(min([await network.silence(name) for name in domains]))
+        else:
+            cut = await world.cut(domain, plan.trap, seed)
+            await self._battery(replace(plan, domain=domain), on=False)
         record: dict[str, Any] = {
             "domain": domain,
             "at_us": cut.at_us,
@@ -114,23 +125,25 @@ class Outages:
         self.records.append(record)
         live.cuts += 1
         if plan.network:
-            live.notes.append(f"the network of {', '.join(domains)} has no power")
+            live.note(cut.at_us, f"the network of {', '.join(domains)} has no power")
         else:
             leader = " (the leader)" if leading in domains else ""
             trapped = ", between a write and its fsync" if cut.between_write_and_fsync else ""
             count = "all" if cut.unsynced_bytes_dropped is None else cut.unsynced_bytes_dropped
-            live.notes.append(f"cut {domain}{leader}: {count} unsynced bytes dropped{trapped}")
-        try:
-            await trio.sleep(plan.dark_s)
-        finally:
-            # Restore the power even if the drill is cancelled.
-            with trio.CancelScope(shield=True):
-                for name in domains:
-                    record["restored_at_us"] = await (world.restore if network is None else network.unsilence)(name)
-                    live.dark.pop(name, None)
-                if plan.network:
-                    await self._battery(plan, on=False)
-        live.notes.append(f"the network of {', '.join(domains)} is back" if plan.network else f"restored {domain}")
+            live.note(cut.at_us, f"cut {domain}{leader}: {count} unsynced bytes dropped{trapped}")
+        return record
+
+    async def _restore(self, plan: PowerCut, domains: Sequence[str], record: dict[str, Any]) -> None:
+        live, world = self._live, self._world
+        restore = require(world, NetworkOutages).unsilence if plan.network else world.restore
+        for name in domains:
+            record["restored_at_us"] = await restore(name)
+            live.dark.pop(name, None)
+        if plan.network:
+            await self._battery(plan, on=False)
+            live.note(record["restored_at_us"], f"the network of {', '.join(domains)} is back")
+        else:
+            live.note(record["restored_at_us"], f"restored {record['domain']}")
 
     async def _await_recovery(self) -> None:
         """Wait until all honest nodes run and have caught up with each other, but not longer than `RECOVERY_S`."""

@@ -27,6 +27,7 @@ from sim.drill.live import Live, Watcher
 from sim.drill.load import KvLoad, Load, OperationRecorder, RankingLoad
 from sim.drill.outages import Outages
 from sim.drill.poison import Poisoner
+from sim.drill.readiness import wait_until_ready
 from sim.drill.systems.load import SystemLoad
 from sim.drill.systems.observer import Observer
 from sim.drill.systems.world import SystemWorld
@@ -142,7 +143,7 @@ class Drill:
         self.seed = seed
         self.command = command
         names = [node.id for node in cluster.nodes]
-        self.live = Live(outside=set(names[scenario.cluster.founders or len(names) :]))
+        self.live = Live(begin_us=cluster.begin_us, outside=set(names[scenario.cluster.founders or len(names) :]))
         self.surprises: list[str] = []
         """Unexpected events on nodes, such as a process that ended by itself."""
         self._watcher = watcher
@@ -177,6 +178,9 @@ class Drill:
         self.live.seconds = (self.cluster.now() - self.cluster.begin_us) / 1e6
         self._watcher(self.live)
 
+    def _note(self, text: str) -> None:
+        self.live.note(self.cluster.now(), text)
+
     async def _main(self) -> None:
         cluster = self.cluster
         metrics = (self.folder / "metrics.jsonl").open("w", encoding="utf-8", buffering=1 << 16)
@@ -196,6 +200,7 @@ class Drill:
                 load = self._load = self.live.load = await self._new_load(client, recorder, record_client_event)
                 self._show_progress("getting ready")
                 async with load.opened():
+                    await self._wait_until_ready(client)
                     await trio.sleep(self.scenario.cluster.cold_s)  # nodes are slower just after their start
                     await self._run_load(client, load, recorder)
                     self._show_progress("waiting until every node has caught up")
@@ -226,6 +231,13 @@ class Drill:
             return KvLoad(self.scenario, self.cluster, recorder, self.seed, events)
         return RankingLoad(self.scenario, self._stream, client, recorder, self.seed)
 
+    async def _wait_until_ready(self, client: Client | Observer) -> None:
+        # Simulated nodes start together and apply entries in no time. Those of another program were awaited in `_new_load`.
+        if self.cluster.links == "virtual" or isinstance(client, Observer):
+            return
+        members = [node.id for node in self.cluster.nodes if not node.lies and not self.live.is_gone(node.id)]
+        await wait_until_ready(client, members)
+
     async def _run_load(self, client: Client | Observer, load: Load, recorder: OperationRecorder) -> None:
         """Run the load, the cuts and the faults."""
         scenario, cluster = self.scenario, self.cluster
@@ -236,7 +248,7 @@ class Drill:
         outages = self._outages = Outages(cluster, client, self.live, random.Random(f"{self.seed}/drill"))
         poisoner = None
         if isinstance(load, RankingLoad) and self._stream is not None and not isinstance(client, Observer):
-            poisoner = Poisoner(client, recorder, load.writer, self._stream, self._alarms.is_raised, self.live.notes.append)
+            poisoner = Poisoner(client, recorder, load.writer, self._stream, self._alarms.is_raised, self._note)
         faults = self._faults = Faults(
             cluster, client, self.live, self.seed, lambda fault: fault.leaves_quorum(scenario), plugin_of(scenario.cluster),
             poisoner,
@@ -345,11 +357,16 @@ class Drill:
     def _record_alarms(self, member: Member, status: dict[str, Any] | None, write_row: Callable[..., None]) -> None:
         if member.lies or self.live.phase != UNDER_LOAD:
             return
-        for alarm, raised in self._alarms.look(member.id, status, self.cluster.now()):
+        if member.id in self.live.outside:  # nobody monitors a node that has not joined yet, or was removed
+            changes = self._alarms.forget(member.id)
+        else:
+            changes = self._alarms.look(member.id, status, self.cluster.now())
+        for alarm, raised in changes:
             write_row({"t": self.cluster.now(), "event": "alarm", "node": member.id, "alarm": alarm.name, "raised": raised})
-            # Show an alarm only if no other one is active. All of them are in metrics.jsonl.
-            if raised and len(self._alarms.raised) == 1:
-                self.live.notes.append(f"alarm: {alarm.name} ({member.id}). {alarm.means}")
+        new = [alarm for alarm, raised in changes if raised]
+        # Show an alarm only if no older one is active. All of them are in metrics.jsonl.
+        if new and len(new) == len(self._alarms.raised):
+            self._note(f"alarm: {new[0].name} ({member.id}). {new[0].means}")
 
     def _record_sample(self, member: Member, status: dict[str, Any] | None, write_row: Callable[..., None]) -> None:
         power = "dark" if member.domain in self.live.dark else "lit"

@@ -309,7 +309,7 @@ def event_lines(show: Callable[[str], None]) -> Watcher:
         nonlocal shown
         for note in live.notes[shown:]:
             shown += 1
-            show(f"{live.seconds:6.1f} s  {note}")
+            show(str(note))
 
     return watch
 

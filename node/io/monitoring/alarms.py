@@ -157,3 +157,12 @@ class Watch:
                 self.raised[key] = alarm
                 changes.append((alarm, True))
         return changes
+
+    def forget(self, node: str) -> list[tuple[Alarm, bool]]:
+        """Clear all alarms of a node that is not watched any more. Returns the changes, like `look`."""
+        changes = []
+        for alarm in self._alarms:
+            self._since.pop((node, alarm.name), None)
+            if self.raised.pop((node, alarm.name), None):
+                changes.append((alarm, False))
+        return changes

@@ -73,7 +73,7 @@ def _run_locally(incident: Incident, seed: int, folder: Path, console: Console) 
             console.print(configuration.name, style="bold")
         for note in live.notes[printed[configuration.name] :]:
             printed[configuration.name] += 1
-            console.print(f"  {live.seconds:6.1f} s  {note}", soft_wrap=True)
+            console.print(f"  {note}", soft_wrap=True)
 
     console.print("\n".join([incident.title, *incident.account()]), soft_wrap=True)
     return compare.compare(incident, seed, folder, drills.LOCAL, watch, AFTER_S)

@@ -334,3 +334,19 @@ def test_a_byzantine_node_that_never_lied_makes_a_run_void() -> None:
     lies = {"n2": {"Vote": 3}, "n3": {}}
     (reason,) = inactive_byzantine_nodes(liars, lies)
     assert reason.startswith("the Byzantine node n3 (late) never sent")
+
+
+@pytest.mark.parametrize(("kind", "keys"), [("partition", {"shape": "bridge"}), ("kill", {"node": "n1"})])
+async def test_a_fault_is_noted_before_the_alarms_that_it_causes(
+    kind: str, keys: dict[str, str], autojump_clock: trio.testing.MockClock
+) -> None:
+    live = Live()
+
+    class Alarming(Switch):
+        def called(self, op: str, **arguments: Any) -> int:
+            if op == kind:
+                live.note(self.now(), "alarm")
+            return super().called(op, **arguments)
+
+    await Faults(Alarming({}), Led(), live, 1).run(1, plan(kind, **keys))  # type: ignore[arg-type]
+    assert [note.text.split()[0] for note in live.notes] == [kind, "alarm", "healed"]

@@ -25,9 +25,12 @@ class Switch:
         self.nodes = [Machine(f"n{place}", "ABCD"[place - 1], "late" if place == 2 else "") for place in range(1, 5)]
         self.calls: list[tuple[str, str]] = []
 
+    def now(self) -> int:
+        return int(trio.current_time() * 1e6)
+
     def called(self, op: str, domain: str) -> int:
         self.calls.append((op, domain))
-        return int(trio.current_time() * 1e6)
+        return self.now()
 
     async def cut(self, domain: str, trap: bool, seed: int) -> CutEffects:
         return CutEffects(self.called("cut", domain))
@@ -94,3 +97,33 @@ async def test_a_drill_that_is_cancelled_leaves_no_domain_on_battery(
     with trio.move_on_after(1):
         await outages_with(switch, ["n1"], monkeypatch).run(PowerCut(at_s=2, dark_s=1, domain="B", battery_s=2))
     assert switch.calls == [("battery", "B"), ("battery", "B")]
+
+
+async def test_a_cut_is_noted_with_its_own_time_and_before_the_alarms_that_it_causes(
+    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    live = Live()
+
+    class Slow(Switch):
+        """Like real processes: it waits for the trap, cuts, and then takes time to count the losses."""
+
+        async def cut(self, domain: str, trap: bool, seed: int) -> CutEffects:
+            live.note(self.now(), "alarm before")
+            await trio.sleep(0.1)
+            effects = await super().cut(domain, trap, seed)
+            await trio.sleep(0.2)
+            live.note(self.now(), "alarm after")
+            await trio.sleep(0.2)
+            return effects
+
+    async def leader_of(client: Any) -> str:
+        return "n1"
+
+    monkeypatch.setattr(outages, "leader_of", leader_of)
+    await Outages(Slow(), None, live, random.Random(1)).run(cut("C"))  # type: ignore[arg-type]
+    assert [str(note).strip() for note in live.notes] == [
+        "0.0 s  alarm before",
+        "0.1 s  cut C: 0 unsynced bytes dropped",
+        "0.3 s  alarm after",
+        "1.5 s  restored C",
+    ]
