@@ -277,6 +277,7 @@ _VARIES: Final = re.compile(
     r"\b(?=[a-f]*\d)(?=\d*[a-f])[0-9a-f]{8,}\b"  # a hash
     r"|(?:-?\d[\d,.]*)+"
     r"|(?<=│ )(?:leader|follower|fresh|stale)\b"  # in a table of nodes
+    r"|(?<= s  cut )[A-Z]\b|(?<= s  restored )[A-Z]\b"  # the domain that a drill cuts depends on who leads
     r"|(?<=hedged: )\w+"
 )
 """Text that may differ from one run to the next."""

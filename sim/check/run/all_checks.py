@@ -167,7 +167,7 @@ def check_quality(name: str, quality: Quality, required: Requirements) -> Check:
     there is one."""
     change = abs(quality.with_cuts - quality.without_cuts)
     passed = change <= required.max_quality_change
-    detail = f"{quality.with_cuts:.4f} with cuts, {quality.without_cuts:.4f} without"
+    detail = f"{quality.with_cuts:.4f} with cuts, {quality.without_cuts:.4f} without, among 100 sampled items"
     if quality.reference is not None:
         passed = passed and quality.with_cuts >= quality.reference - required.max_quality_below_reference
         detail += f", reference {quality.reference:.4f}"

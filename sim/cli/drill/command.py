@@ -25,7 +25,8 @@ from sim.check.history import HistoryError
 from sim.check.verdict import exit_code
 from sim.cli import command_line
 from sim.cli.clean import clean
-from sim.cli.drill.progress import comparison, figures_table, panel, verdict_table
+from sim.cli.drill.progress import comparison, figures_table, panel
+from sim.cli.drill.summary import changes, summary, wrapped
 from sim.cli.system_option import system_option
 from sim.cli.tables import WIDTH
 from sim.drill import run as drills
@@ -104,6 +105,7 @@ def list_(as_json: bool) -> None:
 @click.option("--out", type=click.Path(path_type=Path), help="folder for the results (default: runs/<time>-<scenario>-<seed>)")
 @click.option("--ratings", type=click.Path(path_type=Path), help="train with this table of ratings or other interactions")
 @click.option("--synthetic", "use_synthetic", is_flag=True, help="train with random data instead of MovieLens")
+@click.option("--checks", "all_checks", is_flag=True, help="list every check, and the figures that differ from the previous run")
 @click.option("--json", "as_json", is_flag=True, help="print the verdict as JSON on standard output")
 def run(
     scenario: str | None,
@@ -119,13 +121,25 @@ def run(
     out: Path | None,
     ratings: Path | None,
     use_synthetic: bool,
+    all_checks: bool,
     as_json: bool,
 ) -> None:
     """Run a scenario and check the result.
 
     SCENARIO is a name from `list`, or a TOML file; without it, `default` is run, or `durability` with --system."""
     if scenario in incident_names():
-        if protocol or machine or system or kill_only or against or ratings or use_synthetic or before or links != RELAY:
+        if (
+            protocol
+            or machine
+            or system
+            or kill_only
+            or against
+            or ratings
+            or use_synthetic
+            or before
+            or all_checks
+            or links != RELAY
+        ):
             fail(2, f"{scenario} is an incident; only --seed, --world, --out and --json can be used with it", as_json)
         replay((scenario,), 1 if seed is None else seed, world, None, out, as_json)
     options = DrillOptions(protocol, machine, world, links, against, before, ratings, use_synthetic, system, kill_only)
@@ -154,14 +168,19 @@ def run(
         fail(3, "interrupted; a cluster that the run started was taken down", as_json)
     except HistoryError as error:
         fail(1, str(error), as_json)
-    show_result(result, as_json)
+    show_result(result, as_json, all_checks)
     sys.exit(exit_code(result.verdict))
 
 
 def carry_out(drill: PreparedDrill) -> DrillResult:
     """Run a drill and show its progress."""
     with RichLive(console=console, refresh_per_second=4, transient=True) as live:
-        print_events = event_lines(lambda line: live.console.print(f"  {line}"))
+
+        def print_event(line: str) -> None:
+            time, unit, text = line.partition(" s  ")
+            live.console.print(wrapped(text, console.width, f"  {time}{unit}"), soft_wrap=True)
+
+        print_events = event_lines(print_event)
 
         def watch(state: Live) -> None:
             print_events(state)
@@ -170,25 +189,34 @@ def carry_out(drill: PreparedDrill) -> DrillResult:
         return drill.run(watch, lambda words: live.update(f"checking the run: {words}"))
 
 
-def show_result(result: DrillResult, as_json: bool) -> None:
+def show_result(result: DrillResult, as_json: bool, all_checks: bool = False) -> None:
     """Print the verdict of a run and where its report is."""
     verdict, folder, report = result.verdict, result.folder, result.report
     lanes = folder / LANES
     if as_json:
         paths = {"folder": str(folder), "report": str(report), **({"lanes": str(lanes)} if lanes.exists() else {})}
         echo(json.dumps({**verdict, **paths}))
+        console.print(result.summary, soft_wrap=True)
     else:
-        console.print(verdict_table(verdict))
-        if "system" in verdict and verdict["system"]["promise"]:
-            console.print(f"what {verdict['system']['name']} promises: {verdict['system']['promise']}", soft_wrap=True)
-        earlier = difference.earlier_run(folder, verdict)
-        if earlier is not None:
-            figures = difference.compare_figures([read_verdict(earlier), verdict])
-            changed = [row for row in figures if len(set(row.values)) > 1]
-            console.print(figures_table([earlier.name, "this run"], changed))
-    console.print(f"{result.summary}\nreport: {report}", soft_wrap=True)
+        console.print()
+        for paragraph in summary(verdict, console.width, all_checks):
+            console.print(paragraph, soft_wrap=True)
+        show_changes(result, all_checks)
+    console.print(f"report: {report}", soft_wrap=True)
     if lanes.exists():
         console.print(f"all messages, in a diagram: {lanes}", soft_wrap=True)
+
+
+def show_changes(result: DrillResult, as_table: bool) -> None:
+    """Print how a run differs from the previous run of its scenario, if there is one."""
+    earlier = difference.earlier_run(result.folder, result.verdict)
+    if earlier is None:
+        return
+    figures = difference.compare_figures([read_verdict(earlier), result.verdict])
+    if as_table:
+        console.print(figures_table([earlier.name, "this run"], [row for row in figures if len(set(row.values)) > 1]))
+    else:
+        console.print(wrapped(changes(earlier.name, figures), console.width), soft_wrap=True)
 
 
 @main.command()

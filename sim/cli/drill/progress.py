@@ -1,5 +1,4 @@
-"""Terminal output of a drill: its progress, its verdict (the results of all checks),
-and how runs differ."""
+"""Terminal output of a drill: its progress, and how runs differ."""
 
 from __future__ import annotations
 
@@ -12,7 +11,6 @@ from rich.progress_bar import ProgressBar
 from rich.table import Table
 from rich.text import Text
 
-from sim.check.verdict import RunVerdict
 from sim.drill.live import Live
 from sim.report.difference import Comparison, Row
 
@@ -32,23 +30,6 @@ def panel(live: Live) -> Group:
     if live.load_s:
         lines.append(ProgressBar(total=live.load_s + 8, completed=live.seconds, width=60))
     return Group(*lines)
-
-
-def verdict_table(verdict: RunVerdict) -> Table:
-    """Return a table with one row per check, and one per reason why the run is void."""
-    table = Table(box=None, padding=(0, 1))
-    table.add_column("")
-    table.add_column("check")
-    table.add_column("counted", justify="right")
-    table.add_column("what was found", overflow="fold")
-    for check in verdict["checks"]:
-        mark = Text("holds", style="green") if check["passed"] else Text("FAILED", style="bold red")
-        table.add_row(mark, check["name"], f"{check['counted']:,}", check["detail"])
-    for skipped in verdict.get("not_made", ()):
-        table.add_row(Text("not made", style="yellow"), skipped["name"], "", skipped["reason"])
-    for reason in verdict["void_reasons"]:
-        table.add_row(Text("VOID", style="bold yellow"), "", "", reason)
-    return table
 
 
 def figures_table(runs: Sequence[str], figures: Sequence[Row], rated: bool = True) -> Table:

@@ -1,0 +1,82 @@
+"""What a drill prints at its end: failures first, then the verdict and its main figures in a few lines."""
+
+from __future__ import annotations
+
+import textwrap
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from rich.text import Text
+
+from sim.check.verdict import CheckJson, RunVerdict, sentence
+from sim.report.data import later_gaps
+from sim.report.difference import Row
+
+_MARKS: Final = {"FAILED": "bold red", "VOID": "bold yellow", "PASSED": "bold green", "holds": "green", "not made": "yellow"}
+"""What may stand before a line -> its style."""
+_MARK_WIDTH: Final = 10
+
+
+def wrapped(text: str, width: int, first: str = "") -> Text:
+    """Break a text between words. `first` stands before the first line, and the others are indented by its length."""
+    indent = " " * len(first)
+    lines = textwrap.wrap(
+        text, width, initial_indent=first, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False
+    )
+    return Text("\n".join(lines))
+
+
+def summary(verdict: RunVerdict, width: int, all_checks: bool = False) -> Iterator[Text]:
+    """Yield the paragraphs that describe a verdict, for a terminal with `width` columns. `all_checks`: also describe each check
+    that holds or was not made."""
+    for mark, text in _findings(verdict, all_checks):
+        line = wrapped(text, width, mark.ljust(_MARK_WIDTH))
+        line.stylize(_MARKS[mark], 0, len(mark))
+        yield line
+    # The reasons for a void run stand above already.
+    yield wrapped(sentence(verdict).replace(f", because {'; '.join(verdict['void_reasons'])}.", "."), width)
+    for text in _figures(verdict):
+        yield wrapped(text, width)
+
+
+def _findings(verdict: RunVerdict, all_checks: bool) -> Iterator[tuple[str, str]]:
+    """Yield pairs of a mark and a text, the worst first."""
+    checks, not_made = verdict["checks"], verdict.get("not_made", [])
+    yield from (("FAILED", _described(check, all_checks)) for check in checks if not check["passed"])
+    yield from (("VOID", reason) for reason in verdict["void_reasons"])
+    if all_checks:
+        yield from (("holds", _described(check, counted=True)) for check in checks if check["passed"])
+        yield from (("not made", f"{check['name']}: {check['reason']}") for check in not_made)
+    if verdict["passed"]:
+        hint = "" if all_checks else "; --checks and the report list them"
+        yield "PASSED", f"all {len(checks)} checks hold{hint}"
+    if not_made and not all_checks:
+        yield "not made", ", ".join(check["name"] for check in not_made)
+
+
+def _described(check: CheckJson, counted: bool) -> str:
+    count = f" ({check['counted']:,} counted)" if counted else ""
+    return f"{check['name']}{count}: {check['detail']}"
+
+
+def _figures(verdict: RunVerdict) -> Iterator[str]:
+    if outages_ms := verdict["write_outage_ms"]:
+        yield f"longest write outage of a cut: {max(outages_ms):,.0f} ms"
+        later_ms = max((gap["gap_us"] / 1000 for gap in later_gaps(verdict)), default=0.0)
+        if later_ms > max(outages_ms):
+            yield f"longest pause of writes that no cut caused: {later_ms:,.0f} ms"
+    full = verdict.get("full_ndcg_at_10")
+    if quality := full or verdict["ndcg_at_10"]:
+        among = "all items" if full else "100 sampled items"
+        yield f"NDCG@10 among {among}: {quality['with_cuts']:.4f} with cuts, {quality['without_cuts']:.4f} without"
+    if "alarms" in verdict and (false := verdict["alarms"]["false"]):
+        yield f"alarms without a cut or fault: {len(false)}"
+    if "system" in verdict and verdict["system"]["promise"]:
+        yield f"what {verdict['system']['name']} promises: {verdict['system']['promise']}"
+
+
+def changes(earlier: str, figures: Sequence[Row]) -> str:
+    """Say in one sentence how the figures of a run differ from those of the run with the name `earlier`."""
+    verdicts = [row.verdict for row in figures]
+    better, worse = verdicts.count("better"), verdicts.count("worse")
+    return f"compared with {earlier}: {better} better, {worse} worse of {len(figures)} figures"
