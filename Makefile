@@ -6,10 +6,20 @@ READY := .venv/.ready
 DRILLS := $(if $(wildcard $(READY)),$(READY),.venv/.drills)
 DOCS := $(if $(wildcard $(READY)),$(READY),.venv/.docs)
 
+# The targets need the project installed as a link to this folder. If pip has removed that link, or a copy or the remains of
+# one would hide it, the set-up is done again.
+SITE := .venv/lib/python*/site-packages
+COPIES := $(addprefix $(SITE)/,consensus node ridethrough sim docs/examples)
+ifneq ($(wildcard $(COPIES)),)
+  REPAIR := repair
+else ifeq ($(wildcard $(SITE)/__editable__.ridethrough-*),)
+  REPAIR := repair
+endif
+
 # Some machines forbid Python to keep what it has compiled; every start of a node would then take twice as long.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup native drill test-unit test test-slow test-all test-browser check format bench bench-page bench-full docs clean
+.PHONY: repair help setup native drill test-unit test test-slow test-all test-browser check format bench bench-page bench-full docs clean
 
 help: ## say what there is
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /: /' | sort
@@ -17,15 +27,18 @@ help: ## say what there is
 .venv/.drills: PACKAGES := -e '.[baselines,data,systems]' mypy setuptools
 .venv/.docs: PACKAGES := -e '.[docs]'
 $(READY): PACKAGES := -e '.[data,dev]'
-.venv/.drills .venv/.docs $(READY): pyproject.toml constraints.txt
+.venv/.drills .venv/.docs $(READY): pyproject.toml constraints.txt $(wildcard .venv/pyvenv.cfg) $(REPAIR)
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
 	  || { echo "ridethrough needs Python 3.11 or newer; $(PYTHON) is $$($(PYTHON) --version). Try: make PYTHON=python3.12 ..."; exit 2; }
 	@$(PYTHON) -c 'import ensurepip' 2>/dev/null \
 	  || { echo "$(PYTHON) has no venv; on Debian: apt-get install python3-venv"; exit 2; }
 	@echo "setting up .venv (once; a minute or two)"
-	@test -x $(BIN)/pip || { echo "with $(PYTHON)"; $(PYTHON) -m venv .venv; }
+	@# An environment in which two Pythons were set up, one over the other, cannot load its modules.
+	@$(BIN)/python -c 'import ctypes, pip, ssl' 2>/dev/null || { echo "with $(PYTHON)"; $(PYTHON) -m venv --clear .venv; }
 	@# Without bytecode: most modules are never imported, and the others have theirs made then.
 	@$(BIN)/pip install --quiet --disable-pip-version-check --no-compile -c constraints.txt $(PACKAGES)
+	@# pip removes only the files that it has installed, and Python would take a folder with caches for the package.
+	@for copy in $(COPIES); do test -e "$$copy/__init__.py" || rm -rf "$$copy"; done
 	@$(BIN)/python -c 'import node.ranking; node.ranking.warm()'
 	@touch $@
 

@@ -1,13 +1,14 @@
-"""Where this copy of the project is: in a checkout, or installed as a package. Imports nothing of the project."""
+"""Where this copy of the project is: in a checkout, or installed as a package. Imports no module that can be compiled."""
 
 from __future__ import annotations
 
 import hashlib
 import os
 import sys
-import tempfile
 from pathlib import Path
 from typing import Final
+
+from node import cache
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 """The folder that contains the packages `consensus`, `node` and `sim`."""
@@ -21,15 +22,11 @@ def needs_checkout(what: str) -> str:
 
 def cache_folder(root: Path = ROOT) -> Path:
     """Returns the folder for files that can be made again. It need not exist. `root`: see `ROOT`."""
-    if IS_CHECKOUT or root != ROOT:
+    if root != ROOT or (IS_CHECKOUT and not os.environ.get(cache.VARIABLE)):
         return root / ".cache"
-    # site-packages may be read-only, and pip would leave the files behind. Installations do not share a folder, because each
-    # removes the compiled modules of other sources.
+    # Installations do not share a folder, because each removes the compiled modules of other sources.
     own = hashlib.sha256(os.fsencode(root)).hexdigest()[:12]
-    try:
-        return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "ridethrough" / own
-    except RuntimeError:  # there is no home folder; a predictable name in /tmp would let other users supply code
-        return Path(tempfile.gettempdir()) / f"ridethrough-{os.urandom(8).hex()}"
+    return (cache.writable_folder() or Path(os.devnull)) / own  # nothing can be found or made below /dev/null
 
 
 def module_command(module: str) -> list[str]:

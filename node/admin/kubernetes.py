@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from consensus.quorum import majority
+from node import cache
 from node.admin.deployment import CREDENTIALS, README, Deployment, copy_program, fill
 from node.admin.errors import ClusterError
 from node.admin.folder import CONFIG
@@ -137,6 +138,9 @@ WORKDIR /opt/ridethrough
 COPY requirements.txt .
 RUN pip install --no-cache-dir -r requirements.txt
 COPY . .
+# A pod on another model of processor compiles again at its first start, and keeps the code on its volume.
+ENV {cache.VARIABLE}=/opt/ridethrough/cache
+RUN python -m node.io --compile
 RUN chmod -R a+rX . && python -m compileall -q .
 USER {_USER}
 """

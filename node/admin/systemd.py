@@ -13,6 +13,8 @@ from node.io.config.config import Member
 UNIT: Final = "ridethrough.service"
 PROGRAM: Final = "/opt/ridethrough"
 HOME: Final = "/var/lib/ridethrough"
+COMPILE: Final = f"cd {PROGRAM} && XDG_CACHE_HOME=/var/cache venv/bin/python -m node.io --compile"
+"""The command that fills the cache folder of the unit. systemd gives that folder to the service's user when it starts."""
 
 
 class Systemd:
@@ -52,6 +54,7 @@ Then run as root on the host:
 
     cp -r {HOME}/program {PROGRAM} && python3 -m venv {PROGRAM}/venv
     {PROGRAM}/venv/bin/pip install -r {PROGRAM}/requirements.txt && chmod -R a+rX {PROGRAM}
+    {COMPILE}
     cp {HOME}/{UNIT} /etc/systemd/system/ && systemctl enable --now ridethrough
 
 `journalctl -u ridethrough` shows the node's log. The other hosts must reach the ports {member.address.port} (nodes and clients)
@@ -68,7 +71,7 @@ def _readme(deployment: Deployment) -> str:
     return f"""\
 The cluster {deployment.cluster}.
 
-Copy the folder of each new node to its host. The README.txt in it has the three commands to run there.
+Copy the folder of each new node to its host. The README.txt in it has the commands to run there.
 
 {copies}
 When all nodes run, delete the empty journals here, so that no node ever starts with one again:

@@ -7,6 +7,7 @@ numpy and the compiled arithmetic of the model. This package may import `consens
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from consensus.lazy_exports import export_lazily
@@ -21,7 +22,11 @@ __all__ = ["ModelSettings", "RankingMachine", "RankingSettings", "commands", "qu
 export_lazily(__name__)
 
 
-def warm() -> None:
-    """Compile the model's arithmetic and cache the machine code (`node.ranking.compiled`). This is called at set-up, because
-    compiling takes some seconds and would delay the first start of a node."""
+def warm(say: Callable[[str], None] | None = None) -> None:
+    """Compile the model's arithmetic unless the cache folder has it, and load it. Compiling takes over 20 s, so call this before
+    anything waits for a node. Its messages go to `say`, by default to standard error."""
+    from node.ranking import compiler
+
+    if not compiler.is_disabled():
+        compiler.machine_code(say or compiler.print_message)
     import node.ranking.compiled  # noqa: F401

@@ -1,8 +1,4 @@
-"""Loads the model's loops (`node.ranking.loops`) as machine code that is cached on disk.
-
-numba compiles the loops once, at set-up or after their source has changed. A starting node only loads the cached code, without
-numba. Importing numba takes 0.4 s of processor time. That matters when all nodes on a machine start at the same time after a
-power failure, while clients wait.
+"""Loads the machine code of the model's loops (`node.ranking.compiler`), and makes functions of it that Python can call.
 
 An array is passed to the machine code as the address of its numpy object, from which the code reads the address and shape of the
 data. The layout of this object is checked when loading. If it is not the expected one, each call passes stand-ins that have the
@@ -10,104 +6,24 @@ expected layout. That is slower, but runs the same machine code. Long loops run 
 
 from __future__ import annotations
 
-import contextlib
 import ctypes
-import hashlib
-import importlib.metadata
 import os
 import struct
-import sys
-import tempfile
-from collections.abc import Callable, Iterator, Sequence
-from pathlib import Path
+from collections.abc import Callable
 from typing import Any, Final
 
-import llvmlite
 import llvmlite.binding as llvm
-import msgpack
 import numpy as np
 import numpy.typing as npt
 
-Loop = Callable[..., int]
-Code = list[tuple[str, str, list[bool], bytes, list[str]]]
-"""For each loop: (name, symbol, which arguments are arrays, object file, external names that it refers to)."""
+from node.ranking import compiler
+from node.ranking.compiler import DATA_OFFSET, SHAPE_OFFSET, STRIDES_OFFSET, WORD_BYTES, Code
 
-_SOURCES: Final = ("blend_loops.py", "compiled.py", "layout.py", "loops.py", "store_loops.py")
+Loop = Callable[..., int]
+
 _SHORT: Final = ("initialise", "touch_row", "undo", "find_slots", "link_slots", "unlink_slot", "list_seen")
 """Loops that keep the interpreter lock. They are called for single rows, and while a snapshot is made, getting the lock back may
 take half a millisecond each time."""
-_MAX_FILES: Final = 8
-"""Maximum number of cached files in a folder. Several are useful if the folder is shared by different machines or Python
-versions."""
-_CHECKSUM_BYTES: Final = 32
-"""Bytes of the checksum at the beginning of a file."""
-_WORD: Final = 8
-"""Bytes of an address or a size."""
-_DATA, _SIZES, _STEPS = (object.__basicsize__ + _WORD * place for place in (0, 2, 3))
-"""The offsets at which the machine code expects the addresses of an array's data, shape and strides (`PyArrayObject_fields`).
-They follow the header of every Python object, which is longer in free-threaded Python."""
-
-
-def _cache_folders() -> Iterator[Path]:
-    """Return the folders that may contain the cached code, the preferred one first."""
-    yield Path(__file__).parent / "__pycache__"
-    with contextlib.suppress(RuntimeError):  # there is no home folder
-        yield Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "ridethrough"
-
-
-def _cache_name() -> str:
-    """Return the name of the cache file. It contains a hash of everything that the machine code depends on."""
-    checksum = hashlib.sha256()
-    for source in _SOURCES:
-        checksum.update((Path(__file__).parent / source).read_bytes())
-    versions = (sys.version, np.__version__, llvmlite.__version__, _numba_version())
-    machine = (llvm.get_process_triple(), llvm.get_host_cpu_name(), llvm.get_host_cpu_features().flatten())
-    options = sorted((name, value) for name, value in os.environ.items() if name.startswith("NUMBA_"))
-    checksum.update(repr((versions, machine, options, _DATA, _SIZES, _STEPS)).encode())
-    return f"machine-code.{checksum.hexdigest()[:24]}"
-
-
-def _numba_version() -> str:
-    """Return numba's version without importing numba, or an empty string if its installation does not record one."""
-    try:
-        return importlib.metadata.version("numba")
-    except importlib.metadata.PackageNotFoundError:
-        return ""
-
-
-def _read_cache() -> Code | None:
-    """Return the cached code for these sources and this machine, or None."""
-    name = _cache_name()
-    for folder in _cache_folders():
-        with contextlib.suppress(OSError):
-            data = (folder / name).read_bytes()
-            # The file was written without a sync, so it may be incomplete after a power failure.
-            if data[:_CHECKSUM_BYTES] == hashlib.sha256(data[_CHECKSUM_BYTES:]).digest():
-                code: Code = msgpack.unpackb(data[_CHECKSUM_BYTES:])
-                return code
-    return None
-
-
-def _write_cache(code: Code) -> None:
-    """Store the code in the first folder that is writable."""
-    data = msgpack.packb(code)
-    for folder in _cache_folders():
-        with contextlib.suppress(OSError):
-            folder.mkdir(parents=True, exist_ok=True)
-            with tempfile.NamedTemporaryFile(dir=folder, delete=False) as file:
-                new = Path(file.name)
-                try:
-                    file.write(hashlib.sha256(data).digest() + data)
-                    file.flush()
-                    new.chmod(0o644)
-                    new.replace(folder / _cache_name())
-                except OSError:
-                    new.unlink()
-                    raise
-            kept = sorted(folder.glob("machine-code.*"), key=lambda path: path.stat().st_mtime)
-            for old in kept[:-_MAX_FILES]:
-                old.unlink()
-            return
 
 
 def _words_at(address: int, count: int) -> tuple[int, ...]:
@@ -126,7 +42,9 @@ def _layout_is_as_expected() -> bool:
     table = np.zeros((7, 5), np.int32)
     try:
         for array in (table, table[2:], np.zeros(3, np.int64)):
-            (data,), (sizes,), (steps,) = (_words_at(id(array) + offset, 1) for offset in (_DATA, _SIZES, _STEPS))
+            (data,), (sizes,), (steps,) = (
+                _words_at(id(array) + offset, 1) for offset in (DATA_OFFSET, SHAPE_OFFSET, STRIDES_OFFSET)
+            )
             found = data, _words_at(sizes, array.ndim), _words_at(steps, array.ndim)
             if found != (array.ctypes.data, array.shape, array.strides):
                 return False
@@ -137,12 +55,12 @@ def _layout_is_as_expected() -> bool:
 
 def _stand_in(array: npt.NDArray[Any]) -> ctypes.Array[ctypes.c_int64]:
     """Return memory with the layout that the machine code expects of a numpy object. Uses only numpy's Python interface."""
-    fields = max(_DATA, _SIZES, _STEPS) // _WORD + 1
+    fields = max(DATA_OFFSET, SHAPE_OFFSET, STRIDES_OFFSET) // WORD_BYTES + 1
     words = (ctypes.c_int64 * (fields + 2 * array.ndim))()
     words[fields:] = [*array.shape, *array.strides]
-    words[_DATA // _WORD] = array.ctypes.data
-    words[_SIZES // _WORD] = ctypes.addressof(words) + _WORD * fields
-    words[_STEPS // _WORD] = ctypes.addressof(words) + _WORD * (fields + array.ndim)
+    words[DATA_OFFSET // WORD_BYTES] = array.ctypes.data
+    words[SHAPE_OFFSET // WORD_BYTES] = ctypes.addressof(words) + WORD_BYTES * fields
+    words[STRIDES_OFFSET // WORD_BYTES] = ctypes.addressof(words) + WORD_BYTES * (fields + array.ndim)
     return words
 
 
@@ -197,92 +115,13 @@ _engines: Final[list[Any]] = []
 """References that keep the machine code in memory."""
 
 
-def _compile() -> Code:
-    """Compile all loops. Takes some seconds."""
-    import numba
-
-    from node.ranking.blend_loops import LOOPS
-
-    pointer = numba.types.CPointer(numba.int64)  # type: ignore[no-untyped-call]
-    code: Code = []
-    for name, (text, function) in LOOPS.items():
-        dispatcher = numba.njit(text, error_model="numpy")(function)
-        (kinds,) = dispatcher.nopython_signatures
-        plain = _by_address(name, dispatcher, kinds.args, returns=kinds.return_type != numba.types.void)
-        whole = numba.cfunc(numba.int64(pointer))(plain)
-        module = llvm.parse_assembly(whole.inspect_llvm())
-        target = llvm.Target.from_triple(module.triple).create_target_machine(
-            cpu=llvm.get_host_cpu_name(), features=llvm.get_host_cpu_features().flatten(), opt=3, jit=True
-        )
-        foreign = [one.name for one in (*module.functions, *module.global_variables) if one.is_declaration]
-        arrays = [hasattr(kind, "ndim") for kind in kinds.args]
-        code.append((name, whole.native_name, arrays, target.emit_object(module), foreign))
-    return code
-
-
-def _by_address(name: str, loop: Any, kinds: Sequence[Any], returns: bool) -> Any:
-    """Return a function for numba to compile, which calls `loop`. It takes one array of numbers: the loop's arguments, where an
-    array is represented by the address of its numpy object. `kinds`: numba's types of the arguments. `returns`: whether the loop
-    returns a value; if not, the function returns 0."""
-    known: dict[str, Any] = {"loop": loop}
-    values = []
-    for place, kind in enumerate(kinds):
-        if hasattr(kind, "ndim"):
-            known[f"array_{place}"] = _reader(kind)
-            values.append(f"array_{place}(row[{place}])")
-        else:
-            values.append(f"row[{place}]")
-    call = f"loop({', '.join(values)})"
-    exec(f"def {name}(row): {f'return {call}' if returns else f'{call}; return 0'}", known)
-    return known[name]
-
-
-def _reader(kind: Any) -> Any:
-    """Return a function for use in compiled code. It returns the array of numba type `kind` whose numpy object is at a given
-    address."""
-    from llvmlite import ir
-    from numba import int64
-    from numba.extending import intrinsic
-    from numba.np.arrayobj import make_array, populate_array
-
-    word = ir.IntType(64)
-
-    def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-        def load(address: Any, place: int) -> Any:
-            at = builder.add(address, word(place))
-            return builder.load(builder.inttoptr(at, ir.PointerType(word)))
-
-        (address,) = arguments
-        data, sizes, steps = (load(address, place) for place in (_DATA, _SIZES, _STEPS))
-        array = make_array(kind)(context, builder)  # type: ignore[no-untyped-call]
-        populate_array(  # type: ignore[no-untyped-call]
-            array,
-            data=builder.inttoptr(data, ir.PointerType(context.get_value_type(kind.dtype))),
-            shape=[load(sizes, _WORD * place) for place in range(kind.ndim)],
-            strides=[load(steps, _WORD * place) for place in range(kind.ndim)],
-            itemsize=word(kind.dtype.bitwidth // 8),
-            meminfo=None,
-        )
-        return array._getvalue()
-
-    @intrinsic
-    def array_at(typing: Any, address: Any) -> Any:
-        return kind(int64), generate
-
-    return array_at
-
-
 def _load() -> dict[str, Loop]:
     """Return all loops by name, from the cache if possible."""
-    if os.environ.get("NUMBA_DISABLE_JIT", "0") != "0":  # for debugging the loops, or to find overflows
+    if compiler.is_disabled():
         from node.ranking.blend_loops import LOOPS
 
         return {name: function for name, (_, function) in LOOPS.items()}
-    code = _read_cache()
-    if code is None:
-        code = _compile()
-        _write_cache(code)
-    return _link(code)
+    return _link(compiler.machine_code())
 
 
 _loops: Final = _load()

@@ -1,4 +1,4 @@
-"""The arithmetic of the ranking model: loops over integers, which give the same result on every CPU. `node.ranking.compiled`
+"""The arithmetic of the ranking model: loops over integers, which give the same result on every CPU. `node.ranking.compiler`
 compiles them.
 
 The model is FISM (Kabbur, Ning, Karypis, KDD 2013) with an additional user table. It is trained online, one interaction after the

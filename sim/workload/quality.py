@@ -18,10 +18,12 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
 
+import numba
 import numpy as np
 from numba import njit
 from numpy.typing import NDArray
 
+from node import cache
 from node.machine import Machine
 from node.ranking import ModelSettings, RankingMachine, commands, queries
 from node.ranking.ids import Id
@@ -39,16 +41,19 @@ Lesson = tuple[Sequence[tuple[Any, ...]], bytes]
 
 
 def compiled(signature: str) -> Callable[[Any], Any]:
-    """Compile a loop for one signature, or load it from numba's cache. Without a writable cache folder, it is compiled at
-    every import."""
+    """Compile a loop for one signature, or load it from the cache folder. If none is writable, it is compiled at every import."""
 
     def compile_(function: Any) -> Any:
+        folder = cache.writable_folder()
+        if folder is None:
+            return njit(signature, nogil=True)(function)
+        # numba has only one setting for the whole process. Without it, numba writes beside the source.
+        settings: Any = numba.config
+        before, settings.CACHE_DIR = settings.CACHE_DIR, str(folder / "numba")
         try:
             return njit(signature, cache=True, nogil=True)(function)
-        except RuntimeError as error:
-            if "cache" not in str(error):
-                raise
-            return njit(signature, nogil=True)(function)
+        finally:
+            settings.CACHE_DIR = before
 
     return compile_
 

@@ -26,6 +26,7 @@ from node.io.logs import set_up_logging, structlog  # isort: skip
 import trio
 
 from consensus.raft import SafetyViolation
+from node import cache
 from node.disk import DiskError
 from node.io.config.config import ConfigError, NodeConfig
 from node.io.config.file import load
@@ -82,10 +83,33 @@ async def serve(node: Node, reopen_log: Callable[[], None] = lambda: None) -> No
 @click.command(
     help="Run one node of a cluster until SIGTERM or SIGINT.", context_settings={"help_option_names": ["-h", "--help"]}
 )
-@click.option("--config", "path", required=True, type=click.Path(path_type=Path), help="the node's config.toml")
+@click.option("--config", "path", type=click.Path(path_type=Path), help="the node's config.toml; required except with --compile")
 @click.option("--check", is_flag=True, help="check the configuration and exit")
-def main(path: Path, check: bool) -> None:
-    run(path, check)
+@click.option("--compile", "only_compile", is_flag=True, help="compile the ranking model into the cache folder and exit")
+def main(path: Path | None, check: bool, only_compile: bool) -> None:
+    if only_compile and (path is not None or check):
+        raise click.UsageError("--compile takes no other option")
+    if only_compile:
+        compile_model()
+    elif path is None:
+        raise click.UsageError("Missing option '--config'.")
+    else:
+        run(path, check)
+
+
+def compile_model() -> None:
+    """Put the model's machine code into the preferred cache folder, so that a node does not have to compile it when it starts."""
+    from node.ranking import compiler
+
+    folder = next(cache.folders(), None)
+    if folder is None:
+        fail(2, f"this user has no home folder; set {cache.VARIABLE} to a folder for the compiled model")
+    try:
+        folder.mkdir(parents=True, exist_ok=True)  # first, so that a wrong path is reported before half a minute of work
+        compiler.store(folder)
+    except OSError as error:
+        fail(2, f"{folder}: cannot store the compiled model ({error.strerror or error}); set {cache.VARIABLE} to another folder")
+    echo(f"the compiled ranking model is in {folder}")
 
 
 MakeNode = Callable[[NodeConfig, Callable[[], None]], Node]

@@ -51,9 +51,10 @@ def make_machine(name: str) -> Machine:
     """Create the state machine that the configuration names. Imports only its modules, because those of the ranking model load
     slowly. Raises PluginError if it is a plugin that cannot be used."""
     if name == "ranking":
-        from node.ranking import RankingMachine
+        from node import ranking
 
-        return RankingMachine()
+        ranking.warm(lambda message: log.warning("compiling", note=message))
+        return ranking.RankingMachine()
     if plugins.is_plugin(name):
         return plugins.machine(name).make()
     from node.kv import KvMachine

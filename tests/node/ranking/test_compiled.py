@@ -6,8 +6,6 @@ from __future__ import annotations
 import ctypes
 import importlib.metadata
 import itertools
-import os
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -16,8 +14,14 @@ from typing import Any
 import numba
 import numpy as np
 import pytest
+import structlog
+from click.testing import CliRunner
+from structlog.testing import capture_logs
 
-from node.ranking import RankingMachine, RankingSettings, blend_loops, commands, compiled, loops, queries
+from node import cache
+from node.io.server import recovery
+from node.io.server.command import main as node_command
+from node.ranking import RankingMachine, RankingSettings, blend_loops, commands, compiled, compiler, loops, queries, warm
 from node.ranking.settings import ModelSettings
 from node.ranking.slots import IN_DICTIONARY
 from node.ranking.state import State
@@ -30,61 +34,73 @@ def test_a_node_loads_its_model_without_the_compiler() -> None:
     assert done.stdout == "False\n"
 
 
-def test_cached_code_is_read_again_and_a_damaged_file_is_not_used(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    occupied = tmp_path / "no folder"
-    occupied.write_text("")  # a file, so this folder cannot be created, and the next one is used
-    monkeypatch.setattr(compiled, "_cache_folders", lambda: iter([occupied, tmp_path / "cache"]))
-    assert compiled._read_cache() is None
-    code = [["loop", "symbol", [True], b"machine code", ["malloc"]]]
-    compiled._write_cache(code)  # type: ignore[arg-type]
-    assert compiled._read_cache() == code
-    (file,) = (tmp_path / "cache").iterdir()
-    data = file.read_bytes()
-    for damaged in (b"", data[:40], data[:-1] + b"\0", bytes(len(data))):
-        file.write_bytes(damaged)
-        assert compiled._read_cache() is None
-
-
 def test_the_name_of_the_cache_changes_with_whatever_changes_the_machine_code(monkeypatch: pytest.MonkeyPatch) -> None:
     changes = [
         lambda: monkeypatch.setattr(sys, "version", "another Python"),
         lambda: monkeypatch.setattr(np, "__version__", "0"),
-        lambda: monkeypatch.setattr(compiled.llvmlite, "__version__", "0"),
+        lambda: monkeypatch.setattr(compiler.llvmlite, "__version__", "0"),
         lambda: monkeypatch.setattr(importlib.metadata, "version", lambda name: "0"),
-        lambda: monkeypatch.setattr(compiled.llvm, "get_process_triple", lambda: "another system"),
-        lambda: monkeypatch.setattr(compiled.llvm, "get_host_cpu_name", lambda: "another processor"),
+        lambda: monkeypatch.setattr(compiler.llvm, "get_process_triple", lambda: "another system"),
+        lambda: monkeypatch.setattr(compiler.llvm, "get_host_cpu_name", lambda: "another processor"),
         lambda: monkeypatch.setenv("NUMBA_BOUNDSCHECK", "1"),
-        lambda: monkeypatch.setattr(compiled, "_DATA", 0),
+        lambda: monkeypatch.setattr(compiler, "DATA_OFFSET", 0),
     ]
-    names = {compiled._cache_name()}
+    names = {compiler._cache_name()}
     for change in changes:
         change()
-        names.add(compiled._cache_name())
+        names.add(compiler._cache_name())
     assert len(names) == 1 + len(changes)
 
 
 def test_the_cache_depends_on_every_source_file_that_the_loops_import() -> None:
     imported = {line.split()[1] for line in Path(blend_loops.__file__).read_text().splitlines() if line.startswith("from node")}
-    assert {f"{name.removeprefix('node.ranking.')}.py" for name in imported} == set(compiled._SOURCES) - {
-        "compiled.py",
+    assert {f"{name.removeprefix('node.ranking.')}.py" for name in imported} == set(compiler._SOURCES) - {
+        "compiler.py",
         "blend_loops.py",
     }
 
 
-@pytest.mark.slow
-def test_a_package_that_cannot_be_written_to_caches_its_code_in_the_users_folder(tmp_path: Path) -> None:
-    shutil.copytree(Path(compiled.__file__).parents[1], tmp_path / "node", ignore=shutil.ignore_patterns("__pycache__"))
-    (tmp_path / "node/ranking/__pycache__").write_text("")  # unlike permissions, a file in the folder's place also stops root
-    code = "import sys, node.ranking.compiled as c; print(c.__file__, 'numba' in sys.modules)"
+@pytest.fixture
+def compilations(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[None]:
+    """Empties the cache. Each compilation takes the code that this process has, and adds an element to the list."""
+    code, calls = compiler.machine_code(), []
+    monkeypatch.setattr(compiler, "_packed", {})
+    monkeypatch.setattr(compiler, "_compile", lambda: calls.append(None) or code)
+    monkeypatch.setattr(cache, "folders", lambda: iter([tmp_path / "cache"]))
+    return calls
 
-    def start(cache: Path) -> list[str]:
-        env = {**os.environ, "XDG_CACHE_HOME": str(cache)}
-        return subprocess.check_output([sys.executable, "-c", code], cwd=tmp_path, env=env, text=True, timeout=300).split()
 
-    copy = str(tmp_path / "node/ranking/compiled.py")
-    assert start(tmp_path / "cache") == [copy, "True"]
-    assert start(tmp_path / "cache") == [copy, "False"]
-    assert start(tmp_path / "node/ranking/__pycache__") == [copy, "True"]  # no folder at all: it compiles, and works
+def test_compiling_is_announced_on_standard_error_and_happens_once(compilations: list[None], capsys: Any) -> None:
+    warm()
+    printed = capsys.readouterr()
+    assert (printed.out, printed.err.split()[0]) == ("", "compiling")
+    compiler._packed.clear()  # as in the next process
+    warm()
+    assert capsys.readouterr() == ("", "")
+    assert len(compilations) == 1
+
+
+def test_a_node_says_in_its_log_that_it_compiles(compilations: list[None], monkeypatch: pytest.MonkeyPatch) -> None:
+    with capture_logs() as logs:
+        monkeypatch.setattr(recovery, "log", structlog.get_logger())  # the module's own may be bound to another test's log
+        recovery.make_machine("ranking")
+    assert [(line["event"], line["note"].split()[0]) for line in logs] == [("compiling", "compiling"), ("compiling", "compiled")]
+
+
+def test_the_node_command_fills_the_first_cache_folder_even_if_another_has_the_code(
+    compilations: list[None], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    warm()
+    compiler._packed.clear()
+    monkeypatch.setattr(cache, "folders", lambda: iter([tmp_path / "service", tmp_path / "cache"]))
+    assert CliRunner().invoke(node_command, ["--compile"]).exit_code == 0
+    assert [path.name for path in (tmp_path / "service").iterdir()] == [compiler._cache_name()]
+    assert len(compilations) == 1
+
+    monkeypatch.setattr(cache, "folders", lambda: iter([Path("/dev/null/cache")]))
+    refused = CliRunner().invoke(node_command, ["--compile"])
+    assert refused.exit_code == 2
+    assert "/dev/null/cache: cannot store" in refused.stderr
 
 
 def test_arrays_of_this_python_have_the_expected_layout() -> None:
@@ -93,10 +109,10 @@ def test_arrays_of_this_python_have_the_expected_layout() -> None:
 
 def test_every_other_layout_is_noticed_without_a_crash(monkeypatch: pytest.MonkeyPatch) -> None:
     # Most of these offsets hold counts, flags or zero, which are then followed as addresses.
-    right = (compiled._DATA, compiled._SIZES, compiled._STEPS)
+    right = (compiler.DATA_OFFSET, compiler.SHAPE_OFFSET, compiler.STRIDES_OFFSET)
     accepted = []
     for offsets in itertools.product(range(0, right[-1] + 32, 8), repeat=3):
-        for name, offset in zip(("_DATA", "_SIZES", "_STEPS"), offsets, strict=True):
+        for name, offset in zip(("DATA_OFFSET", "SHAPE_OFFSET", "STRIDES_OFFSET"), offsets, strict=True):
             monkeypatch.setattr(compiled, name, offset)
         if compiled._layout_is_as_expected():
             accepted.append(offsets)

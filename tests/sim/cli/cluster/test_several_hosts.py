@@ -35,22 +35,18 @@ SHIMS = {
     "systemctl": """
 unit=/opt/units/ridethrough.service
 cd $(sed -n 's/^WorkingDirectory=//p' $unit)
-setsid $(sed -n 's/^ExecStart=//p' $unit) > /opt/log 2>&1 < /dev/null &
+setsid env $(sed -n 's/^Environment=//p' $unit) $(sed -n 's/^ExecStart=//p' $unit) > /opt/log 2>&1 < /dev/null &
 echo $! > /opt/pid""",
 }
 """Programs that this test replaces -> what they do here."""
 WRITE = """
 import sys
-from pathlib import Path
-from node import kv
-from node.io import client_file
-from node.io.client.sync import SyncClient
-from node.protocol import Consistency
-where = client_file.load(Path("clusters/production/clients/default"))
-with SyncClient(where.members, where.tls, cluster=where.cluster) as client:
+from node import Consistency
+from node.io.client import SyncFeed
+with SyncFeed("clusters/production/clients/default") as feed:
     if sys.argv[1:]:
-        client.submit(kv.put(b"key", sys.argv[1].encode()))
-    print(client.query(kv.get(b"key"), Consistency.LINEARIZABLE).result)
+        feed.observe("Anna", sys.argv[1])
+    print(feed.rank("Ben", k=3, consistency=Consistency.LINEARIZABLE).items)
 """
 
 
@@ -62,6 +58,9 @@ class Hosts:
         self.operator, self.hosts, self.shims = folder / "operator", folder / "hosts", folder / "shims"
         for made in (self.operator, self.hosts, self.shims):
             made.mkdir()
+        self.cache = folder / "cache"
+        """/var/cache of all hosts, so that only the first one compiles."""
+        self.cache.mkdir()
         for name, text in SHIMS.items():
             (self.shims / name).write_text(f"#!/bin/bash\n{text}\n", encoding="utf-8")
             (self.shims / name).chmod(0o755)
@@ -93,6 +92,7 @@ class Hosts:
         for name in ("opt/units", "var/lib"):
             (own / name).mkdir(parents=True, exist_ok=True)
         mounts = [f"mount --bind {own}/{name} /{name}" for name in ("opt", "var/lib")]
+        mounts += [f"mount --bind {self.cache} /var/cache"]
         mounts += [f"mount -t tmpfs none {hidden}" for hidden in (self.hosts, self.operator)]
         text = "\n".join([*mounts, command.replace("/etc/systemd/system", "/opt/units")])
         self._run(f"n{number}", ["unshare", "--mount", "bash", "-ec", text], Path("/"))
@@ -102,12 +102,14 @@ class Hosts:
         lines = (
             "cp -r /var/lib/ridethrough/program",
             "/opt/ridethrough/venv/bin/pip",
+            "cd /opt/ridethrough && XDG_CACHE_HOME",
             "cp /var/lib/ridethrough/ridethrough.service",
         )
         for line in lines:
             self.on_host(number, self.command(line))
         log = self.hosts / address(number) / "opt" / "log"
         wait_until(lambda: '"serving"' in log.read_text(encoding="utf-8"), f"node {number} serves: {log.read_text('utf-8')}")
+        assert '"compiling"' not in log.read_text(encoding="utf-8")
 
     def end(self, number: int) -> None:
         """End the node of a host, and delete all files of the host."""
@@ -128,8 +130,7 @@ def hosts(tmp_path: Path) -> Iterator[Hosts]:
 
 
 def test_three_hosts_are_set_up_as_the_page_says_and_a_lost_one_is_replaced(hosts: Hosts) -> None:
-    # The ranking model would take a minute to start, because each host must compile it first.
-    hosts.operate(hosts.command("ridethrough cluster deploy clusters/production") + " --machine kv")
+    hosts.operate(hosts.command("ridethrough cluster deploy clusters/production"))
     hosts.operate("cd clusters/production\n" + hosts.command("scp -r nodes/n"))
     for number in (1, 2, 3):
         hosts.start(number)
