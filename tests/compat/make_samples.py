@@ -107,10 +107,11 @@ class Release:
     def names(self):
         """Returns the dotted names that the documentation imports or mentions, with the attributes that it uses."""
         found = set()
-        for page in [self.code / "README.md", *(path for end in ("md", "py") for path in self.code.glob(f"docs/**/*.{end}"))]:
+        patterns = ("README.md", "docs/**/*.md", "docs/**/*.py", "sim/examples/*.py")
+        for page in (path for pattern in patterns for path in self.code.glob(pattern)):
             text = page.read_text()
-            found.update(re.findall(r"(?<![\w./-])(?:consensus|node|sim)(?:\.[A-Za-z]\w*)+", text))
-            for module, names in re.findall(r"from ((?:consensus|node|sim)[\w.]*) import ([\w, ]+)", text):
+            found.update(re.findall(r"(?<![\w./-])(?:consensus|node|ridethrough|sim)(?:\.[A-Za-z]\w*)+", text))
+            for module, names in re.findall(r"from ((?:consensus|node|ridethrough|sim)[\w.]*) import ([\w, ]+)", text):
                 for name in re.findall(r"\w+", names):
                     found.add(f"{module}.{name}")
                     found.update(f"{module}.{name}.{part}" for part in re.findall(rf"(?<![\w./]){name}\.(\w+)", text))
@@ -197,6 +198,8 @@ def main(commit):
             shutil.move(release.folder / file, kept)
         shutil.copytree(release.code / "sim/scenarios", kept / "scenarios")
         shutil.copytree(release.code / "docs/examples", kept / "docs/examples", ignore=shutil.ignore_patterns("*.ipynb", "*.md"))
+        for example in release.code.glob("sim/examples/[a-z]*.py"):  # the tests run them as a user's code
+            shutil.copy(example, kept / "docs/examples")
         paths = (release.folder, release.code, temp, Path(sys.executable).parent, HERE.parents[1])
         pack(kept, HERE / "samples" / f"{commit}.tar.xz", paths)
     parts = []

@@ -29,7 +29,7 @@ LOSSES = {"bad_snapshot", "diverged", "healed", "installed", "crashed", "cannot_
 
 
 def test_the_samples_have_what_they_are_to_test_and_nothing_that_ages():
-    for release, journal in zip(WRITERS, (1, 3, 2), strict=True):
+    for release, journal in zip(WRITERS, (1, 3, 3, 2), strict=True):
         found = {name: data for name, (data, _) in files(release).items()}
         assert {segment.decode_header(data)[0].version for name, data in found.items() if "/journal-" in name} == {journal}
         for kind, nodes in zip(CLUSTERS, (3, 3, 4), strict=True):
@@ -56,7 +56,7 @@ def test_configurations_marks_and_logs_are_read_as_they_were_written(release, tm
         for node in cluster.nodes:
             home = cluster.node_folder(node.id)
             config, _ = config_file.load(home / "config.toml")
-            assert config.storage.hash == ("blake3" if release == "360b5e8b" else "sha256")
+            assert config.storage.hash == ("blake3" if release in RELEASES[1:] else "sha256")
             assert read_marks(home / "data", home / "platter").files
         was, now = (
             recorded(release)["clusters"][kind]["verify"],
@@ -67,9 +67,10 @@ def test_configurations_marks_and_logs_are_read_as_they_were_written(release, tm
         assert lost(shape(was), shape(now)) == []
 
 
-def test_a_state_gives_the_same_snapshot_as_in_the_last_release(tmp_path):
+@pytest.mark.parametrize("release", RELEASES[1:])
+def test_a_state_gives_the_same_snapshot_as_in_a_release(release, tmp_path):
     """Members of a BFT cluster sign the hash of a snapshot, so releases that run together must make the same bytes."""
-    cluster = layout.load(unpack(RELEASES[-1], tmp_path) / "kv")
+    cluster = layout.load(unpack(release, tmp_path) / "kv")
     _, chunks = snapshot.newest(ReadOnlyDisk(cluster.node_folder("n1") / "data"), Identity(cluster.cluster, "n1"))
     state = ReplicatedState(KvMachine())
     state.restore(chunks)
@@ -124,8 +125,9 @@ def test_a_cluster_starts_whole_and_answers_as_before(release, kind, tmp_path):
 
 
 @pytest.mark.process
-def test_a_backup_is_recovered(tmp_path):
-    unpack("360b5e8b", tmp_path)
+@pytest.mark.parametrize("release", RELEASES[1:])
+def test_a_backup_is_recovered(release, tmp_path):
+    unpack(release, tmp_path)
     done = Cli(tmp_path / "new").inside(
         "recover", str(tmp_path / "backup"), str(tmp_path / "new"), "--nodes", "1", "--domains", "1"
     )
