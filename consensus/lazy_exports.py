@@ -19,14 +19,14 @@ def export_lazily(package: str) -> None:
     def find(name: str) -> object:
         if name not in namespace["__all__"]:
             raise AttributeError(f"module {package!r} has no attribute {name!r}")
-        module, original = _imports(namespace["__file__"])[name]
+        module, original = imports_of(namespace["__file__"])[name]
         namespace[name] = getattr(import_module(module), original)
         return namespace[name]
 
     namespace.update(__getattr__=find, __dir__=lambda: sorted({*namespace, *namespace["__all__"]}))
 
 
-def _imports(file: str) -> dict[str, tuple[str, str]]:
+def imports_of(file: str) -> dict[str, tuple[str, str]]:
     """Returns name -> (module, its name there) for the `from` imports of a source file."""
     import ast  # nodes use no exported name, and do not pay for this import
 

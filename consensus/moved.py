@@ -444,10 +444,19 @@ MOVED: Final = {
     "sim.virtual.watched_sender": "sim.virtual.host",
     "sim.workload.patience": "sim.workload.retries",
     "sim.workload.record": "sim.workload.client_operations",
+    # 31bbd3b0
+    "sim.local.pytest_plugin": "ridethrough.pytest_plugin",
 }
 """Old -> new, as `module` or `module:name`. The line of a package covers the modules in it that have no line of their own. If
 something moves again, change the right side. A path that still exists cannot have a line of its own: list the names that have
 left it, or write `package:*` for a module whose path a package has taken."""
+
+MOVED_EXAMPLES: Final = {
+    f"docs.examples.{name}": f"sim.examples.{name}"
+    for name in ("bank", "bank_properties", "bank_total", "brown_out", "fixed_leader", "paxos")
+}
+"""Old -> new. Unlike the paths above, these may be a user's, and then the user's module is meant. Each also has a small file in
+`docs/examples`, for programs that import it before any of our packages."""
 
 
 def current(module: str) -> str:
@@ -536,19 +545,34 @@ class _Alias:
         return code
 
 
+def _alias(old: str, new: str) -> ModuleSpec | None:
+    from importlib.util import find_spec  # only programs that use an old path pay for this import
+
+    if (real := find_spec(new)) is None:
+        return None
+    loader: Any = _Alias(real)
+    alias = ModuleSpec(old, loader, origin=real.origin, is_package=real.submodule_search_locations is not None)
+    alias.has_location = real.has_location
+    return alias
+
+
+class _ExampleFinder:
+    """Finds the examples under their old names if a user's package `docs` hides ours."""
+
+    def find_spec(self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
+        if fullname == "docs.examples":
+            return ModuleSpec(fullname, None, is_package=True)
+        if fullname in MOVED_EXAMPLES:
+            return _alias(fullname, MOVED_EXAMPLES[fullname])
+        return None
+
+
 class _Finder:
     def find_spec(self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
         if not fullname.startswith(("consensus.", "node.", "sim.")):
             return None
         if (new := current(fullname)) != fullname:
-            from importlib.util import find_spec  # only programs that use an old path pay for this import
-
-            if (real := find_spec(new)) is None:
-                return None
-            loader: Any = _Alias(real)
-            alias = ModuleSpec(fullname, loader, origin=real.origin, is_package=real.submodule_search_locations is not None)
-            alias.has_location = real.has_location
-            return alias
+            return _alias(fullname, new)
         spec = PathFinder.find_spec(fullname, path) if fullname in _old_names() else None
         if spec is not None and type(spec.loader) is SourceFileLoader:
             spec.loader = SourceLoader(fullname, spec.loader.path)
@@ -560,4 +584,5 @@ def install() -> None:
     if not any(isinstance(finder, _Finder) for finder in sys.meta_path):
         # Before Python's own finder, which would load a module of a moved package a second time, under its old path.
         sys.meta_path.insert(0, _Finder())
+        sys.meta_path.append(_ExampleFinder())  # last, so that a user's own module wins
     add_old_names()

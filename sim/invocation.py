@@ -1,7 +1,8 @@
 """How the user has called this program, so that hints and replay lines can be copied and run.
 
-There are three ways: `ridethrough drill`, `python -m sim.cli drill`, and `python scripts/drill.py`. They are told apart by
-`sys.argv[0]`, which worker processes and the processes of mutants inherit. Programs that use the Python API get the first.
+The ways are `ridethrough drill`, `python -m ridethrough drill`, `python -m sim.cli drill` and `python scripts/drill.py`. They are
+told apart by `sys.argv[0]`, which worker processes and the processes of mutants inherit. Programs that use the Python API get the
+first.
 """
 
 from __future__ import annotations
@@ -48,6 +49,8 @@ def command(tool: str) -> str:
     called = Path(sys.argv[0])
     if by_script():
         return f"{python()} {shlex.quote(_relative(called.with_name(SCRIPTS[tool])))}"
+    if called.parts[-2:] == (PROGRAM, "__main__.py"):
+        return f"{python()} -m {PROGRAM} {tool}"
     if called.parts[-3:] == ("sim", "cli", "__main__.py"):
         return f"{python()} -m sim.cli {tool}"
     return f"{_program(called) if called.name == PROGRAM else PROGRAM} {tool}"

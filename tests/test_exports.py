@@ -5,10 +5,12 @@ import importlib
 import re
 import subprocess
 import sys
+from operator import attrgetter
 from pathlib import Path
 
 import pytest
 
+import ridethrough
 from consensus import moved
 
 ROOT = Path(__file__).parents[1]
@@ -34,6 +36,15 @@ PUBLIC = {
     "sim.systems": "Node Refused System",
     "sim.virtual": "Course Host Kind MachineSubject Oracle Plan ProtocolSubject Running TURN UNTIL_THE_END World",
 }
+OF_MODULES = {"consensus.core": "EntryKind entry_position", "consensus.marks": "sometimes", "consensus.quorum": "has_majority"}
+"""Public names that only `ridethrough` exports, by the module that defines them."""
+PAGE = (ROOT / "docs/reference/python-api.md").read_text()
+LISTED = [
+    (name, package, original or name.rpartition(".")[2])
+    for names, package in re.findall(r"^\| (`.*?) \|.*\| `([\w.]+)` \|$", PAGE, re.M)
+    for name, original in re.findall(r"`([\w.]+)`(?: \(`(\w+)`\))?", names)
+]
+"""(name in `ridethrough`, package with the code, name there), as the reference has them."""
 
 
 @pytest.mark.parametrize("package", PUBLIC)
@@ -45,15 +56,36 @@ def test_a_package_exports_its_public_names(package):
 
 def test_the_reference_lists_exactly_the_public_names():
     listed = {}
-    for package, names in re.findall(r"^\| `([\w.]+)` \|(.*?)\|", (ROOT / "docs/reference/python-api.md").read_text(), re.M):
-        listed.setdefault(package, []).extend(re.findall(r"`(\w+)`", names))
-    assert {package: " ".join(sorted(names)) for package, names in listed.items()} == PUBLIC
+    for _, package, original in LISTED:
+        listed.setdefault(package, []).append(original)
+    assert {package: " ".join(sorted(names)) for package, names in listed.items()} == PUBLIC | OF_MODULES
+
+
+def test_the_front_door_has_exactly_the_listed_names_and_they_are_the_objects_of_the_packages():
+    for name, package, original in LISTED:
+        assert attrgetter(name)(ridethrough) is getattr(importlib.import_module(package), original), name
+    in_modules = [
+        f"{module}.{name}" for module in ("kv", "ranking", "strategies") for name in getattr(ridethrough, module).__all__
+    ]
+    assert {*ridethrough.__all__, *in_modules} == {"__version__", *(name for name, _, _ in LISTED)}
+    assert set(ridethrough.__all__) <= set(dir(ridethrough))
+    assert not hasattr(ridethrough, "Nothing")
+
+
+def test_the_documentation_imports_public_names_from_the_front_door():
+    public = {(package, original) for _, package, original in LISTED}
+    files = [ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("docs/**/*.py"), *ROOT.glob("sim/examples/*.py")]
+    for file in files:
+        for package, names in re.findall(r"from ([\w.]+) import ([\w, ]+)", file.read_text()):
+            assert not public & {(package, name) for name in names.split(", ")}, file
 
 
 @pytest.mark.simulation
 def test_the_project_itself_uses_no_old_path():
     old = []
-    for path in (path for folder in ("consensus", "node", "sim", "docs") for path in (ROOT / folder).rglob("*.py")):
+    for path in (
+        path for folder in ("consensus", "node", "ridethrough", "sim", "docs") for path in (ROOT / folder).rglob("*.py")
+    ):
         modules = [one.module for one in ast.walk(ast.parse(path.read_text())) if isinstance(one, ast.ImportFrom)]
         old += [f"{path}: {module}" for module in modules if moved.current(module) != module]
     assert old == []
@@ -62,7 +94,7 @@ def test_the_project_itself_uses_no_old_path():
 @pytest.mark.process
 def test_importing_a_package_does_not_import_the_simulator():
     """Compiled modules and mutants are chosen later."""
-    program = "import sys, sim.check, sim.drill, sim.explore, sim.faults, sim.virtual; print(*sys.modules)"
+    program = "import sys, ridethrough, sim.check, sim.drill, sim.explore, sim.faults, sim.virtual; print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=True).stdout.split()
     assert "sim.virtual" in loaded
     assert not {"sim.virtual.world", "consensus.core", "numpy"} & set(loaded)

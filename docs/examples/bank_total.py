@@ -1,22 +1,7 @@
-"""An oracle for the state machine `docs.examples.bank`. It checks after every log entry that the total of all accounts on the
-node is still the initial total."""
+"""The old name of `sim.examples.bank_total`."""
 
-from typing import TYPE_CHECKING
+import sys
 
-from docs.examples.bank import ACCOUNTS, EACH, TOTAL
-from sim.virtual import Oracle
+from sim.examples import bank_total
 
-if TYPE_CHECKING:
-    from sim.virtual import Host
-
-
-class BankTotal(Oracle):
-    name = "bank total"
-
-    def applied(self, host: "Host", index: int, chain: bytes) -> None:
-        assert host.replica is not None
-        total = int(host.replica.state.query(TOTAL))
-        if total != ACCOUNTS * EACH:
-            self.violated(
-                f"the accounts of {host.name} have a total of {total} at index {index}, not {ACCOUNTS * EACH}", host.name
-            )
+sys.modules[__name__] = bank_total

@@ -17,7 +17,7 @@ import ipaddress
 import shutil
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from importlib import import_module, metadata
+from importlib import metadata
 from pathlib import Path
 from typing import Any, Final, Protocol
 
@@ -267,10 +267,13 @@ def every_address(host: str) -> str:
 
 def copy_program(target: Path) -> None:
     """Copy the code that a node runs, and write `requirements.txt` with the packages that it needs, in the versions used here."""
+    project = Path(__file__).parents[2]
     for name in ("consensus", "node"):
-        source = import_module(name).__file__
-        assert source is not None
-        shutil.copytree(Path(source).parent, target / name, ignore=_not_for_a_node)
+        shutil.copytree(project / name, target / name, ignore=_not_for_a_node)
+    # A user's protocol or machine imports its names from there.
+    (target / "ridethrough").mkdir()
+    for name in ("__init__.py", "_packages.py", "kv.py", "ranking.py"):
+        shutil.copy(project / "ridethrough" / name, target / "ridethrough")
     lines = [f"{name}=={metadata.version(name)}\n" for name in PACKAGES]
     (target / "requirements.txt").write_text("".join(lines), encoding="utf-8")
 

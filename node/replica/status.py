@@ -12,8 +12,10 @@ MISSED_US: Final = 3_000_000
 
 
 class OptionalFields(TypedDict, total=False):
-    """The fields that a status may lack. The first two come from a real node's process, so a simulated node has neither."""
+    """The fields that a status may lack. The first three come from a real node's process, so a simulated node has none."""
 
+    version: str
+    """The version of Ridethrough that the node runs. Those before 0.4.0 do not say."""
     certificates: dict[str, int]
     """Certificate -> whole days until it expires."""
     not_a_member: str | None

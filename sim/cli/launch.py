@@ -16,6 +16,7 @@ import click
 from click.shell_completion import get_completion_class
 
 from node.io.terminal import echo, tolerate_any_text
+from node.version import VERSION
 from sim import invocation
 from sim.cli import command_line
 from sim.cli.clean import clean
@@ -50,7 +51,7 @@ class _Tools(click.Group):
 
 
 @click.group(cls=_Tools, commands=[click.Command(name, short_help=tool.summary) for name, tool in TOOLS.items()])
-@click.version_option(package_name="ridethrough", message="%(package)s %(version)s")
+@click.version_option(VERSION, message="ridethrough %(version)s")
 def ridethrough() -> None:
     """A replicated log of ranking-model state that rides through power cuts, and a harness that tests it.
 

@@ -225,7 +225,7 @@ def _subject(
         else:
             system = system() if isinstance(system, type) else system
             if not isinstance(system, System):
-                raise SystemUnavailable(f"{system!r} is no sim.systems.System")
+                raise SystemUnavailable(f"{system!r} is no ridethrough.System")
             module = type(system).__module__
             name = f"{Path(sys.argv[0]).stem if module == '__main__' else module}:{type(system).__name__}"
             system.check()

@@ -221,9 +221,9 @@ def _verdict(
 def facts_of(run: RecordedRun, scenario: Scenario) -> RunFacts:
     """Returns how the run was made."""
     facts = run.facts
-    return RunFacts(
-        facts["seed"], facts["command"], scenario.name, facts["duration_s"], _versions(), _machine(), facts["begin_us"]
-    )
+    # The releases that did not record their version all called themselves 0.1.0.
+    versions = {"ridethrough": facts.get("version", "0.1.0"), **_versions()}
+    return RunFacts(facts["seed"], facts["command"], scenario.name, facts["duration_s"], versions, _machine(), facts["begin_us"])
 
 
 def add_description(verdict: RunVerdict, run: RecordedRun, scenario: Scenario, served: Goodput) -> None:

@@ -21,6 +21,7 @@ from node.io.client.client import Client
 from node.io.client.types import Event, EventHook, NodeUnavailable
 from node.io.config import plugins
 from node.io.monitoring.alarms import Watch
+from node.version import VERSION
 from sim.check.history import HistoryWriter, Operation
 from sim.drill.faults import Faults
 from sim.drill.live import Live, Watcher
@@ -425,6 +426,7 @@ class Drill:
             record["until_us"] = record["until_us"] or cluster.now()
         facts = {
             "format": run_folder.FORMAT,
+            "version": VERSION,
             "scenario": self.scenario.name,
             "seed": self.seed,
             "command": self.command,

@@ -14,7 +14,7 @@ from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
 from types import ModuleType
 
-from sim.engine.sources import PACKAGES, EngineError
+from sim.engine.sources import PACKAGES, EngineError, is_our_example
 
 
 @dataclass(slots=True, frozen=True)
@@ -43,7 +43,9 @@ def collect(names: Sequence[str]) -> dict[str, Module]:
         if top not in named and _is_library(top):
             continue
         spec = _find(name)
-        if spec is None or (spec.origin is not None and not (spec.origin.endswith(".py") and os.path.isfile(spec.origin))):
+        if spec is None or is_our_example(name, spec):
+            continue
+        if spec.origin is not None and not (spec.origin.endswith(".py") and os.path.isfile(spec.origin)):
             continue
         source = b"" if spec.origin is None else Path(spec.origin).read_bytes()
         found[name] = Module(spec.origin, source, spec.submodule_search_locations is not None)

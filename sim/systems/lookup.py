@@ -50,7 +50,7 @@ def named(system: str | System | type[System]) -> tuple[str, System]:
         return system, find(system)
     made = system() if isinstance(system, type) else system
     if not isinstance(made, System):
-        raise SystemUnavailable(f"{system!r} is no sim.systems.System")
+        raise SystemUnavailable(f"{system!r} is no ridethrough.System")
     _check_attributes(made)
     made.check()
     module = type(made).__module__
@@ -86,7 +86,7 @@ def _own(spec: str) -> type[System]:
     except plugins.PluginError as error:
         raise SystemUnavailable(str(error)) from None
     if not (inspect.isclass(kind) and issubclass(kind, System)):
-        raise SystemUnavailable(f"system {spec!r}: {name} must be a subclass of sim.systems.System")
+        raise SystemUnavailable(f"system {spec!r}: {name} must be a subclass of ridethrough.System")
     if inspect.isabstract(kind):
         raise SystemUnavailable(f"system {spec!r}: {name} has no method {', '.join(sorted(kind.__abstractmethods__))}")
     for method, model in inspect.getmembers(System, inspect.isfunction):

@@ -12,7 +12,6 @@ import sys
 import threading
 from collections.abc import Mapping, Sequence
 from contextlib import closing
-from importlib import metadata
 from pathlib import Path
 from typing import Final
 
@@ -33,6 +32,7 @@ from node.kv.machine import LONG_MISMATCH, MISMATCH, OK
 from node.protocol import Consistency
 from node.storage.journal import Journal
 from node.storage.segment import Identity
+from node.version import VERSION
 from sim.installation import module_command
 from sim.systems.system import TIMEOUT_S, Command, Node, Refused, System
 
@@ -62,10 +62,7 @@ class Ridethrough(System):
     promise = "A write is acknowledged when a majority of the nodes have it on disk, and operations are linearizable."
 
     def version(self) -> str:
-        try:
-            return metadata.version("ridethrough")
-        except metadata.PackageNotFoundError:
-            return ""
+        return VERSION
 
     def install(self, node: Node, cluster: Sequence[Node]) -> Sequence[Command]:
         return [[*module_command("sim.systems.ridethrough"), node.data / "ridethrough", node.name]]

@@ -15,8 +15,8 @@ from consensus.bft.core import BftCore
 from consensus.bft.timing import Timing as BftTiming
 from consensus.core import CoreView, Out, Record, Refusal, encode_entry
 from consensus.raft import RaftCore, Timing, records
-from docs.examples.fixed_leader import Append, FixedLeader
 from sim.conformance.protocol_bench import Bench, storm
+from sim.examples.fixed_leader import Append, FixedLeader
 from sim.faults.byzantine.committee import committee, notary
 from sim.selfcheck.mutants.catalogue import ROOT
 

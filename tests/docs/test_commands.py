@@ -83,7 +83,7 @@ GIVEN: Final = {
         "for name in before after; do ridethrough bench throughput --in-flight 10 --seconds 1 --repeat 1 --out $name.json; done"
     ),
     r"bounded\(500\)": "ridethrough cluster observe 42:10 1:20 1:30; sleep 1",
-    r"hasty_leader:": "sed 's/out.wait.append((peer, Append(/out.now.append((peer, Append(/' docs/examples/fixed_leader.py"
+    r"hasty_leader:": "sed 's/out.wait.append((peer, Append(/out.now.append((peer, Append(/' sim/examples/fixed_leader.py"
     " > hasty_leader.py",
     r"toy:Toy.*runs/second": "sed -i 's/file.write(value)/&; file.flush(); os.fsync(file.fileno())/' store.py",
     r"toy:Toy.*runs/third": "sed -i 's/os.replace.*/&; d = os.open(folder, os.O_RDONLY); os.fsync(d); os.close(d)/' store.py",

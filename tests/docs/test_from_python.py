@@ -19,7 +19,7 @@ def test_a_program_of_the_tutorial_runs_and_leaves_no_temporary_folder(program, 
     (tmp_path / "example.py").write_text(program)
     temporary = tmp_path / "tmp"
     temporary.mkdir()
-    runner = ["-m", "pytest", "-p", "sim.local.pytest_plugin"] if "def test_" in program else []
+    runner = ["-m", "pytest", "-p", "ridethrough.pytest_plugin"] if "def test_" in program else []
     done = subprocess.run(
         [sys.executable, "-W", "error::ResourceWarning", *runner, "example.py"], cwd=tmp_path, capture_output=True, text=True,
         env={**os.environ, "TMPDIR": str(temporary), "PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}, timeout=180,

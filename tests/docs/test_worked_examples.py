@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from consensus.core import Out
-from docs.examples.bank import Bank
-from docs.examples.brown_out import BROWN_OUT
-from docs.examples.fixed_leader import FixedLeader
+from sim.examples.bank import Bank
+from sim.examples.brown_out import BROWN_OUT
+from sim.examples.fixed_leader import FixedLeader
 from sim.explore.swarm import Options, draw
 from sim.faults.fault import Fault
 from sim.virtual.faults import catalogue
@@ -25,10 +25,10 @@ from sim.virtual.world import observed
 pytestmark = pytest.mark.simulation
 
 ROOT = Path(__file__).parents[2]
-EXAMPLES = sorted((ROOT / "docs/examples").glob("*.py"))
+EXAMPLES = sorted((ROOT / "sim/examples").glob("[a-z]*.py"))
 PAGE = (ROOT / "docs/how-to/bring-your-own.md").read_text(encoding="utf-8")
-LEADER = "docs.examples.fixed_leader:FixedLeader"
-BANK = {"machine": "docs.examples.bank:Bank", "oracles": ("docs.examples.bank_total:BankTotal",)}
+LEADER = "sim.examples.fixed_leader:FixedLeader"
+BANK = {"machine": "sim.examples.bank:Bank", "oracles": ("sim.examples.bank_total:BankTotal",)}
 
 
 @pytest.fixture
@@ -39,7 +39,7 @@ def brown_out(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("path", EXAMPLES, ids=lambda path: path.stem)
 def test_an_example_has_at_most_100_lines_and_the_page_links_to_it(path: Path) -> None:
     assert len(path.read_text(encoding="utf-8").splitlines()) <= 100 or path.stem == "paxos"  # a whole protocol
-    assert f"(../examples/{path.name})" in PAGE
+    assert f"(../../sim/examples/{path.name})" in PAGE
     assert path.stem in PAGE
 
 
@@ -122,7 +122,7 @@ def test_everything_is_restored_after_a_brown_out() -> None:
 @pytest.mark.slow
 def test_the_example_properties_hold_and_explore_finds_the_example_protocol() -> None:
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "docs/examples/bank_properties.py"],
+        [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "sim/examples/bank_properties.py"],
         cwd=ROOT,
         capture_output=True,
         text=True,

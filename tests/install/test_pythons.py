@@ -27,7 +27,7 @@ print("%d.%d%s" % (*sys.version_info[:2], "t" if sysconfig.get_config_var("Py_GI
 
 IMPORT_ALL = """
 import importlib, pkgutil
-for top in ("consensus", "node", "sim"):
+for top in ("consensus", "node", "ridethrough", "sim"):
     for module in pkgutil.walk_packages(importlib.import_module(top).__path__, top + "."):
         try:
             if not module.name.endswith(".__main__"):

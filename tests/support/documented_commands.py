@@ -193,7 +193,8 @@ class Sandbox:
         self.home = home
         self.folder = home / "checkout"
         self.folder.mkdir()
-        for name in ("Makefile", "consensus", "constraints.txt", "node", "pyproject.toml", "scripts", "sim", "tests"):
+        packages = ("consensus", "node", "ridethrough", "sim")
+        for name in (*packages, "Makefile", "constraints.txt", "pyproject.toml", "scripts", "tests"):
             (self.folder / name).symlink_to(ROOT / name)
         shutil.copytree(ROOT / "docs", self.folder / "docs")  # `--own` takes no folder outside the current one
         (self.folder / ".venv").symlink_to(sys.prefix)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from docs.examples.fixed_leader import FixedLeader
+from sim.examples.fixed_leader import FixedLeader
 from sim.virtual.subjects import ProtocolSubject
 
 EVERY_NODE = ProtocolSubject("every-node", FixedLeader, vital=1, quorum=lambda nodes: nodes, budget=lambda nodes: 0)

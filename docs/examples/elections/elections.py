@@ -2,9 +2,7 @@
 
 from random import Random
 
-from consensus import CoreView
-from sim.faults import Theme, Topology
-from sim.virtual import Host, Oracle, World
+from ridethrough import CoreView, Host, Oracle, Theme, Topology, World
 
 MOST_TERMS = 5
 

@@ -7,9 +7,11 @@ simulations.
 
 from __future__ import annotations
 
+import contextlib
 import importlib
 import inspect
 import os
+import re
 import sys
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
@@ -19,6 +21,7 @@ from typing import Any, Final
 
 from consensus import wire
 from consensus.core import Core, NodeId
+from consensus.moved import MOVED_EXAMPLES
 from node.machine import Machine
 
 FIRST_KIND: Final = 100
@@ -123,7 +126,7 @@ def check_protocol(spec: str, members: Sequence[NodeId]) -> None:
     except PluginError:
         raise
     except Exception as error:
-        raise PluginError(f"protocol {spec!r} fails with {len(members)} members: {type(error).__name__}: {error}") from error
+        raise PluginError(f"protocol {spec!r} fails with {len(members)} members: {_describe(error)}") from error
 
 
 def machine(spec: str) -> MachineDescription:
@@ -165,7 +168,7 @@ def check_machine(spec: str) -> None:
     except PluginError:
         raise
     except Exception as error:
-        raise PluginError(f"machine {spec!r} cannot be made: {type(error).__name__}: {error}") from error
+        raise PluginError(f"machine {spec!r} cannot be made: {_describe(error)}") from error
 
 
 def problems(protocol: str, machine: str, members: Sequence[NodeId]) -> dict[str, str]:
@@ -202,12 +205,38 @@ def import_module(module: str, what: str) -> Any:
         return importlib.import_module(module)
     except ModuleNotFoundError as error:
         found = not f"{module}.".startswith(f"{error.name}.")  # True: the missing module is one that `module` imports
-        hint = "" if found else f"; modules are searched where Python searches, and in the current folder ({os.getcwd()})"
+        if not found and module in MOVED_EXAMPLES:  # no import hook is asked if a user's `docs.py` is in the way
+            with contextlib.suppress(ModuleNotFoundError):
+                return importlib.import_module(MOVED_EXAMPLES[module])
+        hint = _name_clash(str(error))
+        if not found and not hint:
+            hint = f"; modules are searched where Python searches, and in the current folder ({os.getcwd()})"
         raise PluginError(f"{what}: cannot import {module}: {error}{hint}") from None
     except ImportError as error:
-        raise PluginError(f"{what}: cannot import {module}: {error}") from None
+        raise PluginError(f"{what}: cannot import {module}: {error}{_name_clash(str(error))}") from None
     except (Exception, SystemExit) as error:
-        raise PluginError(f"{what}: cannot import {module}, it raised {type(error).__name__}: {error}") from error
+        raise PluginError(f"{what}: cannot import {module}, it raised {_describe(error)}") from error
+
+
+def _describe(error: BaseException) -> str:
+    """Returns the text for an exception of a plugin's code."""
+    return f"{type(error).__name__}: {error}{_name_clash(str(error))}"
+
+
+def _name_clash(message: str) -> str:
+    """Returns advice to append to an error message, if that quotes the name of one of our packages and the user has a module of
+    the same name. Otherwise returns an empty string."""
+    searched = [Path(folder).absolute() for folder in (*more_folders(), os.getcwd(), *sys.path)]
+    folders = [folder for folder in searched if not os.path.isfile(folder / "consensus" / "moved.py")]  # no copy of this project
+    for name in re.findall(r"'(consensus|node|sim)['.]", message):
+        for folder in folders:
+            for place in (folder / f"{name}.py", folder / name):
+                if (place.suffix and os.path.isfile(place)) or any(place.glob("*.py")):
+                    return (
+                        f"; {place} has the same name as Ridethrough's package {name!r}, which hides it: rename it, or move it "
+                        "into a package of your own"
+                    )
+    return ""
 
 
 def search_current_folder() -> None:
@@ -216,13 +245,8 @@ def search_current_folder() -> None:
 
 
 def _search(here: str) -> None:
-    project = str(Path(__file__).parents[3])
-    if here in sys.path:
-        return
-    # An editable installation is not on the path, but searched after it. So a user's `sim.py` would come first.
-    if project not in sys.path and any(Path(here, name).exists() for name in ("sim.py", "sim/__init__.py")):
-        sys.path.append(project)
-    sys.path.append(here)
+    if here not in sys.path:
+        sys.path.append(here)
 
 
 def more_folders() -> list[str]:
@@ -241,6 +265,7 @@ def load(spec: str, what: str, builtin: str = "") -> Any:
         _search(folder)
     found = import_module(module, f"{what} {spec!r}")
     if not hasattr(found, name):
-        there = [key for key, value in vars(found).items() if inspect.isclass(value) and value.__module__ == module]
-        raise PluginError(f"{what} {spec!r}: {module} has no {name!r}; it has {', '.join(there) or 'no classes'}")
+        there = [key for key, value in vars(found).items() if inspect.isclass(value) and value.__module__ == found.__name__]
+        hint = _name_clash(repr(module)) or f"; it has {', '.join(there) or 'no classes'}"
+        raise PluginError(f"{what} {spec!r}: {module} has no {name!r}{hint}")
     return getattr(found, name)

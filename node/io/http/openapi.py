@@ -16,7 +16,6 @@ from node.io.http.calls import UNMEASURED
 from node.io.http.parameters import CONSISTENCY, MAX_INDEX, SCHEMAS, integer_schema
 from node.io.http.routes import manage, ranking, test_model
 from node.io.http.routes.models import MODELS
-from node.io.http.routes.status import own_version
 from node.io.http.tensors import FLOATS, HEADER_LENGTH, INTEGERS, MAX_DIMENSIONS
 from node.io.http.wire import BINARY, JSON, OPENAPI
 from node.io.monitoring.metrics import CONTENT_TYPE
@@ -24,6 +23,7 @@ from node.ranking.batches import LARGEST_FACTOR
 from node.ranking.commands import LIVE, MAX_BIAS, MAX_ROWS, MAX_TITLE, MAX_VALUE, SERVING, TABLE_NAMES
 from node.ranking.ids import MAX_ID
 from node.ranking.settings import ModelSettings, model_bounds
+from node.version import VERSION
 
 Schema = dict[str, Any]
 
@@ -495,7 +495,7 @@ def render(routes: Iterable[tuple[str, str]], protocol: str) -> bytes:
             "openapi": "3.1.0",
             "info": {
                 "title": "Ridethrough",
-                "version": own_version(),
+                "version": VERSION,
                 "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
                 "description": "Rank items, train the model, and check the health of a node. HEAD works where GET does. Inference"
                 " requests may have binary tensors, as in the Open Inference Protocol's extension.",

@@ -50,6 +50,7 @@ from node.replica.finality import Proof
 from node.replica.replica import Effects
 from node.requests.queries import Read, T
 from node.storage.snapshot import SnapshotError
+from node.version import VERSION
 
 SLOW_TURN_US: Final = 50_000
 """Time between two heartbeats. A turn that takes longer delays them, so it is counted and logged."""
@@ -142,6 +143,7 @@ class Node:
         self.disk = FileDisk(config.data, config.storage.platter)
         try:
             self.replica = recover(config, self.disk)
+            self.replica.process_status["version"] = VERSION
         except BaseException:
             self.disk.close()
             raise
@@ -283,6 +285,7 @@ class Node:
             nursery.start_soon(self._run_http, self._http_thread)
         log.info(
             "serving",
+            version=VERSION,
             node=config.node,
             cluster=config.cluster,
             machine=config.machine,

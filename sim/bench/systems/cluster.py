@@ -13,7 +13,6 @@ import signal
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, nullcontext
-from importlib import metadata
 from itertools import cycle
 from pathlib import Path
 from typing import Any, Final
@@ -39,6 +38,7 @@ from node.io.security import certificates
 from node.io.security.credentials import Credentials
 from node.kv import get, put
 from node.protocol import Answer, Consistency, Hello, Ping, Pong, Query, QueryRefused
+from node.version import VERSION
 from sim.bench.loads import READ, Load, LoadRecorder
 from sim.bench.systems.system import (
     DRAIN_S,
@@ -136,7 +136,7 @@ class OwnCluster:
     """A running cluster of this project's nodes."""
 
     cores_per_server = 1
-    version = metadata.version("ridethrough")
+    version = VERSION
 
     def __init__(self, folder: Path, protocol: str, members: tuple[config.Member, ...], servers: Servers, size: int) -> None:
         self._folder = folder

@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from importlib import metadata
 from pathlib import Path
 from time import strftime
 from typing import Any, Final
 
 from node.io.config.plugins import is_plugin
+from node.version import VERSION
 from sim.bench.machine import Environment, environment
 from sim.bench.page import shown
 from sim.bench.statistics import Interval, mean_interval, percentile
@@ -56,7 +56,7 @@ class Repetition:
 
 def simulate(setup: Setup, protocols: Sequence[str], clients: Sequence[str], first_seed: int, repetition: int) -> Repetition:
     """Simulate each protocol with a client in each of the regions `clients`. Repetition 1 has the seed `first_seed`."""
-    version, date = metadata.version("ridethrough"), strftime("%Y-%m-%d")
+    version, date = VERSION, strftime("%Y-%m-%d")
     found = Repetition(machine_name(), {**environment(), "ridethrough": version, "cores": os.cpu_count() or 1, "date": date})
     seed = first_seed + repetition - 1
     for client in clients:

@@ -26,7 +26,7 @@ from sim.cli.bench.protocol_option import check_protocol, protocols_option
 from sim.cli.bench.wan import usual_setup
 from sim.cli.command_line import Finite
 
-PAXOS: Final = "docs.examples.paxos:Paxos"
+PAXOS: Final = "sim.examples.paxos:Paxos"
 SECTION: Final = "ridethrough bench protocols"
 """The name in the markers around the part of a page that this command writes."""
 IMAGE: Final = "benchmarks-protocols.svg"

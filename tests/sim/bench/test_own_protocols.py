@@ -11,15 +11,15 @@ import pytest
 from click.testing import CliRunner, Result
 
 from consensus import wire
-from docs.examples import paxos
 from sim.bench import protocols
 from sim.bench.results import Run
 from sim.bench.scale import measure_scale
 from sim.bench.wan.results import WanRun
 from sim.cli.bench import command, throughput
 from sim.cli.launch import _measures_plugin
+from sim.examples import paxos
 
-PAXOS, FIXED = "docs.examples.paxos:Paxos", "docs.examples.fixed_leader:FixedLeader"
+PAXOS, FIXED = "sim.examples.paxos:Paxos", "sim.examples.fixed_leader:FixedLeader"
 STEADY = ("--jitter", "0", "--outliers", "0", "--seconds", "1", "--rate", "4", "--repeat", "1", "--client", "eu-west-1")
 
 

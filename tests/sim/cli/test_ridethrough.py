@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from node.version import VERSION
 from sim import invocation
 from sim.cli.launch import TOOLS
 
@@ -35,8 +36,10 @@ def test_the_help_lists_every_tool_and_each_has_a_launcher() -> None:
 
 
 def test_the_version_is_that_of_the_project() -> None:
-    version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
-    assert run(PROGRAM, "--version").stdout == f"ridethrough {version}\n"
+    assert run(PROGRAM, "--version").stdout == f"ridethrough {VERSION}\n"
+    built = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]["dynamic"]["version"]
+    assert built == {"attr": "node.version.VERSION"}
+    assert f"\n## {VERSION}" in (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
 
 
 def test_a_misspelt_tool_is_refused_with_a_suggestion() -> None:
@@ -65,7 +68,14 @@ def test_bash_completes_tools_commands_options_and_choices(typed: str, offered: 
 
 @pytest.mark.process
 @pytest.mark.parametrize(
-    "called", ["ridethrough cluster", "bin/ridethrough cluster", "python -m sim.cli cluster", "python scripts/cluster.py"]
+    "called",
+    [
+        "ridethrough cluster",
+        "bin/ridethrough cluster",
+        "python -m ridethrough cluster",
+        "python -m sim.cli cluster",
+        "python scripts/cluster.py",
+    ],
 )
 def test_a_hint_names_the_command_as_it_was_called(called: str, tmp_path: Path) -> None:
     (tmp_path / "scripts").symlink_to(ROOT / "scripts")
@@ -94,7 +104,7 @@ def test_a_users_own_script_is_not_taken_for_a_launcher(tmp_path: Path, monkeypa
 def test_of_the_files_in_the_current_folder_only_a_named_plugin_is_imported(tmp_path: Path) -> None:
     for name in ("node", "sim", "consensus", "random", "trio"):
         (tmp_path / f"{name}.py").write_text(f"open({str(tmp_path / 'imported')!r}, 'a').write({name!r})\n")
-    (tmp_path / "mine.py").write_text((ROOT / "docs/examples/bank.py").read_text() + "\nimport sim.installation\n")
+    (tmp_path / "mine.py").write_text((ROOT / "sim/examples/bank.py").read_text() + "\nimport sim.installation\n")
     try:
         started = run(PROGRAM, "cluster", "up", "--nodes", "1", "--machine", "mine:Bank", "--json", cwd=tmp_path)
         assert json.loads(started.stdout)["ended"] == {}

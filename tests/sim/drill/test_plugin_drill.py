@@ -10,10 +10,10 @@ import pytest
 from virtual_drills import explained, failed, made, run
 
 from consensus.core import Out
-from docs.examples.fixed_leader import FixedLeader
 from node.io.config.plugins import ProtocolDescription
 from sim.check.verdict import PASSED, Cut, exit_code
 from sim.drill.judge import RecordedRun, stopping_cuts
+from sim.examples.fixed_leader import FixedLeader
 from sim.scenario.scenario import ScenarioError, with_machine
 from sim.scenario.targets import stopped_by_partition
 
@@ -23,10 +23,10 @@ SCENARIO = """
 [cluster]
 nodes = 3
 domains = 3
-protocol = "docs.examples.fixed_leader:FixedLeader"
+protocol = "sim.examples.fixed_leader:FixedLeader"
 
 [workload]
-machine = "docs.examples.bank:Bank"
+machine = "sim.examples.bank:Bank"
 
 [[faults]]
 at_s = 0.5
@@ -85,8 +85,8 @@ def test_a_drill_fails_if_the_protocol_acknowledges_entries_that_are_not_durable
 
 def test_a_scenario_can_be_changed_to_another_machine_if_the_machine_has_a_workload(tmp_path: Path) -> None:
     plan = made(tmp_path, '[[cuts]]\nat_s = 1\ndark_s = 1\ndomain = "A"')
-    changed = with_machine(plan, "docs.examples.bank:Bank")
-    assert changed.workload.machine == "docs.examples.bank:Bank"
+    changed = with_machine(plan, "sim.examples.bank:Bank")
+    assert changed.workload.machine == "sim.examples.bank:Bank"
     assert 0 < changed.require.min_writes_per_s <= 1
     with pytest.raises(ScenarioError, match="choose a scenario with a ranking model"):
         with_machine(changed, "ranking")

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from virtual_drills import KV, explained, made, run
 
+from node.version import VERSION
 from sim.check.verdict import PASSED, exit_code
 from sim.scenario import scenario
 
@@ -193,6 +194,7 @@ max_progress_ms = 1000
     assert all(fault["bit"] for fault in verdict["faults"])
     assert all(fault["counts"]["longest_pause_us"] < 1_000_000 for fault in verdict["faults"])
     facts = json.loads((tmp_path / "run" / "run.json").read_text())
+    assert facts["version"] == json.loads((tmp_path / "run" / "verdict.json").read_text())["versions"]["ridethrough"] == VERSION
     assert {name: node.get("disk") for name, node in facts["nodes"].items()} == {
         "n1": None, "n2": "damage", "n3": "erase", "n4": None, "n5": None,
     }  # fmt: skip

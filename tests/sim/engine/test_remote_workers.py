@@ -103,10 +103,10 @@ def dask(bare: Path, installed: Path, tmp_path_factory: pytest.TempPathFactory) 
 
 def test_a_worker_runs_a_protocol_machine_oracle_and_fault_that_only_the_caller_has(dask: Dask, tmp_path: Path) -> None:
     (tmp_path / "mine").mkdir()
-    shutil.copy(ROOT / "docs/examples/fixed_leader.py", tmp_path)
-    shutil.copy(ROOT / "docs/examples/brown_out.py", tmp_path)
+    shutil.copy(ROOT / "sim/examples/fixed_leader.py", tmp_path)
+    shutil.copy(ROOT / "sim/examples/brown_out.py", tmp_path)
     for name in ("bank.py", "bank_total.py"):
-        (tmp_path / "mine" / name).write_text((ROOT / "docs/examples" / name).read_text().replace("docs.examples", "mine"))
+        (tmp_path / "mine" / name).write_text((ROOT / "sim/examples" / name).read_text().replace("sim.examples", "mine"))
     own = "--protocol fixed_leader:FixedLeader --machine mine.bank:Bank --oracle mine.bank_total:BankTotal"
     words = (*EXPLORE, *own.split(), "--plugin-fault", "brown_out:BROWN_OUT", "--fault", "brown-out")
     there = dask.command(tmp_path, *words, "--out", "there")

@@ -227,7 +227,7 @@ def test_a_fault_that_never_has_an_effect_makes_a_short_campaign_void(options: O
 
 def test_a_campaign_is_not_void_after_a_few_seeds_or_with_options_for_which_the_usual_shares_do_not_apply() -> None:
     assert campaign(5, {"kill": 3}, Options(), [KILL, JAM]).exit_code() == EXIT_OK
-    for options in (Options(nodes=3), Options(machine="mine:Mine"), Options("docs.examples.fixed_leader:FixedLeader")):
+    for options in (Options(nodes=3), Options(machine="mine:Mine"), Options("sim.examples.fixed_leader:FixedLeader")):
         assert campaign(50, {"kill": 3}, options, [KILL, JAM]).exit_code() == EXIT_OK
 
 

@@ -13,11 +13,11 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from docs.examples import paxos
-from docs.examples.paxos import Paxos, Slot
 from sim.cli.partition import output
 from sim.conformance import protocol as suite
 from sim.conformance.protocol_bench import Bench
+from sim.examples import paxos
+from sim.examples.paxos import Paxos, Slot
 from sim.explore.exhaust.protocol import canonical, plugin
 from sim.explore.exhaust.scopes import PLUGIN_SCOPES, SCOPES, with_protocol
 from sim.explore.exhaust.search import Search
@@ -29,7 +29,7 @@ from sim.virtual import subjects
 from sim.virtual.plan import Plan
 from sim.virtual.world import observed
 
-PAXOS = "docs.examples.paxos:Paxos"
+PAXOS = "sim.examples.paxos:Paxos"
 
 
 class Pair(NamedTuple):
@@ -73,7 +73,7 @@ def test_paxos_passes_random_plans_and_its_summary_has_only_its_own_marks() -> N
     lines = output.ending(summary, {})
     assert lines[-1].startswith("GREEN")
     assert len(lines) < 20
-    assert sum("[docs/examples/paxos.py:" in line for line in lines) == 3
+    assert sum("[sim/examples/paxos.py:" in line for line in lines) == 3
 
 
 @pytest.mark.simulation

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from docs.examples.brown_out import BROWN_OUT
+from sim.examples.brown_out import BROWN_OUT
 from sim.explore import shrink
 from sim.explore.swarm import Options, draw
 from sim.faults.fault import Fault, FaultError, Topology
@@ -54,8 +54,8 @@ def test_a_kind_knows_the_parameters_that_it_draws_and_no_others(name: str) -> N
         Options(over_budget=True),
         Options(protocol="bft", nodes=0),
         Options(protocol="bft", nodes=7, over_budget=True),
-        Options(protocol="docs.examples.fixed_leader:FixedLeader"),
-        Options(machine="docs.examples.bank:Bank", kinds=("brown-out", "kill")),
+        Options(protocol="sim.examples.fixed_leader:FixedLeader"),
+        Options(machine="sim.examples.bank:Bank", kinds=("brown-out", "kill")),
     ],
 )
 def test_every_drawn_schedule_is_valid(options: Options, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,7 +10,7 @@ from functools import cache
 
 import pytest
 
-from docs.examples.fixed_leader import FixedLeader
+from sim.examples.fixed_leader import FixedLeader
 from sim.explore.swarm import Options, budget, draw
 from sim.faults import shapes
 from sim.faults.fault import FaultError, label
@@ -82,7 +82,7 @@ def test_with_the_option_over_budget_some_plans_damage_more_nodes() -> None:
 
 @pytest.mark.parametrize("over_budget", [False, True])
 def test_nodes_that_a_protocol_needs_are_not_damaged(over_budget: bool) -> None:
-    options = Options(protocol="docs.examples.fixed_leader:FixedLeader", over_budget=over_budget)
+    options = Options(protocol="sim.examples.fixed_leader:FixedLeader", over_budget=over_budget)
     for seed in range(300):
         for fault in draw(seed, options).schedule:
             assert not KINDS[fault.kind].damages or fault.params["node"] != "n1"

@@ -146,12 +146,11 @@ def test_an_interrupt_in_a_notebook_cancels_the_blocking_call():
 
 
 @pytest.mark.process
-def test_the_package_and_the_pytest_plugin_import_only_what_finds_their_names():
+def test_the_pytest_plugin_imports_nothing_but_the_front_door():
     plugin = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["entry-points"]["pytest11"]["ridethrough"]
     program = f"import sys, pytest; before = set(sys.modules); import {plugin}; print(*sorted(set(sys.modules) - before))"
     done = subprocess.run([sys.executable, "-c", program], env=ENVIRONMENT, capture_output=True, text=True, check=True)
-    needed = ["consensus", "consensus.lazy_exports", "consensus.moved", "sim", "sim.local", "sim.local.pytest_plugin"]
-    assert done.stdout.split() == needed
+    assert done.stdout.split() == ["ridethrough", "ridethrough.pytest_plugin"]
 
 
 @pytest.mark.process
@@ -342,7 +341,7 @@ def test_the_fixture_stops_the_cluster_of_a_failed_test_keeps_its_logs_and_says_
         "-m",
         "pytest",
         "-p",
-        "sim.local.pytest_plugin",
+        "ridethrough.pytest_plugin",
         "--strict-markers",
         "--basetemp=base",
         "--tb=line",

@@ -79,7 +79,7 @@ def test_a_class_is_found_in_the_current_folder(own: None) -> None:
         ("folder/own_systems.py:Good", "write own_systems:Good"),
         ("own_systems.py", "write own_systems:Class"),
         ("own_systems:Typo", "has no 'Typo'; it has Good"),
-        ("own_systems:Unrelated", "must be a subclass of sim.systems.System"),
+        ("own_systems:Unrelated", "must be a subclass of ridethrough.System"),
         ("own_systems:Half", "has no method connect, read, write"),
         ("own_systems:FewArguments", r"command\(self, node, cluster\)"),
         ("own_systems:Coroutine", "write must be an ordinary method"),

@@ -118,7 +118,7 @@ def test_valid_plans_are_accepted(edit: Any) -> None:
         Options(over_budget=True),
         Options(nodes=1, clients=64),
         Options(protocol="bft", nodes=0),
-        Options(protocol="docs.examples.fixed_leader:FixedLeader"),
+        Options(protocol="sim.examples.fixed_leader:FixedLeader"),
     ],
 )
 def test_every_drawn_plan_can_be_saved_and_read(options: Options) -> None:

@@ -271,7 +271,7 @@ def test_a_violation_reported_by_a_plugin_oracle_stops_the_run_at_once() -> None
 
 
 def test_a_protocol_without_its_own_oracles_is_checked_by_the_entries_that_its_nodes_commit() -> None:
-    plan = replace(SHORT, protocol="docs.examples.fixed_leader:FixedLeader")
+    plan = replace(SHORT, protocol="sim.examples.fixed_leader:FixedLeader")
     world = observed(plan)
     assert world.run().outcome == OK
     (log,) = [oracle for oracle in world.observers.oracles if oracle.name == "committed log"]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib.metadata
 from typing import Any, Final
 
 import trio
@@ -11,6 +10,7 @@ from node.io.http.calls import Call, Route, status_of
 from node.io.http.wire import RETRY_AFTER, HttpError, Response, bad_request, json_response, unavailable
 from node.io.monitoring.metrics import CONTENT_TYPE
 from node.replica.finality import NoProof, to_json
+from node.version import VERSION
 
 _EXTENSIONS: Final = ["binary_tensor_data", "model_configuration", "parameters", "statistics"]
 
@@ -106,20 +106,12 @@ async def _metrics(call: Call) -> Response:
     return Response(call.backend.render_metrics(), media_type=CONTENT_TYPE)
 
 
-def own_version() -> str:
-    """Returns the version of this package."""
-    try:
-        return importlib.metadata.version("ridethrough")
-    except importlib.metadata.PackageNotFoundError:
-        return "0+checkout"
-
-
 async def _server(call: Call) -> Response:
     """GET /v2: name and version of the server."""
     backend = call.backend
     where = {"node": backend.node, "cluster": backend.cluster, "domain": backend.domain}
     extensions = _EXTENSIONS if backend.machine == "ranking" else []
-    return json_response({"name": "ridethrough", "version": own_version(), "extensions": extensions, "parameters": where})
+    return json_response({"name": "ridethrough", "version": VERSION, "extensions": extensions, "parameters": where})
 
 
 ROUTES: Final = (

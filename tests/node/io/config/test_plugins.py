@@ -9,17 +9,17 @@ from typing import Any
 
 import pytest
 
-from docs.examples import fixed_leader
-from docs.examples.fixed_leader import FixedLeader
 from node.io import documents
 from node.io.config import config, plugins
 from node.io.config import file as config_file
 from node.io.config.plugins import PluginError
 from node.io.server.protocols import make_core
 from node.io.server.recovery import make_machine
+from sim.examples import fixed_leader
+from sim.examples.fixed_leader import FixedLeader
 
 MEMBERS = [{"id": f"n{i}", "domain": "ABC"[i - 1], "address": f"127.0.0.1:720{i}"} for i in (1, 2, 3)]
-LEADER, BANK = "docs.examples.fixed_leader:FixedLeader", "docs.examples.bank:Bank"
+LEADER, BANK = "sim.examples.fixed_leader:FixedLeader", "sim.examples.bank:Bank"
 
 
 def load(folder: Path, **changes: Any) -> tuple[config.NodeConfig, list[str]]:
@@ -51,12 +51,12 @@ class Picky(FixedLeader):
     ("key", "name", "words"),
     [
         ("protocol", "no.such.module:X", "cannot import no.such.module: No module named 'no'; modules are searched where Python"),
-        ("protocol", "docs.examples.fixed_leader:Follower", "has no 'Follower'; it has Append, FixedLeader"),
+        ("protocol", "sim.examples.fixed_leader:Follower", "has no 'Follower'; it has Append, FixedLeader"),
         ("protocol", "json:JSONDecoder", "cannot be made with (node, members, rng)"),
-        ("protocol", "docs.examples.fixed_leader:Append", "does not implement consensus.core.Core; it has no method recover"),
+        ("protocol", "sim.examples.fixed_leader:Append", "does not implement consensus.core.Core; it has no method recover"),
         ("machine", "brought_badly:Machine", "cannot import brought_badly, it raised ZeroDivisionError"),
         ("machine", "json:JSONDecoder", "does not implement node.machine.Machine; it has no method check, apply"),
-        ("machine", "docs.examples.bank:Customers", "cannot be made without arguments"),
+        ("machine", "sim.examples.bank:Customers", "cannot be made without arguments"),
         ("machine", "memory", "'memory' is not known; it must be 'ranking' or 'kv' or 'module:Class'"),
     ],
 )
@@ -70,9 +70,9 @@ def test_an_unusable_plugin_is_reported_when_the_configuration_is_loaded(tmp_pat
 
 def test_a_protocol_that_rejects_its_members_is_reported_with_the_reason(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fixed_leader, "Picky", Picky, raising=False)
-    plugins.check_protocol("docs.examples.fixed_leader:Picky", ["n1", "n2", "n3"])
+    plugins.check_protocol("sim.examples.fixed_leader:Picky", ["n1", "n2", "n3"])
     with pytest.raises(PluginError, match="fails with 2 members: ValueError: an even number of members"):
-        plugins.check_protocol("docs.examples.fixed_leader:Picky", ["n1", "n2"])
+        plugins.check_protocol("sim.examples.fixed_leader:Picky", ["n1", "n2"])
 
 
 def test_every_node_gets_the_members_in_the_same_order(tmp_path: Path) -> None:

@@ -15,6 +15,7 @@ from node.io.http.wire import Head
 from node.io.monitoring.metrics import Metrics
 from node.kv import machine as kv
 from node.ranking.commands import Status, encode_result
+from node.version import VERSION
 
 INFER = "/v2/models/feed/infer"
 
@@ -69,6 +70,7 @@ async def test_status_and_server_metadata_name_the_node() -> None:
     assert (status["node"], status["cluster"], status["domain"], status["term"]) == ("n1", "c0ffee01", "east", 3)
     server = (await request(app, "GET", "/v2")).json
     assert (server["name"], server["parameters"]["node"]) == ("ridethrough", "n1")
+    assert server["version"] == VERSION
 
 
 @pytest.mark.parametrize(
@@ -245,7 +247,7 @@ async def test_a_key_value_node_reads_and_writes_bytes(autojump_clock: Any) -> N
 
 async def test_commands_queries_and_results_of_a_plugin_machine_are_passed_on_unchanged() -> None:
     node = FakeNode()
-    node.machine, node.result = "docs.examples.bank:Bank", b"\x00\xff"
+    node.machine, node.result = "sim.examples.bank:Bank", b"\x00\xff"
     app = App(node)
     done = await request(app, "POST", "/v1/command?deadline_ms=100", b"\x01\x02")
     assert (done.status, done.body, done.headers["x-applied-index"], done.headers["x-place"]) == (200, b"\x00\xff", "41", "2")

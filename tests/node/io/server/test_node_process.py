@@ -22,6 +22,7 @@ from node.io.config.config import Address
 from node.io.security import certificates
 from node.kv import get, put
 from node.protocol import Consistency, Goodbye, Hello, Leader, Ping, Pong, Query, Submit
+from node.version import VERSION
 from sim.local.folder.ports import HOST
 
 pytestmark = pytest.mark.process
@@ -58,6 +59,8 @@ async def test_http_requests_are_answered_as_soon_as_the_node_serves(alone: tupl
     assert node.events("serving")[0]["http"] == f"{HOST}:{made.http['n1']}"
     status, body = await trio.to_thread.run_sync(ask, made.http["n1"], "/readyz/serve")
     assert (status, body["ready"], body["role"]) == (200, True, "leader")
+    _, body = await trio.to_thread.run_sync(ask, made.http["n1"], "/status")
+    assert body["version"] == node.events("serving")[0]["version"] == VERSION
 
 
 async def test_connections_that_break_the_protocol_are_closed_and_the_node_goes_on(alone: tuple[RealCluster, RealNode]) -> None:

@@ -12,7 +12,7 @@ from node.storage.segment import Identity
 from sim.check.audit.audit import audit_folders
 from sim.check.audit.sources import source_of
 
-SOURCE = source_of("docs.examples.fixed_leader:FixedLeader")
+SOURCE = source_of("sim.examples.fixed_leader:FixedLeader")
 
 
 def entry(index: int, payload: bytes = b"") -> bytes:

@@ -406,7 +406,7 @@ def test_a_file_that_is_no_proof_of_this_cluster_is_refused_with_the_reason(tmp_
 
 def test_up_refuses_a_protocol_or_machine_that_the_existing_cluster_does_not_have(tmp_path: Path) -> None:
     cli = Cli(tmp_path / "made")
-    cli.inside("init", "--nodes", "1", "--machine", "docs.examples.bank:Bank")
+    cli.inside("init", "--nodes", "1", "--machine", "sim.examples.bank:Bank")
     for option, value in (("--machine", "kv"), ("--protocol", "bft")):
         assert f"the cluster there has the {option[2:]} " in cli.inside("up", option, value, code=2).stderr
     assert "cannot import nowhere" in cli.inside("init", str(tmp_path / "new"), "--protocol", "nowhere:Leader", code=2).stderr

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import msgpack
 import pytest
 import yaml
 from real_node import RealNode, wait_until
@@ -28,6 +29,7 @@ from node.io.client.types import NotDone
 from node.io.config import file as config_file
 from node.io.security import certificates
 from node.protocol import Consistency
+from node.version import VERSION
 from sim.local.folder.layout import find_ports
 
 pytestmark = pytest.mark.process
@@ -151,12 +153,23 @@ def test_the_program_names_all_packages_that_it_imports(on_hosts: Path) -> None:
     program = on_hosts / "nodes" / "n1" / "program"
     named = {line.partition("==")[0] for line in (program / "requirements.txt").read_text(encoding="utf-8").splitlines()}
     imported: set[str] = set()
-    for path in program.rglob("*.py"):
+    # The front door names `sim` only for type checkers.
+    for path in set(program.rglob("*.py")) - {program / "ridethrough" / "__init__.py"}:
         imported.update(
             re.findall(r"^\s*(?:import|from) (\w+)(?:\.[\w.]+)?(?: import .*| as \w+)?$", path.read_text("utf-8"), re.M)
         )
-    foreign = imported - sys.stdlib_module_names - {"consensus", "node"}
+    foreign = imported - sys.stdlib_module_names - {"consensus", "node", "ridethrough"}
     assert {"pynacl" if name == "nacl" else name for name in foreign} == named
+
+
+@pytest.mark.process
+def test_the_program_alone_knows_its_version_and_has_the_names_that_a_plugin_imports(on_hosts: Path) -> None:
+    script = "from ridethrough import Core, Machine, __version__; print(__version__)"
+    # -S: without site-packages, and so without this project's installation. Its libraries are added again.
+    libraries = Path(msgpack.__file__).parents[1]
+    line = [sys.executable, "-S", "-B", "-E", "-c", f"import sys; sys.path.append({str(libraries)!r}); {script}"]
+    done = subprocess.run(line, cwd=on_hosts / "nodes" / "n1" / "program", capture_output=True, text=True, timeout=60)
+    assert (done.stdout, done.stderr) == (f"{VERSION}\n", "")
 
 
 @pytest.mark.slow

@@ -26,7 +26,7 @@ from sim.virtual.plan import Load, Plan
 pytestmark = pytest.mark.simulation
 
 SEED = 3
-FIXED_LEADER = Options("docs.examples.fixed_leader:FixedLeader", "docs.examples.bank:Bank")
+FIXED_LEADER = Options("sim.examples.fixed_leader:FixedLeader", "sim.examples.bank:Bank")
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 import pytest
 
 if TYPE_CHECKING:
-    from sim.local.local_cluster import LocalCluster
+    from ridethrough import LocalCluster
 
 _SECTION: Final = "local cluster"
 _LOG_LINES: Final = 3
@@ -37,7 +37,7 @@ _FOLDERS: Final = pytest.StashKey[_Folders]()
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
-        "markers", "local_cluster(**options): the arguments of sim.local.LocalCluster for the fixture local_cluster"
+        "markers", "local_cluster(**options): the arguments of ridethrough.LocalCluster for the fixture local_cluster"
     )
 
 
@@ -45,9 +45,14 @@ def pytest_configure(config: pytest.Config) -> None:
 def make_local_cluster(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Callable[..., LocalCluster]]:
-    """A function that takes the arguments of `sim.local.LocalCluster` and returns a running cluster. The clusters are stopped
+    """A function that takes the arguments of `ridethrough.LocalCluster` and returns a running cluster. The clusters are stopped
     after the test. If it fails, their folders and logs are kept."""
-    from sim.local.local_cluster import LocalCluster
+    try:
+        from ridethrough import LocalCluster
+    except ImportError as error:
+        if error.name not in ("consensus", "node", "sim"):
+            raise
+        raise pytest.fail.Exception(str(error), pytrace=False) from None  # a file of the user hides that package
 
     folders = request.node.stash.setdefault(_FOLDERS, _Folders())
     with contextlib.ExitStack() as running:
@@ -65,8 +70,8 @@ def make_local_cluster(
 
 @pytest.fixture
 def local_cluster(request: pytest.FixtureRequest, make_local_cluster: Callable[..., LocalCluster]) -> LocalCluster:
-    """A running `sim.local.LocalCluster`, with the arguments of `@pytest.mark.local_cluster(...)`. Those on a test override those
-    on its class and module. If the test fails, the cluster's folder and logs are kept."""
+    """A running `ridethrough.LocalCluster`, with the arguments of `@pytest.mark.local_cluster(...)`. Those on a test override
+    those on its class and module. If the test fails, the cluster's folder and logs are kept."""
     options: dict[str, Any] = {}
     for marker in reversed(list(request.node.iter_markers("local_cluster"))):
         if marker.args:

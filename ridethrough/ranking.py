@@ -1,0 +1,9 @@
+"""Commands and queries of the ranking model, as bytes. `warm` compiles the model before its first use."""
+
+from ridethrough._packages import require
+
+require("node")
+
+from node.ranking import commands, queries, warm  # noqa: E402
+
+__all__ = ["commands", "queries", "warm"]
