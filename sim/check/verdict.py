@@ -4,7 +4,7 @@ Exit codes:
 - `PASSED` (0): every check passed.
 - `FAILED` (1): at least one check failed.
 - `BAD_INPUT` (2): the input could not be checked.
-- `VOID` (4): no check failed, but something that the run needs did not happen, so it proves nothing.
+- `VOID` (4): no check failed, but something that the run needs did not happen, or the machine stalled. So it proves nothing.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ PASSED: Final = 0
 FAILED: Final = 1
 BAD_INPUT: Final = 2
 VOID: Final = 4
+BUSY_MACHINE: Final = "the machine was too busy"
+"""The beginning of a reason for a void run, if the machine stalled (`sim.check.run.stalls`)."""
 
 
 @dataclass(slots=True)
@@ -132,7 +134,7 @@ class CheckJson(TypedDict):
 
 
 class NotMade(TypedDict):
-    """A check that was not made, and so has neither passed nor failed."""
+    """A check that was not made, or that a stall of the machine has spoiled. It has neither passed nor failed."""
 
     name: str
     reason: str

@@ -26,13 +26,14 @@ from sim.check.history import Operation, read_history
 from sim.check.run import alarms
 from sim.check.run.all_checks import Checked, assemble, check_everything
 from sim.check.run.availability import (
-    Window,
     acknowledgements,
     check_progress_after,
     check_progress_during,
+    describe_fault,
     ends_of_effects,
     longest_gap,
     rank_availability,
+    windows_of,
     write_outages,
     write_service,
 )
@@ -40,6 +41,7 @@ from sim.check.run.goodput import Goodput, as_json, check_goodput, goodput
 from sim.check.run.replicated import NodeState
 from sim.check.run.under_attack import check_under_attack
 from sim.check.verdict import Check, Cut, Quality, Requirements, RunFacts, RunVerdict, write_verdict
+from sim.drill.delays import weigh_stalls
 from sim.drill.poison import check_recovery
 from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
 from sim.local.folder.layout import load as load_cluster
@@ -171,6 +173,7 @@ def judge(
     )
     verdict["alarms"] = alarms.as_json(_alarms(folder, scenario, run))
     add_description(verdict, run, scenario, served)
+    weigh_stalls(verdict, folder, facts, operations, scenario, served, stopping=_stopping(run, scenario))
     write_verdict(verdict, folder)
     return verdict
 
@@ -195,7 +198,6 @@ def _verdict(
     if facts["machine"] != "ranking":
         # With other state machines than the model, the load can end some time after its last write. This time is no outage.
         load_end_us = max((o.returned or o.invoke for o in writes), default=load_end_us)
-    plugin = plugin_of(scenario.cluster)
     return assemble(
         facts=facts_of(run, scenario),
         operations=operations,
@@ -214,8 +216,13 @@ def _verdict(
         reads=check_reads(operations, scenario) if scenario.workload.machine != "ranking" else None,
         faults=facts["faults"],
         void_reasons=void,
-        stopping=stopping_cuts(run, plugin) if plugin is not None else None,
+        stopping=_stopping(run, scenario),
     )
+
+
+def _stopping(run: RecordedRun, scenario: Scenario) -> dict[int, str]:
+    plugin = plugin_of(scenario.cluster)
+    return {} if plugin is None else stopping_cuts(run, plugin)
 
 
 def facts_of(run: RecordedRun, scenario: Scenario) -> RunFacts:
@@ -360,13 +367,13 @@ def check_not_stopped(stopped: str, wanted: Served) -> Check:
 def check_progress(run: RecordedRun, required: Requirements) -> list[Check]:
     """Check that writes went on during and after the faults."""
     end_us = run.facts["load_end_us"]
-    windows = [Window(_described(fault), fault["at_us"], fault["until_us"], fault["progress"]) for fault in run.facts["faults"]]
+    windows = windows_of(run.facts["faults"])
     dark = [(cut.at_us, cut.restored_at_us or end_us) for cut in run.cuts]
     bound = int(required.max_progress_ms * 1000)
     during = check_progress_during(run.operations, windows, bound, dark)
     for fault in run.facts["faults"]:
         if fault.get("stops"):
-            during.detail += f"; {_described(fault)} may stop writes, because {fault['stops']}"
+            during.detail += f"; {describe_fault(fault)} may stop writes, because {fault['stops']}"
     return [during, check_progress_after(run.operations, windows, bound, end_us, dark)]
 
 
@@ -387,10 +394,6 @@ def stopping_cuts(run: RecordedRun, protocol: ProtocolDescription) -> dict[int, 
         if any(reasons):
             found[number] = next(filter(None, reasons))
     return found
-
-
-def _described(fault: Mapping[str, Any]) -> str:
-    return f"{fault['label']} ({fault['kind']} {fault['what']})"
 
 
 def check_reads(operations: Sequence[Operation], scenario: Scenario) -> Check:
@@ -447,7 +450,7 @@ def faults_without_effect(faults: Sequence[Mapping[str, Any]], planned: int) -> 
     effects[POISON] = "no interaction of a fake user was acknowledged"
     effects |= dict.fromkeys(ON_NODES, "its node had no power")
     found = [
-        f"{_described(fault)} had no effect: {effects.get(fault['kind'], 'no byte or packet was delayed')}"
+        f"{describe_fault(fault)} had no effect: {effects.get(fault['kind'], 'no byte or packet was delayed')}"
         for fault in faults
         if not fault["bit"]
     ]

@@ -32,7 +32,8 @@ from sim.drill.readiness import wait_until_ready
 from sim.drill.systems.load import SystemLoad
 from sim.drill.systems.observer import Observer
 from sim.drill.systems.world import SystemWorld
-from sim.drill.world import Cluster, Member
+from sim.drill.world import Cluster, Member, RealProcesses
+from sim.local.stall_meter import StallMeter
 from sim.report import run_folder
 from sim.report.run_folder import sample
 from sim.scenario.scenario import MEMBERS, Scenario, Served, plugin_of
@@ -70,6 +71,8 @@ class Guard:
         """Why the drill ended before its first fault; empty if it did not."""
         self.stopped = ""
         """Why [stop] ended the drill; empty if it did not."""
+        self.ended_us: int | None = None
+        """When the drill was ended for one of these reasons."""
         self._steady, self._stop = scenario.steady, scenario.stop
         self._patience_us = scenario.patience_us
         begins = [cut.at_s - cut.battery_s for cut in scenario.cuts] + [fault.at_s for fault in scenario.faults]
@@ -99,6 +102,7 @@ class Guard:
             await trio.sleep(max(0.0, self._first_s - CHECK_S))
             self.unsteady = self._shortfall(self._steady)
             if self.unsteady:
+                self.ended_us = self._now()
                 self._end()
                 return
         while self._stop.in_time:
@@ -107,6 +111,7 @@ class Guard:
             if self._first_us is not None and self._now() - self._first_us > self._stop.seconds * 1e6:
                 self.stopped = self._shortfall(self._stop)
                 if self.stopped:
+                    self.ended_us = self._now()
                     self._end()
                     return
 
@@ -124,7 +129,8 @@ class Guard:
 
 class Drill:
     """One run on a started cluster. `run` writes three files to `folder`: `history.jsonl` (the clients' operations),
-    `metrics.jsonl` (samples of each node's status, and events) and `run.json` (facts about the run)."""
+    `metrics.jsonl` (samples of each node's status, and events) and `run.json` (facts about the run). With real processes,
+    it also writes `stalls.jsonl` (when they could not run)."""
 
     def __init__(
         self,
@@ -160,6 +166,7 @@ class Drill:
         self._not_caught_up = ["the run was stopped before the end"]
         """Descriptions of the honest nodes that were behind others at the end. The initial text stays if the run was stopped."""
         self._alarms = Watch()
+        self._stall_meter = StallMeter(cluster.parent_pids) if isinstance(cluster, RealProcesses) else None
         self._statuses: dict[str, dict[str, Any]] = {}
         self._evidence: dict[str, list[dict[str, Any]]] = {}
         """BFT: node -> the evidence that it has ever reported, which is pairs of contradicting messages signed by one node. Nodes
@@ -195,6 +202,8 @@ class Drill:
                     write_row({"t": cluster.now(), "event": f"client_{event.kind}", "node": event.node, "detail": event.detail})
 
             async with cluster.watching() as events, self._connect(record_client_event) as client, trio.open_nursery() as nursery:
+                if self._stall_meter is not None:
+                    nursery.start_soon(self._stall_meter.run, self.folder)
                 nursery.start_soon(self._record_events, events, write_row)
                 nursery.start_soon(self._sample_nodes, client, write_row, (metrics, history))
                 recorder = OperationRecorder(cluster, history)
@@ -386,13 +395,17 @@ class Drill:
         held = self._evidence.setdefault(node, [])
         held += [piece for piece in status.get("facts", {}).get("evidence", ()) if piece not in held]
 
+    def _running_time_s(self) -> float:
+        """A clock that stops while the drill stands still. A replica without time to catch up would seem to lack writes."""
+        return trio.current_time() - (self._stall_meter.stood_still_s if self._stall_meter else 0.0)
+
     async def _catch_up(self, client: Client) -> list[str]:
         """Wait until all honest members have applied the same log entries and report the hash (digest) of their state after the
         last one. Witnesses report no hash, because they have no state. Gives up after `CATCH_UP_S`. Returns descriptions of the
         nodes that are behind."""
-        until = trio.current_time() + CATCH_UP_S
+        until = self._running_time_s() + CATCH_UP_S
         behind: list[str] = ["nobody answered"]
-        while trio.current_time() < until and behind:
+        while self._running_time_s() < until and behind:
             if any(fault.kind == MEMBERS for fault in self.scenario.faults):
                 with contextlib.suppress(NodeUnavailable):  # a change may have been finished after its fault had ended
                     status = await client.status(client.leader or "", timeout_s=1)
@@ -449,6 +462,7 @@ class Drill:
             },
             "unsteady": self._guard.unsteady if self._guard else "",
             "stopped": self._guard.stopped if self._guard else "",
+            **({"ended_early_us": self._guard.ended_us} if self._guard and self._guard.ended_us else {}),
             "settings": dataclasses.asdict(self.scenario),
             "data": self._stream.report.source if self._stream is not None else "",
             "links": cluster.links,

@@ -181,7 +181,7 @@ class DrillResult:
 
     @property
     def not_made(self) -> dict[str, str]:
-        """The checks that do not apply to another program, or could not be made: name -> why."""
+        """The checks that do not apply to another program, or could not be made, as on a busy machine: name -> why."""
         return {check["name"]: check["reason"] for check in self.verdict.get("not_made", ())}
 
     @property

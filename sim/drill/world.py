@@ -198,6 +198,14 @@ class Oracles(Protocol):
         """An operation has its outcome."""
 
 
+@runtime_checkable
+class RealProcesses(Protocol):
+    """The nodes are processes of this machine, so they suffer if it stalls."""
+
+    def parent_pids(self) -> Sequence[int]:
+        """Return the ids of the processes whose descendants are the nodes."""
+
+
 class Cluster(World, Batteries, NetworkOutages, SlowLinks, HangingDisks, DiskDamage, Upgrades, Attacks, Protocol):
     """A world whose nodes run Ridethrough. It can carry out every fault but a slow disk."""
 

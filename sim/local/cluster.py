@@ -52,11 +52,13 @@ class DrillCluster:
         self._cluster = cluster
         self._run = run
         self._attached = attached
+        self._parent_pids: list[int] = []
 
     def run(self, program: Callable[[], Awaitable[None]]) -> None:
         """Run a trio program. If every node has its own network namespace, the program runs in the namespace for clients. Raises
         ClusterError, in an exception group, as soon as the supervisor ends."""
         run_id, supervisor = self.control.namespaces, self.control.pid
+        self._parent_pids = [supervisor]
 
         async def watch() -> None:
             await gone(supervisor)
@@ -163,6 +165,10 @@ class DrillCluster:
                 now, most = (int(text.partition(name)[2].split()[0]) << 10 for name in ("VmRSS:", "VmHWM:"))
                 found[node] = MemoryUse(now, most, budget)
         return found
+
+    def parent_pids(self) -> Sequence[int]:
+        """Return the id of the supervisor."""
+        return self._parent_pids
 
     def data_folders(self) -> Mapping[str, str]:
         """Return node -> path of its data folder. The path is relative if the data folder is within the run's folder."""

@@ -140,6 +140,7 @@ class Program:
                     pass_fds=[theirs.fileno()], start_new_session=True,
                 )  # fmt: skip
             self.stdout = self._keeper.stdout
+            self.keeper_pid = self._keeper.pid
             assert self._keeper.stdin is not None
             with contextlib.suppress(BrokenPipeError), self._keeper.stdin as stdin:
                 stdin.write(marshal.dumps(plan))

@@ -16,7 +16,9 @@ from pathlib import Path
 import pytest
 from cores import Cores
 from installing import ROOT, attempt, copy_sources, environment, install, run
+from real_drills import assert_passed_or_machine_busy
 
+from sim.check.verdict import PASSED, VOID
 from sim.local.folder.ports import find_row
 
 pytestmark = pytest.mark.slow
@@ -60,9 +62,10 @@ def test_the_quick_drill_passes_on_synthetic_data_and_the_dashboard_plays_it_bac
 ) -> None:
     with cores.alone():
         done = attempt(tmp_path, programs / "ridethrough", "drill", "run", "quick")
-    assert done.returncode == 0, done.stderr
+    assert done.returncode in (PASSED, VOID), done.stderr
     assert "learns from synthetic data" in done.stderr
     (report,) = tmp_path.glob("runs/*/report.html")
+    assert_passed_or_machine_busy(json.loads(report.with_name("verdict.json").read_text(encoding="utf-8")))
     words = [programs / "ridethrough", "cluster", "dashboard", report.parent, "--port", str(find_row(1)), "--json"]
     with subprocess.Popen(words, cwd=tmp_path, env=environment(), stdout=subprocess.PIPE) as dashboard:
         try:

@@ -11,7 +11,10 @@ from pathlib import Path
 
 import pytest
 from cores import Cores
-from installing import PROJECT, copy_sources, install, run
+from installing import PROJECT, attempt, copy_sources, install, run
+from real_drills import assert_passed_or_machine_busy
+
+from sim.check.verdict import PASSED, VOID
 
 pytestmark = pytest.mark.slow
 
@@ -65,6 +68,7 @@ def test_every_module_is_imported_and_the_quick_drill_passes(version: str, packa
     shutil.rmtree(sources)
     assert "node.ranking.compiled" in run(tmp_path, programs / "python", "-c", IMPORT_ALL).split()
     with cores.alone():
-        verdict = json.loads(run(tmp_path, programs / "ridethrough", "drill", "run", "quick", "--out", "run", "--json"))
-    assert verdict["passed"] is True
+        done = attempt(tmp_path, programs / "ridethrough", "drill", "run", "quick", "--out", "run", "--json")
+    assert done.returncode in (PASSED, VOID), done.stderr
+    assert_passed_or_machine_busy(json.loads(done.stdout))
     assert (tmp_path / "run" / "report.html").is_file()

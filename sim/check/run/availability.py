@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from itertools import pairwise
 from typing import Any, Final
@@ -293,15 +293,29 @@ class Window:
     """True if writes must continue during the fault: a majority stays connected, and the scenario does not say otherwise."""
 
 
+def describe_fault(fault: Mapping[str, Any]) -> str:
+    """Name a fault. `fault`: its record, as in run.json."""
+    return f"{fault['label']} ({fault['kind']} {fault['what']})"
+
+
+def windows_of(faults: Iterable[Mapping[str, Any]]) -> list[Window]:
+    """Return the window of each fault. `faults`: their records, as in run.json."""
+    return [Window(describe_fault(fault), fault["at_us"], fault["until_us"], fault["progress"]) for fault in faults]
+
+
 def acknowledgements(operations: Sequence[Operation]) -> list[int]:
     """Return the times at which writes were acknowledged, in order (us)."""
     return sorted(o.returned for o in operations if o.op == "write" and o.outcome == "ok" and o.returned is not None)
 
 
+def gaps(acks: Sequence[int], begin_us: int, end_us: int) -> Iterator[tuple[int, int]]:
+    """Yield (begin, end) of each time within [begin_us, end_us] without an acknowledged write."""
+    return pairwise([begin_us, *acks[bisect_right(acks, begin_us) : bisect_left(acks, end_us)], end_us])
+
+
 def longest_gap(acks: Sequence[int], begin_us: int, end_us: int) -> int:
     """Return the longest time within [begin, end] without an acknowledged write (us)."""
-    inside = [begin_us, *acks[bisect_right(acks, begin_us) : bisect_left(acks, end_us)], end_us]
-    return max(after - before for before, after in pairwise(inside))
+    return max(after - before for before, after in gaps(acks, begin_us, end_us))
 
 
 def time_to_first(acks: Sequence[int], since_us: int) -> int | None:
@@ -310,47 +324,50 @@ def time_to_first(acks: Sequence[int], since_us: int) -> int | None:
     return acks[place] - since_us if place < len(acks) else None
 
 
-def check_progress_during(
-    operations: Sequence[Operation], windows: Sequence[Window], bound_us: int, others: Sequence[tuple[int, int]] = ()
-) -> Check:
-    """Check that writes never stop for longer than `bound_us` while a fault leaves a quorum.
+def watched_faults(windows: Sequence[Window], bound_us: int, others: Sequence[tuple[int, int]]) -> Iterator[Window]:
+    """Yield the faults during which writes must not stop for longer than `bound_us`.
 
-    Only faults with `progress` are checked. A fault that overlaps another fault or a power cut is skipped, because both
+    These are the faults with `progress`. A fault that overlaps another fault or a power cut is skipped, because both
     together may leave no quorum. A fault that is not longer than `bound_us` is skipped, because it proves nothing. `others`:
     (begin, end) of each power cut.
     """
-    acks = acknowledgements(operations)
-    problems, gaps = [], []
     for place, window in enumerate(windows):
         if not window.progress or window.end_us - window.begin_us <= bound_us:
             continue
         rest = [(w.begin_us, w.end_us) for at, w in enumerate(windows) if at != place]
-        if any(begin < window.end_us and end > window.begin_us for begin, end in [*rest, *others]):
-            continue
+        if not any(begin < window.end_us and end > window.begin_us for begin, end in [*rest, *others]):
+            yield window
+
+
+def check_progress_during(
+    operations: Sequence[Operation], windows: Sequence[Window], bound_us: int, others: Sequence[tuple[int, int]] = ()
+) -> Check:
+    """Check that writes never stop for longer than `bound_us` while a fault leaves a quorum. See `watched_faults`."""
+    acks = acknowledgements(operations)
+    problems, pauses = [], []
+    for window in watched_faults(windows, bound_us, others):
         gap = longest_gap(acks, window.begin_us, window.end_us)
-        gaps.append(gap)
+        pauses.append(gap)
         if gap > bound_us:
             problems.append(f"{window.name}: no write was acknowledged for {gap / 1000:.0f} ms")
-    each = f" ({', '.join(f'{gap / 1000:.0f}' for gap in gaps)})" if len(gaps) > 1 else ""
+    each = f" ({', '.join(f'{gap / 1000:.0f}' for gap in pauses)})" if len(pauses) > 1 else ""
     detail = (
-        f"writes continued during all {len(gaps)} faults that left a quorum; longest pause {max(gaps, default=0) / 1000:.0f} ms"
-        f"{each}, allowed {bound_us / 1000:.0f} ms"
+        f"writes continued during all {len(pauses)} faults that left a quorum; longest pause "
+        f"{max(pauses, default=0) / 1000:.0f} ms{each}, allowed {bound_us / 1000:.0f} ms"
     )
     wanted = any(window.progress for window in windows)
-    return Check("progress_during_faults", not problems, "; ".join(problems) or detail, len(gaps), wanted)
+    return Check("progress_during_faults", not problems, "; ".join(problems) or detail, len(pauses), wanted)
 
 
-def check_progress_after(
-    operations: Sequence[Operation], windows: Sequence[Window], bound_us: int, end_us: int, others: Sequence[tuple[int, int]] = ()
-) -> Check:
-    """Check that a write is acknowledged within `bound_us` after each fault ends.
+def watched_heals(
+    acks: Sequence[int], windows: Sequence[Window], bound_us: int, end_us: int, others: Sequence[tuple[int, int]]
+) -> Iterator[tuple[Window, int | None]]:
+    """Yield each fault after which a write must be acknowledged within `bound_us`, and how long that took; None: for ever.
 
     A fault is skipped if another fault or power cut is still active when it ends. It is also skipped if no write was
     acknowledged in time, but another fault, a power cut or the end of the load (`end_us`) came within `bound_us`. `others`:
     (begin, end) of each power cut.
     """
-    acks = acknowledgements(operations)
-    problems, worst, counted = [], 0, 0
     spans = [*((w.begin_us, w.end_us) for w in windows), *others]
     for window in windows:
         ended_us = window.end_us
@@ -361,6 +378,16 @@ def check_progress_after(
             next_disturbance = min([end_us, *(begin for begin, _ in spans if begin > ended_us)])
             if next_disturbance - ended_us < bound_us:
                 continue
+        yield window, took
+
+
+def check_progress_after(
+    operations: Sequence[Operation], windows: Sequence[Window], bound_us: int, end_us: int, others: Sequence[tuple[int, int]] = ()
+) -> Check:
+    """Check that a write is acknowledged within `bound_us` after each fault ends. See `watched_heals`."""
+    problems, worst, counted = [], 0, 0
+    for window, took in watched_heals(acknowledgements(operations), windows, bound_us, end_us, others):
+        if took is None or took > bound_us:
             words = "ever again" if took is None else f"for {took / 1000:.0f} ms"
             problems.append(f"{window.name}: after it ended, no write was acknowledged {words}")
         else:

@@ -48,6 +48,8 @@ class Goodput:
     fresh_again_s: float | None = None
     """The same, counting only fresh answers."""
     seconds: list[Second] = field(default_factory=list)
+    restored_us: int | None = None
+    """The last return of power; None if there was no power cut."""
 
     @property
     def share(self) -> float:
@@ -86,7 +88,8 @@ def goodput(
         earlier = [second for second in seconds[: max(0, first)] if second.asked]
         if earlier:
             found.before = sum(s.in_time for s in earlier) / sum(s.asked for s in earlier)
-        restored = (max(until for _, until in dark) - begin_us) / MILLION
+        found.restored_us = max(until for _, until in dark)
+        restored = (found.restored_us - begin_us) / MILLION
         found.well_again_s = _since(restored, [s.in_time >= WELL * s.asked for s in seconds])
         found.fresh_again_s = _since(restored, [s.fresh >= WELL * s.asked for s in seconds])
     return found

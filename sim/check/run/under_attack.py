@@ -24,8 +24,8 @@ def check_under_attack(operations: Sequence[Operation], faults: Sequence[Mapping
     attacks, controls = ([f for f in faults if f["kind"] == kind and "elections" in f] for kind in (HOSTILE, BUSY))
     checks: list[Check] = []
     if attacks and controls:
-        latencies, normal = _latencies(operations, attacks), _latencies(operations, controls)
-        attack_ms, control_ms = _percentile_99_ms(latencies), _percentile_99_ms(normal)
+        attacked, normal = operations_during(operations, attacks), operations_during(operations, controls)
+        attack_ms, control_ms = percentile_99_ms(attacked), percentile_99_ms(normal)
         attack_terms, control_terms = (sum(fault["elections"] for fault in kind) for kind in (attacks, controls))
         checks = [
             Check(
@@ -33,7 +33,7 @@ def check_under_attack(operations: Sequence[Operation], faults: Sequence[Mapping
                 attack_ms <= most_times * control_ms,
                 f"99th percentile latency: {attack_ms:.1f} ms during the attack, {control_ms:.1f} ms while a harmless program "
                 f"used as much CPU time; allowed {most_times:g} times as much",
-                min(len(latencies), len(normal)),
+                min(len(attacked), len(normal)),
             ),
             Check(
                 "leader_under_attack",
@@ -59,15 +59,16 @@ def check_under_attack(operations: Sequence[Operation], faults: Sequence[Mapping
     return checks
 
 
-def _latencies(operations: Sequence[Operation], faults: Sequence[Mapping[str, Any]]) -> list[int]:
-    """Return the latencies of the successful operations that began during one of the faults (us)."""
+def operations_during(operations: Sequence[Operation], faults: Sequence[Mapping[str, Any]]) -> list[Operation]:
+    """Return the successful operations that began during one of the faults."""
     return [
-        o.returned - o.invoke
+        o
         for o in operations
         if o.returned is not None and o.outcome == "ok" and any(f["at_us"] <= o.invoke < f["until_us"] for f in faults)
     ]
 
 
-def _percentile_99_ms(latencies_us: Sequence[int]) -> float:
-    """Return the 99th percentile in milliseconds. Infinite if there are no latencies."""
+def percentile_99_ms(operations: Sequence[Operation]) -> float:
+    """Return the 99th percentile of the latencies of successful operations, in milliseconds. Infinite if there are none."""
+    latencies_us = [(o.returned or 0) - o.invoke for o in operations]
     return float(np.percentile(latencies_us, 99)) / 1000 if latencies_us else float("inf")

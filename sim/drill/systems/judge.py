@@ -24,6 +24,7 @@ from sim.check.run.availability import (
 )
 from sim.check.verdict import Check, NotMade, RunVerdict, write_verdict
 from sim.drill import judge as own
+from sim.drill.delays import weigh_stalls
 from sim.drill.judge import GENERAL_S, RecordedRun
 from sim.drill.systems.load import WRITER, ReadBack
 from sim.scenario.scenario import Scenario
@@ -68,7 +69,8 @@ def judge(folder: Path, scenario: Scenario, say: Callable[[str], None] = lambda 
     verdict = bare_verdict(
         own.facts_of(run, scenario), checks, availability, outages, cuts, facts["faults"], scenario.require, void
     )
-    own.add_description(verdict, run, scenario, own.goodput_of(run, scenario))
+    served = own.goodput_of(run, scenario)
+    own.add_description(verdict, run, scenario, served)
     waits = [None if cut.restored_at_us is None else time_to_first(acks, cut.restored_at_us) for cut in cuts]
     verdict |= {
         "acked_updates": len(acked),
@@ -79,6 +81,7 @@ def judge(folder: Path, scenario: Scenario, say: Callable[[str], None] = lambda 
         "not_made": [result for result in results if not isinstance(result, Check)],
         "recovery_ms": [None if wait is None else round(wait / 1000, 1) for wait in waits],
     }
+    weigh_stalls(verdict, folder, facts, operations, scenario, served)
     write_verdict(verdict, folder)
     return verdict
 

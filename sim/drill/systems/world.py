@@ -186,6 +186,10 @@ class SystemWorld:
             await self._do(disk.sync)
         self._prepared = True
 
+    def parent_pids(self) -> Sequence[int]:
+        """Return the ids of the keepers of the nodes that run."""
+        return [self._programs[node].keeper_pid for node in self.started_us]
+
     def data_folders(self) -> Mapping[str, str]:
         """Return an empty path for each node: the disks are not kept."""
         return dict.fromkeys(self._domains, "")

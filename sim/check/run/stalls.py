@@ -1,0 +1,217 @@
+"""Decides whether the machine, and not the cluster, is to blame for a failed check of real time.
+
+A drill on real processes records in `stalls.jsonl` for how long its processes could not run (`sim.local.stall_meter`). A check of
+real time fails because of certain *delays*, such as a gap between two acknowledged writes. If stalls during these delays explain
+them, the check has neither passed nor failed, and the run is void. docs/explanation/what-a-verdict-proves.md states the rules.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from sim.check.history import HistoryError
+from sim.check.verdict import BUSY_MACHINE, CheckJson, RunVerdict
+
+STALLS_FILE: Final = "stalls.jsonl"
+SAMPLE_US: Final = 25_000
+"""Planned time between two samples. A shorter stall cannot be placed in time, and explains nothing."""
+STANDSTILL_US: Final = 100_000
+"""An unbroken stall of this length lets timers expire and requests pile up. The cluster then needs time to recover: as long as
+the stall lasted, but at most `MAX_AFTERMATH_US`."""
+MAX_AFTERMATH_US: Final = 1_000_000
+BUSY_SHARE: Final = 0.25
+"""The machine is called busy during a time of which stalls took this share."""
+_STEP_US: Final = 5_000
+"""Resolution of the time axis of `Stalls`."""
+_MAX_RUN_US: Final = 7 * 86_400 * 1_000_000
+"""A damaged time must not make this axis endless."""
+
+
+class Sample(NamedTuple):
+    """A line of `stalls.jsonl`. The durations are those that became known since the previous sample."""
+
+    t: int
+    harness_us: int = 0
+    """How much later than planned the drill's event loop took this sample. The loop also runs the clients."""
+    nodes_us: int = 0
+    """The longest time that one thread of a node was ready to run and got no CPU."""
+    relay_us: int = 0
+    """The same for the processes that start the nodes and carry their messages."""
+    steal_us: int = 0
+    """The longest time for which the host of this virtual machine withheld one core."""
+
+
+_CAUSES: Final = {
+    "harness_us": "the drill stood still for",
+    "nodes_us": "nodes waited for a CPU for",
+    "relay_us": "their relay waited for a CPU for",
+    "steal_us": "the host withheld a CPU for",
+}
+"""Field of a `Sample` -> its description, which a duration follows."""
+
+
+@dataclass(slots=True, frozen=True)
+class Delay:
+    """A time in which something was awaited for longer than a check allows."""
+
+    begin_us: int
+    end_us: int
+    limit_us: int
+    ended: bool = True
+    """False if what was awaited never came, as with a request that timed out. Then nobody knows how much time was lacking."""
+
+    @property
+    def since_us(self) -> int:
+        """From when on stalls count. A request that is refused at once has no duration, but suffers from what came before."""
+        return min(self.begin_us, self.end_us - self.limit_us)
+
+    @property
+    def needed_us(self) -> int:
+        """How much time stalls must have taken to explain the delay."""
+        length_us = self.end_us - self.since_us
+        excess_us = length_us - self.limit_us
+        if not self.ended:
+            return max(excess_us, length_us // 2, SAMPLE_US)
+        # Every machine has some short waits. They must not excuse each result that is just above its limit.
+        return max(excess_us, self.limit_us // 10, SAMPLE_US)
+
+
+@dataclass(slots=True, frozen=True)
+class Lateness:
+    """All delays that count against one check."""
+
+    delays: Sequence[Delay]
+    tolerated: int = 0
+    """With this many delays, the check would still pass."""
+
+
+class Stalls:
+    """The stalls of a run on a time axis."""
+
+    def __init__(self, samples: Sequence[Sample]) -> None:
+        """`samples`: at least one, in the order of time."""
+        self._begin_us = samples[0].t - max(SAMPLE_US, *samples[0][1:])
+        steps = self._step(samples[-1].t + MAX_AFTERMATH_US) + 1
+        self._by_cause = {cause: np.zeros(steps) for cause in _CAUSES}
+        """Cause -> the share of each step that it took."""
+        self._lost = np.zeros(steps)
+        """The share of each step that was lost: to a standstill and its aftermath, or to short waits."""
+        previous_us = samples[0].t - SAMPLE_US
+        for sample in samples:
+            for cause in _CAUSES:
+                self._add(cause, getattr(sample, cause), previous_us, sample.t)
+            previous_us = sample.t
+        # A request passes the drill, the relay and the nodes, and is held up if any of them waits. Their short waits may overlap,
+        # so they are not added, but taken as independent.
+        moving = np.prod([1.0 - shares for shares in self._by_cause.values()], axis=0)
+        # A node that runs at all waits a little. If none does, they are suspended or blocked, and would not have answered sooner.
+        moving[self._by_cause["nodes_us"] == 0] = 1.0
+        np.maximum(self._lost, 1.0 - moving, out=self._lost)
+
+    def _add(self, cause: str, stall_us: int, previous_us: int, at_us: int) -> None:
+        if stall_us <= 0:
+            return
+        # The kernel reports a wait when it is over, so it may have begun before the previous sample.
+        begin_us = min(previous_us, at_us - stall_us)
+        shares = self._by_cause[cause][self._steps(begin_us, at_us)]
+        shares[:] = np.minimum(1.0, shares + stall_us / (at_us - begin_us))
+        if stall_us >= STANDSTILL_US:
+            self._lost[self._steps(at_us - stall_us, at_us + min(stall_us, MAX_AFTERMATH_US))] = 1.0
+
+    def _step(self, at_us: int) -> int:
+        return max(0, (at_us - self._begin_us) // _STEP_US)
+
+    def _steps(self, begin_us: int, end_us: int) -> slice:
+        return slice(self._step(begin_us), self._step(end_us))
+
+    def lost_us(self, begin_us: int, end_us: int) -> int:
+        """Return how much of this time was lost to stalls."""
+        return round(self._lost[self._steps(begin_us, end_us)].sum() * _STEP_US)
+
+    def explain(self, delay: Delay) -> bool:
+        """Return whether the stalls during a delay are long enough to be its cause."""
+        return self.lost_us(delay.since_us, delay.end_us) >= delay.needed_us
+
+    def describe(self, begin_us: int, end_us: int, origin_us: int) -> str:
+        """Say what was measured in this time. `origin_us`: the beginning of the run."""
+        steps = self._steps(begin_us, end_us)
+        took_ms = {cause: round(shares[steps].sum() * _STEP_US / 1000) for cause, shares in self._by_cause.items()}
+        longest = max(took_ms, key=took_ms.__getitem__)
+        words = (
+            f"stalls cost {self.lost_us(begin_us, end_us) // 1000:,} of the {(end_us - begin_us) // 1000:,} ms "
+            f"from {(begin_us - origin_us) / 1e6:.1f} s on"
+        )
+        return f"{words} ({_CAUSES[longest]} {took_ms[longest]:,} ms)" if took_ms[longest] else words
+
+
+def read_stalls(folder: Path) -> Stalls | None:
+    """Return the stalls of the run in `folder`. None if it has no samples: it ran on virtual time, or with an earlier release.
+    Raises OSError, or HistoryError if the file is damaged."""
+    path = folder / STALLS_FILE
+    if not path.is_file():
+        return None
+    samples: list[Sample] = []
+    with path.open("rb") as file:
+        for number, line in enumerate(file, 1):
+            try:
+                sample = Sample(**json.loads(line))
+                if any(type(value) is not int or value < 0 for value in sample):
+                    raise ValueError("expected whole numbers of microseconds")
+                if samples and sample.t <= samples[-1].t:
+                    raise ValueError("the time does not advance")
+                if max(sample.t - (samples[0] if samples else sample).t, *sample[1:]) > _MAX_RUN_US:
+                    raise ValueError("the samples span more than a week")
+            except (TypeError, ValueError, RecursionError) as error:
+                raise HistoryError(f"{path}, line {number}: {error}; remove the file to judge the run without it") from None
+            samples.append(sample)
+    return Stalls(samples) if samples else None
+
+
+def excuse(verdict: RunVerdict, lateness: Mapping[str, Lateness], stalls: Stalls) -> None:
+    """Move each failed check that the stalls explain from `checks` to `not_made`, and make the run void.
+
+    `lateness`: name of a check -> its delays. A check that is not in it is never excused."""
+    excused: list[CheckJson] = []
+    evidence = ""
+    for check in verdict["checks"]:
+        late = lateness.get(check["name"])
+        if check["passed"] or late is None or len(late.delays) <= late.tolerated:
+            continue
+        unexplained = [delay for delay in late.delays if not stalls.explain(delay)]
+        if len(unexplained) > late.tolerated:
+            measured = _describe_longest(unexplained, stalls, verdict["begin_us"])
+            check["detail"] += f"; the machine does not explain this: {measured}"
+            continue
+        measured = _describe_longest([delay for delay in late.delays if stalls.explain(delay)], stalls, verdict["begin_us"])
+        reason = f"{BUSY_MACHINE}: {measured}. Found: {check['detail']}"
+        verdict.setdefault("not_made", []).append({"name": check["name"], "reason": reason})
+        excused.append(check)
+        evidence = evidence or measured
+    if excused:
+        verdict["checks"] = [check for check in verdict["checks"] if check not in excused]
+        names = ", ".join(check["name"] for check in excused)
+        verdict["void"] = True
+        verdict["void_reasons"].insert(0, f"{BUSY_MACHINE} to check {names}: {evidence}")
+
+
+def _describe_longest(delays: Sequence[Delay], stalls: Stalls, origin_us: int) -> str:
+    longest = max(delays, key=lambda delay: delay.end_us - delay.since_us)
+    return stalls.describe(longest.since_us, longest.end_us, origin_us)
+
+
+def name_busy_machine(verdict: RunVerdict, missed: Mapping[str, tuple[int, int]], stalls: Stalls) -> None:
+    """Add to the reasons of a void run that the machine was busy, if it was so when the run missed something that it needs.
+
+    `missed`: description of such a time, as in `during fault 3` -> its beginning and end."""
+    if any(reason.startswith(BUSY_MACHINE) for reason in verdict["void_reasons"]):
+        return
+    for when, (begin_us, end_us) in missed.items():
+        if stalls.lost_us(begin_us, end_us) >= max(SAMPLE_US, BUSY_SHARE * (end_us - begin_us)):
+            verdict["void_reasons"].append(f"{BUSY_MACHINE} {when}: {stalls.describe(begin_us, end_us, verdict['begin_us'])}")
+            return

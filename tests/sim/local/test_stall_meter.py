@@ -1,0 +1,102 @@
+"""Tests of the measurement of stalls, with an invented /proc and a virtual clock, and once with the real /proc."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+import trio
+import trio.testing
+
+from sim.check.run.stalls import SAMPLE_US, STALLS_FILE, Sample
+from sim.local.stall_meter import SAMPLES_PER_SEARCH, RunQueueWaits, StallMeter
+
+
+def thread(proc: Path, pid: int, tid: int, waited_us: int, children: str = "") -> None:
+    folder = proc / str(pid) / "task" / str(tid)
+    folder.mkdir(parents=True, exist_ok=True)
+    (folder / "schedstat").write_text(f"777 {waited_us * 1000} 5\n")
+    (folder / "children").write_text(children)
+
+
+def steal(proc: Path, *ticks: int) -> None:
+    cores = "".join(f"cpu{core} 1 1 1 1 1 1 1 {stolen} 0 0\n" for core, stolen in enumerate(ticks))
+    (proc / "stat").write_text(f"cpu  2 2 2 2 2 2 2 {sum(ticks)} 0 0\n{cores}intr 1\n")
+
+
+def measure(proc: Path, *changes: Callable[[trio.testing.MockClock], None]) -> list[Sample]:
+    """Watch the descendants of process 1. Between two changes, the meter looks for new threads."""
+    clock = trio.testing.MockClock(autojump_threshold=0)
+    meter = StallMeter(lambda: [1], lambda: round(clock.current_time() * 1e6), proc)
+
+    async def main() -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(meter.run, proc)
+            await trio.sleep(SAMPLE_US / 2e6)
+            for change in changes:
+                change(clock)
+                await trio.sleep((SAMPLES_PER_SEARCH + 1) * SAMPLE_US / 1e6)
+            nursery.cancel_scope.cancel()
+
+    trio.run(main, clock=clock)
+    samples = [Sample(**json.loads(line)) for line in (proc / STALLS_FILE).read_text().splitlines()]
+    assert len(samples) > SAMPLES_PER_SEARCH
+    return [sample._replace(t=0) for sample in samples if any(sample[1:])]
+
+
+def test_a_standstill_of_the_event_loop_is_measured_even_without_proc(tmp_path: Path) -> None:
+    assert measure(tmp_path, lambda clock: clock.jump(2)) == [Sample(0, harness_us=2_000_000 - SAMPLE_US // 2)]
+
+
+def test_a_sample_has_the_longest_new_wait_of_one_thread_and_one_core(tmp_path: Path) -> None:
+    def totals(relay_us: int, node_us: int, worker_us: int, ticks: int) -> None:
+        thread(tmp_path, 1, 1, relay_us, children="2 ")
+        thread(tmp_path, 2, 2, node_us, children="3 ")
+        thread(tmp_path, 3, 4, worker_us)
+        steal(tmp_path, ticks, ticks)
+
+    totals(1000, 2000, 3000, 50)
+    tick_us = 1_000_000 // os.sysconf("SC_CLK_TCK")
+    assert measure(tmp_path, lambda _: totals(1100, 2200, 3300, 52)) == [Sample(0, 0, 300, 100, 2 * tick_us)]
+
+
+def test_a_node_that_starts_later_is_watched_and_one_that_ends_is_forgotten(tmp_path: Path) -> None:
+    def start(_: object) -> None:
+        thread(tmp_path, 1, 1, 0, children="2 ")
+        thread(tmp_path, 2, 2, 9000)
+
+    def end(_: object) -> None:
+        (tmp_path / "2/task/2/schedstat").write_text("")
+
+    descriptors = len(os.listdir("/proc/self/fd"))
+    assert measure(tmp_path, start, lambda _: thread(tmp_path, 2, 2, 9500), end) == [Sample(0, nodes_us=500)]
+    assert len(os.listdir("/proc/self/fd")) == descriptors
+
+
+@pytest.mark.process
+@pytest.mark.skipif(not Path("/proc/self/schedstat").exists(), reason="the kernel does not count waits for a CPU")
+def test_a_process_that_shares_its_core_waits_for_it_and_a_suspended_one_does_not() -> None:
+    cores, waits = os.sched_getaffinity(0), RunQueueWaits()
+    spin = "import time\nwhile time.process_time() < 30: pass"
+    os.sched_setaffinity(0, {min(cores)})
+    try:
+        with subprocess.Popen([sys.executable, "-c", spin]) as child:
+            try:
+                waits.watch([f"/proc/{child.pid}/task/{child.pid}"])
+                while not waits.longest_us():
+                    assert child.poll() is None
+                child.send_signal(signal.SIGSTOP)
+                os.waitpid(child.pid, os.WUNTRACED)
+                waits.longest_us()
+                assert sum(waits.longest_us() for _ in range(20_000)) == 0
+            finally:
+                child.kill()
+    finally:
+        os.sched_setaffinity(0, cores)
+        waits.close()
