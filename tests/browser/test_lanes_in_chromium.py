@@ -39,7 +39,14 @@ addEventListener("load", () => {
   found.tip = by("tip");
   point("pointerdown", 180, y); point("pointerup", 180, y);
   found.pinned = by("pins");
+  let operations = 0;
+  const canvas = CanvasRenderingContext2D.prototype;
+  for (const name of ["fill", "fillRect", "fillText", "stroke", "strokeRect", "lineTo", "arc", "rect"]) {
+    const draw = canvas[name];
+    canvas[name] = function (...given) { operations += 1; return draw.apply(this, given); };
+  }
   found.whole = press("0");
+  found.operationsOfWhole = operations;
   found.statusOfWhole = by("status");
   found.all = press("m"); press("m");
   found.drops = press("d"); press("d");
@@ -132,7 +139,7 @@ def test_the_view_of_the_whole_run_counts_messages_and_draws_them_only_on_demand
     assert "zoom in to see them as arrows" in found["statusOfWhole"]
     assert int(found["all"]["arrows"]) == int(found["whole"]["messages"])
     assert 0 < int(found["drops"]["arrows"]) == int(found["drops"]["messages"]) < 400
-    assert float(found["whole"]["took"]) < 2_000  # about 15 ms on an idle machine
+    assert 0 < found["operationsOfWhole"] < 60_000  # about 33,000, which take 15 ms
 
 
 def test_keys_wheel_and_drag_move_the_window(found: dict) -> None:

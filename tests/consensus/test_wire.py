@@ -5,13 +5,13 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
-import time
 from typing import Any, get_args, get_origin, get_type_hints
 
 import msgpack
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from work import lines_executed, peak_bytes
 
 import consensus.bft.messages
 import consensus.raft.messages
@@ -163,22 +163,19 @@ HOSTILE = {
 
 
 @pytest.mark.parametrize("body", HOSTILE.values(), ids=HOSTILE.keys())
-def test_refusing_a_malformed_message_takes_at_most_twice_as_long_as_decoding_a_valid_one(body: bytes) -> None:
+def test_refusing_a_malformed_message_takes_at_most_twice_the_work_of_decoding_a_valid_one(body: bytes) -> None:
     count = max(1, len(body) // 20)
     good = encode(node.protocol.Submit(1, 0, list(range(count))[:60_000], [bytes(12)] * min(count, 60_000)))
 
-    def fastest(what: bytes) -> float:
-        times = []
-        for _ in range(5):
-            began = time.perf_counter()
-            with contextlib.suppress(WireError):
-                decode(what, {61})
-            times.append(time.perf_counter() - began)
-        return min(times)
+    def attempt(what: bytes) -> None:
+        with contextlib.suppress(WireError):
+            decode(what, {61})
 
     with pytest.raises(WireError):
         decode(body, {61})
-    assert fastest(body) < 2 * fastest(good) + 0.0001
+    assert lines_executed(attempt, body) < 2 * lines_executed(attempt, good)
+    # The time of msgpack goes into the objects that it makes. The constant allows for its `Unpacker`, which has 40 kB.
+    assert peak_bytes(attempt, body) < 2 * peak_bytes(attempt, good) + 50_000
 
 
 @pytest.mark.parametrize(

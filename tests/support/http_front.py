@@ -17,7 +17,8 @@ from node.io.http.api import Limits, serve_http
 from node.io.monitoring.metrics import Metrics
 
 INFER = "/v2/models/feed/infer"
-QUICK = Limits(drain_s=0.3, idle_s=1)
+QUICK = Limits(drain_s=0.3, idle_s=60)
+"""The server ends soon, and does not close the connection of a test that has to wait for the CPU."""
 
 
 @asynccontextmanager

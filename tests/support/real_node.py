@@ -25,7 +25,12 @@ from sim.local.folder.layout import find_ports
 from sim.local.folder.ports import HOST
 from sim.local.process import die_with
 
-PATIENCE_S = 20.0
+PATIENCE_S = 60.0
+WITHOUT_SHUTDOWN_DEADLINE = """
+import runpy, node.io.server.server
+node.io.server.server.SHUTDOWN_S = 3600.0
+runpy.run_module("node.io", run_name="__main__")
+"""
 
 
 def wait_until(true: Callable[[], Any], what: str, seconds: float = PATIENCE_S) -> Any:
@@ -54,9 +59,16 @@ class RealNode:
     """The process of one node."""
 
     def __init__(
-        self, home: Path, most_file_bytes: int | None, program: Path = Path(__file__).parents[2], most_files: int = 0
+        self,
+        home: Path,
+        most_file_bytes: int | None,
+        program: Path = Path(__file__).parents[2],
+        most_files: int = 0,
+        shutdown_deadline: bool = True,
     ) -> None:
-        """`program`: the folder with the packages `consensus` and `node`. `most_files`: how many it may open; 0: as usual."""
+        """`program`: the folder with the packages `consensus` and `node`. `most_files`: how many it may open; 0: as usual.
+        `shutdown_deadline`: if False, the node ends after SIGTERM only when it has nothing left to wait for."""
+        start = ["-m", "node.io"] if shutdown_deadline else ["-c", WITHOUT_SHUTDOWN_DEADLINE]
         self.log = home / "log"
         parent = os.getpid()
 
@@ -70,7 +82,7 @@ class RealNode:
         with self.log.open("wb") as log:
             self.started = time.monotonic()
             self.process = subprocess.Popen(
-                [sys.executable, "-m", "node.io", "--config", str(home / "config.toml")],
+                [sys.executable, *start, "--config", str(home / "config.toml")],
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log, preexec_fn=before, cwd=program,
             )  # fmt: skip
 
@@ -162,9 +174,11 @@ class RealCluster:
         """Returns a node's configuration, to run a `Node` in this process."""
         return config_file.load(self.home(name) / "config.toml")[0]
 
-    def start(self, name: str, most_file_bytes: int | None = None, most_files: int = 0) -> RealNode:
-        """Start a node. `most_file_bytes`: no file may become larger, as on a full disk. `most_files`: see `RealNode`."""
-        node = RealNode(self.home(name), most_file_bytes, most_files=most_files)
+    def start(
+        self, name: str, most_file_bytes: int | None = None, most_files: int = 0, shutdown_deadline: bool = True
+    ) -> RealNode:
+        """Start a node. `most_file_bytes`: no file may become larger, as on a full disk. For the others, see `RealNode`."""
+        node = RealNode(self.home(name), most_file_bytes, most_files=most_files, shutdown_deadline=shutdown_deadline)
         self._running.append(node)
         return node
 

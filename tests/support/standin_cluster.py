@@ -41,7 +41,7 @@ async def running(cluster: Cluster, disks: RealDisks | None = None, ready: bool 
 
 async def wait_for_phase(supervisor: Supervisor, phase: str, *names: str) -> None:
     """Wait until these nodes are in a phase. Without names: all nodes."""
-    with trio.fail_after(10):
+    with trio.fail_after(60):
         while any(supervisor.nodes[name].phase != phase for name in names or supervisor.nodes):
             await trio.sleep(0.005)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import json
 import os
@@ -40,6 +41,13 @@ ENDING_SECONDS: Final = 2.0
 
 _children: dict[int, subprocess.Popen[bytes]] = {}
 """Supervisors that this process started. They must be reaped when they end."""
+
+
+@atexit.register
+def _reap_children() -> None:
+    """Reap the supervisors that were killed, or stopped by another process. Python would warn that they still run."""
+    for child in _children.values():
+        child.poll()
 
 
 def start(

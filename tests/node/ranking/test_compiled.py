@@ -174,12 +174,12 @@ def test_every_loop_is_given_arrays_of_the_kind_that_it_was_compiled_for(monkeyp
     seen = set()
 
     def checked(name: str) -> Any:
-        (kinds,) = numba.njit(loops.LOOPS[name][0])(loops.LOOPS[name][1]).nopython_signatures
+        kinds, _ = numba.core.sigutils.normalize_signature(loops.LOOPS[name][0])
         loop = getattr(compiled, name)
 
         def call(*arguments: Any) -> int:
             seen.add(name)
-            for argument, kind in zip(arguments, kinds.args, strict=True):
+            for argument, kind in zip(arguments, kinds, strict=True):
                 if isinstance(kind, numba.types.Array):
                     assert isinstance(argument, np.ndarray)
                     assert numba.typeof(argument).dtype == kind.dtype

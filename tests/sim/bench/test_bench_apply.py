@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from work import counting_lines
 
 from sim.bench.apply import measure_apply, run
 
@@ -15,8 +16,15 @@ def test_the_rates_match_the_duration_and_the_digest_does_not_depend_on_the_grou
     assert one.digest != measure_apply(2000, 4, model=1).digest
     assert one.interactions_per_second == pytest.approx(2000 / one.seconds)
     assert one.commands_per_second == pytest.approx(500 / one.seconds)
-    assert one.interactions_per_second > 10_000
     assert one.items == 9066
+
+
+def test_the_measured_time_is_that_of_the_compiled_loops(monkeypatch: pytest.MonkeyPatch) -> None:
+    measure_apply(100, 4)  # loads the loops
+    with counting_lines() as lines:
+        monkeypatch.setattr("sim.bench.apply.perf_counter_ns", lambda: 100 * lines.count)  # a line of Python takes 100 ns
+        figures = measure_apply(400, 4)
+    assert figures.interactions_per_second > 10_000
 
 
 def test_the_result_contains_the_machine_and_the_versions() -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import ast
 import sys
-import time
 import types
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -13,6 +12,7 @@ from typing import Any
 
 import pytest
 from replica_world import World
+from work import lines_executed
 
 import sim
 from consensus import marks
@@ -121,20 +121,12 @@ def test_a_run_reaches_marks_and_is_the_same_without_them(monkeypatch: pytest.Mo
     assert bare.trace == marked.trace
 
 
-def test_the_module_of_the_marks_imports_no_other_and_a_mark_takes_less_than_two_microseconds() -> None:
+def test_the_module_of_the_marks_imports_no_other_and_a_mark_executes_one_line() -> None:
     tree = ast.parse(Path(marks.__file__).read_text(encoding="utf-8"))
     imported = {alias.name for n in ast.walk(tree) if isinstance(n, ast.Import) for alias in n.names}
     imported |= {str(n.module) for n in ast.walk(tree) if isinstance(n, ast.ImportFrom)}
     assert imported == {"__future__", "typing"}
-    best = min(_time_of_a_thousand() for _ in range(20))
-    assert best < 2e-3, "a mark takes more than two microseconds, which is too long even on a slow machine"
-
-
-def _time_of_a_thousand() -> float:
-    began = time.perf_counter()
-    for _ in range(1000):
-        marks.sometimes("a branch")
-    return time.perf_counter() - began
+    assert lines_executed(marks.sometimes, "a branch") == 1
 
 
 # -------------------------------------------------------------------------------------------------------------------- protocols

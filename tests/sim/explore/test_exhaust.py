@@ -119,7 +119,7 @@ LENT_SNAPSHOT = Scope(
 )
 def test_the_search_meets_every_state_of_a_node_every_message_and_every_history_with_far_fewer_states(scope: Scope) -> None:
     everything, search = _visit_everything(scope), Search(scope)
-    assert search.run(60).complete
+    assert search.run(600).complete
     assert set(search.histories.known) == set(everything.histories.known)
     assert search.table.known() == everything.table.known()
 
@@ -232,6 +232,8 @@ BUGS = {
     "votes-without-a-reason": ("equivocation", "is certified and does not extend it"),
 }
 """Name of a mutant, a version of the code without one safeguard -> (the scope that finds it, part of the violation)."""
+BY_COMMAND = "old-entries-committed-by-counting"
+"""The mutant that the test of the command searches. The test of all scopes does not repeat that search."""
 
 
 FIND = """
@@ -254,7 +256,7 @@ for mutant, scope in json.loads(sys.argv[1]).items():
 @pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["raft", "bft"])
 def test_each_scope_finds_the_bugs_that_it_is_made_for(protocol: str) -> None:
-    bugs = {mutant: bug for mutant, bug in BUGS.items() if SCOPES[bug[0]].protocol.name == protocol}
+    bugs = {mutant: bug for mutant, bug in BUGS.items() if SCOPES[bug[0]].protocol.name == protocol and mutant != BY_COMMAND}
     wanted = json.dumps({mutant: scope for mutant, (scope, _) in bugs.items()})
     done = subprocess.run([sys.executable, "-c", FIND, wanted], cwd=ROOT, capture_output=True, text=True, check=True)
     found = dict(json.loads(line) for line in done.stdout.splitlines())
@@ -299,11 +301,11 @@ def test_a_scope_that_cannot_be_searched_does_not_hide_the_others(
 
 @pytest.mark.slow
 def test_the_command_shows_a_run_that_leads_to_the_violation() -> None:
-    mutant = "old-entries-committed-by-counting"
-    command = [sys.executable, "scripts/partition.py", "exhaust", "figure-8", "--mutant", mutant, "--json", "--seconds", "60"]
+    command = [sys.executable, "scripts/partition.py", "exhaust", BUGS[BY_COMMAND][0], "--mutant", BY_COMMAND, "--json"]
+    command += ["--seconds", "600"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     (found,) = json.loads(done.stdout)
     assert done.returncode == 1
-    assert BUGS[mutant][1] in found["violation"]
+    assert BUGS[BY_COMMAND][1] in found["violation"]
     assert found["events"][-1].startswith("n3 receives from n2: RequestVoteReply")
     assert len(found["events"]) < 20

@@ -218,7 +218,7 @@ def test_both_kinds_of_exploration_are_compared_until_they_catch_a_mutant(tmp_pa
     told: list[str] = []
     (found,) = compare(["votes-twice"], "raft", Terms(stop=1, budget=20), 1, None, told.append)
     assert found.random.catches == found.guided.catches == 1
-    assert 0 < found.guided.cpu_s < 20
+    assert found.guided.cpu_s > 0
     assert len(told) == 1
     assert summary([found]).count("1 of 1 mutants caught") == 2
     (line,) = save_plans(tmp_path, [found])

@@ -46,7 +46,8 @@ def test_code_that_ends_in_time_is_not_interrupted() -> None:
     assert timers() == [(0.0, 0.0), (0.0, 0.0)]
 
 
-def test_code_that_does_not_end_is_interrupted_and_no_alarm_remains() -> None:
+def test_code_that_does_not_end_is_interrupted_and_no_alarm_remains(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sim.explore.time_limit.WAITING", 1000)  # on a busy machine, the limit on real time would come first
     before = handlers()
     with pytest.raises(Hung, match=r"^0\.1 s of CPU time$"), limited(0.1):
         wait(LONG_S)
@@ -95,7 +96,8 @@ def test_in_another_thread_there_is_no_limit() -> None:
     assert ran == [True]
 
 
-def test_a_limit_on_processor_time_does_not_count_time_in_which_the_process_waits() -> None:
+def test_a_limit_on_processor_time_does_not_count_time_in_which_the_process_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sim.explore.time_limit.WAITING", 1000)  # on a busy machine, the limit on real time would come first
     with limited(0.2):
         time.sleep(0.3)
     with pytest.raises(Hung), limited(0.2):

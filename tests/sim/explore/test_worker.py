@@ -104,6 +104,7 @@ def test_a_run_that_does_not_end_is_stopped(monkeypatch: pytest.MonkeyPatch) -> 
 
     monkeypatch.setattr(World, "run", hang)
     monkeypatch.setattr(worker, "LIMIT_S", 0.2)
+    monkeypatch.setattr("sim.explore.time_limit.WAITING", 1000)  # on a busy machine, the limit on real time would come first
     (result,) = worker.run_batch(Request(), range(5, 6)).results
     assert (result.outcome, result.at) == (CRASH, 1234)
     assert result.text == "the run was stopped after 0.2 s of CPU time"
@@ -190,10 +191,11 @@ def test_a_plugin_fault_is_drawn_and_named_in_the_replay_command() -> None:
 CAMPAIGN = Campaign(Request(Options(nodes=3, clients=2)), 6, first=200)
 ENDLESS = """
 import time
-from sim.explore import worker
+from sim.explore import time_limit, worker
 from sim.virtual.oracles.oracle import Oracle
 
 worker.LIMIT_S = 0.5
+time_limit.WAITING = 1000  # on a busy machine, the limit on real time would come first
 
 class Endless(Oracle):
     name = "endless"

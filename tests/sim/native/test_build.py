@@ -6,11 +6,11 @@ import ast
 import os
 import shutil
 import sys
-import time
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from work import lines_executed
 
 from sim.installation import ROOT
 from sim.local.process import is_alive, wait_gone
@@ -41,9 +41,8 @@ def fresh(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_the_key_changes_with_the_sources_and_is_computed_quickly(checkout: Path) -> None:
     assert key(checkout) == key(ROOT)
-    began = time.perf_counter()
     before = key(checkout)
-    assert time.perf_counter() - began < 0.5  # about 3 ms; the limit allows for a busy machine
+    assert lines_executed(key, checkout) < 300_000  # about 60,000; importing the compiler would be far more
     for module in (MODULES[0], MODULES[-1], "node.protocol", "sim.native.recipe"):
         path = checkout / source(module)
         path.write_text(path.read_text(encoding="utf-8") + "# edited\n", encoding="utf-8")

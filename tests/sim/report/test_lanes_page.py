@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import json
 import re
-import time
 import xml.etree.ElementTree as ET
 from collections import Counter
 from html.parser import HTMLParser
@@ -13,6 +12,7 @@ from pathlib import Path
 
 import pytest
 from trace_maker import Made, make
+from work import counting_lines
 
 from sim.check.history import Operation
 from sim.faults.fault import Fault
@@ -208,16 +208,16 @@ def test_text_from_a_run_is_never_interpreted_as_html_or_control_characters() ->
 
 @pytest.mark.simulation
 @pytest.mark.parametrize("note", ["n", "x" * 5_000])
-def test_thirty_thousand_moments_fit_in_five_megabytes_in_three_seconds(note: str) -> None:
+def test_thirty_thousand_moments_fit_in_five_megabytes_with_little_work_for_each(note: str) -> None:
     made = make(seconds=14)
     trace = made.trace
     for place, moment in enumerate(trace.moments):
         if "note" in moment.data:
             moment.data["note"] = f"{place} {note}"
     assert len(trace.moments) > 28_000
-    began = time.perf_counter()
-    text = page_of(made)
-    assert time.perf_counter() - began < 3
+    with counting_lines() as lines:
+        text = page_of(made)
+    assert lines.count < 200 * len(trace.moments)
     assert len(text.encode()) < FIVE_MB
     assert ('id="left-out"' in text) == (len(note) > 10 and len(text) > SIZE_LIMIT - 10_000)
 

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 import trio
 from client_peer import CLUSTER, World
+from refusals import wait_for_refusal
 
 from node.io.client.client import ClientError, NodeUnavailable, NotDone, OutcomeUnknown, open_client
 from node.io.client.sync import SyncClient
@@ -128,15 +129,12 @@ async def test_a_wrong_certificate_and_a_wrong_address_are_reported(served: Serv
         replace(served.members[1], address=served.members[0].address),
     ]
     async with open_client(swapped, served.tls, cluster=CLUSTER) as client:
-        with pytest.raises(NodeUnavailable, match="node 'n2' answers at this address"):
-            await client.wait_connected(timeout_s=0.5)
+        await wait_for_refusal(client, "node 'n2' answers at this address")
     other = TlsFiles(served.tls.ca, stranger.certificate, stranger.key)
     async with open_client(served.members, other, cluster=CLUSTER) as client:
-        with pytest.raises(NodeUnavailable, match="does not know the authority of our certificate"):
-            await client.wait_connected(timeout_s=0.5)
+        await wait_for_refusal(client, "does not know the authority of our certificate")
     async with open_client(served.members, served.tls, cluster="abcdef") as client:
-        with pytest.raises(NodeUnavailable, match=f"belongs to cluster {CLUSTER}, not to abcdef"):
-            await client.wait_connected(timeout_s=0.5)
+        await wait_for_refusal(client, f"belongs to cluster {CLUSTER}, not to abcdef")
     with pytest.raises(CertificateError, match="no such file"):
         async with open_client(served.members, TlsFiles(tmp_path / "x", tmp_path / "y", tmp_path / "z"), cluster=CLUSTER):
             pass
@@ -158,8 +156,9 @@ def test_the_blocking_client_does_the_same(served: Served) -> None:
 
 
 def test_the_blocking_client_raises_the_same_errors(served: Served, tmp_path: Path) -> None:
-    served.world.peers["n1"].scripts[Submit] = lambda peer, message: []
     with SyncClient(served.members, served.tls, cluster=CLUSTER) as client:
+        client.submit(b"opens the session")
+        served.world.peers["n1"].scripts[Submit] = lambda peer, message: []
         with pytest.raises(OutcomeUnknown, match="deadline"):
             client.submit(b"a", deadline_s=0.2)
         served.world.lead(None, tell=False)

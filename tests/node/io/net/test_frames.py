@@ -228,7 +228,7 @@ async def listening(context: Any, results: list[Any], cluster: str = CLUSTER) ->
 
     async def handle(stream: trio.SocketStream) -> None:
         try:
-            accepted = await frames.accept(stream, context, cluster=cluster, timeout_s=2)
+            accepted = await frames.accept(stream, context, cluster=cluster, timeout_s=20)
         except HandshakeError as error:
             results.append(str(error))
             return

@@ -16,8 +16,9 @@ from typing import Any
 import pytest
 import trio
 from real_node import PATIENCE_S, RealCluster, wait_until
+from refusals import wait_for_refusal
 
-from node.io.client.client import NodeUnavailable, open_client
+from node.io.client.client import open_client
 from node.io.config.config import TlsFiles
 from node.io.security import certificates, renewal
 from node.io.security.revocation import REVOKED, write_revoked
@@ -64,13 +65,6 @@ async def _days_left(made: RealCluster, node: str, days: int) -> None:
     await trio.to_thread.run_sync(wait_until, said, f"{days} days left of {node}'s certificate")
 
 
-async def _refused(made: RealCluster) -> str:
-    async with open_client(made.members, made.tls, cluster=made.cluster) as client:
-        with pytest.raises(NodeUnavailable) as error:
-            await client.wait_connected(1, timeout_s=3.0)
-        return str(error.value)
-
-
 async def test_a_cluster_works_with_expired_certificates_and_they_are_renewed_while_it_runs(expired: RealCluster) -> None:
     made = expired
     nodes = [made.start(name) for name in made.names]
@@ -82,7 +76,8 @@ async def test_a_cluster_works_with_expired_certificates_and_they_are_renewed_wh
         for name in made.names:
             _renew(made, made.home(name))
             await _days_left(made, name, 89)
-        assert "client/test expired at" in await _refused(made), "nodes with a valid certificate refuse expired clients"
+        async with open_client(made.members, made.tls, cluster=made.cluster) as refused:
+            await wait_for_refusal(refused, "client/test expired at", count=1)  # by nodes with a valid certificate
         _renew(made, made.folder / "client")
         async with open_client(made.members, made.tls, cluster=made.cluster) as renewed:
             await renewed.wait_connected(leader=True, timeout_s=PATIENCE_S)
@@ -106,8 +101,7 @@ async def test_a_revoked_client_is_disconnected_within_seconds_and_can_return_wi
                 while client.connected:
                     await trio.sleep(0.01)
             assert node.wait_for("connection_revoked")["who"] == "client/test"
-            with pytest.raises(NodeUnavailable, match="client/test is revoked"):
-                await client.wait_connected(timeout_s=1.0)
+            await wait_for_refusal(client, "client/test is revoked")
         _renew(made, made.folder / "client", until)
         async with open_client(made.members, made.tls, cluster=made.cluster) as client:
             await client.wait_connected(leader=True, timeout_s=PATIENCE_S)

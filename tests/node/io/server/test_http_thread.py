@@ -242,11 +242,14 @@ class DiskFaults:
         self.real = node.disk.perform
         self.fail: Exception | None = None
         self.hang: threading.Event | None = None
+        self.hanging = False
         node.disk.perform = self.perform  # type: ignore[method-assign]
 
     def perform(self, ops: Sequence[Op]) -> None:
         if self.hang is not None:
-            self.hang.wait(20)
+            self.hanging = True
+            self.hang.wait(60)
+            self.hanging = False
         self.real(ops)
         if self.fail is not None:
             raise self.fail
@@ -334,15 +337,18 @@ async def test_a_node_whose_disk_hangs_can_be_stopped_and_reports_the_problem(
         await wait_for_leader(node)
         faults.hang = threading.Event()
         async with open_client(made.members, made.tls, cluster=made.cluster) as client:
+            await client.wait_connected(leader=True)
             with pytest.raises((NotDone, OutcomeUnknown)):
                 await client.submit(put(b"a", b"1"), deadline_s=0.2)
-        began = trio.current_time()
+            with trio.fail_after(20):
+                while not faults.hanging:
+                    await trio.sleep(0.01)
         node.leave()
-        with trio.fail_after(5):
+        with trio.fail_after(20):
             while not failures:
                 await trio.sleep(0.01)
-        assert trio.current_time() - began < 2
-    assert "the disk hangs" in str(failures[0])
+        assert faults.hanging, "the node must not wait for the disk"
+    assert "not written within 0.2 s: the disk hangs" in str(failures[0])
     assert node.disk.names()  # still open, because the thread may still write to it
     faults.hang.set()
     with trio.fail_after(5):

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import time
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from work import lines_executed
 
 from sim.check.general import APPEND, CAS, READ, WRITE, Op, Outcome, check_history
 from sim.check.general.simulate import Shape, mutate, simulate
@@ -52,8 +51,9 @@ def test_the_lengths_that_appends_returned_must_match_the_order_that_reads_show(
 
 
 @pytest.mark.simulation
-def test_a_hundred_thousand_operations_at_high_concurrency_take_seconds() -> None:
+def test_the_work_for_a_history_with_high_concurrency_is_proportional_to_its_length() -> None:
     ops = simulate(Shape(100, 50_000, values=0, mix=REGISTER), 5)
-    began = time.process_time()
-    assert check_history(ops).outcome is Outcome.LINEARIZABLE
-    assert time.process_time() - began < 5
+    verdict = check_history(ops)
+    assert (verdict.outcome, verdict.cells[0].method) == (Outcome.LINEARIZABLE, "zones")
+    for length in (500, 5_000):
+        assert lines_executed(check_history, simulate(Shape(100, length, values=0, mix=REGISTER), 5)) < 150 * length

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import time
 from dataclasses import replace
-from itertools import pairwise
+from itertools import count, pairwise
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -13,11 +14,21 @@ from hypothesis import strategies as st
 from wing_gong import by_permutations, by_wing_gong, hard, histories, upto
 
 from sim.check.general import APPEND, CAS, READ, WRITE, Budget, Op, Outcome, check_cell, check_history, verify
+from sim.check.general import check as check_module
 from sim.check.general import search as search_module
 from sim.check.general.simulate import KV, Shape, mutate, simulate
 from sim.report.linearizability import bars
 
 SLOW = settings(max_examples=250, derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+
+
+@pytest.fixture
+def virtual_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each look at the clock takes 1/32 s. The search looks once in 4,000 configurations."""
+    looks = count()
+    clock = SimpleNamespace(monotonic=lambda: next(looks) / 32)
+    monkeypatch.setattr(check_module, "time", clock)
+    monkeypatch.setattr(search_module, "time", clock)
 
 
 def judged(ops: list[Op], **options: bool) -> Outcome:
@@ -171,12 +182,13 @@ def test_impossible_histories_are_refused_with_the_reason() -> None:
         check_history([Op(APPEND, "x", 0, 0, 1, "a"), write(3, 2, 3)])
 
 
+@pytest.mark.usefixtures("virtual_clock")
 def test_a_history_that_takes_too_long_is_undecided_soon_after_the_time_limit() -> None:
-    began = time.monotonic()
     verdict = check_history(hard(), 0.5)
     assert verdict.outcome is Outcome.UNDECIDED
     assert "time" in verdict.cells[0].reason
-    assert time.monotonic() - began < 10
+    assert 0.5 < verdict.seconds < 0.75
+    assert verdict.cells[0].configurations < 100_000
 
 
 def test_the_time_limit_also_holds_while_only_reads_return() -> None:
@@ -193,9 +205,10 @@ def test_a_history_that_takes_too_much_memory_is_undecided() -> None:
     assert "memory" in verdict.reason
 
 
+@pytest.mark.usefixtures("virtual_clock")
 def test_a_hard_key_leaves_time_for_the_others() -> None:
     easy = [replace(op, key="easy") for op in (write(1, 0, 1), read(2, 2, 3))]
-    verdict = check_history([*hard(), *easy], 1.0)
+    verdict = check_history([*hard(), *easy], 0.5)
     assert verdict.outcome is Outcome.NOT
     assert verdict.failure is not None
     assert verdict.failure.key == "easy"
@@ -233,9 +246,10 @@ PUBLISHED = {
 
 
 @pytest.mark.simulation
+@pytest.mark.usefixtures("virtual_clock")
 @pytest.mark.parametrize("shape", PUBLISHED.values(), ids=PUBLISHED.keys())
 def test_histories_of_the_sizes_that_others_have_published_are_decided_quickly(shape: Shape) -> None:
-    began = time.monotonic()
+    """The 20 s that `judged` allows are about 2.5 million configurations on this clock."""
     for seed in range(2):
         ops = simulate(shape, seed)
         assert judged(ops) is Outcome.LINEARIZABLE
@@ -249,7 +263,6 @@ def test_histories_of_the_sizes_that_others_have_published_are_decided_quickly(s
             assert verdict.outcome is Outcome.NOT
             assert verdict.failure is not None
             assert verdict.failure.key == wrong.key
-    assert time.monotonic() - began < 30
 
 
 def test_a_check_of_two_hundred_operations_visits_few_configurations() -> None:

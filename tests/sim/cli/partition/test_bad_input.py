@@ -100,6 +100,7 @@ def hang(self: World) -> None:
 def test_replay_and_shrink_stop_a_run_that_does_not_end(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(World, "run", hang)
     monkeypatch.setattr(worker, "LIMIT_S", 0.2)
+    monkeypatch.setattr("sim.explore.time_limit.WAITING", 1000)  # on a busy machine, the limit on real time would come first
     for words in (("replay", "3"), ("replay", "3", "--hash-only", "--json"), ("shrink", "3")):
         result = run(*words)
         assert result.exit_code == 5, words

@@ -2,11 +2,22 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator
 
 import pytest
 import trio
 from relay_world import World
+from trio.testing import MockClock
+
+
+@pytest.fixture
+def virtual_clock(monkeypatch: pytest.MonkeyPatch) -> MockClock:
+    """Time passes for the test and the relay only when no task can run and no socket has become ready for a moment."""
+    clock = MockClock(autojump_threshold=0.02)
+    # Rounded up, or the relay would sleep again and again for the last fraction of a microsecond.
+    monkeypatch.setattr("sim.local.network.relay.now_us", lambda: math.ceil(clock.current_time() * 1e6))
+    return clock
 
 
 @pytest.fixture

@@ -213,11 +213,11 @@ async def test_a_cluster_in_namespaces_is_reached_from_outside_cut_partitioned_a
     first = cluster.members()[0].address
     assert first.host == address(1)
 
-    async def answers() -> bool:
+    async def answers(within_s: float = 0.3) -> bool:
         with entered(links.path(OUTSIDE)):
             end = socket.socket()
         end.setblocking(False)
-        with trio.move_on_after(0.3):
+        with trio.move_on_after(within_s):
             async with trio.SocketStream(trio.socket.from_stdlib_socket(end)) as stream:
                 try:
                     await stream.socket.connect((first.host, first.port))
@@ -233,7 +233,7 @@ async def test_a_cluster_in_namespaces_is_reached_from_outside_cut_partitioned_a
         with trio.fail_after(10):
             while any(node.phase != "serving" for node in supervisor.nodes.values()):
                 await trio.sleep(0.01)
-        assert await answers()
+        assert await answers(within_s=20)
         await supervisor.faults.partition("cut", [["n1", OUTSIDE]])
         assert not await answers()
         assert (await supervisor.faults.heal("cut"))["counts"]["dropped_packets"] > 0
@@ -241,6 +241,6 @@ async def test_a_cluster_in_namespaces_is_reached_from_outside_cut_partitioned_a
         assert not await answers()
         assert links.dropped("A") >= cut["relay_bytes_dropped"]
         await supervisor.restore("A", wait=10)
-        assert await answers()
+        assert await answers(within_s=20)
         nursery.cancel_scope.cancel()
     assert not links.path("n1").exists()

@@ -13,6 +13,7 @@ import sys
 import pytest
 import trio
 from relay_world import World, hears_nothing, listening, pair, until
+from trio.testing import MockClock
 
 from sim.local.folder.ports import find_row
 from sim.local.network import relay as relay_module
@@ -126,7 +127,7 @@ async def test_rule_1_no_byte_crosses_after_the_silence_begins_and_dropped_bytes
         assert world.relay.dropped("B") == world.relay.dropped("A") == 1500
 
 
-async def test_rule_1_the_rest_of_a_half_forwarded_piece_is_dropped(world: World) -> None:
+async def test_rule_1_the_rest_of_a_half_forwarded_piece_is_dropped(virtual_clock: MockClock, world: World) -> None:
     """The receiver does not read, so the relay has forwarded only a part of a piece. After the link falls silent, it must not
     forward the rest."""
     async with listening(world.target) as listener:
@@ -181,7 +182,9 @@ async def test_rule_4_a_connection_opened_during_a_silence_hangs_and_never_reach
         assert world.relay.counts["n1>n2"].born_dead == 1
 
 
-async def test_rule_5_a_dead_connection_reads_one_window_and_then_the_senders_buffers_fill_up(world: World) -> None:
+async def test_rule_5_a_dead_connection_reads_one_window_and_then_the_senders_buffers_fill_up(
+    virtual_clock: MockClock, world: World
+) -> None:
     async with listening(world.target) as listener:
         dialled, _ = await pair(world, listener)
         world.relay.silence("B")

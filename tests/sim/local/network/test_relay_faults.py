@@ -9,6 +9,7 @@ from collections.abc import Callable
 import pytest
 import trio
 from relay_world import World, hears_nothing, listening, pair, until
+from trio.testing import MockClock
 
 from sim.local.network import relay as relay_module
 from sim.local.network.links import Toll
@@ -93,18 +94,20 @@ async def timed(sender: trio.SocketStream, receiver: trio.SocketStream, data: by
     return trio.current_time() - began
 
 
-async def test_rule_7_a_delayed_direction_is_late_by_its_delay_and_the_other_is_not(world: World) -> None:
+async def test_rule_7_a_delayed_direction_is_late_by_its_delay_and_the_other_is_not(
+    virtual_clock: MockClock, world: World
+) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
         world.relay.delay("slow", [("n1", "n2")], 400_000)
-        assert await timed(dialled, accepted, b"late") >= 0.4
+        assert await timed(dialled, accepted, b"late") == pytest.approx(0.4, abs=0.001)
         assert world.relay.tolls("slow")["n1", "n2"].delayed_bytes == 4
         back_before = trio.current_time()
         await accepted.send_all(b"prompt")
         assert await dialled.receive_some() == b"prompt"
-        assert trio.current_time() - back_before < 0.4
+        assert trio.current_time() - back_before == 0
         world.relay.lift("slow")
-        assert await timed(dialled, accepted, b"prompt again") < 0.4
+        assert await timed(dialled, accepted, b"prompt again") == 0
 
 
 async def test_rule_7_random_delays_keep_the_order_of_the_bytes_and_the_end(world: World) -> None:
@@ -121,7 +124,7 @@ async def test_rule_7_random_delays_keep_the_order_of_the_bytes_and_the_end(worl
             assert b"".join([part async for part in accepted]) == data
 
 
-async def test_rule_7_a_rate_limit_applies_to_all_connections_together(world: World) -> None:
+async def test_rule_7_a_rate_limit_applies_to_all_connections_together(virtual_clock: MockClock, world: World) -> None:
     async with listening(world.target) as listener:
         one, one_end = await pair(world, listener)
         two, two_end = await pair(world, listener)
@@ -157,7 +160,7 @@ async def test_a_rate_limit_that_is_not_reached_delays_nothing(world: World) -> 
         assert not world.relay.tolls("wide").get(("n1", "n2"), Toll()).as_json()
 
 
-async def test_rule_7_after_the_fault_new_data_waits_behind_delayed_data(world: World) -> None:
+async def test_rule_7_after_the_fault_new_data_waits_behind_delayed_data(virtual_clock: MockClock, world: World) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
         world.relay.delay("slow", [("n1", "n2")], 300_000)
@@ -167,7 +170,7 @@ async def test_rule_7_after_the_fault_new_data_waits_behind_delayed_data(world: 
         assert await timed(dialled, accepted, b"second", b"first") > 0.1
 
 
-async def test_delayed_data_is_lost_and_counted_when_its_direction_is_blocked(world: World) -> None:
+async def test_delayed_data_is_lost_and_counted_when_its_direction_is_blocked(virtual_clock: MockClock, world: World) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
         world.relay.delay("slow", [("n1", "n2")], 150_000)
@@ -181,7 +184,7 @@ async def test_delayed_data_is_lost_and_counted_when_its_direction_is_blocked(wo
         assert (toll.dropped_bytes, toll.ends_swallowed) == (900, 1)
 
 
-async def test_rule_7_a_slow_direction_buffers_a_window_and_then_stops_reading(world: World) -> None:
+async def test_rule_7_a_slow_direction_buffers_a_window_and_then_stops_reading(virtual_clock: MockClock, world: World) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
         world.relay.delay("slow", [("n1", "n2")], 60_000_000)

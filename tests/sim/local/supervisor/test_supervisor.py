@@ -40,11 +40,13 @@ class NotingDisks(RealDisks):
         self.draws: list[float] = []
         self.armed: list[str] = []
         self.holds = ""
+        self.looks = 0
 
     def arm_trap(self, folder: Path) -> None:
         self.armed.append(folder.parent.name)
 
     def is_held(self, folder: Path) -> bool:
+        self.looks += 1
         return folder.parent.name == self.holds
 
     def cut_power(self, data: Path, folder: Path, rng: random.Random, sure: bool) -> dict[str, Any]:
@@ -181,10 +183,11 @@ async def test_a_cut_with_a_trap_waits_for_a_node_between_write_and_fsync_and_na
         disks.holds = "n2"
         result = await supervisor.cut("A", trap=True)
         assert (disks.armed, result["held"]) == (["n1", "n2"], ["n2"])
-        began = now_us()
+        began, disks.looks = now_us(), 0
         result = await supervisor.cut("B", trap=True)
         assert result["held"] == []
-        assert 300_000 <= result["cut_at"] - began < 2_000_000
+        assert result["cut_at"] - began >= 300_000
+        assert disks.looks <= 305, "it looks at most once in a millisecond, and gives up after 300"
 
 
 async def test_child_processes_of_a_node_die_with_the_power(tmp_path: Path) -> None:
@@ -337,14 +340,27 @@ async def test_events_are_sent_in_order_of_time_except_that_a_cut_follows_the_ex
         assert told[1]["at_us"] == told[1]["cut_at"] < told[0]["at_us"]
 
 
-async def test_a_node_that_ignores_sigterm_is_killed_by_down_and_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(node_processes, "STOP_SECONDS", 0.3)
+async def test_a_node_that_ignores_sigterm_is_killed_by_down_and_named(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mock_clock: trio.testing.MockClock
+) -> None:
+    monkeypatch.setattr(node_processes, "STOP_SECONDS", 600)
+    mock_clock.rate = 1
     cluster = make(tmp_path / "c")
     set_mode(cluster, "n2", "stubborn")
     async with running(cluster) as supervisor:
-        began = now_us()
-        result = await supervisor.down()
-        assert 300_000 <= now_us() - began < 3_000_000
+
+        async def let_the_time_pass() -> None:
+            for name in ("n1", "n3"):
+                await supervisor.nodes[name].gone.wait()
+            mock_clock.jump(500)
+            await trio.sleep(0.05)
+            assert is_alive(supervisor.nodes["n2"].running().pid)
+            mock_clock.jump(100)
+
+        with trio.fail_after(630):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(let_the_time_pass)
+                result = await supervisor.down()
         assert result["killed"] == ["n2"]
         assert result["exit_codes"] == {"n1": 0, "n2": -signal.SIGKILL, "n3": 0}
         assert not any(map(is_alive, result["pids"]))

@@ -82,6 +82,16 @@ def test_nothing_outlives_a_supervisor_that_was_killed_and_the_folder_can_be_use
     wait_serving(client)
 
 
+def test_a_program_whose_supervisor_was_killed_ends_without_a_warning(cluster: Cluster) -> None:
+    program = (
+        "import os, signal; from pathlib import Path; from sim.local.supervisor import control;"
+        f"pid = control.start(Path({str(cluster.folder)!r}), node_command={STANDIN!r});"
+        "os.kill(pid, signal.SIGKILL); os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)"
+    )
+    done = subprocess.run([sys.executable, "-W", "error", "-c", program], capture_output=True, text=True, timeout=60, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
+
+
 def test_the_file_of_a_dead_supervisor_counts_for_nothing_even_if_another_process_has_its_pid(cluster: Cluster) -> None:
     state = {"version": 1, "pid": os.getpid(), "control": str(cluster.folder / "control.sock"), "cluster": cluster.cluster}
     (cluster.folder / "supervisor.json").write_text(json.dumps(state))
