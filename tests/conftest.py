@@ -1,4 +1,4 @@
-"""Command-line options, signals and the sharing of cores for all tests."""
+"""Command-line options, signals, skips and the sharing of cores for all tests."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Generator
 from pathlib import Path
 
 import pytest
+import skips
 from cores import Cores
 from hypothesis import HealthCheck, settings
 
@@ -36,6 +37,20 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
     """A hook, because a fixture would not cover the set-up of a module's fixtures."""
     with item.config.stash[CORES].shared():
         return (yield)
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = yield
+    skips.fail_if_skipped(report)
+    return report
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    report = yield
+    skips.fail_if_skipped(report)
+    return report
 
 
 @pytest.fixture

@@ -41,6 +41,8 @@ NOT_RUN: Final = {
 
 SMALLER: Final = {
     r"^make bench$": r"\g<0> QUICK=1",
+    r"^make drill$": r"\g<0> SCENARIO=tests/support/one-cut.toml",
+    r"drill run quick (--seed 5|--ratings)": r"drill run tests/support/one-cut.toml \1",
     r"drill run default": "drill run quick",
     r"(partition explore (?!.*--(mutant|plugin|own|stop-after)).*--seeds) \d+": r"\1 8",
     r"(partition (twins|byzzfuzz) .*--(scenarios|seeds)) \d+": r"\1 20",
@@ -187,11 +189,21 @@ def carry_out(step: Step, commands: list[str], sandbox: Sandbox) -> Iterator[str
         yield f"{step} shows\n{step.shown}\nbut this was printed:\n{printed}"
 
 
-WITH_EXPERIMENTS: Final = [page for page in COMMANDS if any(map(EXPERIMENT.search, COMMANDS[page]))]
+TUTORIALS: Final = [page for page in COMMANDS if page.parent.name == "tutorial"]
+OTHER_PAGES: Final = [page for page in COMMANDS if page not in TUTORIALS]
+WITH_EXPERIMENTS: Final = [page for page in OTHER_PAGES if any(map(EXPERIMENT.search, COMMANDS[page]))]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("page", [page for page in COMMANDS if page not in WITH_EXPERIMENTS], ids=name_of)
+@pytest.mark.parametrize("page", TUTORIALS, ids=name_of)
+def test_a_tutorial_prints_what_it_shows(page: Path, sandbox: Sandbox, cores: Cores) -> None:
+    has_deadlines = any("drill run" in command for command in COMMANDS[page])
+    with cores.alone() if has_deadlines else contextlib.nullcontext():
+        follow(page, sandbox)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("page", [page for page in OTHER_PAGES if page not in WITH_EXPERIMENTS], ids=name_of)
 def test_the_commands_of_a_page_print_what_it_shows(page: Path, sandbox: Sandbox) -> None:
     follow(page, sandbox)
 
