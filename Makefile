@@ -63,7 +63,7 @@ PYTEST = $(BIN)/pytest -n $(WORKERS) --maxprocesses 8 --dist loadfile -rfEs
 test-unit: $(READY) ## the tests that start no process and simulate little (about a minute)
 	$(PYTEST) -m "not (process or simulation or slow)" $(TESTS)
 
-test: check ## lint, types, import rules, and all tests except the slow ones (about 8 minutes)
+test: check ## lint, types, import rules, and all tests except the slow ones (CONTRIBUTING.md has the durations)
 	$(PYTEST) -m "not slow" $(TESTS)
 
 test-slow: $(READY) ## exhaustive searches, the compiled build, the site, incidents, the manual's commands, what needs root or other programs

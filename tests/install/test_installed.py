@@ -19,12 +19,14 @@ from installing import ROOT, attempt, copy_sources, environment, install, run
 from real_drills import assert_passed_or_machine_busy
 
 from sim.check.verdict import PASSED, VOID
+from sim.local import sandbox
 from sim.local.folder.ports import find_row
 
 pytestmark = pytest.mark.slow
 
+INSTALL_PAGE = ROOT / "docs/how-to/install.md"
 SCRIPT = """
-from sim.local import LocalCluster
+from ridethrough import LocalCluster
 with LocalCluster(nodes=3, domains=3) as cluster, cluster.feed() as feed:
     feed.observe("Anna", "Brazil")
     cluster.cut("A")
@@ -48,22 +50,35 @@ def programs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
         author = ["-c", "user.name=test", "-c", "user.email=test@example.org"]
         for words in (["init", "--quiet"], ["add", "."], [*author, "commit", "--quiet", "--no-gpg-sign", "-m", "sources"]):
             run(sources, "git", *words)
-        package = f"git+{sources.as_uri()}"
+        (documented,) = re.findall(r'"(ridethrough\[data\] @ git\+.*)"', INSTALL_PAGE.read_text(encoding="utf-8"))
+        package = documented.replace("[data]", "").replace("/path/to/clone", str(sources))
     made = install(sys.executable, folder, "--constraint", ROOT / "constraints.txt", package, "pytest")
     shutil.rmtree(sources)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("XDG_CACHE_HOME", str(folder / "cache"))
-        yield made
+    yield made
     shutil.rmtree(folder)
 
 
-def test_the_quick_drill_passes_on_synthetic_data_and_the_dashboard_plays_it_back(
-    programs: Path, tmp_path: Path, cores: Cores
+@pytest.fixture(autouse=True)
+def installation_stays_as_it_is(programs: Path) -> Iterator[None]:
+    """Only bytecode may appear in it, which is Python's own doing."""
+    before = set(programs.parent.rglob("*"))
+    yield
+    added = set(programs.parent.rglob("*")) - before
+    assert [path for path in added if path.name != "__pycache__" and path.suffix != ".pyc"] == []
+
+
+def test_a_drill_passes_on_synthetic_data_and_the_dashboard_plays_it_back(
+    programs: Path, tmp_path: Path, cores: Cores, request: pytest.FixtureRequest
 ) -> None:
-    with cores.alone():
-        done = attempt(tmp_path, programs / "ridethrough", "drill", "run", "quick")
-    assert done.returncode in (PASSED, VOID), done.stderr
-    assert "learns from synthetic data" in done.stderr
+    drill = [programs / "ridethrough", "drill", "run", shutil.copy(ROOT / "tests/support/one-cut.toml", tmp_path)]
+    if request.node.callspec.params["programs"] == "wheel":
+        printed = first_drill_of_an_ordinary_user(drill, tmp_path, cores)
+    else:
+        with cores.alone():
+            done = attempt(tmp_path, *drill)
+        assert done.returncode in (PASSED, VOID), done.stdout + done.stderr
+        printed = done.stderr
+    assert "learns from synthetic data" in printed
     (report,) = tmp_path.glob("runs/*/report.html")
     assert_passed_or_machine_busy(json.loads(report.with_name("verdict.json").read_text(encoding="utf-8")))
     words = [programs / "ridethrough", "cluster", "dashboard", report.parent, "--port", str(find_row(1)), "--json"]
@@ -79,6 +94,28 @@ def test_the_quick_drill_passes_on_synthetic_data_and_the_dashboard_plays_it_bac
                     assert answer.read()
         finally:
             dashboard.kill()
+
+
+def first_drill_of_an_ordinary_user(drill: list[Path | str], folder: Path, cores: Cores) -> str:
+    """Run a drill with an empty cache. If the tests run as root, another user does, to whom the installation is read-only.
+    Returns what was printed."""
+    installation = Path(drill[0]).parents[1]
+    sandbox.give(folder)
+    variables = {"PYTHONPATH": "", "RIDETHROUGH_CACHE": "", "XDG_CACHE_HOME": str(folder / "cache"), "TMPDIR": str(folder)}
+
+    def printed_by(command: list[Path | str]) -> str:
+        log = folder / f"{Path(command[0]).name}.log"
+        code, _ = sandbox.run_to_end(command, log, 600, cwd=folder, env=variables, reach=[installation])
+        assert code in (PASSED, VOID), log.read_text(encoding="utf-8")
+        return log.read_text(encoding="utf-8")
+
+    # Before the drill, so that the other tests do not wait for the compiler.
+    compiling = printed_by([installation / "bin" / "python", "-c", "import ridethrough.ranking; ridethrough.ranking.warm()"])
+    assert compiling.startswith("compiling the ranking model")
+    with cores.alone():
+        printed = printed_by(drill)
+    assert "compiling" not in printed
+    return printed
 
 
 def test_a_script_runs_a_cluster(programs: Path, tmp_path: Path) -> None:
@@ -107,7 +144,6 @@ def test_what_needs_a_checkout_says_so(programs: Path, tmp_path: Path, command: 
     assert "clone the repository" in done.stderr
 
 
-def test_the_packages_say_that_they_are_typed_and_get_no_cache_beside_them(programs: Path) -> None:
+def test_the_packages_say_that_they_are_typed(programs: Path) -> None:
     (packages,) = programs.parent.glob("lib/python*/site-packages")
-    assert {path.parent.name for path in packages.glob("*/py.typed")} >= {"consensus", "node", "sim"}
-    assert not (packages / ".cache").exists()
+    assert {path.parent.name for path in packages.glob("*/py.typed")} >= {"consensus", "node", "ridethrough", "sim"}

@@ -240,18 +240,13 @@ with scratch() as folder, Program([sys.executable, "-c", server], folder / "log"
 
 
 @pytest.mark.slow
-def test_an_ordinary_user_can_cut_a_node_off() -> None:
-    try:
-        usable = subprocess.run([sys.executable, "-c", "import sim"], preexec_fn=become_ordinary, check=False).returncode == 0
-    except PermissionError:
-        usable = False
-    if not usable:
-        pytest.skip("an ordinary user cannot run this installation")
-    command = [sys.executable, "-c", PARTITION]
-    done = subprocess.run(command, preexec_fn=become_ordinary, capture_output=True, text=True, timeout=60, check=False)
-    if done.stderr.startswith("skip: "):
-        pytest.skip(done.stderr)
-    assert (done.stdout, done.stderr) == ("cut off\n", "")
+def test_an_ordinary_user_can_cut_a_node_off(log: Path) -> None:
+    # As a `Program`, the user reaches our Python even if that is in root's home folder.
+    with scratch() as folder:
+        code, lines = run_to_end([sys.executable, "-c", PARTITION], log, 120, cwd=folder)
+    if lines and lines[-1].startswith("skip: "):
+        pytest.skip(lines[-1])
+    assert (code, lines) == (0, ["cut off"])
 
 
 # What is left
