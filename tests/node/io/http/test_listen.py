@@ -58,7 +58,8 @@ async def _later(event: trio.Event) -> None:
     event.set()
 
 
-async def test_the_server_ends_in_time_despite_idle_clients_and_unfinished_requests() -> None:
+async def test_the_server_ends_in_time_despite_idle_clients_and_unfinished_requests(mock_clock: trio.testing.MockClock) -> None:
+    mock_clock.rate = 1
     node = FakeNode()
     node.hold = trio.Event()
     only_drain = Limits(drain_s=0.3, idle_s=60, answer_s=60)
@@ -70,7 +71,9 @@ async def test_the_server_ends_in_time_despite_idle_clients_and_unfinished_reque
             stuck.sendall(b"POST %s HTTP/1.1\r\nhost: a\r\ncontent-length: %d\r\n\r\n" % (INFER.encode(), len(body)) + body)
             while not node.asked:
                 await trio.sleep(0.005)
-        assert stuck.recv(100) == b"", "the server must not wait for the end of the request"
+            mock_clock.rate, mock_clock.autojump_threshold = 0, 0.02  # from here on, time passes only while all tasks wait
+            ended = trio.current_time()
+        assert trio.current_time() - ended == pytest.approx(only_drain.drain_s)
 
 
 async def test_responses_are_sent_without_delay(monkeypatch: pytest.MonkeyPatch) -> None:
