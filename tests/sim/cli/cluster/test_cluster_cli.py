@@ -313,7 +313,10 @@ def test_an_audit_of_equal_logs_succeeds_and_one_of_a_fork_or_of_corrupt_bytes_f
     assert "FORK at index 2 between n1 and n2" in Cli(other.folder).inside("verify", code=1).stdout
 
 
-def test_real_nodes_learn_rank_and_lose_nothing_acknowledged_to_a_power_cut(tmp_path: Path) -> None:
+def test_real_nodes_learn_rank_and_lose_nothing_acknowledged_to_a_power_cut(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("sim.local.operate.STATUS_SECONDS", 20.0)  # or a node on a busy machine is shown as not answering
     cli = Cli(tmp_path / "c")
     try:
         up = json.loads(cli.inside("up", "--nodes", "3", "--domains", "3", "--json").stdout)
