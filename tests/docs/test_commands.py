@@ -17,6 +17,7 @@ import pytest
 from cores import Cores
 from documented_commands import PAGES, ROOT, Sandbox, Step, is_shown, parse, saved_files, steps
 
+from sim.check.verdict import BUSY_MACHINE
 from sim.local.network import namespaces
 from sim.local.network.links import LinksError
 from sim.local.recorded_disk.device import Unsupported, mke2fs
@@ -102,6 +103,8 @@ EXIT_CODES: Final = {
 """Commands that need not end with 0, although their page shows no failure."""
 FAILURE: Final = re.compile(r"error:|FAILED|violation|VIOLATION|liveness|not linearizable")
 """Output that shows a failure, after which any exit code is accepted."""
+ATTEMPTS: Final = 3
+"""A drill that is void because the machine stalled has no verdict to compare, and is run again."""
 
 
 def _refusal(check: Callable[[], object], error: type[Exception]) -> str:
@@ -180,7 +183,10 @@ def carry_out(step: Step, commands: list[str], sandbox: Sandbox) -> Iterator[str
     """Run the commands of a step, and yield what is wrong."""
     printed = ""
     for command in commands:
-        done = sandbox.run(sandbox.with_ports(adapted(command), ROOT / step.page))
+        for _ in range(ATTEMPTS):
+            done = sandbox.run(sandbox.with_ports(adapted(command), ROOT / step.page))
+            if BUSY_MACHINE not in " ".join(done.stdout.split()):
+                break
         printed += done.stdout
         allowed = next((codes for rule, codes in EXIT_CODES.items() if re.search(rule, command)), (0,))
         if "Traceback" in done.stdout or not (done.returncode in allowed or FAILURE.search(step.shown or "")):
