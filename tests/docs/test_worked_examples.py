@@ -70,7 +70,7 @@ def test_without_rule_1_the_example_protocol_loses_what_its_leader_had_not_synce
         out.wait.clear()
 
     monkeypatch.setattr(FixedLeader, "timeout", hasty)
-    outcomes = {observed(draw(seed, Options(protocol=LEADER, kinds=("trap", "outage")))).run().outcome for seed in range(35, 41)}
+    outcomes = (observed(draw(seed, Options(protocol=LEADER, kinds=("trap", "outage")))).run().outcome for seed in range(35, 41))
     assert VIOLATION in outcomes
 
 

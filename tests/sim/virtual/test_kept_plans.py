@@ -135,8 +135,8 @@ def test_without_three_fixes_a_member_would_wait_forever_for_batches_that_are_al
     monkeypatch.setattr(Pacemaker, "was_hasty", lambda self: None)
     path = Path(__file__).parent / "plans" / "bft-a-member-that-waits-for-what-is-ordered.json"
     kept = plan.loads(path.read_text(encoding="utf-8"))
-    # About one seed in ten reveals the bug. Which ones do changes with the code.
-    runs = (observed(replace(kept, seed=seed)).run() for seed in range(15, 75))
+    # About one seed in ten reveals the bug. Which ones do changes with the code. The range begins with one that does today.
+    runs = (observed(replace(kept, seed=seed)).run() for seed in range(19, 79))
     assert any(result.outcome == LIVENESS for result in runs)
 
 
