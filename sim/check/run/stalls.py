@@ -132,7 +132,8 @@ class Stalls:
 
     def lost_us(self, begin_us: int, end_us: int) -> int:
         """Return how much of this time was lost to stalls."""
-        return round(self._lost[self._steps(begin_us, end_us)].sum() * _STEP_US)
+        lost_steps = float(self._lost[self._steps(begin_us, end_us)].sum())
+        return min(round(lost_steps * _STEP_US), end_us - begin_us)
 
     def explain(self, delay: Delay) -> bool:
         """Return whether the stalls during a delay are long enough to be its cause."""

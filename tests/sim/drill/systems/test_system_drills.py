@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 from pathlib import Path
 
@@ -68,6 +69,8 @@ def test_a_power_cut_loses_what_sqlite_has_not_synced_and_a_kill_does_not(tmp_pa
     assert drill(tmp_path / "cut", "sqlite-no-sync").verdict["acked_updates_lost"] > 0
     killed = drill(tmp_path / "killed", "sqlite-no-sync", kill_only=True)
     assert killed.passed, killed.summary
+    samples = map(json.loads, (killed.folder / "stalls.jsonl").read_text().splitlines())
+    assert any(sample["nodes_us"] for sample in samples) is Path("/proc/self/schedstat").exists()
 
 
 def test_an_isolated_etcd_answers_serializable_reads_with_old_values(tmp_path: Path) -> None:
