@@ -19,6 +19,7 @@ from node import ranking
 from node.admin.errors import ClusterError
 from node.io.client.types import ClientError
 from sim import invocation
+from sim.check.run.stalls import stalls_before_abort
 from sim.check.verdict import PASSED, Check, RunVerdict, exit_code, sentence
 from sim.drill.judge import judge
 from sim.drill.live import Live, Watcher
@@ -126,7 +127,8 @@ def _carry_out(
         known = [leaf for leaf in found if isinstance(leaf, ClientError | ClusterError | LinksError | Undrawable | OSError)]
         if len(known) < len(found):
             raise
-        words = "; ".join([str(known[0]), *(drill.surprises if drill else ())])
+        hints = [*drill.surprises, *stalls_before_abort(folder, drill.cluster.begin_us)] if drill else []
+        words = "; ".join([str(known[0]), *hints])
         raise ClusterError(f"the run was not possible: {words}") from None
 
 

@@ -27,6 +27,8 @@ the stall lasted, but at most `MAX_AFTERMATH_US`."""
 MAX_AFTERMATH_US: Final = 1_000_000
 BUSY_SHARE: Final = 0.25
 """The machine is called busy during a time of which stalls took this share."""
+BEFORE_ABORT_US: Final = 10_000_000
+"""If a run could not go on, stalls within this time before its end may be the cause."""
 _STEP_US: Final = 5_000
 """Resolution of the time axis of `Stalls`."""
 _MAX_RUN_US: Final = 7 * 86_400 * 1_000_000
@@ -96,6 +98,8 @@ class Stalls:
 
     def __init__(self, samples: Sequence[Sample]) -> None:
         """`samples`: at least one, in the order of time."""
+        self.last_us = samples[-1].t
+        """The time of the last sample."""
         self._begin_us = samples[0].t - max(SAMPLE_US, *samples[0][1:])
         steps = self._step(samples[-1].t + MAX_AFTERMATH_US) + 1
         self._by_cause = {cause: np.zeros(steps) for cause in _CAUSES}
@@ -134,6 +138,10 @@ class Stalls:
         """Return how much of this time was lost to stalls."""
         lost_steps = float(self._lost[self._steps(begin_us, end_us)].sum())
         return min(round(lost_steps * _STEP_US), end_us - begin_us)
+
+    def were_frequent(self, begin_us: int, end_us: int) -> bool:
+        """Return whether the machine was busy in this time."""
+        return self.lost_us(begin_us, end_us) >= max(SAMPLE_US, BUSY_SHARE * (end_us - begin_us))
 
     def explain(self, delay: Delay) -> bool:
         """Return whether the stalls during a delay are long enough to be its cause."""
@@ -213,6 +221,20 @@ def name_busy_machine(verdict: RunVerdict, missed: Mapping[str, tuple[int, int]]
     if any(reason.startswith(BUSY_MACHINE) for reason in verdict["void_reasons"]):
         return
     for when, (begin_us, end_us) in missed.items():
-        if stalls.lost_us(begin_us, end_us) >= max(SAMPLE_US, BUSY_SHARE * (end_us - begin_us)):
+        if stalls.were_frequent(begin_us, end_us):
             verdict["void_reasons"].append(f"{BUSY_MACHINE} {when}: {stalls.describe(begin_us, end_us, verdict['begin_us'])}")
             return
+
+
+def stalls_before_abort(folder: Path, begin_us: int) -> list[str]:
+    """Return a text for the error of a run that could not go on, if the machine was busy then. `begin_us`: when the run began."""
+    try:
+        stalls = read_stalls(folder)
+    except (OSError, HistoryError):  # the run may have ended because its disk is full
+        return []
+    if stalls is None:
+        return []
+    since_us = max(begin_us, stalls.last_us - BEFORE_ABORT_US)
+    if not stalls.were_frequent(since_us, stalls.last_us):
+        return []
+    return [f"{BUSY_MACHINE}: {stalls.describe(since_us, stalls.last_us, begin_us)}"]

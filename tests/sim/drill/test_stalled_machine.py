@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from virtual_drills import KV, explained, failed, made, run
 
+from node.admin.errors import ClusterError
 from sim.check.history import HistoryError, Operation
 from sim.check.run.all_checks import bare_verdict
 from sim.check.run.availability import check_outages, check_ranking, rank_availability, write_outages
@@ -18,6 +19,7 @@ from sim.check.run.stalls import SAMPLE_US, STALLS_FILE, Delay, Sample, Stalls, 
 from sim.check.verdict import BUSY_MACHINE, FAILED, VOID, Check, Requirements, RunFacts, exit_code, sentence
 from sim.drill.delays import weigh_stalls
 from sim.drill.judge import RecordedRun, check_reads, check_record, judge, reasons_for_void
+from sim.drill.program import Drill
 from sim.report.html import render
 from sim.scenario import scenario
 from sim.scenario.scenario import Served
@@ -238,3 +240,17 @@ def test_the_verdict_is_made_again_from_the_samples_in_the_folder(tmp_path: Path
     verdict = judge(folder, plan, None)
     assert exit_code(verdict) == VOID, explained(verdict)
     assert BUSY_MACHINE in render(folder).read_text(encoding="utf-8")
+
+
+@pytest.mark.parametrize("waiting", [0.1, 0.5])
+def test_a_run_that_was_not_possible_names_the_machine_if_that_was_busy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, waiting: float
+) -> None:
+    def give_up(drill: Drill) -> None:
+        record(drill.folder, samples(waiting=waiting))
+        raise ClusterError("no leader")
+
+    monkeypatch.setattr(Drill, "run", give_up)
+    with pytest.raises(ClusterError, match="the run was not possible: no leader") as raised:
+        run(made(tmp_path, KV.format(nodes=3) + BLACKOUT), tmp_path / "run")
+    assert (BUSY_MACHINE in str(raised.value)) is (waiting == 0.5)
