@@ -84,6 +84,6 @@ pairs = ["outside>n3", "n3>outside"]
 
 
 def test_a_node_that_is_no_member_raises_no_alarm(tmp_path: Path) -> None:
-    text = QUIET.format(seconds=2).replace("nodes = 3", "nodes = 4\nfounders = 3")
+    text = QUIET.format(seconds=4).replace("nodes = 3", "nodes = 4\nfounders = 3")
     verdict = run(made(tmp_path, text), tmp_path / "run", stream=synthetic(seed=1, events=5_000))
     assert verdict["alarms"]["raised"] == 0
