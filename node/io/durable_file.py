@@ -1,14 +1,28 @@
-"""Creates and replaces small files. After a power cut, a replaced file has either its old or its new content."""
+"""Writes files and folders all or nothing. What a function has written when it returns survives a power cut.
+
+Everything is written under another name, synced, and then renamed. So after a kill or a power cut, a replaced file has its old or
+its new content, and a new folder is absent or complete.
+"""
 
 from __future__ import annotations
 
 import contextlib
+import errno
+import fcntl
 import os
+import shutil
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
 NEW: Final = ".new"
 """Suffix of a new file that is about to replace the file without the suffix."""
+UNFINISHED: Final = ".unfinished"
+"""Suffix of the hidden folder that `new_folder` fills."""
+_INSIDE: Final = ".ridethrough" + UNFINISHED
+"""Name of that folder if it lies inside the target."""
+_MOVES: Final = ".moves"
+"""A file in `_INSIDE` with the names that are being moved from there to the target, in their order."""
 
 
 def write_new(path: Path, data: bytes, mode: int) -> None:
@@ -55,8 +69,173 @@ def move(source: Path, target: Path) -> None:
 
 def sync_folder(folder: Path) -> None:
     """Make the names in a folder durable. Syncing a file does not include its name."""
-    descriptor = os.open(folder, os.O_RDONLY)
+    _sync(folder)
+
+
+def sync_path(folder: Path) -> None:
+    """Make the names in a folder durable, and the names that lead to it.
+
+    A folder above it that exists may still be new: a command that was killed can have created it."""
+    folder = folder.resolve()
+    sync_folder(folder)
+    device = folder.stat().st_dev
+    for parent in folder.parents:
+        if parent.stat().st_dev != device:
+            break
+        with contextlib.suppress(PermissionError):  # this user has not created a folder that it cannot read
+            sync_folder(parent)
+
+
+def sync_tree(folder: Path) -> None:
+    """Make all files and folders in a folder durable. Follows no links."""
+    for path in sorted(folder.iterdir()):
+        if path.is_symlink():
+            continue
+        if path.is_dir():
+            sync_tree(path)
+        elif path.is_file():
+            _sync(path)
+    sync_folder(folder)
+
+
+def _sync(path: Path) -> None:
+    descriptor = os.open(path, os.O_RDONLY)
     try:
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
+
+
+# New folders
+
+
+@contextlib.contextmanager
+def new_folder(target: Path, *, last: str | None = None, mode: int = 0o777) -> Iterator[Path]:
+    """Provide a hidden folder to fill. At the end of the `with` block it becomes `target`, durably. After an exception or a kill,
+    `target` is as it was, and the next call removes the remains. The hidden folder's path must not be written into a file.
+
+    `target` must be vacant (`is_vacant`). If it is a link, the link stays. `mode`: the permissions if it does not exist yet.
+
+    Some folders cannot be replaced, such as a mount point or the current folder. Their new content is moved in name by name, and
+    `last` only when the others are durable. So name the file or folder without which readers refuse the whole.
+
+    Raises OSError, also if `target` is not vacant or another process is writing it."""
+    target = Path(os.path.realpath(target))
+    _require_vacant(target)
+    target.parent.mkdir(parents=True, exist_ok=True)
+    in_place = target.exists() and not _can_be_replaced(target)
+    # The name is cut, so that it is not too long for the file system.
+    unfinished = target / _INSIDE if in_place else target.with_name(f".{target.name[:50]}{UNFINISHED}")
+    for earlier in (target / _INSIDE, unfinished):
+        if earlier.exists():
+            with _claimed(earlier, target):
+                _discard(earlier)
+    unfinished.mkdir(mode)
+    with _claimed(unfinished, target):
+        try:
+            _require_vacant(target)  # another process may have finished meanwhile
+            if target.exists() and not in_place:
+                shutil.copystat(target, unfinished)
+            yield unfinished
+            sync_tree(unfinished)
+            if in_place:
+                _move_up(unfinished, last)
+            else:
+                os.rename(unfinished, target)
+        except BaseException:
+            with contextlib.suppress(OSError):
+                _discard(unfinished)
+            raise
+    sync_path(target.parent)
+
+
+def is_vacant(folder: Path) -> bool:
+    """Return whether a folder is absent, empty, or has only the remains of a `new_folder` that was killed. Raises OSError."""
+    if not folder.exists():
+        return True
+    if not folder.is_dir():
+        return False
+    remains = {_INSIDE, *_unfinished_moves(folder / _INSIDE)}
+    return all(path.name in remains for path in folder.iterdir())
+
+
+def _require_vacant(folder: Path) -> None:
+    if not is_vacant(folder):
+        raise FileExistsError(errno.EEXIST, "Not an empty folder", str(folder))
+
+
+def _can_be_replaced(folder: Path) -> bool:
+    """Return whether another folder can take the name of this one without a noticeable difference."""
+    status = folder.stat()
+    return (
+        folder != folder.parent
+        and not os.path.samestat(status, os.stat("."))  # the user's shell would be left in a deleted folder
+        and (status.st_uid, status.st_gid) == (os.geteuid(), os.getegid())
+        and os.access(folder.parent, os.W_OK)
+        and _mount_of(folder) == _mount_of(folder.parent)
+    )
+
+
+def _mount_of(folder: Path) -> list[str]:
+    """Return what identifies the mount that contains a folder. The device would not tell a bind mount from its parent."""
+    descriptor = os.open(folder, os.O_PATH)
+    try:
+        lines = Path(f"/proc/self/fdinfo/{descriptor}").read_text(encoding="utf-8").splitlines()
+    finally:
+        os.close(descriptor)
+    return [str(folder.stat().st_dev), *(line for line in lines if line.startswith("mnt_id:"))]
+
+
+@contextlib.contextmanager
+def _claimed(unfinished: Path, target: Path) -> Iterator[None]:
+    """Lock an unfinished folder. The lock ends with its process, which tells remains from work in progress."""
+    descriptor = os.open(unfinished, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            # Its owner may have renamed it between our open and our lock.
+            ours = os.path.samestat(os.fstat(descriptor), unfinished.lstat())
+        except (BlockingIOError, FileNotFoundError):
+            ours = False
+        if not ours:
+            raise OSError(errno.EBUSY, "Another command is writing this folder", str(target))
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def _move_up(unfinished: Path, last: str | None) -> None:
+    """Move the content of a folder to its parent, and remove the folder. The move of the last name completes the parent."""
+    target = unfinished.parent
+    names = sorted(os.listdir(unfinished), key=lambda name: (name == last, name))
+    replace(unfinished / _MOVES, b"\0".join(map(os.fsencode, names)), 0o644)
+    sync_folder(target)
+    for name in names:
+        os.rename(unfinished / name, target / name)
+        sync_folder(target)
+        sync_folder(unfinished)
+    shutil.rmtree(unfinished)
+
+
+def _unfinished_moves(unfinished: Path) -> list[str]:
+    """Return the names that `_move_up` has moved, unless it has moved all of them: then they are no remains."""
+    try:
+        names = os.fsdecode((unfinished / _MOVES).read_bytes()).split("\0")
+    except FileNotFoundError:
+        return []
+    if not os.path.lexists(unfinished / names[-1]) or os.path.lexists(unfinished.parent / names[-1]):
+        return []
+    return [name for name in os.listdir(unfinished.parent) if name in names]
+
+
+def _discard(unfinished: Path) -> None:
+    """Remove an unfinished folder, and what was moved out of it."""
+    if unfinished.name == _INSIDE:
+        for name in _unfinished_moves(unfinished):
+            path = unfinished.parent / name
+            if path.is_dir() and not path.is_symlink():
+                shutil.rmtree(path)
+            else:
+                path.unlink()
+        sync_folder(unfinished.parent)  # before the list of these names goes
+    shutil.rmtree(unfinished)
