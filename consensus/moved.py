@@ -445,7 +445,10 @@ MOVED: Final = {
     "sim.workload.patience": "sim.workload.retries",
     "sim.workload.record": "sim.workload.client_operations",
     # 31bbd3b0
+    "node.io.client.client:Pending": "node.io.client.commands:PendingCommand",
     "sim.local.pytest_plugin": "ridethrough.pytest_plugin",
+    "sim.virtual.environment:Running": "sim.virtual.environment:ActiveFault",
+    "sim.virtual.host:TURN": "sim.virtual.host:TURN_US",
 }
 """Old -> new, as `module` or `module:name`. The line of a package covers the modules in it that have no line of their own. If
 something moves again, change the right side. A path that still exists cannot have a line of its own: list the names that have

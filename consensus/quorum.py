@@ -20,7 +20,7 @@ def majority(members: Sequence[NodeId]) -> int:
     return len(members) // 2 + 1
 
 
-def most_witnesses(members: int) -> int:
+def max_witnesses(members: int) -> int:
     """Return how many members of a cluster of this size may be witnesses, which vote but have no state machine. If each member
     has one vote, every majority then includes a member that can lead."""
     return members // 2

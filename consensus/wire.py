@@ -29,18 +29,18 @@ def speaks(version: int) -> bool:
     return OLDEST <= version <= VERSION
 
 
-MAX_FRAME: Final = 8 << 20
+MAX_FRAME_BYTES: Final = 8 << 20
 """Maximum length of an encoded message, in bytes. On a connection, each message is a frame: its length, then its body."""
 
 MAX_INT: Final = (1 << 63) - 1
 _QUICK_INT: Final = 0x3FFF_FFFF_FFFF_FFFF
 """Compiled code compares numbers up to this one in a single instruction."""
 
-SHORT: Final = 256
+SHORT_BYTES: Final = 256
 """An untrusted message of up to this many bytes is unpacked without further limits: even the worst one takes little time."""
 SMALL: Final = 2048
 """Encoded data inside an untrusted message (`unpack_arrays`) is unpacked without further limits if it has up to this many bytes.
-The limit is higher than `SHORT`, because such data is rarer."""
+The limit is higher than `SHORT_BYTES`, because such data is rarer."""
 LONGEST_LIST: Final = 1 << 16
 """Maximum number of elements of a list in an untrusted message."""
 
@@ -229,7 +229,7 @@ def decode(body: bytes, accepted: Collection[int] | None = None) -> Any:
     None if the sender is trusted. Messages of untrusted senders are unpacked within limits, so an invalid one takes no longer
     than a valid one."""
     try:
-        value = _unpack(body) if accepted is None or len(body) <= SHORT else _unpack_long(body, accepted)
+        value = _unpack(body) if accepted is None or len(body) <= SHORT_BYTES else _unpack_long(body, accepted)
     except WireError:
         raise
     except Exception as error:
@@ -302,7 +302,7 @@ def _unpack_long(body: bytes, accepted: Collection[int]) -> Any:
     _entry(value[0], length, accepted)
     lists = _lists_of[value[0]]
     if lists is None:
-        raise WireError(f"a message of kind {value[0]} may have at most {SHORT} bytes, got {len(body)}")
+        raise WireError(f"a message of kind {value[0]} may have at most {SHORT_BYTES} bytes, got {len(body)}")
     for is_list in lists[: length - 1]:  # a sender of an older version leaves out the last fields
         if is_list:
             count = unpacker.read_array_header()

@@ -47,7 +47,7 @@ def joined(first: Sequence[Element], second: Sequence[Element]) -> Sequence[Elem
     return Lazy(count + len(second), lambda number: first[number] if number < count else second[number - count])
 
 
-class Collected:
+class ChunkBuffer:
     """Chunks of `size` bytes in total, in memory that returns to the system when they are dropped. The allocator would keep that
     of single chunks, and the state that is restored from them would come on top."""
 

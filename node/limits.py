@@ -20,8 +20,8 @@ class Limits:
     sessions: int = 4096
     """Maximum number of client sessions."""
     results: int = 256 << 20
-    """Maximum bytes of memory for the command results that all sessions together remember. `node.state.sessions.ROW` says how
-    they are counted."""
+    """Maximum bytes of memory for the command results that all sessions together remember. `node.state.sessions.ROW_BYTES` says
+    how they are counted."""
     state: int = 1 << 30
     """Maximum bytes that the state machine may use. A command that would exceed this limit has no effect, and its result says
     so."""

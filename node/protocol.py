@@ -116,7 +116,7 @@ class Goodbye:
 
 @register(44, added={"newest_format": 6})
 @dataclass(slots=True)
-class Agreed:
+class SharedSettings:
     """Settings that must be equal on all members, as `key=value`. Members exchange them right after `Hello`. `contact`: where the
     sender can be reached (`node.io.config.addresses.contact`). `newest_format`: the newest format of commands that the sender
     knows (`node.machine.HasFormats`); 0 if that is the one in `settings`."""
@@ -268,7 +268,7 @@ class SignedSubmit:
 
 @register(67)
 @dataclass(slots=True)
-class Missed:
+class UnreachableMembers:
     """Members that the client has not been able to reach for a while. A node that receives this raises an alarm."""
 
     members: list[str]

@@ -64,19 +64,33 @@ if TYPE_CHECKING:
     from sim.scenario import load as load_scenario
     from sim.systems import Node as SystemNode
     from sim.systems import Refused, System
-    from sim.virtual import TURN, UNTIL_THE_END, Course, Host, Kind, MachineSubject, Oracle, Plan, ProtocolSubject, Running, World
+    from sim.virtual import (
+        TURN,
+        TURN_US,
+        UNTIL_THE_END,
+        ActiveFault,
+        Course,
+        Host,
+        Kind,
+        MachineSubject,
+        Oracle,
+        Plan,
+        ProtocolSubject,
+        Running,
+        World,
+    )
 
 __all__ = [
-    "NEVER", "TURN", "UNTIL_THE_END", "BadCommand", "BadQuery", "CampaignResult", "Changed", "Client", "ClientError",
-    "ClientSettings", "ClusterError", "ClusterStatus", "Consistency", "Core", "CoreView", "Course", "CrashResult",
+    "NEVER", "TURN", "TURN_US", "UNTIL_THE_END", "ActiveFault", "BadCommand", "BadQuery", "CampaignResult", "Changed", "Client",
+    "ClientError", "ClientSettings", "ClusterError", "ClusterStatus", "Consistency", "Core", "CoreView", "Course", "CrashResult",
     "CrashTestError", "Declined", "Disk", "DrillResult", "EntryKind", "Failure", "Fault", "Feed", "Host", "Kind", "KvMachine",
     "LocalCluster", "Machine", "MachineSubject", "ModelSettings", "NoDiskSpace", "NotDone", "Operation", "Oracle", "Out",
-    "OutcomeUnknown", "Overloaded", "Params", "Plan", "ProtocolSubject", "QueryError", "QueryFailed", "Ranking",
-    "RankingMachine", "RankingSettings", "Record", "Refusal", "RefusalCode", "Refused", "Role", "Running", "Scenario",
-    "ScenarioError", "SessionLost", "Signing", "SnapshotMeta", "SyncClient", "SyncFeed", "System", "SystemNode", "Theme",
-    "Topology", "WaitTimeout", "World", "__version__", "audit_folders", "check_history", "encode_entry", "entry_position",
-    "export_run", "has_majority", "load_history", "load_scenario", "open_client", "open_feed", "reached_by_majority",
-    "read_history", "read_verdict", "register", "run_campaign", "run_crash_test", "run_drill", "sometimes",
+    "OutcomeUnknown", "Overloaded", "Params", "Plan", "ProtocolSubject", "QueryError", "QueryFailed", "Ranking", "RankingMachine",
+    "RankingSettings", "Record", "Refusal", "RefusalCode", "Refused", "Role", "Running", "Scenario", "ScenarioError",
+    "SessionLost", "Signing", "SnapshotMeta", "SyncClient", "SyncFeed", "System", "SystemNode", "Theme", "Topology",
+    "WaitTimeout", "World", "__version__", "audit_folders", "check_history", "encode_entry", "entry_position", "export_run",
+    "has_majority", "load_history", "load_scenario", "open_client", "open_feed", "reached_by_majority", "read_history",
+    "read_verdict", "register", "run_campaign", "run_crash_test", "run_drill", "sometimes",
 ]  # fmt: skip
 
 if not TYPE_CHECKING:  # or type checkers would accept any name

@@ -7,7 +7,7 @@ import json
 from pathlib import Path
 from typing import Any, Final
 
-CHUNK: Final = 4 << 20
+CHUNK_BYTES: Final = 4 << 20
 """Maximum bytes of the file that one call of `NewLines.read` reads."""
 
 
@@ -21,17 +21,17 @@ class NewLines:
         """Where the next call of `read` begins, in bytes."""
 
     def read(self) -> list[dict[str, Any]]:
-        """Return the objects of the next complete lines, from at most `CHUNK` bytes. Lines that are not JSON objects are ignored.
-        The list is empty if the file does not exist. Raises other kinds of OSError."""
+        """Return the objects of the next complete lines, from at most `CHUNK_BYTES` bytes. Lines that are not JSON objects are
+        ignored. The list is empty if the file does not exist. Raises other kinds of OSError."""
         try:
             with self._path.open("rb") as file:
                 file.seek(self.position)
-                data = file.read(CHUNK)
+                data = file.read(CHUNK_BYTES)
         except FileNotFoundError:
             return []
         whole = data.rfind(b"\n") + 1
-        if not whole and len(data) == CHUNK:
-            whole = CHUNK  # a line that is this long is ignored
+        if not whole and len(data) == CHUNK_BYTES:
+            whole = CHUNK_BYTES  # a line that is this long is ignored
         self.position += whole
         found = []
         for line in data[:whole].splitlines():

@@ -34,7 +34,9 @@ PUBLIC = {
     "sim.report": "export read_verdict",
     "sim.scenario": "Scenario ScenarioError load",
     "sim.systems": "Node Refused System",
-    "sim.virtual": "Course Host Kind MachineSubject Oracle Plan ProtocolSubject Running TURN UNTIL_THE_END World",
+    "sim.virtual": (
+        "ActiveFault Course Host Kind MachineSubject Oracle Plan ProtocolSubject Running TURN TURN_US UNTIL_THE_END World"
+    ),
 }
 OF_MODULES = {"consensus.core": "EntryKind entry_position", "consensus.marks": "sometimes", "consensus.quorum": "has_majority"}
 """Public names that only `ridethrough` exports, by the module that defines them."""

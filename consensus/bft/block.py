@@ -56,7 +56,7 @@ class Block:
     weight: int
     """Approximate size in bytes of the blocks and their batches since the last CHECKPOINT mark. When this sum reaches
     `Timing.snapshot_bytes`, the block gets a CHECKPOINT mark, and the sum starts again at 0. Each block adds the bytes of its
-    batches. Each mark adds `chain.BLOCK_WEIGHT` bytes for every block since the previous mark."""
+    batches. Each mark adds `chain.BLOCK_OVERHEAD_BYTES` bytes for every block since the previous mark."""
     mark: int
     """`EntryKind.DIGEST` or `EntryKind.CHECKPOINT` if the last entry is a mark, else 0."""
     marked: tuple[int, int]
@@ -109,15 +109,15 @@ def batch_digest(kind: int, payload: bytes) -> bytes:
     return hash_of(kind, DOMAIN + b"/batch" + bytes((kind,)), payload)
 
 
-MAX_ENCODED: Final = 64 << 10
+MAX_ENCODED_BYTES: Final = 64 << 10
 """Longest block that is decoded, in bytes. Decoding comes before any signature check, so it must be cheap. With a committee of 64
 members a block has at most about 14 KiB."""
 
 
 def decode_block(data: bytes) -> Block:
     """Decode a block and check only its format. Raises BlockError if it is malformed."""
-    if len(data) > MAX_ENCODED:
-        raise BlockError(f"a block of {len(data)} bytes; at most {MAX_ENCODED} are allowed")
+    if len(data) > MAX_ENCODED_BYTES:
+        raise BlockError(f"a block of {len(data)} bytes; at most {MAX_ENCODED_BYTES} are allowed")
     try:
         value = unpack_arrays(data, _MAX_ARRAYS)
         (version, epoch, round, height, author, justify, payload, index, weight, mark, marked, standing, schedule) = value

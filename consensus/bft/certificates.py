@@ -17,7 +17,7 @@ from consensus.bft.signing import Keyring, checkpoint_statement, timeout_stateme
 from consensus.core import NodeId, SnapshotMeta
 from consensus.wire import pack, unpack_arrays
 
-MAX_ENCODED: Final = 128 << 10
+MAX_ENCODED_BYTES: Final = 128 << 10
 """Longest certificate that is decoded, in bytes. Checkpoint certificates are the longest, because they contain a block."""
 MAX_CERTIFICATES: Final = 1 << 9
 """Number of quorum certificates that are cached. The same number of timeout certificates is cached, too."""
@@ -209,8 +209,8 @@ def _check_signers(committee: Committee, signers: list[NodeId], what: str) -> No
 
 
 def _decode(data: bytes, what: str, read: Callable[[Any], Any]) -> Any:
-    if len(data) > MAX_ENCODED:
-        raise CertificateError(f"a {what} of {len(data)} bytes; at most {MAX_ENCODED} are allowed")
+    if len(data) > MAX_ENCODED_BYTES:
+        raise CertificateError(f"a {what} of {len(data)} bytes; at most {MAX_ENCODED_BYTES} are allowed")
     try:
         return read(unpack_arrays(data, MAX_MEMBERS + 2))
     except CertificateError:

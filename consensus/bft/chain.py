@@ -25,7 +25,7 @@ from consensus.bft.timing import Timing
 from consensus.core import EntryKind, NodeId
 from consensus.marks import sometimes
 
-BLOCK_WEIGHT: Final = 1024
+BLOCK_OVERHEAD_BYTES: Final = 1024
 """Approximate bytes of a block without its batches, as counted in `Block.weight`."""
 _DIGEST: Final = int(EntryKind.DIGEST)
 _CHECKPOINT: Final = int(EntryKind.CHECKPOINT)
@@ -86,7 +86,7 @@ def extend(
     elif index > marked[1] and since >= timing.mark_heights:
         # The blocks themselves use journal space, too. Their size is added only here, when a mark is due anyway. If it were added
         # with every block, empty blocks alone would lead to marks.
-        weight += since * BLOCK_WEIGHT
+        weight += since * BLOCK_OVERHEAD_BYTES
         mark = _CHECKPOINT if weight >= timing.snapshot_bytes else _DIGEST
     if mark == _CHECKPOINT:
         weight = 0

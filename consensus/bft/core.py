@@ -53,13 +53,13 @@ from consensus.bft.reads import Reads
 from consensus.bft.signing import CachingKeyring, Keyring, proposal_statement, timeout_statement
 from consensus.bft.sync import PendingBlock, Responder, Synchronizer
 from consensus.bft.timing import Timing
-from consensus.bft.tree import Placed
+from consensus.bft.tree import TreeBlock
 from consensus.bft.voter import Voter
-from consensus.bft.votes import WINDOW, Evidence, Proposals, Timeouts, Votes
+from consensus.bft.votes import WINDOW_ROUNDS, Evidence, Proposals, Timeouts, Votes
 from consensus.core import NEVER, CoreView, NodeId, Out, Record, Refusal, SnapshotMeta, Token
 from consensus.marks import sometimes
 
-INVALID_EVERY: Final = 20_000
+INVALID_EVERY_US: Final = 20_000
 """After INVALID_AT_ONCE invalid messages in quick succession, all messages of their sender are ignored for this many
 microseconds. Each further invalid message has the same effect. Detecting an invalid message takes up to a millisecond."""
 INVALID_AT_ONCE: Final = 16
@@ -210,8 +210,8 @@ class BftCore:
     def _ignore(self, sender: NodeId, now: int) -> None:
         """Count an invalid message of `sender`, and ignore the sender for a while if there were too many. Otherwise a Byzantine
         member could make this node spend all its time on detecting invalid messages. Honest members send none."""
-        earliest = now - (INVALID_AT_ONCE - 1) * INVALID_EVERY
-        until = self._ignored[sender] = max(self._ignored.get(sender, 0), earliest) + INVALID_EVERY
+        earliest = now - (INVALID_AT_ONCE - 1) * INVALID_EVERY_US
+        until = self._ignored[sender] = max(self._ignored.get(sender, 0), earliest) + INVALID_EVERY_US
         if until > now:
             sometimes("a member that sends many invalid messages is ignored for a while")
 
@@ -329,7 +329,7 @@ class BftCore:
             sometimes("a proposal comes again, and its sender gets the same vote again")
             out.wait.append((sender, vote))
             return
-        if block.round < max(self.pacemaker.round - WINDOW, self.tree.committed.block.round + 1):
+        if block.round < max(self.pacemaker.round - WINDOW_ROUNDS, self.tree.committed.block.round + 1):
             sometimes("a proposal comes for a round that is decided or long over")
             self._responder.help(sender, now, out)
             return
@@ -383,7 +383,7 @@ class BftCore:
             raise Rejected("a vote whose digest or signature has the wrong length")
         round = self.pacemaker.round
         # The first block (round 0) needs no votes, and a certificate with some would be invalid.
-        if not max(1, self.tree.committed.block.round, round - WINDOW) <= message.round <= round + WINDOW:
+        if not max(1, self.tree.committed.block.round, round - WINDOW_ROUNDS) <= message.round <= round + WINDOW_ROUNDS:
             sometimes("a vote comes for a round far from this one")
             return
         self._count_vote(sender, message, now, out)
@@ -463,7 +463,7 @@ class BftCore:
             if message is None:
                 return
             if type(message) is Vote:
-                if message.round >= self.pacemaker.round - WINDOW:
+                if message.round >= self.pacemaker.round - WINDOW_ROUNDS:
                     self._count_vote(self.node, message, now, out, verified=True)
             elif type(message) is Timeout and message.round == self.pacemaker.round:
                 self._count_timeout(self.node, message, now, out)
@@ -536,7 +536,7 @@ class BftCore:
 
     def _keep_votes(self) -> None:
         round = self.pacemaker.round
-        self.votes.keep(max(self.tree.committed.block.round, round - WINDOW), round + WINDOW)
+        self.votes.keep(max(self.tree.committed.block.round, round - WINDOW_ROUNDS), round + WINDOW_ROUNDS)
 
     # ----------------------------------------------------------------------------------------------- blocks
 
@@ -560,7 +560,7 @@ class BftCore:
                 self._voter.vote_if_allowed(placed, pending.tc, now, out)
             todo += self.sync.children(digest)
 
-    def _certify(self, placed: Placed, now: int, out: Out) -> None:
+    def _certify(self, placed: TreeBlock, now: int, out: Out) -> None:
         before = self.tree.committed
         self.ledger.certify(placed, now, out)
         if self.tree.committed is not before:
@@ -601,7 +601,7 @@ class BftCore:
                 return
         self._make_proposal(parent, tc, now, out)
 
-    def _make_proposal(self, parent: Placed, tc: TimeoutCertificate | None, now: int, out: Out) -> None:
+    def _make_proposal(self, parent: TreeBlock, tc: TimeoutCertificate | None, now: int, out: Out) -> None:
         used = {batch for placed in self.tree.uncommitted(parent) for batch in placed.block.payload}
         # If this node's disk is full, the disks of others may be full, too. An empty block keeps the chain going.
         batches = []

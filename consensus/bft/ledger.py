@@ -24,10 +24,10 @@ from consensus.bft.certificates import (
 from consensus.bft.checkpoints import StateTransfer, read_header
 from consensus.bft.committee import Committee
 from consensus.bft.payload import Payloads
-from consensus.bft.records import JournalWriter, PersistentState, Replayed
+from consensus.bft.records import JournalContents, JournalWriter, PersistentState
 from consensus.bft.signing import Keyring
 from consensus.bft.timing import SafetyViolation, Timing
-from consensus.bft.tree import Placed, Tree
+from consensus.bft.tree import Tree, TreeBlock
 from consensus.core import NodeId, Out, Record, SnapshotMeta, encode_entry
 from consensus.marks import sometimes
 
@@ -47,15 +47,15 @@ class Ledger:
         self.journal = JournalWriter(self.tree, timing.deferred_bytes)
         self.delivered_index = 0
         """Log index of the last entry that was delivered."""
-        self._to_deliver: deque[Placed] = deque()
+        self._to_deliver: deque[TreeBlock] = deque()
         """The committed blocks whose entries are not delivered yet, oldest first."""
         self._anchor_index = 0
         self._anchor_digest = b""
 
     # --------------------------------------------------------------------------------- add, commit, deliver
 
-    def add(self, block: Block, parent: Placed, now: int, out: Out) -> Placed:
-        """Write a verified block to the journal, add it to the tree, and return its `Placed`. Raises SafetyViolation if one of
+    def add(self, block: Block, parent: TreeBlock, now: int, out: Out) -> TreeBlock:
+        """Write a verified block to the journal, add it to the tree, and return its `TreeBlock`. Raises SafetyViolation if one of
         its batches is not stored."""
         batches: list[tuple[NodeId, int, bytes]] = []
         batch_records: list[Record] = []
@@ -70,7 +70,7 @@ class Ledger:
         self.journal.record(out, now, *batch_records, (records.BLOCK, block.encoded))
         return self.tree.add(block, parent, batches, self.journal.ticket)
 
-    def certify(self, placed: Placed, now: int, out: Out) -> None:
+    def certify(self, placed: TreeBlock, now: int, out: Out) -> None:
         """Mark a block in the tree as certified. This may commit its parent."""
         if placed.certified:
             return
@@ -79,7 +79,7 @@ class Ledger:
         if parent is not None and rules.commits(parent.block.round, placed.block.round):
             self._commit(parent, placed, now, out)
 
-    def _commit(self, target: Placed, child: Placed, now: int, out: Out) -> None:
+    def _commit(self, target: TreeBlock, child: TreeBlock, now: int, out: Out) -> None:
         """Commit `target` and its ancestors. `child` is the block that contains the certificate of `target`."""
         if target.block.round <= self.tree.committed.block.round:
             return
@@ -95,7 +95,7 @@ class Ledger:
         self._to_deliver.extend(path)
         self.deliver(now, out)
 
-    def _mark_ordered(self, path: Sequence[Placed]) -> None:
+    def _mark_ordered(self, path: Sequence[TreeBlock]) -> None:
         """Mark the batches of newly committed blocks as ordered, so that they are not proposed again."""
         for placed in path:
             self.payloads.ordered(placed.block.payload, placed.block.index)
@@ -160,7 +160,7 @@ class Ledger:
         return header.digest
 
     @property
-    def anchor(self) -> Placed:
+    def anchor(self) -> TreeBlock:
         """The block from which the journal starts."""
         return self.tree.get(self._anchor_digest) or self.tree.root
 
@@ -184,7 +184,7 @@ class Ledger:
             for author, kind, payload in placed.batches:
                 self.payloads.add(author, kind, payload, now, fetched=True)
 
-    def _move_anchor(self, anchor: Placed) -> Placed:
+    def _move_anchor(self, anchor: TreeBlock) -> TreeBlock:
         """Set the anchor. Return the oldest block that must be kept: the previous anchor. So a peer that is only a little behind
         can fetch blocks and needs no whole state."""
         before = self.tree.get(self._anchor_digest)
@@ -234,7 +234,7 @@ class Ledger:
             raise ValueError(f"the journal contradicts itself: {error}") from None
         return missing
 
-    def _rebuild(self, replayed: Replayed, first: Block) -> None:
+    def _rebuild(self, replayed: JournalContents, first: Block) -> None:
         """Restore the tree, the batches, the last signed messages and the checkpoints. `first`: the genesis block."""
         tree, payloads, state = self.tree, self.payloads, self.state
         if replayed.base is not None:
@@ -271,7 +271,7 @@ class Ledger:
         if epoch != self.committee.epoch:
             raise ValueError(f"this journal is of epoch {epoch}; the committee's is {self.committee.epoch}")
 
-    def _start_at(self, snapshot: SnapshotMeta | None, replayed: Replayed) -> list[Record]:
+    def _start_at(self, snapshot: SnapshotMeta | None, replayed: JournalContents) -> list[Record]:
         """Let the core continue from the snapshot. Return the records that the journal lacks. Snapshot and journal are written
         independently, so the snapshot may end before or after the last block in the journal. Raises ValueError if they do not fit
         together."""
@@ -308,14 +308,14 @@ class Ledger:
         replayed.committed = b""
         return [(records.BASE, header.encoded)]
 
-    def _certified(self, replayed: Replayed) -> set[bytes]:
+    def _certified(self, replayed: JournalContents) -> set[bytes]:
         """Return the digests of the blocks for which the journal has a certificate. A Byzantine leader may have proposed two
         blocks in one round that end at the same entry; only one of them can have a certificate."""
         checkpoints = (decode_checkpoint(encoded).checkpoint.block for encoded in replayed.checkpoints)
         parents = (block.parent.block for block in replayed.blocks.values())
         return {self.state.high_qc.block, *parents, *checkpoints}
 
-    def _certificate_at(self, replayed: Replayed, index: int) -> CheckpointCertificate | None:
+    def _certificate_at(self, replayed: JournalContents, index: int) -> CheckpointCertificate | None:
         """Return the certificate of the checkpoint at `index` from the journal, or None.
 
         It is not always the newest certificate in the journal. While a node fetches the state of one checkpoint, it may record
@@ -328,11 +328,11 @@ class Ledger:
                 return certificate
         return None
 
-    def _recommit(self, replayed: Replayed) -> None:
+    def _recommit(self, replayed: JournalContents) -> None:
         """Commit the blocks that the journal shows to be committed, all in one step. Committing them one by one would scan all
         uncommitted blocks each time, which takes seconds for a journal of some thousand blocks."""
         tree, high_qc = self.tree, self.state.high_qc
-        ends: list[Placed] = []  # blocks that are committed together with their ancestors
+        ends: list[TreeBlock] = []  # blocks that are committed together with their ancestors
         for placed in tree.open.values():
             if placed.parent is not None:
                 ends += _certify(placed.parent, placed.block.parent)
@@ -356,7 +356,7 @@ class Ledger:
         self._to_deliver.extend(path)
 
 
-def _certify(placed: Placed, qc: QuorumCertificate) -> list[Placed]:
+def _certify(placed: TreeBlock, qc: QuorumCertificate) -> list[TreeBlock]:
     """Mark a block as certified by `qc`. Return a list with its parent if this commits the parent, else an empty list."""
     placed.certified = True
     parent = placed.parent

@@ -11,7 +11,7 @@ from consensus.bft.block import batch_digest
 from consensus.bft.ledger import Ledger
 from consensus.bft.messages import Batch, Rejected
 from consensus.bft.pacemaker import Pacemaker
-from consensus.bft.payload import OVERHEAD
+from consensus.bft.payload import OVERHEAD_BYTES
 from consensus.bft.sync import Synchronizer
 from consensus.core import NEVER, NodeId, Out, Record, Refusal, RefusalCode
 from consensus.hashing import has_commands
@@ -20,7 +20,7 @@ from consensus.marks import sometimes
 Check = Callable[[int, bytes], str | None]
 """Validates a batch (kind, payload). Returns the reason why it is invalid, or None if it is valid."""
 
-_IGNORED: Final = 10_000_000
+_IGNORED_US: Final = 10_000_000
 """Microseconds for which unrequested batches of a member are ignored after it has sent an invalid one. Checking a batch may take
 tens of milliseconds, and honest members never send an invalid one."""
 
@@ -58,7 +58,7 @@ class Mempool:
                 return Refusal(
                     RefusalCode.BUSY, f"a payload of {len(payload)} bytes; at most {self._timing.batch_bytes} are allowed"
                 )
-            room -= len(payload) + OVERHEAD
+            room -= len(payload) + OVERHEAD_BYTES
         if room < 0 and (waiting or len(payloads) > 1):
             sometimes("a proposal is refused: too many bytes wait to be ordered")
             limit = self._timing.author_bytes
@@ -120,7 +120,7 @@ class Mempool:
                 for block in self._sync.got_batch(digest):
                     self._sync.drop(block)
             else:
-                self._ignored[sender] = now + _IGNORED
+                self._ignored[sender] = now + _IGNORED_US
             raise Rejected("a batch with an invalid payload")
         added = payloads.add(sender, kind, payload, now, digest=digest) if from_author else None
         if added is None and wanted:

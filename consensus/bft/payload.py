@@ -25,7 +25,7 @@ from consensus.bft.committee import Committee
 from consensus.core import NodeId
 from consensus.marks import sometimes
 
-OVERHEAD: Final = 256
+OVERHEAD_BYTES: Final = 256
 """Bytes that are added to the payload size of each batch in a queue, so that empty batches cannot fill the memory."""
 MAX_REMEMBERED: Final = 1 << 15
 """Number of ordered batches whose digests are remembered even after the batches are deleted."""
@@ -52,7 +52,7 @@ class _StoredBatch:
 class Payloads:
     """The batches stored at one node. Times are in microseconds.
 
-    `author_bytes` is the bound of one member's queue, in bytes including OVERHEAD. An empty queue accepts any batch.
+    `author_bytes` is the bound of one member's queue, in bytes including OVERHEAD_BYTES. An empty queue accepts any batch.
     """
 
     def __init__(self, committee: Committee, node: NodeId, author_bytes: int) -> None:
@@ -62,7 +62,7 @@ class Payloads:
         self._stored: dict[bytes, _StoredBatch] = {}
         self._queues: dict[NodeId, dict[bytes, None]] = {member: {} for member in committee.members}
         self._charged: dict[NodeId, int] = dict.fromkeys(committee.members, 0)
-        """Member -> bytes in its queue, including OVERHEAD."""
+        """Member -> bytes in its queue, including OVERHEAD_BYTES."""
         self._last_ordered: dict[NodeId, int] = dict.fromkeys(committee.members, 0)
         """Member -> `_StoredBatch.index` of the latest batch from its queue that was ordered; 0 if none was."""
         self._fetched: dict[bytes, None] = {}
@@ -83,13 +83,13 @@ class Payloads:
         return sum(self._charged.values()) + sum(map(self.size, self._fetched)) >= self._bound * len(self._queues)
 
     def charged(self, author: NodeId) -> int:
-        """Return the bytes in that member's queue, including OVERHEAD."""
+        """Return the bytes in that member's queue, including OVERHEAD_BYTES."""
         return self._charged[author]
 
     def full(self, author: NodeId, size: int) -> bool:
         """Whether a batch of `size` payload bytes does not fit into the author's queue. True if `author` is not a member."""
         charged = self._charged.get(author)
-        return charged is None or 0 < charged > self._bound - size - OVERHEAD
+        return charged is None or 0 < charged > self._bound - size - OVERHEAD_BYTES
 
     def known(self, digest: bytes) -> bool:
         """Whether the batch is stored on this node or was ordered recently."""
@@ -278,12 +278,12 @@ class Payloads:
             sometimes("two members send the same batch")
         queue[digest] = None
         stored.queue_count += 1
-        self._charged[author] += len(stored.payload) + OVERHEAD
+        self._charged[author] += len(stored.payload) + OVERHEAD_BYTES
         self._fetched.pop(digest, None)
 
     def _unqueue(self, digest: bytes, stored: _StoredBatch, index: int | None) -> None:
         """Remove a batch from all queues. `index`: the log index at which it was ordered, or None if it was not."""
-        cost = len(stored.payload) + OVERHEAD
+        cost = len(stored.payload) + OVERHEAD_BYTES
         # The batch counts as ordered for every member that sent it, not only for the first one. Who was first differs between
         # replicas, and a Byzantine member can influence it.
         for author, queue in self._queues.items():

@@ -230,7 +230,7 @@ class JournalWriter:
 
 
 @dataclass(slots=True)
-class Replayed:
+class JournalContents:
     """The content of a journal. In `blocks` each block comes after its parent; the parent of the first one is the base."""
 
     base: Block | None = None
@@ -321,10 +321,10 @@ def _last_signed(data: bytes) -> LastSigned:
     )
 
 
-def replay(records: Iterable[Record], genesis: Block) -> Replayed:
+def replay(records: Iterable[Record], genesis: Block) -> JournalContents:
     """Read the records of a journal, oldest first. Raises ValueError with the reason if they are malformed or contradict
     each other."""
-    replayed = Replayed()
+    replayed = JournalContents()
     for number, record in enumerate(records):
         try:
             replayed.add(record, genesis)

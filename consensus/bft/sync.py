@@ -19,7 +19,7 @@ from consensus.bft.certificates import CertificateVerifier, QuorumCertificate, T
 from consensus.bft.chain import Leader
 from consensus.bft.ledger import Ledger
 from consensus.bft.messages import Batch, BatchRequest, BlockRequest, Blocks, Certificates, ReadReply, ReadRequest, Rejected
-from consensus.bft.tree import Placed
+from consensus.bft.tree import TreeBlock
 from consensus.core import NEVER, NodeId, Out
 from consensus.marks import sometimes
 
@@ -31,7 +31,7 @@ MAX_BLOCKS: Final = 256
 """Maximum number of blocks requested in one message."""
 REPLY_BYTES: Final = 1 << 20
 """Maximum bytes of blocks in one reply. The first block is always sent, however large."""
-_REPLY_OVERHEAD: Final = 200
+_REPLY_OVERHEAD_BYTES: Final = 200
 """Bytes that are added to the size of each reply when the bytes sent to a peer are counted."""
 _MAX_PENDING: Final = 256
 """A node with a full disk fetches no more blocks when it has this many pending ones."""
@@ -58,7 +58,7 @@ class PendingBlock:
 
 
 @dataclass(slots=True)
-class _Want:
+class _MissingItem:
     """A missing block or batch: when to request it next, and the peers to ask in turn. `round`: the round of a missing block; 0
     for a batch."""
 
@@ -91,9 +91,9 @@ class Synchronizer:
         """Digest of a block -> digests of its pending children."""
         self._proposals: dict[NodeId, bytes] = {}
         """Member -> digest of its pending proposal."""
-        self._blocks: dict[bytes, _Want] = {}
+        self._blocks: dict[bytes, _MissingItem] = {}
         """The missing blocks, by digest."""
-        self._batches: dict[bytes, _Want] = {}
+        self._batches: dict[bytes, _MissingItem] = {}
         """The missing batches, by digest."""
         self._needed_by: dict[bytes, list[bytes]] = {}
         """Digest of a missing batch -> digests of the pending blocks that need it."""
@@ -129,7 +129,7 @@ class Synchronizer:
             pending.certified = True
         return pending is not None
 
-    def admit(self, pending: PendingBlock, now: int) -> Placed | None:
+    def admit(self, pending: PendingBlock, now: int) -> TreeBlock | None:
         """Verify a pending block if its parent is in the tree and its batches are stored. If it is valid, return the parent; the
         block is not pending any more, and the caller adds it to the ledger. Otherwise drop the block or request what it lacks,
         and return None."""
@@ -223,7 +223,7 @@ class Synchronizer:
     def request_block(self, digest: bytes, round: int, sources: Iterable[NodeId], now: int) -> None:
         """Request a certified block of that round, unless it is pending already. `sources` are the peers to ask first."""
         if digest not in self._blocks and not self.certify(digest):
-            self._blocks[digest] = _Want(self._all_peers(sources), now, round)
+            self._blocks[digest] = _MissingItem(self._all_peers(sources), now, round)
             self.deadline = min(self.deadline, now)
 
     def wants_block(self, digest: bytes) -> bool:
@@ -289,7 +289,7 @@ class Synchronizer:
                 blocks.append(digest)
             if batch not in self._batches:
                 sources = [pending.sender, pending.block.author, *(signer for signer, _ in pending.justify.votes)]
-                self._batches[batch] = _Want(self._all_peers(sources), now + delay)
+                self._batches[batch] = _MissingItem(self._all_peers(sources), now + delay)
                 self.deadline = min(self.deadline, now + delay)
 
     def wants_batch(self, digest: bytes) -> bool:
@@ -370,7 +370,7 @@ class Synchronizer:
         """Return all peers, each once, those in `sources` first."""
         return [peer for peer in dict.fromkeys((*sources, *self._committee.members)) if peer != self._node]
 
-    def _next_peer(self, want: _Want, now: int) -> NodeId | None:
+    def _next_peer(self, want: _MissingItem, now: int) -> NodeId | None:
         """Return the peer to ask now, and set the time of the next request. Return None if there are no peers."""
         want.ask_at = now + self._timing.resend
         if not want.sources:
@@ -432,7 +432,7 @@ class Responder:
             return
         found: list[bytes] = []
         size = 0
-        step: Placed | None = placed
+        step: TreeBlock | None = placed
         while step is not None and step is not root and step.block.height > message.above and len(found) < message.count:
             size += len(step.block.encoded)
             if (found and size > REPLY_BYTES) or len(found) >= MAX_BLOCKS:
@@ -455,7 +455,7 @@ class Responder:
         if given >= self._timing.served_bytes:
             sometimes("a peer asks for more than it may have at a time")
             return False
-        self._served[peer] = (since, given + size + _REPLY_OVERHEAD)
+        self._served[peer] = (since, given + size + _REPLY_OVERHEAD_BYTES)
         return True
 
     def may_help(self, peer: NodeId, now: int) -> bool:

@@ -16,7 +16,7 @@ Batched = tuple[str, int, bytes]
 """A batch: (author, kind, payload)."""
 
 
-class Placed:
+class TreeBlock:
     """A block in the tree. `certified`: this node knows that a quorum has voted for the block.
 
     `ticket` is the number of a write to the journal. The block's entries may be handed out to be applied once this write and all
@@ -28,7 +28,7 @@ class Placed:
 
     __slots__ = ("batches", "block", "certified", "parent", "ticket")
 
-    def __init__(self, block: Block, parent: Placed | None, batches: Sequence[Batched], ticket: int) -> None:
+    def __init__(self, block: Block, parent: TreeBlock | None, batches: Sequence[Batched], ticket: int) -> None:
         self.block = block
         self.parent = parent
         self.batches = batches
@@ -42,12 +42,12 @@ class Tree:
     def __init__(self, root: Block) -> None:
         self.restart(root)
 
-    def restart(self, root: Block) -> Placed:
-        """Delete everything and start again from `root`, which counts as committed. Return its `Placed`."""
-        self.root = self.committed = Placed(root, None, (), 0)
+    def restart(self, root: Block) -> TreeBlock:
+        """Delete everything and start again from `root`, which counts as committed. Return its `TreeBlock`."""
+        self.root = self.committed = TreeBlock(root, None, (), 0)
         self.root.certified = True
-        self._placed: dict[bytes, Placed] = {root.digest: self.root}
-        self.open: dict[bytes, Placed] = {}
+        self._placed: dict[bytes, TreeBlock] = {root.digest: self.root}
+        self.open: dict[bytes, TreeBlock] = {}
         """The uncommitted blocks, parents first."""
         self.last_index = root.index
         """The highest log index in any block that is committed or may still be committed."""
@@ -56,19 +56,19 @@ class Tree:
     def __len__(self) -> int:
         return len(self._placed)
 
-    def get(self, digest: bytes) -> Placed | None:
+    def get(self, digest: bytes) -> TreeBlock | None:
         """Return the block with that digest, or None."""
         return self._placed.get(digest)
 
-    def add(self, block: Block, parent: Placed, batches: Sequence[Batched], ticket: int) -> Placed:
-        """Add a verified block, and return its `Placed`."""
-        placed = Placed(block, parent, batches, ticket)
+    def add(self, block: Block, parent: TreeBlock, batches: Sequence[Batched], ticket: int) -> TreeBlock:
+        """Add a verified block, and return its `TreeBlock`."""
+        placed = TreeBlock(block, parent, batches, ticket)
         self._placed[block.digest] = self.open[block.digest] = placed
         if block.index > self.last_index:
             self.last_index = block.index
         return placed
 
-    def above(self, digest: bytes) -> Iterator[Placed]:
+    def above(self, digest: bytes) -> Iterator[TreeBlock]:
         """Yield the descendants of a block, parents first."""
         inside = {digest}
         for placed in self._placed.values():
@@ -76,20 +76,20 @@ class Tree:
                 inside.add(placed.block.digest)
                 yield placed
 
-    def path_above(self, low: Placed) -> list[Placed]:
+    def path_above(self, low: TreeBlock) -> list[TreeBlock]:
         """Return the committed blocks above `low`, newest first. `low` must be committed."""
         found = []
-        placed: Placed | None = self.committed
+        placed: TreeBlock | None = self.committed
         while placed is not None and placed is not low:
             found.append(placed)
             placed = placed.parent
         return found
 
-    def uncommitted(self, tip: Placed) -> list[Placed]:
+    def uncommitted(self, tip: TreeBlock) -> list[TreeBlock]:
         """Return `tip` and its ancestors above the last committed block, newest first. Raises SafetyViolation if `tip`
         does not extend that block."""
         found = []
-        placed: Placed | None = tip
+        placed: TreeBlock | None = tip
         while placed is not None and placed is not self.committed:
             found.append(placed)
             placed = placed.parent
@@ -97,14 +97,14 @@ class Tree:
             raise SafetyViolation(f"the block of round {tip.block.round} does not extend the last committed block")
         return found
 
-    def commit(self, target: Placed) -> list[Placed]:
+    def commit(self, target: TreeBlock) -> list[TreeBlock]:
         """Commit a block and its ancestors. Return the newly committed blocks, oldest first. Blocks on other branches are
         deleted."""
         path = self.uncommitted(target)[::-1]
         for placed in path:
             del self.open[placed.block.digest]
         self.committed = target
-        still_open: dict[bytes, Placed] = {}
+        still_open: dict[bytes, TreeBlock] = {}
         for digest, placed in self.open.items():
             parent = placed.parent
             if parent is target or (parent is not None and parent.block.digest in still_open):
@@ -115,7 +115,7 @@ class Tree:
         self.last_index = max([target.block.index, *(placed.block.index for placed in still_open.values())])
         return path
 
-    def prune(self, root: Placed) -> None:
+    def prune(self, root: TreeBlock) -> None:
         """Delete the blocks below `root`, which must be committed. Blocks on other branches were deleted by `commit`."""
         step = root.parent
         while step is not None:

@@ -16,7 +16,7 @@ from consensus.bft.ledger import Ledger
 from consensus.bft.messages import Proposal, Timeout, Vote
 from consensus.bft.pacemaker import Pacemaker
 from consensus.bft.signing import Keyring, proposal_statement, timeout_statement, vote_statement
-from consensus.bft.tree import Placed
+from consensus.bft.tree import TreeBlock
 from consensus.core import NEVER, NodeId, Out
 from consensus.marks import sometimes
 
@@ -42,7 +42,7 @@ class Voter:
         self._uncounted: deque[tuple[int, Vote | Timeout]] = deque()
         """(ticket, message) for each vote and timeout of this node that `next_durable` has not returned yet."""
 
-    def vote_if_allowed(self, placed: Placed, tc: TimeoutCertificate | None, now: int, out: Out) -> None:
+    def vote_if_allowed(self, placed: TreeBlock, tc: TimeoutCertificate | None, now: int, out: Out) -> None:
         """Vote for a block in the tree of verified blocks, if it is of the current round and the safety rules allow it. `tc`: the
         timeout certificate of the previous round, from the proposal; None if the block's parent is of the previous round."""
         block = placed.block

@@ -17,7 +17,7 @@ from consensus.bft.signing import Keyring, vote_statement
 from consensus.core import NodeId
 from consensus.marks import sometimes
 
-WINDOW: Final = 8
+WINDOW_ROUNDS: Final = 8
 """Votes and proposals are kept for this many rounds before and after the current one."""
 MAX_EVIDENCE: Final = 8
 """Pieces of evidence that are kept per member."""
@@ -222,6 +222,6 @@ class Proposals:
 
     def enter(self, round: int) -> None:
         """Delete the proposals of rounds that ended long before this one."""
-        if len(self._rounds) > WINDOW:
-            for old in [old for old in self._rounds if old < round - WINDOW]:
+        if len(self._rounds) > WINDOW_ROUNDS:
+            for old in [old for old in self._rounds if old < round - WINDOW_ROUNDS]:
                 del self._rounds[old]

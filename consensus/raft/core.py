@@ -59,7 +59,7 @@ from consensus.raft.rollback import Acknowledgements, has_forgotten
 from consensus.raft.timing import SafetyViolation, Timing
 
 _NAMES: Final = tuple(role.name.lower() for role in Role)
-HOLD_BACK: Final = 20
+HOLD_BACK_TIMEOUTS: Final = 20
 """A leader that has made way asks for no votes for this many election timeouts. Servers that cannot commit either may be elected
 first, and make way in turn."""
 
@@ -173,7 +173,7 @@ class RaftCore:
         if self.leading is not None:
             if now >= self.leading.deadline and not self.leading.tick(now, out):
                 if self.leading.makes_way:
-                    self.election.holds_back_until = now + HOLD_BACK * self.timing.election
+                    self.election.holds_back_until = now + HOLD_BACK_TIMEOUTS * self.timing.election
                 self._become_follower(self.state.term, None, now, out)
         elif self.state.conflict_index:
             self.election.deadline = NEVER

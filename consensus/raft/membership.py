@@ -22,10 +22,10 @@ from consensus.core import NodeId
 from consensus.marks import sometimes
 from consensus.quorum import Group, has_majority
 
-MOST_MEMBERS: Final = 31
-MOST_VOTES: Final = 9
+MAX_MEMBERS: Final = 31
+MAX_VOTES: Final = 9
 """Maximum number of votes of one member."""
-LONGEST_MEMBER: Final = 300
+MAX_MEMBER_CHARS: Final = 300
 """Maximum number of characters of a member's name and contact together."""
 
 
@@ -52,7 +52,7 @@ OLD: Final = Stage.OLD
 JOINING: Final = Stage.JOINING
 LEAVING: Final = Stage.LEAVING
 
-_NUMBERS: Final = [str(number) for number in range(1, MOST_VOTES + 1)]
+_NUMBERS: Final = [str(number) for number in range(1, MAX_VOTES + 1)]
 _WORDS: Final = {stage.name.lower(): stage for stage in Stage}
 
 
@@ -90,13 +90,13 @@ def read_member(text: str) -> Member:
     word, _, contact = rest.partition(" ")
     word, star, votes = word.partition("*")
     stage = _WORDS.get(word or "voter")
-    if not name or stage is None or len(name) + len(contact) > LONGEST_MEMBER:
+    if not name or stage is None or len(name) + len(contact) > MAX_MEMBER_CHARS:
         raise ValueError(
             f"{text[:80]!r} is not a member: expected a name, a stage ({', '.join(_WORDS)}) and a contact, and at most "
-            f"{LONGEST_MEMBER} characters"
+            f"{MAX_MEMBER_CHARS} characters"
         )
     if star and votes not in _NUMBERS:
-        raise ValueError(f"{text[:80]!r} is not a member: it can have 1 to {MOST_VOTES} votes, not {votes[:20]!r}")
+        raise ValueError(f"{text[:80]!r} is not a member: it can have 1 to {MAX_VOTES} votes, not {votes[:20]!r}")
     return Member(name, stage, contact, int(votes or 1))
 
 
@@ -113,8 +113,8 @@ class Membership:
         self.texts = tuple([str(member) for member in self.members])
         if len(set(self.names)) != len(self.names):
             raise ValueError(f"a member is named twice: {', '.join(self.names)}")
-        if len(self.names) > MOST_MEMBERS:
-            raise ValueError(f"{len(self.names)} members; at most {MOST_MEMBERS} are possible")
+        if len(self.names) > MAX_MEMBERS:
+            raise ValueError(f"{len(self.names)} members; at most {MAX_MEMBERS} are possible")
         before = self._votes_of(VOTER, OLD, LEAVING)
         after = self._votes_of(VOTER, OLD, JOINING)
         self.joint = before != after

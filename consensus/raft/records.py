@@ -72,7 +72,7 @@ def last_promise(records: Sequence[Record]) -> tuple[int, NodeId | None, Positio
 
 
 @dataclass(slots=True)
-class Replayed:
+class JournalState:
     """The state that a sequence of journal records describes. `entries[i]` has index `base_index + 1 + i`."""
 
     term: int = 0
@@ -156,9 +156,9 @@ class Replayed:
             raise ValueError(f"unknown record kind {kind}; was this journal written by another protocol?")
 
 
-def replay(records: Iterable[Record]) -> Replayed:
+def replay(records: Iterable[Record]) -> JournalState:
     """Read a sequence of records, oldest first. Raises ValueError with the reason if they contradict each other."""
-    replayed = Replayed()
+    replayed = JournalState()
     for number, record in enumerate(records):
         try:
             replayed.add(record)

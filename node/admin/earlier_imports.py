@@ -16,7 +16,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import IO, Any, Final
 
-from node.admin.interactions import Interaction, Reading, Rows
+from node.admin.interactions import Interaction, ReadOptions, Rows
 from node.ranking.ids import stored
 
 _NAMES: Final = {
@@ -24,16 +24,16 @@ _NAMES: Final = {
     "item": ("item", "itemid", "movieid", "filmid", "trackid", "bookid", "productid", "product", "articleid", "isbn", "title"),
     "value": ("value", "count", "plays", "quantity"),
 }
-_MAX_LINE: Final = 1 << 20
+_MAX_LINE_BYTES: Final = 1 << 20
 _MAX_VALUE: Final = 1_000_000
 
 
-def earlier_rows(path: Path, reading: Reading, stack: ExitStack) -> Rows | None:
+def earlier_rows(path: Path, reading: ReadOptions, stack: ExitStack) -> Rows | None:
     """Return the rows that the release would have imported with these options. None: it would have refused the file or the
     options."""
     columns = {role: reading.columns.get(role) for role in (*_NAMES, "title")}
     others = [name for role, name in reading.columns.items() if role not in columns and name is not None]
-    of_model = Reading(negative=reading.negative, max_users=reading.max_users, max_items=reading.max_items)
+    of_model = ReadOptions(negative=reading.negative, max_users=reading.max_users, max_items=reading.max_items)
     known = replace(of_model, columns=reading.columns, scale=reading.scale, least=reading.least)
     if others or reading != known or not path.is_file():
         return None
@@ -67,8 +67,8 @@ def _table(file: IO[bytes], chosen: dict[str, str | None]) -> Iterator[Sequence[
 
 
 def _lines(file: IO[bytes] | gzip.GzipFile) -> Iterator[str]:
-    while line := file.readline(_MAX_LINE):
-        if len(line) == _MAX_LINE:
+    while line := file.readline(_MAX_LINE_BYTES):
+        if len(line) == _MAX_LINE_BYTES:
             raise ValueError("a line is too long")
         yield line.decode()
 
@@ -86,7 +86,7 @@ def _columns(header: list[str], chosen: dict[str, str | None]) -> list[str]:
     return found
 
 
-def _interactions(rows: Iterator[Sequence[Any]], reading: Reading) -> Iterator[Interaction]:
+def _interactions(rows: Iterator[Sequence[Any]], reading: ReadOptions) -> Iterator[Interaction]:
     for row in rows:
         user, item = (stored(int(cell) if type(cell) is float and cell.is_integer() else cell) for cell in row[:2])
         value = _value(row[2], reading) if len(row) > 2 else 1
@@ -94,7 +94,7 @@ def _interactions(rows: Iterator[Sequence[Any]], reading: Reading) -> Iterator[I
             yield user, item, value
 
 
-def _value(cell: Any, reading: Reading) -> int:
+def _value(cell: Any, reading: ReadOptions) -> int:
     """0: the row was left out."""
     try:
         number = float(cell)

@@ -24,7 +24,7 @@ from node.ranking.settings import ONE
 FORMAT: Final = 1
 """Version of the exported files."""
 MODEL_FILE: Final = "model.json"
-PATIENCE_MS: Final = 5000
+QUERY_TIMEOUT_MS: Final = 5000
 
 
 class NoVersion(ValueError):
@@ -115,7 +115,7 @@ async def _ask(client: Client, query: bytes, min_index: int) -> QueryResult:
     """Query the newest state. If the cluster cannot answer this within a second, accept an older one that contains the log entry
     `min_index`."""
     return await client.query(
-        query, Consistency.LINEARIZABLE, fallback=Consistency.ANY, fallback_after_ms=1000, patience_ms=PATIENCE_MS,
+        query, Consistency.LINEARIZABLE, fallback=Consistency.ANY, fallback_after_ms=1000, patience_ms=QUERY_TIMEOUT_MS,
         min_index=min_index,
     )  # fmt: skip
 

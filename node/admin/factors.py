@@ -24,7 +24,7 @@ from node.ranking.batches import LARGEST_FACTOR
 from node.ranking.ids import Id
 
 USERS, ITEMS = "users", "items"
-CHUNK: Final = 8192
+CHUNK_ROWS: Final = 8192
 """Number of rows that are sent without waiting for an answer."""
 _VECTOR: Final = ("factors", "features", "embedding", "vector")
 """Names of a column whose cells are lists. It replaces the numbered columns `u0`... or `v0`..."""
@@ -70,7 +70,7 @@ class FactorFile:
             pack = msgpack.Packer().pack
             for count, row in enumerate(self._rows()):
                 self._file.write(pack(row))
-                if not count % CHUNK:
+                if not count % CHUNK_ROWS:
                     watch(source.share_read)
 
     def _numbered(self, letter: str) -> list[str]:
@@ -130,7 +130,7 @@ class FactorFile:
         Sending again does no harm. Raises what `Feed.set_factors` raises."""
         self._file.seek(0)
         rows, done = iter(msgpack.Unpacker(self._file)), 0
-        while chunk := list(islice(rows, CHUNK)):
+        while chunk := list(islice(rows, CHUNK_ROWS)):
             await feed.set_factors("user" if self.table == USERS else "item", {row[0]: row[1] for row in chunk})
             if self.table == ITEMS:
                 await feed.set_factors("history", {row[0]: row[2] or [0] for row in chunk})

@@ -19,7 +19,7 @@ import trio
 
 from node.admin.interactions import Interaction
 from node.io.client.client import Client
-from node.io.client.commands import Pending
+from node.io.client.commands import PendingCommand
 from node.io.client.feed import Declined, Feed
 from node.io.client.types import BadCommand, BadQuery, ClientError, QueryFailed, QueryResult
 from node.protocol import Consistency
@@ -37,7 +37,7 @@ much longer than the fastest one did, and shrinks otherwise. A distant cluster t
 one (as in TCP Vegas)."""
 DEADLINE_S: Final = 10.0
 """After this time without an outcome, the importer asks the cluster how many rows it has."""
-PATIENCE_S: Final = 300.0
+STALL_TIMEOUT_S: Final = 300.0
 """The import stops after this time without progress."""
 PAUSE_S: Final = 0.2
 """Wait between two attempts while the cluster does not answer."""
@@ -83,13 +83,13 @@ async def _query(client: Client, query: bytes) -> QueryResult:
 
 
 @dataclass(slots=True)
-class _Sent:
+class _CommandInFlight:
     """A command in flight."""
 
     first: int
     """Number of its first row within the source, from 0."""
     rows: Sequence[Interaction]
-    pending: Pending
+    pending: PendingCommand
     at: float
 
 
@@ -105,7 +105,7 @@ class Importer:
         """Called often, with `recorded` and with the latest problem if the cluster does not answer."""
         self._client = client
         self._source = source
-        self._sent: deque[_Sent] = deque()
+        self._sent: deque[_CommandInFlight] = deque()
         self._unsent: deque[tuple[int, Sequence[Interaction]]] = deque()
         """(number of the first row, rows) of what follows `_sent`."""
         self._window: float = MIN_WINDOW
@@ -161,7 +161,9 @@ class Importer:
             return commands.import_rows(self._source, first + start, users, items, values)
 
         stop, command = next(batches(len(rows), encode))
-        self._sent.append(_Sent(first, rows[:stop], self._client.begin(command, deadline_s=DEADLINE_S), trio.current_time()))
+        self._sent.append(
+            _CommandInFlight(first, rows[:stop], self._client.begin(command, deadline_s=DEADLINE_S), trio.current_time())
+        )
         if stop < len(rows):
             self._unsent.appendleft((first + stop, rows[stop:]))
 
@@ -233,6 +235,6 @@ class Importer:
         """Wait a moment before the next attempt. `problem`: the reason, for the progress display. Raises ImportStopped if there
         was no progress for too long."""
         self.watch(self.recorded, problem)
-        if trio.current_time() - self._progress_at > PATIENCE_S:
-            raise ImportStopped(f"no progress for {PATIENCE_S:g} s: {problem}")
+        if trio.current_time() - self._progress_at > STALL_TIMEOUT_S:
+            raise ImportStopped(f"no progress for {STALL_TIMEOUT_S:g} s: {problem}")
         await trio.sleep(PAUSE_S)

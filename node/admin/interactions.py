@@ -23,7 +23,7 @@ from node.admin.columns import Chosen, find_columns, knows_header, missing
 from node.admin.tables.cells import BadCell, Ids, Numbers, Times
 from node.admin.tables.readers import Format, open_table
 from node.admin.tables.source import UnreadableTable, listed
-from node.ranking.commands import MAX_TITLE, MAX_VALUE
+from node.ranking.commands import MAX_TITLE_BYTES, MAX_VALUE
 from node.ranking.ids import Id
 
 Interaction = tuple[Id, Id, int]
@@ -48,7 +48,7 @@ def unwatched(what: str) -> AbstractContextManager[Watch]:
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
+class ReadOptions:
     """How the user wants a file to be read."""
 
     columns: Chosen = field(default_factory=dict)
@@ -86,7 +86,12 @@ class InteractionFile:
     """A table with one interaction in each row. All methods raise UnreadableTable."""
 
     def __init__(
-        self, path: Path, reading: Reading, stack: ExitStack, watch: Watch = lambda share: None, fallback: Chosen | None = None
+        self,
+        path: Path,
+        reading: ReadOptions,
+        stack: ExitStack,
+        watch: Watch = lambda share: None,
+        fallback: Chosen | None = None,
     ) -> None:
         """`stack` closes the file. `fallback`: see `find_columns`."""
         self.reading = reading
@@ -173,7 +178,7 @@ def title_of(cell: Any) -> str:
     text = "" if cell is None else cell.decode(errors="replace") if isinstance(cell, bytes) else str(cell)
     if text in ("NULL", "\\N", "NA", "NaN"):
         return ""
-    return text.replace("\0", "").strip().encode(errors="replace")[:MAX_TITLE].decode(errors="ignore")
+    return text.replace("\0", "").strip().encode(errors="replace")[:MAX_TITLE_BYTES].decode(errors="ignore")
 
 
 class Rows:

@@ -7,7 +7,7 @@ The fields of a dataclass are the keys of a table. A field's type says what its 
         heartbeat_ms: Annotated[int, Whole(1, 60_000)] = 50
 
 `Reader` knows bool, int, float, str, Path, Any, `X | None`, `tuple[X, ...]`, `dict[str, X]` and dataclasses. `Annotated` replaces
-the check of a type by a `Check`, by `Parsed` or by `Keys`. The field of a key such as `from` is called `from_`.
+the check of a type by a `Check`, by `ParsedText` or by `Keys`. The field of a key such as `from` is called `from_`.
 """
 
 from __future__ import annotations
@@ -144,7 +144,7 @@ def text_of_form(accepts: Callable[[str], object], form: str) -> Check:
 
 
 @dataclass(slots=True, frozen=True)
-class Parsed:
+class ParsedText:
     """The file has a text, and the field has what `parse` makes of it. `parse` raises ValueError with the reason."""
 
     parse: Callable[[str], Any]
@@ -285,11 +285,11 @@ class Reader:
             return f"{shown(value)} has a backslash; write / between folders"
         return ""
 
-    def _annotated(self, how: Check | Parsed | Keys, value: Any, key: str) -> Any:
+    def _annotated(self, how: Check | ParsedText | Keys, value: Any, key: str) -> Any:
         if isinstance(how, Keys):
             types = {name: Annotated[Any, check] for name, check in how.checks.items()}
             return self._table(types, value, key) if self._is_table(value, key) else None
-        if not isinstance(how, Parsed):
+        if not isinstance(how, ParsedText):
             return None if not self.check(how, value, key) else tuple(value) if isinstance(value, list) else value
         try:
             return how.parse(value) if self.check(word, value, key) else None

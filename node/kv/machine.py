@@ -32,13 +32,13 @@ LONG_MISMATCH: Final = 4
 FAILED: Final = 5
 """The command triggered a bug in the machine. Nothing was changed."""
 
-MAX_KEY: Final = 1024
-MAX_VALUE: Final = 1 << 20
+MAX_KEY_BYTES: Final = 1024
+MAX_VALUE_BYTES: Final = 1 << 20
 """Maximum bytes of a key and of a value."""
-MAX_RETURNED: Final = 4096
+MAX_RETURNED_BYTES: Final = 4096
 """Maximum bytes of a value that a failed compare-and-set returns. Client sessions remember all results, so short commands must
 not have long results."""
-KEY_COST: Final = 512
+KEY_COST_BYTES: Final = 512
 """Approximate bytes of memory that each key needs in addition to the key and its value."""
 _ARGUMENTS: Final = {PUT: 3, APPEND: 3, CAS: 4}
 """Kind -> number of elements of the command, including the kind."""
@@ -49,7 +49,7 @@ _SHORT_PUT: Final = bytes((0x93, PUT, _BIN_8))
 """How a put with a short key begins: an array of three, the kind, a byte string."""
 _KEY_AT: Final = 4
 """Where its key begins, after one byte for the key's length."""
-SHORT: Final = 1024
+SHORT_BYTES: Final = 1024
 """Values up to this length are hashed in negligible time, so their size is not reported to `HashTree.keep_up`."""
 
 
@@ -94,10 +94,10 @@ def _problem(command: Any) -> str | None:
         return f"unknown command kind {kind}; known: put {PUT}, append {APPEND}, compare-and-set {CAS}"
     if len(command) != length:
         return f"command kind {kind} has {length - 1} arguments, got {len(command) - 1}"
-    if type(command[1]) is not bytes or len(command[1]) > MAX_KEY:
-        return f"the key must be at most {MAX_KEY} bytes (msgpack bin)"
-    if type(command[-1]) is not bytes or len(command[-1]) > MAX_VALUE:
-        return f"the value must be at most {MAX_VALUE} bytes (msgpack bin)"
+    if type(command[1]) is not bytes or len(command[1]) > MAX_KEY_BYTES:
+        return f"the key must be at most {MAX_KEY_BYTES} bytes (msgpack bin)"
+    if type(command[-1]) is not bytes or len(command[-1]) > MAX_VALUE_BYTES:
+        return f"the value must be at most {MAX_VALUE_BYTES} bytes (msgpack bin)"
     if kind == CAS and command[2] is not None and type(command[2]) is not bytes:
         return "the expected value must be bytes or nil"
     return None
@@ -175,12 +175,12 @@ class KvMachine:
             return self._set(key, command[2]) or _DONE
         old = self._values.get(key)
         if kind == APPEND:
-            if old is not None and len(old) + len(command[2]) > MAX_VALUE:
-                return _pack([FULL, f"the value would be longer than {MAX_VALUE} bytes"])
+            if old is not None and len(old) + len(command[2]) > MAX_VALUE_BYTES:
+                return _pack([FULL, f"the value would be longer than {MAX_VALUE_BYTES} bytes"])
             value = command[2] if old is None else old + command[2]
             return self._set(key, value) or _pack([OK, len(value)])
         if old != command[2]:
-            if old is not None and len(old) > MAX_RETURNED:
+            if old is not None and len(old) > MAX_RETURNED_BYTES:
                 return _pack([LONG_MISMATCH, len(old)])
             return _pack([MISMATCH, old])
         return self._set(key, command[3]) or _DONE
@@ -188,15 +188,15 @@ class KvMachine:
     def _set(self, key: bytes, value: bytes) -> bytes | None:
         """Set a key and return None. If there is no room, change nothing and return the result FULL."""
         size, old = len(value), self._values.get(key)
-        more = size - len(old) if old is not None else size + len(key) + KEY_COST
+        more = size - len(old) if old is not None else size + len(key) + KEY_COST_BYTES
         if more > 0 and self._size + more > self._most:
             sometimes("a value does not fit into the replicated state")
             return _pack([FULL, f"the state is limited to {self._most} bytes and takes {self._size}"])
         self._size += more
         self._values[key] = value
-        counted = len(old) if size > SHORT and old is not None and key in self._changed else 0
+        counted = len(old) if size > SHORT_BYTES and old is not None and key in self._changed else 0
         self._changed[key] = None
-        if size > SHORT:
+        if size > SHORT_BYTES:
             self._tree.keep_up(self._hash_of, size - counted)
         return None
 
@@ -228,7 +228,7 @@ class KvMachine:
         values = from_chunks(chunks)
         self._clear()
         for key, value in values.items():
-            self._size += len(key) + len(value) + KEY_COST
+            self._size += len(key) + len(value) + KEY_COST_BYTES
             self._values[key] = value
             self._changed[key] = None
         self._tree.keep_up(self._hash_of, self._size)

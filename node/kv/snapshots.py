@@ -16,13 +16,13 @@ from node.formats import NewerFormat, check_version
 FORMAT: Final = 1
 """Version of the snapshot. In version 1, every chunk is an array of rows, and the number is not written: replicas of different
 releases must make the same bytes of the same state. The first chunk of any later version is a map with the key `format`."""
-CHUNK: Final = 1 << 20
+CHUNK_BYTES: Final = 1 << 20
 """Maximum bytes of a snapshot chunk."""
-_ROOM: Final = CHUNK - 4096
+_ROOM: Final = CHUNK_BYTES - 4096
 """Maximum bytes of the rows in a chunk."""
-_ROW: Final = 16
+_ROW_BYTES: Final = 16
 """Bytes that a row needs at most in addition to its key and value."""
-_PART: Final = CHUNK // 2
+_PART: Final = CHUNK_BYTES // 2
 """Maximum bytes of a value in one row."""
 
 
@@ -40,7 +40,7 @@ def to_chunks(values: dict[bytes, bytes]) -> list[bytes]:
     for keys in buckets:
         keys.sort()
         found = [*map(values.__getitem__, keys)]
-        total = sum(map(len, keys)) + sum(map(len, found)) + _ROW * len(keys)
+        total = sum(map(len, keys)) + sum(map(len, found)) + _ROW_BYTES * len(keys)
         if total <= _PART and size + total <= _ROOM:  # usually all rows of a bucket fit, and can be added at once
             rows += zip(keys, found, strict=True)
             size += total
@@ -54,7 +54,7 @@ def to_chunks(values: dict[bytes, bytes]) -> list[bytes]:
                     chunks.append(pack(rows))
                     rows, size = [], 0
                 rows.append((key, part))
-                size += len(key) + len(part) + _ROW
+                size += len(key) + len(part) + _ROW_BYTES
     chunks.append(pack(rows))
     return chunks
 

@@ -49,10 +49,10 @@ MAX_VALUE: Final = 1_000_000
 """Largest value of an interaction. In model 2, values down to -MAX_VALUE are negative feedback. 0 is no value."""
 MAX_BIAS: Final = 1 << 24
 """Largest absolute value of a bias or a factor: 256.0 in Q16."""
-MAX_SOURCE: Final = 256
+MAX_SOURCE_BYTES: Final = 256
 """Maximum bytes of the name of an import's source."""
 MAX_ROW_NUMBER: Final = 1 << 48
-MAX_TITLE: Final = 512
+MAX_TITLE_BYTES: Final = 512
 """Maximum bytes of a title in UTF-8."""
 LIVE: Final = "live"
 """The version that is still learning."""
@@ -457,8 +457,8 @@ def _check_interactions(fields: list[Any], first: int) -> None:
 
 def _check_source(fields: list[Any]) -> None:
     _, source, first = fields[:3]
-    if type(source) is not str or not 1 <= len(source.encode()) <= MAX_SOURCE:
-        raise CommandError(f"IMPORT: the source must be a text of 1 to {MAX_SOURCE} bytes, not {show(source)}")
+    if type(source) is not str or not 1 <= len(source.encode()) <= MAX_SOURCE_BYTES:
+        raise CommandError(f"IMPORT: the source must be a text of 1 to {MAX_SOURCE_BYTES} bytes, not {show(source)}")
     if type(first) is not int or not 0 <= first <= MAX_ROW_NUMBER:
         raise CommandError(f"IMPORT: the number of the first row must be an integer from 0, not {show(first)}")
 
@@ -514,8 +514,8 @@ def _check_upsert(fields: list[Any]) -> None:
             raise CommandError(f"item {place}: id must be {EXPECTED}, not {show(item)}")
         if bias is not None and (type(bias) is not int or not -MAX_BIAS <= bias <= MAX_BIAS):
             raise CommandError(f"item {place}: bias must be an integer from {-MAX_BIAS} to {MAX_BIAS} (Q16), not {show(bias)}")
-        if title is not None and (type(title) is not str or len(title.encode()) > MAX_TITLE or "\0" in title):
-            raise CommandError(f"item {place}: title must be a text of at most {MAX_TITLE} bytes without NUL")
+        if title is not None and (type(title) is not str or len(title.encode()) > MAX_TITLE_BYTES or "\0" in title):
+            raise CommandError(f"item {place}: title must be a text of at most {MAX_TITLE_BYTES} bytes without NUL")
 
 
 def _check_version(name: Any, what: str, reserved_allowed: bool) -> None:

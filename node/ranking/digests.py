@@ -16,13 +16,13 @@ import numpy as np
 
 from node.ranking.layout import Bytes, Int64s
 from node.ranking.slots import Texts
-from node.ranking.store import PORTION, FrozenColumn, Table, as_bytes, grown
+from node.ranking.store import PORTION_BYTES, FrozenColumn, Table, as_bytes, grown
 
 Steps = Generator[int, None, bytes]
 
-PART: Final = 2048
+PART_BYTES: Final = 2048
 """Bytes that count as one part."""
-_WITH_LOCK: Final = 2047
+_WITH_LOCK_BYTES: Final = 2047
 """hashlib releases the interpreter lock for more bytes than this."""
 GROUP: Final = 256
 """In model 2, the hashes of this many blocks are hashed together."""
@@ -66,7 +66,7 @@ class BlockHashes:
         """Hash the `changed` blocks, and return the hash of the table."""
         self._blocks = grown(self._blocks, table.blocks)
         whole = changed[: np.searchsorted(changed, table.rows // table.block)]
-        at_once = max(1, PORTION // max(1, table.block_bytes))
+        at_once = max(1, PORTION_BYTES // max(1, table.block_bytes))
         for start in range(0, len(whole), at_once):
             yield self._hash_blocks(table, whole[start : start + at_once], table.block)
         if len(whole) < len(changed):
@@ -78,7 +78,7 @@ class BlockHashes:
         self._groups = grown(self._groups, groups)
         for group in np.flatnonzero(np.bincount(changed // GROUP)).tolist():
             self._groups[group] = np.frombuffer(sha256(hashes[group * GROUP : (group + 1) * GROUP].data).digest(), np.uint8)
-            yield 32 * GROUP // PART
+            yield 32 * GROUP // PART_BYTES
         return sha256(self._groups[:groups].reshape(-1).data).digest()
 
     def _hash_blocks(self, table: FrozenTable, blocks: Int64s, length: int) -> int:
@@ -96,7 +96,7 @@ class BlockHashes:
                 seal.update(ended[:-1] if self._model == 1 else ended)
                 size += len(ended)
         self._blocks[blocks] = np.frombuffer(b"".join([seal.digest() for seal in seals]), np.uint8).reshape(-1, 32)
-        return size // PART + 1
+        return size // PART_BYTES + 1
 
 
 def _begin_hashes(blocks: Bytes) -> list[Any]:
@@ -106,8 +106,8 @@ def _begin_hashes(blocks: Bytes) -> list[Any]:
     seals = []
     for start in range(0, len(data), size):
         seal, block = sha256(), data[start : start + size]
-        for piece in range(0, size, _WITH_LOCK):
-            seal.update(block[piece : piece + _WITH_LOCK])
+        for piece in range(0, size, _WITH_LOCK_BYTES):
+            seal.update(block[piece : piece + _WITH_LOCK_BYTES])
         seals.append(seal)
     return seals
 
@@ -126,10 +126,10 @@ def hash_columns(head: bytes, columns: Iterable[FrozenColumn]) -> Steps:
     seal = sha256(head)
     for column in columns:
         size = column.rows * column.row_bytes
-        for start in range(0, size, PORTION):
-            data = column.read(start, min(size, start + PORTION))
+        for start in range(0, size, PORTION_BYTES):
+            data = column.read(start, min(size, start + PORTION_BYTES))
             seal.update(data.data)
-            yield len(data) // PART + 1
+            yield len(data) // PART_BYTES + 1
     return seal.digest()
 
 

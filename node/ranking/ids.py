@@ -14,11 +14,11 @@ Id = int | str
 
 LARGEST_ID: Final = (1 << 53) - 1
 """Largest id that is stored as an integer. Up to here, integers are exact in JSON and in 64-bit floats."""
-MAX_ID: Final = 256
+MAX_ID_BYTES: Final = 256
 """Maximum bytes of a text id in UTF-8."""
 FIRST_TEXT: Final = LARGEST_ID + 1
 """Codes from here on stand for text ids."""
-EXPECTED: Final = f"an integer from 0, or a text of 1 to {MAX_ID} bytes in UTF-8 without NUL"
+EXPECTED: Final = f"an integer from 0, or a text of 1 to {MAX_ID_BYTES} bytes in UTF-8 without NUL"
 """What an id must be, for error messages."""
 
 _INTEGERS: Final = {int}
@@ -30,7 +30,7 @@ def stored(value: Any) -> Id | None:
     if type(value) is int:
         if 0 <= value <= LARGEST_ID:
             return value
-        return str(value) if 0 < value < 10**MAX_ID else None
+        return str(value) if 0 < value < 10**MAX_ID_BYTES else None
     if type(value) is not str or not value or "\0" in value:
         return None
     if len(value) <= _MAX_DIGITS and value.isascii() and value.isdigit() and (value[0] != "0" or value == "0"):
@@ -38,7 +38,7 @@ def stored(value: Any) -> Id | None:
         if number <= LARGEST_ID:
             return number
     try:
-        return value if len(value) <= MAX_ID and len(value.encode()) <= MAX_ID else None
+        return value if len(value) <= MAX_ID_BYTES and len(value.encode()) <= MAX_ID_BYTES else None
     except UnicodeEncodeError:  # half a surrogate pair, which JSON can express
         return None
 

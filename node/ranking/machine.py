@@ -30,7 +30,7 @@ from node.ranking.commands import (
 from node.ranking.ids import Id
 from node.ranking.layout import LEARNED, LIMIT, RECORDED
 from node.ranking.learner import Learner
-from node.ranking.queries import Imported, Rank, Ranking, Rows, decode_query, rank
+from node.ranking.queries import ImportProgress, Rank, Ranking, Rows, decode_query, rank
 from node.ranking.ranker import Ranker
 from node.ranking.rows import encode_rows
 from node.ranking.settings import FIXED, RankingSettings
@@ -395,7 +395,7 @@ class RankingMachine:
         wanted = decode_query(query)
         if wanted is None:
             return self._stats()
-        if isinstance(wanted, Imported):
+        if isinstance(wanted, ImportProgress):
             rows: bytes = msgpack.packb(self._state.imports.get(wanted.source, 0))
             return rows
         if isinstance(wanted, Rows):

@@ -69,7 +69,7 @@ class Rank:
 
 
 @dataclass(slots=True)
-class Imported:
+class ImportProgress:
     """A decoded IMPORTED query."""
 
     source: str
@@ -186,7 +186,7 @@ def decode_stats(answer: bytes) -> dict[str, Any]:
     return table
 
 
-def decode_query(query: bytes) -> Rank | Imported | Rows | None:
+def decode_query(query: bytes) -> Rank | ImportProgress | Rows | None:
     """Return a decoded query, or None for STATS. Raises QueryError if the query is malformed."""
     try:
         fields = unpack_arrays(query, 4)
@@ -197,7 +197,7 @@ def decode_query(query: bytes) -> Rank | Imported | Rows | None:
     if fields == [QueryKind.STATS]:
         return None
     if fields[0] == QueryKind.IMPORTED and len(fields) == 2 and type(fields[1]) is str:
-        return Imported(fields[1])
+        return ImportProgress(fields[1])
     if fields[0] == QueryKind.ROWS and list(map(type, fields[1:])) in ([str, str, int], [str, str, int, bool]):
         return Rows(*fields[1:])
     similar_to = None

@@ -2,8 +2,8 @@
 
 A snapshot is a list of chunks. Chunk 0 is the manifest, a msgpack map. It contains the format version, the settings, all values
 that are not arrays, the state's digest, and the name, type and shape of each array. The other chunks are the concatenated
-little-endian bytes of these arrays, split every CHUNK bytes. Texts, such as the titles of all items, are stored as one array of
-UTF-8 bytes and one of lengths.
+little-endian bytes of these arrays, split every CHUNK_BYTES bytes. Texts, such as the titles of all items, are stored as one
+array of UTF-8 bytes and one of lengths.
 
 The name of a versioned column begins with the number of the version, as in `0.users`. Version 0 is the live one. The format
 version is the number of the model."""
@@ -29,11 +29,11 @@ from node.ranking.ids import FIRST_TEXT
 from node.ranking.layout import PAGE_ITEMS, Int64s
 from node.ranking.settings import ModelSettings, RankingSettings
 from node.ranking.slots import Slots, Texts
-from node.ranking.state import BY_NAME, COLUMNS, ITEMS, NEIGHBOURS, PAGES, USERS, Column, Image, Published, State, Version
+from node.ranking.state import BY_NAME, COLUMNS, ITEMS, NEIGHBOURS, PAGES, USERS, Column, Image, PublishedVersion, State, Version
 from node.ranking.store import Array, FrozenColumn, Values, with_room, zeros
 
 FORMAT: Final = 2
-CHUNK: Final = 1 << 20
+CHUNK_BYTES: Final = 1 << 20
 """Maximum bytes of a chunk."""
 
 _PARTS_AT_ONCE: Final = 512
@@ -79,7 +79,7 @@ def write(image: Image) -> Sequence[bytes]:
     def chunk(number: int) -> bytes:
         if not number:
             return manifest
-        start, stop = (number - 1) * CHUNK, min(number * CHUNK, starts[-1])
+        start, stop = (number - 1) * CHUNK_BYTES, min(number * CHUNK_BYTES, starts[-1])
         pieces = []
         while start < stop:
             place = bisect_right(starts, start) - 1
@@ -88,7 +88,7 @@ def write(image: Image) -> Sequence[bytes]:
             start = end
         return b"".join(pieces)
 
-    return Lazy(1 + -(-starts[-1] // CHUNK), chunk)
+    return Lazy(1 + -(-starts[-1] // CHUNK_BYTES), chunk)
 
 
 def _finish(steps: Gradual) -> bytes:
@@ -195,7 +195,7 @@ def _arrays(listing: list[Any], chunks: Sequence[bytes]) -> tuple[dict[str, Arra
                 f"an array of the ranking snapshot has a wrong name, type or shape: {reprlib.repr([name, kind, shape])}"
             )
         dtype = np.dtype(kind)
-        if dtype.itemsize * prod(shape) > len(rest) + (len(chunks) - following) * CHUNK or prod(shape[1:]) > CHUNK:
+        if dtype.itemsize * prod(shape) > len(rest) + (len(chunks) - following) * CHUNK_BYTES or prod(shape[1:]) > CHUNK_BYTES:
             raise ValueError(f"the ranking snapshot ends inside array {name!r}")
         grows = name.removeprefix("0.") in BY_NAME
         rooms[name] = (with_room if grows else zeros)(tuple(shape), dtype.newbyteorder("="))
@@ -226,7 +226,9 @@ def _check_column(arrays: dict[str, Array], name: str, column: Column, count: in
         _expect_range(f"the values of {name}", arrays[name], low, high, column.flags if state.model > 1 else 0)
 
 
-def _version(arrays: dict[str, Array], place: int, learned: int, extra: Any, rows: dict[str, int], state: State) -> Published:
+def _version(
+    arrays: dict[str, Array], place: int, learned: int, extra: Any, rows: dict[str, int], state: State
+) -> PublishedVersion:
     """Return version number `place`, after checking its columns. `learned`, `extra`: as in `Version`."""
     version = Version({}, len(arrays[f"{place}.users"]), len(arrays[f"{place}.items"]), learned, extra)
     if version.user_count > rows[USERS] or version.item_count > rows[ITEMS] or type(learned) is not int:
@@ -235,7 +237,7 @@ def _version(arrays: dict[str, Array], place: int, learned: int, extra: Any, row
         if column.is_versioned(1 if extra is None else state.model):
             _check_column(arrays, f"{place}.{column.name}", column, version.rows(column.name), rows, state)
             version.columns[column.name] = Values(arrays[f"{place}.{column.name}"])
-    published = Published(version.columns, version.user_count, version.item_count, learned, extra)
+    published = PublishedVersion(version.columns, version.user_count, version.item_count, learned, extra)
     state.complete(published)
     return published
 

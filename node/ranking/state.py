@@ -23,7 +23,7 @@ from node.ranking.ids import FIRST_TEXT, Id
 from node.ranking.layout import BLOCK, LAST_PAGE, LIMIT, PAGE_ITEMS, Int32s, Int64s
 from node.ranking.settings import ModelSettings, RankingSettings
 from node.ranking.slots import Slots, Texts
-from node.ranking.store import PORTION, Array, FrozenColumn, Table, Values, row_bytes, with_room, zeros
+from node.ranking.store import PORTION_BYTES, Array, FrozenColumn, Table, Values, row_bytes, with_room, zeros
 
 USERS: Final = "users"
 ITEMS: Final = "items"
@@ -162,7 +162,7 @@ class Version:
         return sum(self.rows(name) * row_bytes(values.raw) for name, values in self.columns.items())
 
 
-class Published(Version):
+class PublishedVersion(Version):
     """A published version."""
 
     def __init__(
@@ -200,7 +200,7 @@ class Published(Version):
 class FrozenVersion:
     """A published version as it is now. `whole`: freeze its tables even if its hash is known."""
 
-    def __init__(self, version: Published, whole: bool) -> None:
+    def __init__(self, version: PublishedVersion, whole: bool) -> None:
         self.learned, self.extra, self._root = version.learned, version.extra, version.root
         self._known = bool(self._root)  # decided now, because the thread of a snapshot may find the hash at any time
         self._counts = (version.user_count, version.item_count, version.learned)
@@ -295,7 +295,7 @@ class State:
         self.pool: Int64s = np.zeros(layout.POOL_SIZE, np.int64)
         self.frozen = False
         self.serving = LIVE
-        self.versions: dict[str, Published] = {}
+        self.versions: dict[str, PublishedVersion] = {}
         self.user_bytes = self.item_bytes = 0
         """Approximate bytes of memory for each user, and for each item without its title."""
         self.model = 0
@@ -578,7 +578,7 @@ class State:
             frozen |= table.freeze([column for column in table.columns if column in live.columns])
         columns = {column: Values(zeros(frozen[column].shape, frozen[column].dtype), frozen[column]) for column in live.columns}
         self._copying += [columns[column] for column in dict.fromkeys([*_RANKED_WHOLE, *columns]) if column in columns]
-        self.versions[name] = Published(columns, live.user_count, live.item_count, live.learned, deepcopy(live.extra))
+        self.versions[name] = PublishedVersion(columns, live.user_count, live.item_count, live.learned, deepcopy(live.extra))
         self.serving = name
         return dropped[0] if dropped else None
 
@@ -586,7 +586,7 @@ class State:
         excess = max(0, len(self.versions) + 1 - self.settings.max_versions)
         return [other for other in self.versions if other != self.serving][:excess]
 
-    def reset(self, version: Published) -> None:
+    def reset(self, version: PublishedVersion) -> None:
         """Set the versioned columns to those of a published version. Rows that it lacks become like new ones, and columns
         that it lacks become zero."""
         frozen = {name: column for table in version.tables.values() for name, column in table.freeze().items()}
@@ -607,7 +607,7 @@ class State:
                 size += frozen.continue_from(version.hashes[table], version.tables[table])
         size += sum(values.source.rows * values.source.row_bytes for values in self._copying if values.source is not None)
         self._digest = Gradual(_copy_and_hash(self._copying.copy(), image.digest()))
-        return size // digests.PART, self._digest
+        return size // digests.PART_BYTES, self._digest
 
     def digest(self) -> bytes:
         """Return a 32-byte hash of the state."""
@@ -632,7 +632,7 @@ def _copy_and_hash(copying: list[Values], digest: Steps) -> Steps:
     that would call `State.work`."""
     for values in copying:
         while values.source is not None:
-            size = min(PORTION, _COPY_COST * values.source.rows * values.source.row_bytes)
+            size = min(PORTION_BYTES, _COPY_COST * values.source.rows * values.source.row_bytes)
             values.copy_portion(share=_COPY_COST)
-            yield size // digests.PART + 1
+            yield size // digests.PART_BYTES + 1
     return (yield from digest)

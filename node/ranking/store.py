@@ -25,11 +25,11 @@ from node.ranking.layout import MARK_SHIFT, Bytes, Int64s
 
 Array = npt.NDArray[Any]
 
-LARGE: Final = 1 << 20
+LARGE_BYTES: Final = 1 << 20
 """A smaller array is copied when it grows, which takes less than a millisecond."""
 RESERVED_ROWS: Final = 1 << 24
 """The maximum of the settings `max_users` and `max_items`."""
-PORTION: Final = 256 << 10
+PORTION_BYTES: Final = 256 << 10
 """Bytes that are copied or hashed in one step."""
 _NO_RESERVE: Final = getattr(mmap, "MAP_NORESERVE", 0x4000 if sys.platform == "linux" else 0)
 
@@ -37,7 +37,7 @@ _NO_RESERVE: Final = getattr(mmap, "MAP_NORESERVE", 0x4000 if sys.platform == "l
 def zeros(shape: tuple[int, ...], kind: npt.DTypeLike) -> Array:
     """Return an array of zeros. A large one takes memory only where it is written, and gives it back to the system at its end."""
     size = prod(shape) * np.dtype(kind).itemsize
-    if size < LARGE:
+    if size < LARGE_BYTES:
         return np.zeros(shape, kind)
     memory = mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE | _NO_RESERVE)
     # The first write to a huge page takes milliseconds, and one log entry could write to all pages of a column.
@@ -49,7 +49,7 @@ def zeros(shape: tuple[int, ...], kind: npt.DTypeLike) -> Array:
 def with_room(shape: tuple[int, ...], kind: npt.DTypeLike) -> Array:
     """Return an array of zeros with room for more rows than `shape` says."""
     rows, *row = shape
-    large = 2 * prod(shape) * np.dtype(kind).itemsize >= LARGE
+    large = 2 * prod(shape) * np.dtype(kind).itemsize >= LARGE_BYTES
     # Where addresses are scarce, columns grow by doubling.
     if large and resource.getrlimit(resource.RLIMIT_AS)[0] == resource.RLIM_INFINITY:
         with contextlib.suppress(OSError, OverflowError):
@@ -145,7 +145,7 @@ class FrozenColumn:
         self.shape = (rows, *values.raw.shape[1:])
         self.dtype = values.raw.dtype
         self.row_bytes = row_bytes(values.raw)
-        self.portion = max(1, PORTION // max(8, self.row_bytes))
+        self.portion = max(1, PORTION_BYTES // max(8, self.row_bytes))
         """Number of rows in a portion."""
         self._raw, self._source, self._copied = values.raw, values.source, values.copied.copy()
         self._lease, self._offset = lease, offset

@@ -9,9 +9,9 @@ from typing import Final
 from consensus.core import EntryKind, entry_kind, entry_position
 from consensus.marks import sometimes
 from node.replica.digests import DigestWatch
-from node.state.state import Prepared, ReplicatedState
+from node.state.state import PreparedSnapshot, ReplicatedState
 
-LONG_ENTRY: Final = 16 << 10
+LONG_ENTRY_BYTES: Final = 16 << 10
 """From this many bytes on, applying an entry takes much longer than another turn of the main loop."""
 BUSY_COMMANDS: Final = 2000
 MAX_SKIPPED: Final = 3
@@ -51,7 +51,7 @@ class Backlog:
     def gives_way(self) -> bool:
         """Return whether the next entry should wait for one turn, because there is something to send or to write first. Other
         nodes and the disk can then work while it is applied. That pays only for long entries, and none waits twice."""
-        if self._gave_way or len(self.entries[0]) < LONG_ENTRY:
+        if self._gave_way or len(self.entries[0]) < LONG_ENTRY_BYTES:
             return False
         self._gave_way = True
         return True
@@ -113,7 +113,7 @@ class Backlog:
         self._count_again(0)
         return sum(map(len, self._beginning))
 
-    def restore(self, index: int, chunks: Sequence[bytes] | Prepared, chain: bytes | None = None) -> bool:
+    def restore(self, index: int, chunks: Sequence[bytes] | PreparedSnapshot, chain: bytes | None = None) -> bool:
         """Replace the state by a snapshot that was taken after entry `index`, and drop the entries that it covers. Returns
         whether the core had delivered that entry before. `chain`: the expected hash of all entries up to `index`. Raises
         ValueError, and changes nothing, if the snapshot is malformed or does not match `index` and `chain` (`chain` None: neither

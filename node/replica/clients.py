@@ -13,7 +13,6 @@ from node.protocol import (
     Code,
     Introduce,
     Leader,
-    Missed,
     OpenSession,
     Outcome,
     Query,
@@ -22,15 +21,16 @@ from node.protocol import (
     SignedOpen,
     SignedSubmit,
     Submit,
+    UnreachableMembers,
 )
 from node.replica.repair import Repair
 from node.requests.queries import QueryScheduler
 from node.requests.signed import SignedWrites
 from node.requests.writes import WriteBatcher
-from node.state.state import Applied, DigestDue, LimitsSet, Opened, SignedOutcome
+from node.state.state import Applied, DigestDue, LimitsSet, OpenedSession, SignedOutcome
 
 MAX_MISSED: Final = 64
-"""Maximum number of names that are read from a client's `Missed` message, which names unreachable members."""
+"""Maximum number of names that are read from a client's `UnreachableMembers` message, which names unreachable members."""
 _VOTES: Final = re.compile(r"^(\S+ [a-z]+)\*\d")
 """A member's name, stage and number of votes, in the text form of `consensus.raft.membership`."""
 _OUTCOMES: Final = (Outcome, Refused)
@@ -128,7 +128,7 @@ class Clients:
             else:
                 effects.clients += self._signed_writes.open(connection, message)
                 self._drop_forgers(effects)
-        elif kind is Missed:
+        elif kind is UnreachableMembers:
             # Ignore invented names. A client could fill the memory with them, or displace the reports of other clients.
             self.missed |= {member: now for member in message.members[:MAX_MISSED] if member in self._members}
         elif kind is Introduce and not self._repair.reason:
@@ -174,7 +174,7 @@ class Clients:
                     replies.append((connection, item))
             elif isinstance(item, SignedOutcome):
                 replies += self._signed_writes.replies(item)
-            elif isinstance(item, Opened):
+            elif isinstance(item, OpenedSession):
                 replies += writes.opened(item)
             else:
                 others.append(item)

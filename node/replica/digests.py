@@ -21,10 +21,10 @@ _DIGEST: Final = 32
 
 KEPT: Final = 16
 """Reports are kept for this many digest marks, the newest ones."""
-PART: Final = 300
+PART_WAIT_US: Final = 300
 """After a mark, wait at least this many microseconds for each part of the state that was hashed. Hashing a part takes about 3, so
 digests take about 1 % of the time."""
-LONGEST: Final = 5
+MAX_WAIT_INTERVALS: Final = 5
 """But do not wait longer than this many intervals: a replica that has diverged must be found soon."""
 PORTION_PAUSE: Final = 30
 """A large state is hashed in portions. The next one begins after this many microseconds, times `Settings.digest_parts`. All
@@ -49,7 +49,7 @@ class MarkSchedule:
     def postpone(self, now: int, parts: int = 0) -> None:
         """Let the next mark be proposed one interval from now, or later if `parts` parts of the state were hashed for the last
         one. Called when a mark is proposed or applied."""
-        self.deadline = now + min(max(self._interval, PART * parts), LONGEST * self._interval)
+        self.deadline = now + min(max(self._interval, PART_WAIT_US * parts), MAX_WAIT_INTERVALS * self._interval)
 
     def hasten(self, now: int) -> None:
         """Let the next mark be proposed after one interval at the latest, even if nothing has been written since the last one."""

@@ -50,7 +50,7 @@ class Proof:
 
 
 @dataclass(slots=True, frozen=True)
-class Proven:
+class ProofResult:
     """The result of a valid proof."""
 
     index: int
@@ -115,7 +115,7 @@ def prove(
     return Proof(committee.cluster, committee.epoch, index, kind, payload, blocks, last_certificate)
 
 
-def verify(proof: Proof, committee: Committee, keyring: Keyring) -> Proven:
+def verify(proof: Proof, committee: Committee, keyring: Keyring) -> ProofResult:
     """Check a proof and return what it shows. `committee`: the members of the cluster. `keyring`: contains their public keys.
     Neither may come from the node that gave the proof. Raises NoProof if the proof is not valid."""
     if (proof.cluster, proof.epoch) != (committee.cluster, committee.epoch):
@@ -152,7 +152,7 @@ def verify(proof: Proof, committee: Committee, keyring: Keyring) -> Proven:
         raise NoProof(f"entry {proof.index} has another payload or kind than the proof claims")
     signers = tuple(signer for signer, _ in certificate.votes)
     block = blocks[0]
-    return Proven(proof.index, block.round, proof.kind, proof.payload, block.digest, committed.round, signers)
+    return ProofResult(proof.index, block.round, proof.kind, proof.payload, block.digest, committed.round, signers)
 
 
 def to_json(proof: Proof) -> dict[str, Any]:

@@ -17,8 +17,8 @@ from node.effects import Effects
 from node.protocol import DigestReport, StateWanted
 from node.replica.backlog import Backlog
 from node.replica.digests import DigestWatch
-from node.replica.snapshots import PACE, SnapshotSearch
-from node.state.state import Prepared
+from node.replica.snapshots import PACE_US, SnapshotSearch
+from node.state.state import PreparedSnapshot
 from node.storage.compaction import Compaction
 
 FILE: Final = "quarantine"
@@ -84,13 +84,13 @@ class Repair:
             self._replaced(0)
             effects.events.append(("installed", {"index": 0, "bytes": size}))
             return
-        self.deadline = now + PACE
+        self.deadline = now + PACE_US
         if self.halted:
             self._search.ask_in_turn(self.reached, leader, now, effects)
         elif leader in self._search.peers:
             effects.peers.append((leader, StateWanted(0)))
 
-    def restore(self, index: int, chunks: Sequence[bytes] | Prepared, chain: bytes) -> bool:
+    def restore(self, index: int, chunks: Sequence[bytes] | PreparedSnapshot, chain: bytes) -> bool:
         """Replace the state by a snapshot of entry `index`. `chain`: the expected hash of the log up to there. Returns whether
         the core had already reported that entry as committed. Raises ValueError if the snapshot is not what was announced; the
         old state then stays."""

@@ -59,7 +59,7 @@ from node.state.signed_requests import RequestCheck
 from node.state.state import Applied, DigestDue, ReplicatedState
 from node.storage.compaction import Compaction
 from node.storage.durability_gate import Gate
-from node.storage.journal import Recorder, Recovered
+from node.storage.journal import Recorder, RecoveredJournal
 from node.storage.segment import Identity
 from node.storage.space import Space
 
@@ -91,9 +91,9 @@ class Replica:
     """One member of the cluster."""
 
     def __init__(
-        self, node: NodeId, identity: Identity, core: Core, journal: Recorder, recovered: Recovered, state: ReplicatedState,
-        disk: Disk, newest: tuple[SnapshotMeta, list[bytes]] | None = None, settings: Settings | None = None,
-        requests: RequestCheck | None = None,
+        self, node: NodeId, identity: Identity, core: Core, journal: Recorder, recovered: RecoveredJournal,
+        state: ReplicatedState, disk: Disk, newest: tuple[SnapshotMeta, list[bytes]] | None = None,
+        settings: Settings | None = None, requests: RequestCheck | None = None,
     ) -> None:  # fmt: skip
         """`recovered`: what was read from the journal. `newest`: (description, chunks) of the newest snapshot, if there is one.
         `disk`: only used to read file names, snapshots and the free space. `requests`: checks signed requests; if it is given,

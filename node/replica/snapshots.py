@@ -24,15 +24,15 @@ from node.storage.compaction import Compaction
 from node.storage.durability_gate import Gate
 from node.storage.space import Space
 
-PACE: Final = 500_000
+PACE_US: Final = 500_000
 """Microseconds to wait for the first piece of a snapshot before another peer is asked. Also the time between two calls of
 `ask_in_turn`. If no peer has sent a piece in this time, perhaps because all are far away, the wait is doubled, up to
 `MAX_DOUBLINGS` times."""
 MAX_DOUBLINGS: Final = 3
-STALL_TIMEOUT: Final = 2_500_000
+STALL_TIMEOUT_US: Final = 2_500_000
 """Microseconds to wait for the next piece. This is longer, because a lost piece is first requested again
 (`node.storage.transfer`)."""
-WITNESS_STALL_TIMEOUT: Final = 20_000_000
+WITNESS_STALL_TIMEOUT_US: Final = 20_000_000
 """A witness waits for the next piece of a snapshot for this many microseconds before it asks another peer. It is in no hurry, and
 its connection may be slow."""
 JOURNAL_A_SNAPSHOT: Final = 8
@@ -67,9 +67,9 @@ class SnapshotSearch:
         """All other members."""
         return [member for member in self._digests.members if member != self._digests.node]
 
-    def ask_in_turn(self, above: int, leader: NodeId | None, now: int, effects: Effects, timeout: int = STALL_TIMEOUT) -> None:
-        """Ask one peer for a snapshot of a later entry than `above`. To be called every `PACE` microseconds until a snapshot has
-        arrived: if the peer sends nothing, or nothing more for `timeout` microseconds, a later call asks another one."""
+    def ask_in_turn(self, above: int, leader: NodeId | None, now: int, effects: Effects, timeout: int = STALL_TIMEOUT_US) -> None:
+        """Ask one peer for a snapshot of a later entry than `above`. To be called every `PACE_US` microseconds until a snapshot
+        has arrived: if the peer sends nothing, or nothing more for `timeout` microseconds, a later call asks another one."""
         peers = self.peers
         if not peers or self._advances(now, timeout):
             return
@@ -83,7 +83,7 @@ class SnapshotSearch:
     def ask(self, peer: NodeId, now: int, effects: Effects) -> None:
         """Ask this peer for a snapshot of entries that this node does not know to be committed. Not for clusters with Byzantine
         peers, which could invent such entries."""
-        if self._advances(now, STALL_TIMEOUT):
+        if self._advances(now, STALL_TIMEOUT_US):
             return  # the snapshot requested last, perhaps from another peer, may still arrive
         self._ask(peer, self._backlog.last_index, True, now, effects)
 
@@ -97,7 +97,7 @@ class SnapshotSearch:
             return False  # the transfer has ended
         rounds = self._fruitless // (2 * max(1, len(self.peers)))  # `ask_in_turn` asks the leader every second time
         if not self._pieces:
-            return now - self._advanced_at < PACE << min(rounds, MAX_DOUBLINGS)
+            return now - self._advanced_at < PACE_US << min(rounds, MAX_DOUBLINGS)
         return now - self._advanced_at < max(timeout, 2 * self._compaction.piece_timeout)
 
     def _ask(self, peer: NodeId, above: int, may_be_ahead: bool, now: int, effects: Effects) -> None:
@@ -192,9 +192,9 @@ class SnapshotSchedule:
         # A snapshot that is being written does not contain the latest entries. After it, take the requested one.
         self._requested = self._requested and (self._compaction.busy or self._compaction.rotate)
         if self._backlog.state.witness:
-            self._asks_at = now + PACE
+            self._asks_at = now + PACE_US
             if not self._compaction.busy:
-                self._search.ask_in_turn(self._compaction.index, leader, now, effects, WITNESS_STALL_TIMEOUT)
+                self._search.ask_in_turn(self._compaction.index, leader, now, effects, WITNESS_STALL_TIMEOUT_US)
             return
         self._rested_at = now + self._settings.snapshot_rest
         early = self._gate.journal_bytes < self._space.snapshot_at

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-HOLD: Final = 50_000
+HOLD_US: Final = 50_000
 """Maximum microseconds for which a query is pinned. If the entry has not come by then, the log has probably stopped growing. All
 nodes then have the same newest entry, and answer from that one."""
 

@@ -20,16 +20,16 @@ from consensus.marks import sometimes
 from node.effects import Connection, Effects
 from node.machine import QueryError
 from node.protocol import Answer, Code, Consistency, Query, QueryRefused
-from node.requests.pinned_queries import HOLD
+from node.requests.pinned_queries import HOLD_US
 from node.settings import COLD, Settings
 from node.shares import FairQueue, Shares
 from node.state.state import ReplicatedState
 
-RETRY: Final = 20_000
+RETRY_US: Final = 20_000
 """Microseconds to wait after a refused barrier before asking for the next one."""
-MAX_TIMEOUT: Final = 60_000_000
+MAX_TIMEOUT_US: Final = 60_000_000
 """Maximum microseconds that a query may wait, even if its client allows more."""
-LONGEST_QUERY: Final = 128 << 10
+MAX_QUERY_BYTES: Final = 128 << 10
 """Maximum bytes of a query. A query to rank ten thousand items fits into it, if their ids have at most 12 characters."""
 QUERIES_A_TURN: Final = 16
 """Maximum number of queries answered in one turn (`Replica.turn`), so that heartbeats stay on time."""
@@ -62,7 +62,7 @@ class Queryable(Protocol):
 
 
 @dataclass(slots=True, eq=False)
-class Waiting:
+class PendingQuery:
     """A query that waits for its answer. `owner`: the client's name. `since`: its arrival time. `until`: when it must have been
     answered or refused. `pinned_until`: until when it may wait for the log entry from whose state it should be answered
     (`Query.entry`); 0 if it has not waited for that entry yet."""
@@ -83,7 +83,7 @@ class Barrier:
     log index; None until it arrives."""
 
     asked_at: int
-    queries: list[Waiting]
+    queries: list[PendingQuery]
     lazy: bool
     """Whether the barrier was requested at a regular interval, not for a query."""
     index: int | None = None
@@ -97,18 +97,18 @@ class PinnedQueries:
     pinned."""
 
     def __init__(self) -> None:
-        self.items: list[Waiting] = []
+        self.items: list[PendingQuery] = []
         self.entry = NEVER
         self.due = NEVER
 
     def __len__(self) -> int:
         return len(self.items)
 
-    def pin(self, item: Waiting, applied_index: int, now: int) -> bool:
+    def pin(self, item: PendingQuery, applied_index: int, now: int) -> bool:
         """Pin a query, unless its entry has been applied already or its `pinned_until` has passed. Returns whether it was
         pinned."""
         # Pin it for at most half of its remaining time, so that it can still be answered in time if the entry does not come.
-        item.pinned_until = item.pinned_until or min((now + item.until) // 2, now + HOLD)
+        item.pinned_until = item.pinned_until or min((now + item.until) // 2, now + HOLD_US)
         if item.query.entry <= applied_index or item.pinned_until <= now:
             return False
         sometimes("a query is held for the entry that it is to be answered from")
@@ -117,14 +117,14 @@ class PinnedQueries:
         self.due = min(self.due, item.pinned_until)
         return True
 
-    def release(self, applied_index: int, now: int) -> list[Waiting]:
+    def release(self, applied_index: int, now: int) -> list[PendingQuery]:
         """Remove and return the queries whose entry has been applied or whose `pinned_until` has passed, in order of arrival."""
         if self.entry > applied_index and self.due > now:
             return []
         if self.entry > applied_index:
             sometimes("a query was held for an entry that does not come")
-        free: list[Waiting] = []
-        stay: list[Waiting] = []
+        free: list[PendingQuery] = []
+        stay: list[PendingQuery] = []
         for item in self.items:
             (free if item.query.entry <= applied_index or item.pinned_until <= now else stay).append(item)
         self._keep(stay)
@@ -134,7 +134,7 @@ class PinnedQueries:
         """Drop the queries of connections for which `gone` returns True."""
         self._keep([item for item in self.items if not gone(item.connection)])
 
-    def _keep(self, items: list[Waiting]) -> None:
+    def _keep(self, items: list[PendingQuery]) -> None:
         self.items = items
         self.entry = min((item.query.entry for item in items), default=NEVER)
         self.due = min((item.pinned_until for item in items), default=NEVER)
@@ -165,7 +165,7 @@ class QueryScheduler:
         one query at a time (`Settings.model`)."""
         self.warm_at = 0
         """Until this time, queries take longer on the simulated model (`Settings.cold`)."""
-        self._check_times: list[tuple[int, int, Waiting]] = []
+        self._check_times: list[tuple[int, int, PendingQuery]] = []
         """A heap of (time, number, query) for queries in `ready`. At that time, `take_overdue` checks whether to answer the query
         more cheaply or to refuse it. `number` only makes the order unique."""
         self._number = 0
@@ -174,7 +174,7 @@ class QueryScheduler:
         self.pace = pace
         self.fresh = fresh
         self.fresh_at: int | None = None
-        self.ready: FairQueue[Waiting] = FairQueue()
+        self.ready: FairQueue[PendingQuery] = FairQueue()
         """Queries that can be answered now."""
         self.answerable = 0
         """Number of queries that can be answered now: those in `ready` and in `_released`."""
@@ -185,12 +185,12 @@ class QueryScheduler:
         """How many queries must be answered before the next log entry is applied: those pinned to the entry applied last."""
         self.answered = 0
         """Number of clients' queries answered since the replica started."""
-        self._released: deque[Waiting] = deque()
+        self._released: deque[PendingQuery] = deque()
         """Queries that were pinned and can be answered now. They are answered before those in `ready`."""
         self._shares = Shares()
         """Number of queries of each client (owner) that wait for a barrier or an entry."""
-        self._waiting: list[Waiting] = []  # queries for the next barrier
-        self._early: list[Waiting] = []  # queries for an entry that is not applied yet
+        self._waiting: list[PendingQuery] = []  # queries for the next barrier
+        self._early: list[PendingQuery] = []  # queries for an entry that is not applied yet
         self.early_index = NEVER
         """The lowest entry that a query waits for. NEVER if there is none."""
         self._lacks_entry = False
@@ -223,16 +223,16 @@ class QueryScheduler:
         if query.consistency not in (0, 1, 2):
             reason = f"unknown consistency {query.consistency}; known: any 0, bounded 1, linearizable 2"
             return connection, QueryRefused(query.request, Code.BAD_QUERY, reason, None)
-        if len(query.query) > LONGEST_QUERY:
-            reason = f"a query of {len(query.query)} bytes; the limit is {LONGEST_QUERY}, so ask for fewer candidates at a time"
+        if len(query.query) > MAX_QUERY_BYTES:
+            reason = f"a query of {len(query.query)} bytes; the limit is {MAX_QUERY_BYTES}, so ask for fewer candidates at a time"
             return connection, QueryRefused(query.request, Code.BAD_QUERY, reason, None)
-        timeout = min(query.patience, MAX_TIMEOUT)
-        item = Waiting(connection, query, now + timeout, owner, now)
+        timeout = min(query.patience, MAX_TIMEOUT_US)
+        item = PendingQuery(connection, query, now + timeout, owner, now)
         immediate = query.consistency == Consistency.ANY or (
             query.consistency == Consistency.BOUNDED and self._young_enough(item, now)
         )
         shares = self.ready.shares if immediate else self._shares
-        refused: Waiting | None = None
+        refused: PendingQuery | None = None
         if shares.total >= self.capacity:
             greedy = shares.gives_way(owner)
             if greedy is not None:
@@ -250,12 +250,12 @@ class QueryScheduler:
             self._wait(item)
         return None if refused is None else (refused.connection, queue_full(refused.query, self.capacity))
 
-    def _wait(self, item: Waiting) -> None:
+    def _wait(self, item: PendingQuery) -> None:
         """Let a query wait for the next barrier."""
         self._waiting.append(item)
         self._shares.take(item.owner)
 
-    def _drop_last(self, owner: str) -> Waiting | None:
+    def _drop_last(self, owner: str) -> PendingQuery | None:
         """Remove one of the owner's queries that wait for a barrier or for an entry, usually the newest, and return it. Returns
         None if all of the owner's queries are pinned."""
         for items in self._queues():
@@ -265,7 +265,7 @@ class QueryScheduler:
                     return items.pop(place)
         return None
 
-    def _young_enough(self, item: Waiting, now: int) -> bool:
+    def _young_enough(self, item: PendingQuery, now: int) -> bool:
         age = self.age(now)
         return age is not None and age <= item.query.max_age
 
@@ -314,7 +314,7 @@ class QueryScheduler:
             self.due = None
             self._waiting = self._asked.queries + self._waiting
             self._asked = None
-            self._not_before = now + RETRY
+            self._not_before = now + RETRY_US
             self._refusal = refusal
 
     def caught_up(self, applied_index: int, now: int) -> None:
@@ -410,7 +410,7 @@ class QueryScheduler:
         return Answer(0, state.applied_index, state.chain, self.age(now), self.tier(now), b""), results
 
     def _run(
-        self, item: Waiting, query: bytes, state: Queryable, node: NodeId, now: int, effects: Effects
+        self, item: PendingQuery, query: bytes, state: Queryable, node: NodeId, now: int, effects: Effects
     ) -> Answer | QueryRefused:
         """Run `query` on the current state, and return the reply to the waiting request `item`. `query` is the client's own query
         or, if that has waited too long, a cheaper one in its place (`take_overdue`)."""
@@ -428,7 +428,7 @@ class QueryScheduler:
         self.answered += item.owner != OWN
         return Answer(asked.request, state.applied_index, state.chain, self.age(now), self.tier(now), result)
 
-    def take(self, applied_index: int, now: int, refused: Refusals) -> Waiting | None:
+    def take(self, applied_index: int, now: int, refused: Refusals) -> PendingQuery | None:
         """Return the next query to answer from the current state, which is that of entry `applied_index`. Returns None if there
         is none. Skips queries that this state cannot answer. If a query needs a later entry, it waits for that entry. If the
         state has become too old for it, it waits for another barrier. Queries whose time limit has passed, or for which there is
@@ -467,13 +467,13 @@ class QueryScheduler:
             self._wait(item)
         return None
 
-    def _occupy(self, item: Waiting, now: int) -> None:
+    def _occupy(self, item: PendingQuery, now: int) -> None:
         """Mark the simulated model as busy with this query. The busy time begins when the model became free or the query arrived,
         whichever was later. It does not begin at this turn, so a late turn does not reduce the simulated capacity."""
         times = COLD if now < self.warm_at else 1
         self.model_free_at = max(self.model_free_at, item.since) + times * self.settings.model
 
-    def _add_ready(self, item: Waiting) -> None:
+    def _add_ready(self, item: PendingQuery) -> None:
         """Put a query into the queue of those that can be answered now."""
         item.taken = False
         self.ready.put(item.owner, item)
@@ -487,7 +487,7 @@ class QueryScheduler:
         """Whether a cheaper answer may replace that of this query."""
         return self.settings.cheaper and query.consistency == Consistency.ANY and not query.min_index
 
-    def _check_at(self, item: Waiting, when: int) -> None:
+    def _check_at(self, item: PendingQuery, when: int) -> None:
         """Let `take_overdue` check a query in `ready` at time `when`."""
         if len(self._check_times) > 2 * self.capacity:
             # Answered queries stay in the heap until their time. Remove them when there are too many.
@@ -498,7 +498,7 @@ class QueryScheduler:
 
     def take_overdue(
         self, now: int, cheaper: Callable[[bytes], bytes | None], refused: Refusals
-    ) -> Iterator[tuple[Waiting, bytes]]:
+    ) -> Iterator[tuple[PendingQuery, bytes]]:
         """Remove the answerable queries that have waited too long. After half of its time limit, a query is returned together
         with a cheaper query to answer in its place, if `cheaper` finds one (`node.machine.HasCheaperQueries`). After its whole
         time limit, a query is refused (added to `refused`), unless `Settings.refuse_late` is off."""
@@ -539,7 +539,7 @@ class QueryScheduler:
                 else:
                     yield item.connection, no_barrier(item.query, self.age(now), self._refusal)
 
-    def _queues(self) -> list[list[Waiting]]:
+    def _queues(self) -> list[list[PendingQuery]]:
         """Return the lists of queries that wait for a barrier or an entry."""
         asked = [self._asked.queries] if self._asked else []
         return [self._waiting, self._early, *asked, *(barrier.queries for barrier in self.returned)]

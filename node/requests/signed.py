@@ -24,7 +24,7 @@ CONNECTIONS_A_KEY: Final = 4
 """Maximum number of connections that receive the outcomes of one key. A further one replaces the oldest."""
 KEYS_A_CONNECTION: Final = 1024
 """Maximum number of keys for which a connection receives outcomes. A further one replaces the oldest."""
-_OVERHEAD: Final = 128
+_OVERHEAD_BYTES: Final = 128
 """Approximate bytes of a request without its commands."""
 _COMMAND_BYTES: Final = 8
 """Approximate bytes that each command needs in addition to its content."""
@@ -70,7 +70,7 @@ class SignedWrites:
             refusal = formats.refusal(session, seqs, formats.newer(commands)) if formats.active else None
             if refusal is not None:
                 return [(connection, Refused(0, session, seqs, int(refusal[0]), refusal[1], None))]
-            size = sum(map(len, commands)) + _COMMAND_BYTES * len(commands) + _OVERHEAD
+            size = sum(map(len, commands)) + _COMMAND_BYTES * len(commands) + _OVERHEAD_BYTES
             self._writes.add_group(group, size, connection, 0, session, seqs)
         return [(connection, item) for item in known]
 
@@ -86,7 +86,7 @@ class SignedWrites:
         if known is not None:
             sometimes("an opening that comes again is answered from the state alone")
             return [(connection, known)]
-        self._writes.add_group(group, _OVERHEAD, connection, nonce, 0, [])
+        self._writes.add_group(group, _OVERHEAD_BYTES, connection, nonce, 0, [])
         return []
 
     def _problem(self, connection: Connection, group: blocks.Group) -> str | None:

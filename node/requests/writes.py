@@ -20,7 +20,7 @@ from node.protocol import Code, OpenSession, Outcome, Refused, Submit
 from node.requests.formats import LEAD_IN_GROUPS, FormatGate
 from node.state import blocks
 from node.state.blocks import Group
-from node.state.state import Opened, ReplicatedState
+from node.state.state import OpenedSession, ReplicatedState
 
 BLOCK_BYTES: Final = 512 << 10
 """Maximum bytes of commands in a block, if the state machine does not set its own limit
@@ -44,7 +44,7 @@ Reply = tuple[Connection, Any]
 
 
 @dataclass(slots=True, eq=False)
-class _Unproposed:
+class _PendingGroup:
     """A group that has not been proposed yet. `connection`: who is told if it is refused; None if the client has disconnected, or
     if this node made the request itself. `size`: approximate bytes. `request`, `session`, `seqs`: fields of the refusal. `nonce`:
     number of a session opening, else 0."""
@@ -82,7 +82,7 @@ class WriteBatcher:
         self.term = 0
         """The current term of the protocol core."""
         self.leader: NodeId | None = None
-        self.unproposed: list[_Unproposed] = []
+        self.unproposed: list[_PendingGroup] = []
         """Groups that wait to be proposed."""
         self._bytes = 0  # total size of `unproposed`
         self._reply_to: dict[int, Connection] = {}  # session -> the connection that last used it on this node
@@ -111,7 +111,7 @@ class WriteBatcher:
         self._nonce += 1
         self._opening[self._nonce] = (connection, message.request, owner, self.term)
         group = blocks.open_group(self._node, self._nonce, owner)
-        self._add(_Unproposed(group, _GROUP_BYTES, connection, message.request, 0, [], self._nonce))
+        self._add(_PendingGroup(group, _GROUP_BYTES, connection, message.request, 0, [], self._nonce))
         return []
 
     def _openings_of(self, owner: str) -> int:
@@ -128,22 +128,22 @@ class WriteBatcher:
     ) -> None:
         """Add a group of about `size` bytes, to be proposed. If it is refused, `connection` gets a refusal with `request`,
         `session` and `seqs`."""
-        self._add(_Unproposed(group, size, connection, request, session, seqs))
+        self._add(_PendingGroup(group, size, connection, request, session, seqs))
 
     def expire(self, session: int, last_index: int) -> None:
         """Propose to forget an idle session, which was last used at entry `last_index`. The proposal has no effect if the session
         is used again."""
         group = blocks.expire_group(session, last_index)
-        self._add(_Unproposed(group, _GROUP_BYTES, None, 0, 0, []))
+        self._add(_PendingGroup(group, _GROUP_BYTES, None, 0, 0, []))
 
     def set_limits(self, limits: Limits) -> None:
         """Propose new limits of the replicated state."""
-        self._add(_Unproposed(blocks.limits_group(limits), _GROUP_BYTES, None, 0, 0, []))
+        self._add(_PendingGroup(blocks.limits_group(limits), _GROUP_BYTES, None, 0, 0, []))
 
     def found(self) -> None:
         """In a new cluster, propose a block without waiting for a request, so that the log gets its first command."""
         if self.formats.founding:
-            self._add(_Unproposed(blocks.needs_group(self.formats.needed()), _GROUP_BYTES, None, 0, 0, []))
+            self._add(_PendingGroup(blocks.needs_group(self.formats.needed()), _GROUP_BYTES, None, 0, 0, []))
 
     def submit(self, connection: Connection, message: Submit, owner: str) -> list[Reply]:
         """Accept commands of `owner`. Returns refusals to send now, if any."""
@@ -188,7 +188,7 @@ class WriteBatcher:
             for start in range(0, len(seqs), part):
                 stop = start + part
                 group = blocks.commands_group(session, message.low, seqs[start:stop], commands[start:stop], owner)
-                self._add(_Unproposed(group, size * part // len(seqs), connection, 0, session, seqs[start:stop]))
+                self._add(_PendingGroup(group, size * part // len(seqs), connection, 0, session, seqs[start:stop]))
         return refused
 
     def _foreign(self, session: int, owner: str) -> tuple[Code, str] | None:
@@ -229,7 +229,7 @@ class WriteBatcher:
                     bad[place] = problem
         return bad
 
-    def _add(self, asked: _Unproposed) -> None:
+    def _add(self, asked: _PendingGroup) -> None:
         self.unproposed.append(asked)
         self._bytes += asked.size
 
@@ -302,7 +302,7 @@ class WriteBatcher:
             self._reply_to.pop(item.session, None)
         return self._reply_to.get(item.session)
 
-    def opened(self, item: Opened) -> list[Reply]:
+    def opened(self, item: OpenedSession) -> list[Reply]:
         """Handle the opening of a session, which any node may have proposed. Returns the reply if a client of this node requested
         it."""
         claimed = self._claimed.pop(item.message.session, None)

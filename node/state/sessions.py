@@ -28,10 +28,10 @@ from node.limits import Limits
 from node.protocol import Code, Outcome, Refused, SessionOpened
 from node.state.blocks import PACKER, PLACES
 
-SHORT: Final = 64
-"""A result of up to this many bytes counts as `ROW` bytes of memory. For longer ones, the excess is added."""
-ROW: Final = 320
-"""Bytes of memory counted for each remembered result. If the result is longer than `SHORT` bytes, the excess is added."""
+SHORT_BYTES: Final = 64
+"""A result of up to this many bytes counts as `ROW_BYTES` bytes of memory. For longer ones, the excess is added."""
+ROW_BYTES: Final = 320
+"""Bytes of memory counted for each remembered result. If the result is longer than `SHORT_BYTES` bytes, the excess is added."""
 SLICE: Final = 256
 """Number of commands of one request that are applied before the memory for results is checked again."""
 OWNERS_SHARE: Final = 4
@@ -133,8 +133,8 @@ class Session:
         self.rows += len(seqs)
         excess = 0
         for result in results:
-            if len(result) > SHORT:
-                excess += len(result) - SHORT
+            if len(result) > SHORT_BYTES:
+                excess += len(result) - SHORT_BYTES
         self.excess += excess
         self.high = max(self.high, seqs[-1])
         first, last = seqs[0] >> _PAGE, seqs[-1] >> _PAGE
@@ -187,8 +187,8 @@ class Session:
 
 
 def excess_of(result: bytes) -> int:
-    """Return the number of bytes of a result above `SHORT`."""
-    return max(0, len(result) - SHORT)
+    """Return the number of bytes of a result above `SHORT_BYTES`."""
+    return max(0, len(result) - SHORT_BYTES)
 
 
 def _full(name: int, seqs: list[int]) -> Refused:
@@ -283,7 +283,7 @@ class Sessions:
 
     def remembered_bytes(self) -> int:
         """Bytes counted for all remembered results."""
-        return self._rows * ROW + self._excess
+        return self._rows * ROW_BYTES + self._excess
 
     def open(self, index: int, place: int, chain: bytes, nonce: int, owner: str = "") -> SessionOpened:
         """Open a session for `owner`. The request is at position `place` of log entry `index`, and `chain` is a hash of the log
@@ -457,7 +457,7 @@ class Sessions:
             self._excess -= session.settle(low)
         self._rows += session.rows - before
         self._tree.changed[name] = None
-        self._tree.keep_up(self._hash_of, SHORT * len(seqs) + max(0, session.excess - excess))
+        self._tree.keep_up(self._hash_of, SHORT_BYTES * len(seqs) + max(0, session.excess - excess))
         return answers
 
     def _apply_new(
@@ -492,11 +492,11 @@ class Sessions:
     def _is_full(self, session: Session, rows: int) -> bool:
         """Return whether a session that remembers `rows` results may not accept another command. Each session may always use an
         equal share of the memory, even when all sessions together have reached the limit. So no session can block the others."""
-        size = rows * ROW + session.excess
+        size = rows * ROW_BYTES + session.excess
         most = self._limits.results
         if size <= most // self._limits.sessions:
             return False
-        return size >= most // OWNERS_SHARE or self._rows * ROW + self._excess >= most
+        return size >= most // OWNERS_SHARE or self._rows * ROW_BYTES + self._excess >= most
 
     def _apply_mixed(
         self,

@@ -30,7 +30,7 @@ GENESIS: Final = bytes(32)
 
 VERSION: Final = 2
 """Version of the snapshot format. Version 1 had neither limits nor owners of sessions."""
-CHUNK: Final = 1 << 20
+CHUNK_BYTES: Final = 1 << 20
 """Maximum bytes of a snapshot chunk."""
 
 _GROWTH: Final = 32
@@ -42,7 +42,7 @@ _DIGEST: Final = EntryKind.DIGEST
 _CHECKPOINT: Final = EntryKind.CHECKPOINT
 
 
-class Opened:
+class OpenedSession:
     """A session was opened, as requested by the node `origin`. It belongs to the client `owner`. `message.request` is the number
     of the request at that node."""
 
@@ -87,7 +87,7 @@ class StateCopy:
         self.chunks = state.freeze()
 
 
-class Prepared:
+class PreparedSnapshot:
     """A snapshot that has been decoded and checked, so that it can replace the state quickly (`ReplicatedState.prepare`)."""
 
     def __init__(self, problem: str = "") -> None:
@@ -116,7 +116,7 @@ class DigestDue:
         self.parts = parts
 
 
-class _Unfinished:
+class _PartialDigest:
     """A digest that is not complete, because the state machine still has parts to hash. `advance`: the function that hashes them
     (`node.machine.HasGradualDigest`). `rest`: the hashes of the sessions and limits. The other fields are as in `DigestDue`."""
 
@@ -136,7 +136,7 @@ class _Unfinished:
         """How often `advance` was called."""
 
 
-Applied = Outcome | Refused | Opened | SignedOutcome | DigestDue | LimitsSet
+Applied = Outcome | Refused | OpenedSession | SignedOutcome | DigestDue | LimitsSet
 """What may result from applying an entry."""
 
 
@@ -168,7 +168,7 @@ class ReplicatedState:
         """Like `commands_applied`, but a costly command counts for several (`node.machine.HasCostlyCommands`)."""
         self.digest_parts = 1 << 30
         """How many changed parts of the state machine `apply` and `continue_digest` hash for a digest, at first (`_GROWTH`)."""
-        self._unfinished: _Unfinished | None = None
+        self._unfinished: _PartialDigest | None = None
 
     def apply(self, entry: bytes, compare: bool = True) -> list[Applied]:
         """Apply the next encoded log entry. Returns the outcomes of its commands in order. At a DIGEST or CHECKPOINT entry, the
@@ -197,7 +197,7 @@ class ReplicatedState:
         while self._unfinished is not None:
             sometimes("a digest mark is applied while the digest of an earlier one is unfinished")
             done += self.continue_digest()
-        self._unfinished = _Unfinished(index, chain, snapshot, self._digest_of_rest(), *gradual.begin_digest())
+        self._unfinished = _PartialDigest(index, chain, snapshot, self._digest_of_rest(), *gradual.begin_digest())
         return done + self.continue_digest()
 
     @property
@@ -240,7 +240,7 @@ class ReplicatedState:
                 place += len(group[3])
             elif kind == blocks.OPEN:
                 owner = group[3] if len(group) > 3 else ""
-                applied.append(Opened(group[1], self.sessions.open(index, place, chain, group[2], owner), owner))
+                applied.append(OpenedSession(group[1], self.sessions.open(index, place, chain, group[2], owner), owner))
                 place += 1
             elif kind == blocks.EXPIRE:
                 self.sessions.expire(group[1], group[2])
@@ -331,16 +331,16 @@ class ReplicatedState:
 
         def write() -> Sequence[bytes]:
             table = table_of()
-            pieces = [table[start : start + CHUNK] for start in range(0, len(table), CHUNK)]
+            pieces = [table[start : start + CHUNK_BYTES] for start in range(0, len(table), CHUNK_BYTES)]
             return joined([msgpack.packb([VERSION, *position, len(pieces), *limits]), *pieces], machine())
 
         return write
 
-    def restore(self, chunks: Sequence[bytes] | Prepared, expected: tuple[int, bytes] | None = None) -> None:
+    def restore(self, chunks: Sequence[bytes] | PreparedSnapshot, expected: tuple[int, bytes] | None = None) -> None:
         """Replace the state by a snapshot. On a witness, only the position in the log changes, and never backwards. `expected`:
         (index, chain value) that the snapshot must have; None: any. Raises ValueError if the snapshot is malformed; the old state
         then stays."""
-        prepared = chunks if isinstance(chunks, Prepared) else self.prepare(chunks, expected)
+        prepared = chunks if isinstance(chunks, PreparedSnapshot) else self.prepare(chunks, expected)
         if prepared.problem:
             raise ValueError(prepared.problem)
         index, term, chain = prepared.position
@@ -356,7 +356,7 @@ class ReplicatedState:
         self._unfinished = None
         self.applied_index, self.applied_term, self.chain = index, term, chain
 
-    def prepare(self, chunks: Sequence[bytes], expected: tuple[int, bytes] | None = None) -> Prepared:
+    def prepare(self, chunks: Sequence[bytes], expected: tuple[int, bytes] | None = None) -> PreparedSnapshot:
         """Do as much of `restore` as is possible without changing the state. May be called in any thread. Raises ValueError."""
         head = chunks[0] if chunks else b""
         try:
@@ -371,7 +371,7 @@ class ReplicatedState:
             raise ValueError(
                 f"the snapshot of entry {index} is not the announced one of entry {expected[0]}: its index or chain value differs"
             )
-        prepared = Prepared()
+        prepared = PreparedSnapshot()
         prepared.position = (index, term, chain)
         if self.witness:
             return prepared

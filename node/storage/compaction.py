@@ -20,7 +20,7 @@ from node.disk import SNAPSHOT, Disk, DiskError, Job, Op, Remove, Reserve, Sync,
 from node.effects import Effects
 from node.protocol import Chunk, ChunkRequest, StateOffer
 from node.settings import SNAPSHOT_BYTES_A_COMMAND
-from node.state.state import Prepared, ReplicatedState, StateCopy
+from node.state.state import PreparedSnapshot, ReplicatedState, StateCopy
 from node.storage import snapshot
 from node.storage.segment import Identity
 from node.storage.transfer import Transfer
@@ -36,12 +36,12 @@ PLENTY: Final = 16
 
 
 @dataclass(slots=True)
-class Written:
+class WrittenSnapshot:
     """A snapshot file that is durable. `chunks`: the content of a snapshot that was fetched from a peer, which must be restored.
     None if this node took the snapshot itself."""
 
     meta: SnapshotMeta
-    chunks: Sequence[bytes] | Prepared | None
+    chunks: Sequence[bytes] | PreparedSnapshot | None
 
 
 class FetchedSnapshot:
@@ -50,7 +50,7 @@ class FetchedSnapshot:
 
     def __init__(self, meta: SnapshotMeta, disk: Disk, state: ReplicatedState) -> None:
         self.meta = meta
-        self.prepared: Prepared | None = None
+        self.prepared: PreparedSnapshot | None = None
         """Set by `ops`."""
         self._disk = disk
         self._state = state
@@ -61,10 +61,10 @@ class FetchedSnapshot:
         try:
             self.prepared = self._state.prepare(snapshot.chunks_on_disk(self._disk, meta.index), (meta.index, meta.chain))
         except ValueError as error:
-            self.prepared = Prepared(str(error))
+            self.prepared = PreparedSnapshot(str(error))
         except (snapshot.SnapshotError, DiskError) as unreadable:
             # After a DiskError, the next operation stops the node.
-            self.prepared = Prepared(f"{UNREADABLE}: {unreadable}")
+            self.prepared = PreparedSnapshot(f"{UNREADABLE}: {unreadable}")
         return []
 
 
@@ -123,7 +123,7 @@ class Compaction:
         self._large = large
         self._distrust = distrust
         self._number = 0
-        self._writing: tuple[int, Written | OwnSnapshot | FetchedSnapshot] | None = None
+        self._writing: tuple[int, WrittenSnapshot | OwnSnapshot | FetchedSnapshot] | None = None
         self._next_checkpoint: OwnSnapshot | None = None  # waits until the running snapshot is written
         self.due_at_commands = 0
         """A snapshot is due when `ReplicatedState.work` exceeds this number. The limit keeps restarts short: a node
@@ -347,7 +347,7 @@ class Compaction:
             fetched = FetchedSnapshot(assembly.meta, self._disk, self._large)
             self._writing = (self._job(fetched.ops, effects), fetched)
             return
-        self._writing = (self._job(ops, effects), Written(assembly.meta, assembly.chunks))
+        self._writing = (self._job(ops, effects), WrittenSnapshot(assembly.meta, assembly.chunks))
 
     def offer(self, peer: NodeId, index: int, effects: Effects) -> bool:
         """Offer the newest snapshot to a peer that wants one of entry `index` or later. Returns False if there is no such
@@ -363,7 +363,7 @@ class Compaction:
 
     # ---------------------------------------------------------------------------------------------- finished jobs
 
-    def done(self, number: int) -> Written | None:
+    def done(self, number: int) -> WrittenSnapshot | None:
         """Handle the end of job `number`. Returns the snapshot that it wrote, or None if it did something else. After a snapshot,
         the caller must call `settle`."""
         if self._writing is None or self._writing[0] != number:
@@ -372,10 +372,10 @@ class Compaction:
         self._writing = None
         if isinstance(written, OwnSnapshot):
             assert written.meta is not None
-            return Written(written.meta, None)
+            return WrittenSnapshot(written.meta, None)
         if isinstance(written, FetchedSnapshot):
             assert written.prepared is not None
-            return Written(written.meta, written.prepared)
+            return WrittenSnapshot(written.meta, written.prepared)
         return written
 
     def signed(self, index: int) -> None:

@@ -12,7 +12,7 @@ from typing import Final
 from consensus.core import Core, CoreAbilities, SnapshotMeta
 from node.disk import Disk, Reload
 from node.storage import snapshot
-from node.storage.journal import SPARE, Journal, Recovered
+from node.storage.journal import SPARE, Journal, RecoveredJournal
 from node.storage.segment import Identity
 from node.storage.snapshot import SnapshotCorrupt
 
@@ -26,7 +26,7 @@ class DiskContents:
     `notes`: what was repaired or removed, as sentences for the log."""
 
     journal: Journal
-    recovered: Recovered
+    recovered: RecoveredJournal
     newest: tuple[SnapshotMeta, list[bytes]] | None
     notes: list[str]
 

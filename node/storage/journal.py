@@ -41,7 +41,7 @@ from node.storage.segment import (
     parse_segment,
 )
 
-RESERVE: Final = 8 << 20
+RESERVE_BYTES: Final = 8 << 20
 """Bytes reserved after a segment's end. If an append stays within this space, its fsync has no metadata to write."""
 
 SPARE: Final = "for-next-segment"
@@ -90,7 +90,7 @@ def segment_numbers(names: Iterable[str], kind: str) -> list[int]:
 
 
 @dataclass(slots=True)
-class Recovered:
+class RecoveredJournal:
     """What `Journal.open` found on the disk. All of it is durable."""
 
     records: list[Record]
@@ -222,7 +222,7 @@ class Journal:
         return self._number << _MARK_BITS | self._end
 
     @staticmethod
-    def create_ops(identity: Identity, reserve: int = RESERVE, salt: int = 0) -> list[Op]:
+    def create_ops(identity: Identity, reserve: int = RESERVE_BYTES, salt: int = 0) -> list[Op]:
         """Return the operations that create the first segment, without records, in an empty folder. Only for the set-up of a new
         node (`init`): a node that has voted must never start with an empty journal, because it could vote again. `salt`: a random
         number of 32 bits that nobody else knows (`Segment.seed`)."""
@@ -233,19 +233,19 @@ class Journal:
 
     @staticmethod
     def open(
-        disk: Disk, identity: Identity, archive: bool = False, reserve: int = RESERVE, heal: bool = False
-    ) -> tuple[Journal, Recovered]:
+        disk: Disk, identity: Identity, archive: bool = False, reserve: int = RESERVE_BYTES, heal: bool = False
+    ) -> tuple[Journal, RecoveredJournal]:
         """Read the journal, remove an incomplete write at the end (a *torn tail*), and record a new incarnation (start of the
         node). All of it is durable on return. `archive`: keep old segments instead of removing them. `reserve`: bytes to reserve
         after the end of a segment. `heal`: whether to open a journal that has intact records after a damaged part.
-        `Recovered.after_damage` then contains them. New records are appended after them, and the damaged part stays until the
-        next `rotate`.
+        `RecoveredJournal.after_damage` then contains them. New records are appended after them, and the damaged part stays until
+        the next `rotate`.
 
         Raises JournalMissing, JournalCorrupt, JournalForeign and JournalVersion, which leave the disk unchanged, and
         DiskError."""
         names = disk.names()
         segment, number, newer = choose_segment(disk, names, identity, heal)
-        recovered = Recovered([record for batch in segment.batches for record in batch.records])
+        recovered = RecoveredJournal([record for batch in segment.batches for record in batch.records])
         last = segment.last
         incarnation = last.incarnation
         name = segment_name(number)

@@ -40,7 +40,7 @@ _RECORD: Final = struct.Struct("<BI")
 BATCH_HEADER_SIZE: Final = _BATCH.size
 MAX_INIT_BYTES: Final = _HEADER.size + 2 * 255 + _CRC.size + BATCH_HEADER_SIZE
 """Largest size of what `init` writes to the first segment of a new node: a header, and a batch without records."""
-MAX_PAYLOAD: Final = (1 << 32) - 1
+MAX_PAYLOAD_BYTES: Final = (1 << 32) - 1
 MAX_KIND: Final = 255
 
 
@@ -120,12 +120,12 @@ def encode_batch(records: Sequence[Record], incarnation: int, synced_upto: int, 
     try:
         pieces = [_RECORD.pack(kind, len(data)) for kind, data in records]
     except struct.error:
-        bad = next(kind for kind, data in records if not 0 <= kind <= MAX_KIND or len(data) > MAX_PAYLOAD)
+        bad = next(kind for kind, data in records if not 0 <= kind <= MAX_KIND or len(data) > MAX_PAYLOAD_BYTES)
         raise ValueError(f"a record of kind {bad} does not fit: kinds are 0 to {MAX_KIND}, data below 4 GiB") from None
     pieces = [b"".join(pieces), *[data for _, data in records]]
     size = sum([len(piece) for piece in pieces])
-    if size > MAX_PAYLOAD:
-        raise ValueError(f"a batch of {size} bytes does not fit; its limit is {MAX_PAYLOAD}")
+    if size > MAX_PAYLOAD_BYTES:
+        raise ValueError(f"a batch of {size} bytes does not fit; its limit is {MAX_PAYLOAD_BYTES}")
     fields = _FIELDS.pack(BATCH_MAGIC, size, len(records), incarnation, synced_upto)
     chain = crc32(fields, chain)
     for piece in pieces:

@@ -21,14 +21,14 @@ import msgpack
 
 from consensus.core import NodeId, SnapshotMeta
 from consensus.marks import sometimes
-from node.chunks import Collected, Lazy, joined
+from node.chunks import ChunkBuffer, Lazy, joined
 from node.disk import Append, Create, Disk, Op, Remove, Rename, Sync, SyncDirectory, Truncate
 from node.storage.segment import Identity
 
 VERSION: Final = 1
-MAX_CHUNK: Final = 1 << 20
+MAX_CHUNK_BYTES: Final = 1 << 20
 """Maximum bytes of a chunk."""
-MAX_MANIFEST: Final = 4 << 20
+MAX_MANIFEST_BYTES: Final = 4 << 20
 """Maximum bytes of a manifest: enough for about 100,000 chunks."""
 
 SYNC_CHUNKS: Final = 4
@@ -107,13 +107,13 @@ def make_manifest(
         raise ValueError(f"the hash of the log up to the snapshot must have 32 bytes, not {len(chain)}")
     sizes, hashes = [], []
     for number, chunk in enumerate(chunks):
-        if len(chunk) > MAX_CHUNK:
-            raise ValueError(f"chunk {number} has {len(chunk)} bytes; the limit is {MAX_CHUNK}")
+        if len(chunk) > MAX_CHUNK_BYTES:
+            raise ValueError(f"chunk {number} has {len(chunk)} bytes; the limit is {MAX_CHUNK_BYTES}")
         sizes.append(len(chunk))
         hashes.append(sha256(chunk).digest())
     manifest = Manifest(identity.cluster, index, term, chain, tuple(members), tuple(sizes), tuple(hashes))
-    if len(manifest.encode()) > MAX_MANIFEST:
-        raise ValueError(f"{len(chunks)} chunks make a manifest above {MAX_MANIFEST} bytes; use longer chunks")
+    if len(manifest.encode()) > MAX_MANIFEST_BYTES:
+        raise ValueError(f"{len(chunks)} chunks make a manifest above {MAX_MANIFEST_BYTES} bytes; use longer chunks")
     return manifest
 
 
@@ -139,7 +139,7 @@ def decode_manifest(data: bytes) -> Manifest:
         and type(members) is list
         and all(type(member) is str for member in members)
         and type(sizes) is list
-        and all(_count(size) and size <= MAX_CHUNK for size in sizes)
+        and all(_count(size) and size <= MAX_CHUNK_BYTES for size in sizes)
         and type(hashes) is bytes
         and len(hashes) == 32 * len(sizes)
     )
@@ -232,8 +232,8 @@ class Pieces:
         magic, version, length, root = _FILE.unpack(head)
         if magic != _MAGIC:
             raise SnapshotCorrupt(f"{name}, offset 0: not a snapshot file (magic {magic!r})")
-        if length > MAX_MANIFEST:
-            raise SnapshotCorrupt(f"{name}, offset 10: a manifest of {length} bytes; the limit is {MAX_MANIFEST}")
+        if length > MAX_MANIFEST_BYTES:
+            raise SnapshotCorrupt(f"{name}, offset 10: a manifest of {length} bytes; the limit is {MAX_MANIFEST_BYTES}")
         piece = disk.read(name, _FILE.size, length)
         if sha256(piece).digest() != root:
             raise SnapshotCorrupt(f"{name}, offset {_FILE.size}: the manifest does not match its root")
@@ -341,11 +341,11 @@ class Assembly:
 
     def __init__(self, meta: SnapshotMeta, identity: Identity, lazy: bool = False) -> None:
         """`meta`: the announced description. Its `root` must be trusted, because all pieces are checked against it. `lazy`: the
-        snapshot may be large, so keep the chunks in `Collected`."""
+        snapshot may be large, so keep the chunks in `ChunkBuffer`."""
         self.meta = meta
         self._cluster = identity.cluster
         self._manifest: Manifest | None = None
-        self._collected: Collected | list[bytes] | None = None if lazy else []
+        self._collected: ChunkBuffer | list[bytes] | None = None if lazy else []
         self.chunks: Sequence[bytes] = []
         """The chunks received so far, in order. Their hashes are correct."""
 
@@ -385,15 +385,15 @@ class Assembly:
         if sha256(data).digest() != self._manifest.hashes[place]:
             raise SnapshotCorrupt(f"snapshot {self.meta.index}, piece {piece}: the chunk does not match its hash")
         if self._collected is None:
-            self._collected = Collected(self.meta.size)
+            self._collected = ChunkBuffer(self.meta.size)
         self._collected.append(data)
-        self.chunks = self._collected.chunks() if isinstance(self._collected, Collected) else self._collected
+        self.chunks = self._collected.chunks() if isinstance(self._collected, ChunkBuffer) else self._collected
         return True
 
     def _check_manifest(self, data: bytes) -> Manifest:
         where = f"snapshot {self.meta.index}, piece 0"
-        if len(data) > MAX_MANIFEST:
-            raise SnapshotCorrupt(f"{where}: a manifest of {len(data)} bytes; the limit is {MAX_MANIFEST}")
+        if len(data) > MAX_MANIFEST_BYTES:
+            raise SnapshotCorrupt(f"{where}: a manifest of {len(data)} bytes; the limit is {MAX_MANIFEST_BYTES}")
         if sha256(data).digest() != self.meta.root:
             raise SnapshotCorrupt(f"{where}: the manifest does not match the root that was announced")
         manifest = decode_manifest(data)

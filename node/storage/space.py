@@ -15,7 +15,7 @@ from node.effects import Effects
 from node.storage.compaction import Compaction
 from node.storage.durability_gate import Gate
 
-PACE: Final = 250_000
+PACE_US: Final = 250_000
 """Interval in microseconds at which a node with a full disk tries to reserve space again."""
 
 
@@ -58,7 +58,7 @@ class Space:
         if not self._gate.reserving:
             self._gate.reserve(effects)
         self._compaction.reserve(effects)
-        self._compaction.retry_space_at(now + PACE)
+        self._compaction.retry_space_at(now + PACE_US)
 
     def look(self, unwritten: Sequence[Record], now: int, effects: Effects) -> int | None:
         """Return how many bytes of entries still fit on the disk, or None if the core need not be told. `unwritten`: records that
@@ -75,7 +75,7 @@ class Space:
         if room < UNLIMITED_SPACE:
             room = max(0, room - sum([len(data) for _, data in unwritten]))
         if UNLIMITED_SPACE in (room, self._room):
-            self._compaction.retry_space_at(now + PACE if room < UNLIMITED_SPACE else NEVER)
+            self._compaction.retry_space_at(now + PACE_US if room < UNLIMITED_SPACE else NEVER)
         self._room = room
         if (room == 0) is not self.full:
             self._note_full(room == 0, effects)

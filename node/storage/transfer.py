@@ -12,23 +12,23 @@ from node.protocol import Chunk, ChunkRequest
 from node.storage import snapshot
 from node.storage.segment import Identity
 
-PIECE_TIMEOUT: Final = 1_000_000
+PIECE_TIMEOUT_US: Final = 1_000_000
 """Microseconds to wait for a piece before it is requested again. On a slow link it is longer: twice as long as the last piece
 took, and doubled after each request. Otherwise the link would be busy with copies of pieces that are on their way already."""
-MAX_PIECE_TIMEOUT: Final = 16 * PIECE_TIMEOUT
+MAX_PIECE_TIMEOUT: Final = 16 * PIECE_TIMEOUT_US
 """But it is never longer than this. A request may also have been lost because the link had failed."""
-OPENING: Final = 128 << 10
+OPENING_BYTES: Final = 128 << 10
 """For the limit `SERVED_BYTES`, opening a snapshot counts as much as sending this many bytes."""
-STALLED: Final = 3 * PIECE_TIMEOUT
-PIECE_TIME: Final = PIECE_TIMEOUT // 4
+STALLED: Final = 3 * PIECE_TIMEOUT_US
+PIECE_TIME: Final = PIECE_TIMEOUT_US // 4
 """If peers may be Byzantine, a newer snapshot does not replace the one that is being fetched for `STALLED` microseconds. Each
 piece extends this time by `PIECE_TIME`. So one slow, Byzantine peer cannot hold a node up for long. But all peers may be slow, so
 each snapshot that is given up for a newer one doubles `PIECE_TIME`, until one is complete."""
-FETCHING: Final = 30_000_000
+FETCHING_US: Final = 30_000_000
 """A peer counts as fetching a snapshot for this many microseconds after each piece that this node has sent to it. If peers may be
 Byzantine, it asks all members in turn, so a while can pass before it asks this one again."""
 SERVED_BYTES: Final = 8 << 20
-SERVED_EVERY: Final = 100_000
+SERVED_EVERY_US: Final = 100_000
 """If peers may be Byzantine, each of them gets at most about `SERVED_BYTES` bytes of pieces in this many microseconds. Further
 requests in that time are ignored. Without this limit, a peer could keep the disk busy with short requests."""
 
@@ -49,7 +49,7 @@ class Transfer:
         """The peer from which pieces are requested."""
         self.deadline = NEVER
         """When `timeout` is due."""
-        self.piece_timeout = PIECE_TIMEOUT
+        self.piece_timeout = PIECE_TIMEOUT_US
         """How long to wait for the next piece, judged by the last one, before it is requested again."""
         self._repeated = 0
         """How often the missing piece was requested again. Each time doubles the wait."""
@@ -83,7 +83,7 @@ class Transfer:
         renewed = source != self.source or now - self._offered_at > STALLED
         self.source, self._offered_at = source, now
         if renewed:
-            self.piece_timeout, self._repeated, self._asked_at = PIECE_TIMEOUT, 0, now
+            self.piece_timeout, self._repeated, self._asked_at = PIECE_TIMEOUT_US, 0, now
         # In a BFT cluster, newer snapshots are certified all the time. If each of them replaced the one that is being fetched,
         # the transfer of a large state might never end.
         arrives = self._distrust and now < self._stalled_at
@@ -144,7 +144,7 @@ class Transfer:
         if not taken:
             return []
         self._stalled_at = min(now + STALLED, self._stalled_at + self._piece_time)
-        self.piece_timeout = min(max(PIECE_TIMEOUT, 2 * (now - self._asked_at)), MAX_PIECE_TIMEOUT)
+        self.piece_timeout = min(max(PIECE_TIMEOUT_US, 2 * (now - self._asked_at)), MAX_PIECE_TIMEOUT)
         self._asked_at, self._repeated = now, 0
         return self._ask(now)
 
@@ -160,7 +160,7 @@ class Transfer:
         self.assembly = None
         self._asked.clear()
         self._piece_time = PIECE_TIME
-        self.piece_timeout, self._repeated = PIECE_TIMEOUT, 0
+        self.piece_timeout, self._repeated = PIECE_TIMEOUT_US, 0
         self.deadline = NEVER
 
     def serve(self, peer: NodeId, request: ChunkRequest, now: int) -> Chunk | None:
@@ -172,14 +172,14 @@ class Transfer:
         chunk = self._piece(request)
         since, given = self._served.get(peer, (now, 0))
         # A request without a result costs something, too.
-        self._served[peer] = (since, given + len(chunk.data) + (4096 if self._sending is opened else OPENING))
+        self._served[peer] = (since, given + len(chunk.data) + (4096 if self._sending is opened else OPENING_BYTES))
         if chunk.pieces:
             self._fetching[peer] = (request.index, now)
         return chunk
 
     def fetched_by_peers(self, now: int) -> set[int]:
         """Return the indexes of the snapshots that peers are fetching, at most one for each peer."""
-        return {index for index, sent_at in self._fetching.values() if now - sent_at < FETCHING and index != self._unreadable}
+        return {index for index, sent_at in self._fetching.values() if now - sent_at < FETCHING_US and index != self._unreadable}
 
     def close(self) -> None:
         """Close the file that is being sent. A new snapshot of the same entry may have replaced it."""
@@ -188,7 +188,7 @@ class Transfer:
     def _at_limit(self, peer: NodeId, now: int) -> bool:
         """Return whether a peer has received all that it may get in the current interval. Starts a new interval if it is time."""
         since, given = self._served.get(peer, (now, 0))
-        if now - since >= SERVED_EVERY or now < since:
+        if now - since >= SERVED_EVERY_US or now < since:
             self._served[peer] = (now, 0)
             return False
         return given >= SERVED_BYTES

@@ -13,7 +13,7 @@ from typing import Final
 import msgpack
 import trio
 
-from node.io.client.client import Client, Consistency, Pending, QueryFailed, Settings
+from node.io.client.client import Client, Consistency, PendingCommand, QueryFailed, Settings
 from node.kv import get, put
 from sim.bench.loads import Load
 from sim.bench.systems import cluster
@@ -84,7 +84,7 @@ async def _read_and_write(running: cluster.OwnCluster, seconds: float) -> dict[s
 async def _write(client: Client, acknowledged: array[float]) -> None:
     """Write 1, 2, 3 and so on, and record when each was acknowledged, or when the client gave up waiting for it."""
 
-    def settled(pending: Pending) -> None:
+    def settled(pending: PendingCommand) -> None:
         acknowledged.append(time.perf_counter())
 
     number = 0

@@ -16,7 +16,7 @@ from sim.bench.loads import LATENCY
 from sim.bench.machine import Environment
 from sim.bench.results import OUTAGE_GOES_ON, SHARES, BenchResult, Change, Figure, Group, Run, figures, name_of
 from sim.bench.statistics import Interval
-from sim.bench.targets import TARGETS, BftCost, Comparison, beside_competitors, bft_costs, ratio_text
+from sim.bench.targets import TARGETS, BftCost, LoadRatios, beside_competitors, bft_costs, ratio_text
 from sim.report import plots
 
 COLUMNS: Final = ("system", "load", "operations/s", "p50 ms", "p99 ms", "p99.9 ms", "gap ms", "failed", "client CPU", "nodes CPU")
@@ -130,7 +130,7 @@ def ratio_rows(runs: Sequence[Run]) -> list[tuple[str, ...]]:
     ]
 
 
-def ratio_json(one: Comparison) -> dict[str, Any]:
+def ratio_json(one: LoadRatios) -> dict[str, Any]:
     return {**_named(one.own), "beside": one.other[0], **{name: getattr(one, name).as_json() for name in _RATIOS}}
 
 

@@ -10,7 +10,7 @@ from typing import Any, Final, NotRequired, TypedDict
 from sim.bench.loads import Load, why_void
 from sim.bench.machine import Environment
 from sim.bench.statistics import Interval, mean_interval, percentile, ratio
-from sim.bench.systems.system import BenchError, Measured
+from sim.bench.systems.system import BenchError, LoadResults
 
 FORMAT: Final = 1
 """Version of a result in JSON, under the key `format`. A result without it has version 1."""
@@ -127,7 +127,7 @@ class Setting:
     """The machine's name."""
 
 
-def summarise(setting: Setting, load: Load, repetition: int, seconds: float, measured: Measured) -> Run:
+def summarise(setting: Setting, load: Load, repetition: int, seconds: float, measured: LoadResults) -> Run:
     """Returns the results of one load. Raises BenchError with the errors if nothing was acknowledged."""
     recorder, usage = measured.recorder, measured.usage
     errors = recorder.errors.most_common(3)

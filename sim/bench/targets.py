@@ -28,7 +28,7 @@ SHARED: Final = (*UPDATES, READS)
 """Loads for Raft and its competitors."""
 SIGNED: Final = (ALONE, BUNDLED, BUNDLED_DARK, SIGNED_EACH, SIGNED_TOGETHER)
 """Loads for BFT."""
-LARGE: Final = 4096
+LARGE_VALUE_BYTES: Final = 4096
 """Bytes of a large value."""
 COMPETITORS: Final = ("etcd", "nats", "pysyncobj")
 
@@ -118,7 +118,8 @@ def _cpu_us(runs: Sequence[Run]) -> float:
 
 TARGETS: Final = (
     Target("throughput with 1,000 updates in flight", "per_s", MANY_UPDATES, 10, at_least=True),
-    Target("throughput with 1,000 updates of 4 KiB in flight", "per_s", MANY_UPDATES, 3, at_least=True, value_bytes=LARGE),
+    Target("throughput with 1,000 updates of 4 KiB in flight", "per_s", MANY_UPDATES, 3, at_least=True,
+           value_bytes=LARGE_VALUE_BYTES),
     Target("p99 with 1,000 updates in flight", "p99_ms", MANY_UPDATES, 0.2),
     Target("median with one update in flight", "p50_ms", ALONE, 1),
     Target("throughput with 64 linearizable reads in flight", "per_s", READS, 5, at_least=True),
@@ -130,7 +131,7 @@ TARGETS: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Comparison:
+class LoadRatios:
     """The figures of one load divided by those of another system."""
 
     own: Group
@@ -140,12 +141,12 @@ class Comparison:
     p99_ms: Interval
 
 
-def _compared(runs: Sequence[Run], own: Group, other: Group) -> Comparison | None:
+def _compared(runs: Sequence[Run], own: Group, other: Group) -> LoadRatios | None:
     per_s, p50_ms, p99_ms = (ratio_of(runs, field, own, other) for field in ("per_s", "p50_ms", "p99_ms"))
-    return Comparison(own, other, per_s, p50_ms, p99_ms) if per_s and p50_ms and p99_ms else None
+    return LoadRatios(own, other, per_s, p50_ms, p99_ms) if per_s and p50_ms and p99_ms else None
 
 
-def beside_competitors(runs: Sequence[Run]) -> Iterator[Comparison]:
+def beside_competitors(runs: Sequence[Run]) -> Iterator[LoadRatios]:
     """Compare each of our figures with every competitor that had the same nodes, values and load."""
     for own in (figure.runs[0].group for figure in figures(runs)):
         for competitor in () if own[0] in COMPETITORS else COMPETITORS:
@@ -158,7 +159,7 @@ class BftCost:
     """A load on BFT, beside Raft and beside the signature verifications that the protocol needs."""
 
     group: Group
-    raft: Comparison | None
+    raft: LoadRatios | None
     """Beside a Raft cluster that tolerates as many stopped nodes, with all of them running."""
     verifications: float
     """For each update, on all nodes together (`needed_verifications`)."""

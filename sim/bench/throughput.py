@@ -29,7 +29,7 @@ Open = Callable[[Path, int, int], AbstractContextManager[RunningCluster]]
 OWN: Final[dict[str, Open]] = {RAFT: partial(cluster.running, protocol=RAFT), BFT: partial(cluster.running, protocol=BFT)}
 PEERS: Final[dict[str, Open]] = {"etcd": etcd.running, "nats": nats.running, "pysyncobj": pysyncobj.running}
 """Competitors. `OWN` contains this project's protocols."""
-MAX_IN_FLIGHT: Final = 16 << 20
+MAX_IN_FLIGHT_BYTES: Final = 16 << 20
 """Maximum total bytes of the values in flight. With twice as many, a node refuses updates, and the benchmark would measure the
 client's retries."""
 
@@ -78,12 +78,12 @@ def nodes_of(system: str, wanted: int | None) -> int:
 
 
 def check_bytes(in_flight: int, size: int) -> None:
-    """Check that `in_flight` updates of `size` bytes do not exceed `MAX_IN_FLIGHT`. Raises BenchError."""
-    if in_flight * size > MAX_IN_FLIGHT:
+    """Check that `in_flight` updates of `size` bytes do not exceed `MAX_IN_FLIGHT_BYTES`. Raises BenchError."""
+    if in_flight * size > MAX_IN_FLIGHT_BYTES:
         raise BenchError(
-            f"{in_flight} updates of {size} bytes are {in_flight * size:,} bytes in flight; the limit is {MAX_IN_FLIGHT:,}. Use "
-            f"at most {MAX_IN_FLIGHT // size} updates of this size, or at most {MAX_IN_FLIGHT // in_flight} bytes for each of "
-            f"{in_flight} updates"
+            f"{in_flight} updates of {size} bytes are {in_flight * size:,} bytes in flight; "
+            f"the limit is {MAX_IN_FLIGHT_BYTES:,}. Use at most {MAX_IN_FLIGHT_BYTES // size} updates of this size, "
+            f"or at most {MAX_IN_FLIGHT_BYTES // in_flight} bytes for each of {in_flight} updates"
         )
 
 

@@ -25,7 +25,7 @@ from node.admin.console import Console
 from node.admin.tables.source import listed
 from node.io.terminal import echo
 from sim import invocation
-from sim.check.formats import FORMATS, MODELS, ORDERS, FormatError, Loaded, load
+from sim.check.formats import FORMATS, MODELS, ORDERS, FormatError, LoadedHistory, load
 from sim.check.formats.edn import EdnError, Symbol, read_all
 from sim.check.formats.files import read_file
 from sim.check.formats.times import outcome_by_time
@@ -40,7 +40,7 @@ CHECKER_FAILED = 4
 INTERRUPTED = 130
 
 
-def read(file: str, model: str, form: str | None, order: str | None) -> Loaded:
+def read(file: str, model: str, form: str | None, order: str | None) -> LoadedHistory:
     """Raises FormatError."""
     try:
         data, name = read_file(Path(file))
@@ -50,7 +50,7 @@ def read(file: str, model: str, form: str | None, order: str | None) -> Loaded:
     raise FormatError(f"{file}: there is not enough memory to read it; check the history of each key by itself")
 
 
-def initial_value(written: str | None, loaded: Loaded) -> Any:
+def initial_value(written: str | None, loaded: LoadedHistory) -> Any:
     """Convert the text of --initial to a value as the history has them. Raises FormatError."""
     if written is None:
         return None
@@ -126,7 +126,7 @@ def cell_json(ops: list[Op], cell: CellVerdict) -> dict[str, Any]:
     return row
 
 
-def verdict_json(loaded: Loaded, verdict: Verdict, notes: list[str]) -> dict[str, Any]:
+def verdict_json(loaded: LoadedHistory, verdict: Verdict, notes: list[str]) -> dict[str, Any]:
     """Returns the complete verdict as JSON data. Operations are numbered from 0, in the order in which they were invoked."""
     failure = verdict.failure
     return {
@@ -149,7 +149,7 @@ def verdict_json(loaded: Loaded, verdict: Verdict, notes: list[str]) -> dict[str
     }
 
 
-def passed_over(loaded: Loaded) -> str:
+def passed_over(loaded: LoadedHistory) -> str:
     """Returns as text how many events and lines of the file were ignored. Empty if there were none."""
     counted = (
         (loaded.passed_over, "nemesis event", "nemesis events"),
@@ -162,7 +162,7 @@ def passed_over(loaded: Loaded) -> str:
     return ", ".join(parts)
 
 
-def check(loaded: Loaded, budget: float, initial: Any) -> tuple[Verdict, list[str]]:
+def check(loaded: LoadedHistory, budget: float, initial: Any) -> tuple[Verdict, list[str]]:
     """Check the history for at most `budget` seconds. Returns the verdict and notes on it. Raises FormatError if the history has
     no operations or values that the checker rejects, or if it is linearizable only against its own times."""
     if not (loaded.ops or loaded.failed or loaded.empty_appends):
@@ -199,7 +199,7 @@ def check(loaded: Loaded, budget: float, initial: Any) -> tuple[Verdict, list[st
     return verdict, [*notes, conflict]
 
 
-def print_verdict(loaded: Loaded, verdict: Verdict, notes: list[str]) -> None:
+def print_verdict(loaded: LoadedHistory, verdict: Verdict, notes: list[str]) -> None:
     console = Console()
     colour = {Outcome.LINEARIZABLE: "green", Outcome.NOT: "red", Outcome.UNDECIDED: "yellow"}[verdict.outcome]
     heading = f"{printable(loaded.source)}: {verdict.outcome.value}"

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 
 from node.disk import Append, Create, DiskError, Op, Reload, Remove, Rename, Sync, SyncDirectory, Truncate
 from sim.conformance.disk_bench import Bench
-from sim.conformance.disk_operations import OPERATIONS, Promised, possible
+from sim.conformance.disk_operations import OPERATIONS, DurabilityModel, possible
 from sim.conformance.options import chosen
 from sim.virtual.disk.unsynced_bytes import PowerLoss
 
@@ -350,7 +350,7 @@ def test_after_any_operations_synced_bytes_of_files_with_synced_names_survive_a_
     powered: Callable[[], Bench], steps: list[Op], seed: int
 ) -> None:
     one = powered()
-    promised = Promised()
+    promised = DurabilityModel()
     for step in steps:
         if possible(step, one.disk):
             one.disk.perform([step])

@@ -21,7 +21,7 @@ OPERATIONS = st.one_of(
 )
 
 
-class Promised:
+class DurabilityModel:
     """Computes from the operations alone what must exist after a power cut."""
 
     def __init__(self) -> None:

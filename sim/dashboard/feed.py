@@ -8,9 +8,9 @@ from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-MOST_FRAMES: Final = 600
+MAX_FRAMES: Final = 600
 """How many frames of a running cluster are kept: those of two and a half minutes."""
-MOST_EVENTS: Final = 200
+MAX_EVENTS: Final = 200
 FRAMES_AT_ONCE: Final = 300
 """How many frames one answer contains at most. A display that needs more asks again."""
 
@@ -18,7 +18,7 @@ FRAMES_AT_ONCE: Final = 300
 class Feed:
     """Numbers the frames, so that each display can ask for those that it has not got yet."""
 
-    def __init__(self, most_frames: int = MOST_FRAMES, most_events: int = MOST_EVENTS) -> None:
+    def __init__(self, most_frames: int = MAX_FRAMES, most_events: int = MAX_EVENTS) -> None:
         self.id = secrets.token_hex(8)
         """Changes when the program is started again."""
         self.info: dict[str, Any] = {}

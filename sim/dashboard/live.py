@@ -39,7 +39,7 @@ POLL_S: Final = 0.5
 """How long a node may take to answer a status request."""
 SUPERVISOR_S: Final = 2.0
 """How long the supervisor may take to answer."""
-PAST_EVENTS: Final = 64 << 10
+PAST_EVENTS_BYTES: Final = 64 << 10
 """How many bytes of older events are read at the start."""
 SPOILS_DRILL: Final = "A drill uses this cluster. Switching power or links now would spoil its result."
 
@@ -93,7 +93,7 @@ class LiveCluster:
         if self.feed.info.get("cluster") != cluster.cluster:
             self._board = Board({})
             path = self.folder / EVENTS_FILE
-            self._events = NewLines(path, max(0, path.stat().st_size - PAST_EVENTS) if path.exists() else 0)
+            self._events = NewLines(path, max(0, path.stat().st_size - PAST_EVENTS_BYTES) if path.exists() else 0)
         domains = {place.id: place.domain for place in cluster.nodes}
         if self._board.domains != domains:
             self._board.domains = domains

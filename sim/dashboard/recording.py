@@ -15,9 +15,9 @@ from sim.json_lines import NewLines
 from sim.report.run_folder import RunFolderError, check_format
 
 SAMPLES, HISTORY = "metrics.jsonl", "history.jsonl"
-MOST_FRAMES: Final = 4000
+MAX_FRAMES: Final = 4000
 """How many frames a finished run has at most. In a long run, they are further apart."""
-MOST_BYTES: Final = 64 << 20
+MAX_BYTES: Final = 64 << 20
 """Size of the largest `metrics.jsonl` that can be played back. It is sorted in memory."""
 _OPERATIONS: Final = {"write": KINDS[0], "query": KINDS[1]}
 """`op` in the history -> kind of request."""
@@ -98,8 +98,8 @@ def play_back(run: Path, progress: Callable[[int], None] = lambda percent: None)
     samples, history = run / SAMPLES, run / HISTORY
     if not samples.is_file():
         raise ClusterError(f"{run}: not the folder of a run (it has no {SAMPLES}); `ridethrough drill run` makes one in runs/")
-    if samples.stat().st_size > MOST_BYTES:
-        raise ClusterError(f"{samples}: larger than {MOST_BYTES >> 20} MiB; such a long run cannot be played back")
+    if samples.stat().st_size > MAX_BYTES:
+        raise ClusterError(f"{samples}: larger than {MAX_BYTES >> 20} MiB; such a long run cannot be played back")
     try:
         rows = _all_lines(samples)
         domains = {row["node"]: row["domain"] for row in rows if "event" not in row}
@@ -107,13 +107,13 @@ def play_back(run: Path, progress: Callable[[int], None] = lambda percent: None)
         if not domains:
             raise ClusterError(f"{samples}: has no samples of nodes; the run ended before its cluster was ready")
         begin, end = min(times), max(times)
-        recording = Recording(dict(sorted(domains.items())), max(STEP_US, (end - begin) // MOST_FRAMES + 1))
+        recording = Recording(dict(sorted(domains.items())), max(STEP_US, (end - begin) // MAX_FRAMES + 1))
         size = history.stat().st_size if history.is_file() else 0
         operations = NewLines(history)
         while lines := operations.read():
             recording.add_operations(lines)
             progress(100 * operations.position // size)
-        feed = Feed(MOST_FRAMES + 2, MOST_FRAMES)
+        feed = Feed(MAX_FRAMES + 2, MAX_FRAMES)
         for found in recording.frames(rows):
             feed.add(*found)
         feed.add(*recording.finish())

@@ -23,7 +23,7 @@ from sim.drill.world import Attacks, DiskDamage, HangingDisks, SlowDisks, SlowLi
 from sim.faults.shapes import Pair, reach
 from sim.report.svg import duration
 from sim.scenario import targets
-from sim.scenario.scenario import BY_CLIENTS, MEMBERS, ON_LINKS, POISON, FaultPlan, ScenarioError
+from sim.scenario.scenario import BY_CLIENTS, MEMBERS, ON_LINKS, POISON, ScenarioError, ScenarioFault
 from sim.scenario.targets import stopped_by_partition
 from sim.workload.hostile import idle_ways
 
@@ -49,7 +49,7 @@ class Faults:
         client: Client | Observer,
         live: Live,
         seed: int,
-        quorum: Callable[[FaultPlan], bool] | None = None,
+        quorum: Callable[[ScenarioFault], bool] | None = None,
         protocol: ProtocolDescription | None = None,
         poisoner: Poisoner | None = None,
     ) -> None:
@@ -82,7 +82,7 @@ class Faults:
         """Times at which faults ended (us)."""
         return [record["until_us"] for record in self.records if record["until_us"] is not None]
 
-    async def run(self, number: int, plan: FaultPlan) -> None:
+    async def run(self, number: int, plan: ScenarioFault) -> None:
         """Execute fault `number` of the scenario (`plan`), beginning `plan.at_s` seconds from now. Raises ClusterError if the
         world cannot carry it out, and Undrawable if no node or link fits its description."""
         await trio.sleep(plan.at_s)
@@ -156,7 +156,7 @@ class Faults:
 
     # Faults on links
 
-    async def _on_links(self, plan: FaultPlan, record: dict[str, Any], rng: random.Random) -> None:
+    async def _on_links(self, plan: ScenarioFault, record: dict[str, Any], rng: random.Random) -> None:
         pairs = targets.directions(plan, self._domains, record["leader"], rng)
         record["pairs"] = [f"{a}>{b}" for a, b in pairs]
         record["progress"] = record["progress"] and self._leaves_majority(cut=pairs if plan.kind == "partition" else ())
@@ -175,7 +175,7 @@ class Faults:
                 record["until_us"] = await self._world.heal(label)
         await self._count_effects(record)
 
-    async def _begin_on_links(self, plan: FaultPlan, label: str, pairs: Sequence[Pair]) -> int:
+    async def _begin_on_links(self, plan: ScenarioFault, label: str, pairs: Sequence[Pair]) -> int:
         if plan.kind == "partition":
             return await self._world.partition(label, pairs)
         links = require(self._world, SlowLinks)
@@ -185,7 +185,7 @@ class Faults:
 
     # Faults by clients
 
-    async def _by_clients(self, plan: FaultPlan, record: dict[str, Any]) -> None:
+    async def _by_clients(self, plan: ScenarioFault, record: dict[str, Any]) -> None:
         world, attacks = self._world, require(self._world, Attacks)
         before, memory = await self._term(), attacks.memory()
         self._note(f"{plan.kind} {plan.what}")
@@ -223,7 +223,7 @@ class Faults:
 
     # Changes of the members
 
-    async def _change_members(self, plan: FaultPlan, record: dict[str, Any]) -> None:
+    async def _change_members(self, plan: ScenarioFault, record: dict[str, Any]) -> None:
         """Change the members of the cluster. Gives up after `plan.for_s`. If the change is committed earlier, waits for the rest
         of this time."""
         world, names = self._world, plan.members
@@ -252,7 +252,7 @@ class Faults:
 
     # Faults on processes
 
-    async def _on_node(self, plan: FaultPlan, record: dict[str, Any], rng: random.Random) -> None:
+    async def _on_node(self, plan: ScenarioFault, record: dict[str, Any], rng: random.Random) -> None:
         running = [name for name, at in self._domains.items() if not self._live.is_gone(name) and at not in self._live.dark]
         record["node"] = node = targets.victim(plan, running, record["leader"], rng)
         record["progress"] = record["progress"] and self._leaves_majority(lost=node)
@@ -284,7 +284,7 @@ class Faults:
         record["bit"] = True
         record["counts"] = {count: record["until_us"] - record["at_us"]}
 
-    def _operations(self, plan: FaultPlan) -> tuple[_Operation, _Operation | None, str]:
+    def _operations(self, plan: ScenarioFault) -> tuple[_Operation, _Operation | None, str]:
         """Return the operation that begins a fault on a node, the one that ends it, and the name under which its duration is
         counted. A disk is damaged or erased after its node was killed."""
         world, kind = self._world, plan.kind
@@ -310,7 +310,7 @@ class Faults:
                 raise
             return None
 
-    async def _throttle(self, node: str, plan: FaultPlan, record: dict[str, Any]) -> None:
+    async def _throttle(self, node: str, plan: ScenarioFault, record: dict[str, Any]) -> None:
         """Stop a process periodically, so that it gets only part of its CPU time."""
         world = self._world
         began = record["at_us"] = world.now()

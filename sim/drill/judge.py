@@ -24,7 +24,7 @@ from sim.check.formats import convert
 from sim.check.general import Outcome, check_history, describe
 from sim.check.history import Operation, read_history
 from sim.check.run import alarms
-from sim.check.run.all_checks import Checked, assemble, check_everything
+from sim.check.run.all_checks import CheckResults, assemble, check_everything
 from sim.check.run.availability import (
     acknowledgements,
     check_progress_after,
@@ -46,7 +46,7 @@ from sim.drill.poison import check_recovery
 from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
 from sim.local.folder.layout import load as load_cluster
 from sim.report.run_folder import read_facts
-from sim.scenario.scenario import MEMBERS, ON_DISKS, ON_NODES, POISON, Scenario, Served, plugin_of
+from sim.scenario.scenario import MEMBERS, ON_DISKS, ON_NODES, POISON, Scenario, ServiceThreshold, plugin_of
 from sim.workload.stream import Stream
 
 ROUNDING_S: Final = 0.01
@@ -186,7 +186,7 @@ def members_at_end(facts: Mapping[str, Any]) -> Sequence[str]:
 def _verdict(
     run: RecordedRun,
     scenario: Scenario,
-    checked: Checked,
+    checked: CheckResults,
     more: Sequence[Check],
     qualities: Mapping[str, Quality],
     void: Sequence[str],
@@ -354,7 +354,7 @@ def _check_oracles(names: Sequence[str], violation: str) -> Check:
     return Check("oracles_silent", not violation, violation or silent, len(names))
 
 
-def check_not_stopped(stopped: str, wanted: Served) -> Check:
+def check_not_stopped(stopped: str, wanted: ServiceThreshold) -> Check:
     """Check that [stop] did not end the run."""
     detail = (
         f"stopped early, and all power restored: {stopped}"

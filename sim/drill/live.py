@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 
-class Counting(Protocol):
+class LoadCounts(Protocol):
     """What a progress display needs from a load."""
 
     def words(self) -> str:
@@ -50,7 +50,7 @@ class Live:
     """Nodes that are not members of the cluster now."""
     cuts: int = 0
     """Number of power cuts so far."""
-    load: Counting | None = None
+    load: LoadCounts | None = None
     notes: list[Note] = field(default_factory=list)
     """The events so far, in order. Displays print them as they appear."""
     _held: list[Note] = field(default_factory=list)

@@ -17,13 +17,13 @@ from typing import Any, Final, Protocol
 import trio
 
 from node.io.client.client import Client
-from node.io.client.commands import Pending
+from node.io.client.commands import PendingCommand
 from node.io.client.types import EventHook, NotDone
 from node.protocol import Consistency
 from node.ranking import commands, queries
 from sim.check.history import HistoryWriter, Operation
 from sim.drill.world import Cluster, Oracles, World
-from sim.scenario.scenario import Ranking, Scenario, Workload, Writing
+from sim.scenario.scenario import Ranking, Scenario, Workload, WriteLoad
 from sim.virtual import subjects
 from sim.workload import client_operations
 from sim.workload.client_operations import ranking_answered, write_settled
@@ -90,7 +90,7 @@ class Writer:
     """Sends the training data at a constant rate. Each OBSERVE command contains a batch of interactions, from which the model
     learns."""
 
-    def __init__(self, client: Client, recorder: OperationRecorder, plan: Writing) -> None:
+    def __init__(self, client: Client, recorder: OperationRecorder, plan: WriteLoad) -> None:
         self._client = client
         self._recorder = recorder
         self._plan = plan
@@ -140,7 +140,7 @@ class Writer:
         self.interactions += len(users)
         operation = recorder.asked(Operation("write", self._client.name, recorder.now(), None, "unknown", command=command))
 
-        def settled(pending: Pending) -> None:
+        def settled(pending: PendingCommand) -> None:
             write_settled(operation, pending, recorder.now())
             self._settle(operation, users)
 

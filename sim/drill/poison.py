@@ -20,7 +20,7 @@ from node.ranking import commands, queries
 from sim.check.history import Operation
 from sim.check.verdict import Check, Requirements
 from sim.drill.load import OperationRecorder, Writer
-from sim.scenario.scenario import FaultPlan
+from sim.scenario.scenario import ScenarioFault
 from sim.workload import client_operations
 from sim.workload.stream import DEPTH, Pair, Stream
 
@@ -49,7 +49,7 @@ class Poisoner:
     _fake: int = 0
     """The id of the latest fake user."""
 
-    async def run(self, plan: FaultPlan, record: dict[str, Any], rng: random.Random) -> None:
+    async def run(self, plan: ScenarioFault, record: dict[str, Any], rng: random.Random) -> None:
         """Publish a version, attack for `plan.for_s`, and roll back if the alarm was raised. Fills in the fault's `record`."""
         version, taken = f"before {record['label']}", Counter(self.stream.items)
         promoted = sorted((item for item, _ in self.stream.catalogue), key=taken.__getitem__)[:DEPTH]

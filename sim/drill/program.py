@@ -32,11 +32,11 @@ from sim.drill.readiness import wait_until_ready
 from sim.drill.systems.load import SystemLoad
 from sim.drill.systems.observer import Observer
 from sim.drill.systems.world import SystemWorld
-from sim.drill.world import Cluster, Member, RealProcesses
+from sim.drill.world import Cluster, DrillNode, RealProcesses
 from sim.local.stall_meter import StallMeter
 from sim.report import run_folder
 from sim.report.run_folder import sample
-from sim.scenario.scenario import MEMBERS, Scenario, Served, plugin_of
+from sim.scenario.scenario import MEMBERS, Scenario, ServiceThreshold, plugin_of
 from sim.workload.stream import Stream
 
 SAMPLE_S: Final = 0.25
@@ -115,7 +115,7 @@ class Guard:
                     self._end()
                     return
 
-    def _shortfall(self, wanted: Served) -> str:
+    def _shortfall(self, wanted: ServiceThreshold) -> str:
         """Return why the last `wanted.seconds` do not meet the threshold, or an empty string."""
         since = self._now() - wanted.seconds * 1e6
         answers = [in_time for at, in_time in self._seen if at >= since]
@@ -342,14 +342,14 @@ class Drill:
                     file.flush()
                 await trio.sleep(SAMPLE_S)
 
-    async def _sample_role(self, member: Member, observer: Observer, write_row: Callable[..., None]) -> None:
+    async def _sample_role(self, member: DrillNode, observer: Observer, write_row: Callable[..., None]) -> None:
         """Write the role of a node of another program to metrics.jsonl until cancelled. Nothing else is known of it."""
         while True:
             power = "dark" if member.domain in self.live.dark else "lit"
             write_row(sample(member.id, member.domain, power, None, self.cluster.now()) | {"role": observer.role(member.id)})
             await trio.sleep(SAMPLE_S)
 
-    async def _sample_node(self, member: Member, client: Client, write_row: Callable[..., None]) -> None:
+    async def _sample_node(self, member: DrillNode, client: Client, write_row: Callable[..., None]) -> None:
         """Poll a node's status until cancelled. Looks for alarms each time, but writes only some of the statuses to
         metrics.jsonl."""
         rounds = 0
@@ -364,7 +364,7 @@ class Drill:
             rounds += 1
             await trio.sleep_until(began + SAMPLE_S / POLLS_PER_SAMPLE)
 
-    def _record_alarms(self, member: Member, status: dict[str, Any] | None, write_row: Callable[..., None]) -> None:
+    def _record_alarms(self, member: DrillNode, status: dict[str, Any] | None, write_row: Callable[..., None]) -> None:
         if member.lies or self.live.phase != UNDER_LOAD:
             return
         if member.id in self.live.outside:  # nobody monitors a node that has not joined yet, or was removed
@@ -378,7 +378,7 @@ class Drill:
         if new and len(new) == len(self._alarms.raised):
             self._note(f"alarm: {new[0].name} ({member.id}). {new[0].means}")
 
-    def _record_sample(self, member: Member, status: dict[str, Any] | None, write_row: Callable[..., None]) -> None:
+    def _record_sample(self, member: DrillNode, status: dict[str, Any] | None, write_row: Callable[..., None]) -> None:
         power = "dark" if member.domain in self.live.dark else "lit"
         write_row(sample(member.id, member.domain, power, status, self.cluster.now()))
         if status is None:

@@ -25,7 +25,7 @@ from sim.scenario.scenario import ScenarioError
 Ability = TypeVar("Ability")
 
 
-class Member(Protocol):
+class DrillNode(Protocol):
     """A node."""
 
     @property
@@ -51,7 +51,7 @@ class World(Protocol):
     """When the run began."""
 
     @property
-    def nodes(self) -> Sequence[Member]:
+    def nodes(self) -> Sequence[DrillNode]:
         """All nodes, in the order of their numbers."""
 
     def now(self) -> int:

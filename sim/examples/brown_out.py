@@ -4,13 +4,13 @@ run slow. Some of the nodes restart when the voltage comes back."""
 from random import Random
 from typing import TYPE_CHECKING
 
-from ridethrough import TURN, UNTIL_THE_END, Course, Kind, Params, Running, Topology
+from ridethrough import TURN_US, UNTIL_THE_END, ActiveFault, Course, Kind, Params, Topology
 
 if TYPE_CHECKING:
     from ridethrough import World
 
 
-def brown_out(world: "World", running: Running) -> Course:
+def brown_out(world: "World", running: ActiveFault) -> Course:
     """Parameters: `place`: the power domain. `cost`: microseconds that a node needs each time it handles the messages that have
     arrived. `times`: factor by which syncs take longer. `ppm`: microseconds that clocks lose per second. `restart`: probability
     that a node restarts at the end."""
@@ -28,7 +28,7 @@ def brown_out(world: "World", running: Running) -> Course:
         yield UNTIL_THE_END
     finally:  # undo the fault, even if the run ends early
         for host, drift in zip(nodes, drifts, strict=True):
-            host.turn_cost, host.slowness = TURN, 1
+            host.turn_cost, host.slowness = TURN_US, 1
             host.clock.set_drift(drift, world.timeline.now)
             host.rearm()
             if host.running and running.rng.random() < params["restart"]:

@@ -30,7 +30,7 @@ SEEDS_FOLDER: Final = "partition-seeds-"
 
 
 @dataclass(slots=True)
-class Replayed:
+class TracedRun:
     """A run with its trace. `world` is the simulated cluster after the run. It is None if it could not be created or the run was
     abandoned."""
 
@@ -96,15 +96,15 @@ def plan_line(request: Request, path: Path) -> str:
     return f"{invocation.command('partition')} {shlex.join(['replay', what, *words, *as_mutants])}"
 
 
-def replay(request: Request, plan: Plan, command: str) -> Replayed:
+def replay(request: Request, plan: Plan, command: str) -> TracedRun:
     """Run a plan with a trace. The run is abandoned if it takes too long. Raises SubjectError or FaultError if the plan cannot be
     run."""
     trace = Trace()
     result, world = run_plan(request, plan, trace)
-    return Replayed(request, result, trace, world, command)
+    return TracedRun(request, result, trace, world, command)
 
 
-def write(folder: Path, run: Replayed, more: Sequence[str] = ()) -> Path:
+def write(folder: Path, run: TracedRun, more: Sequence[str] = ()) -> Path:
     """Write all results of a run to a folder. Returns the path of the report, or of the plan if there is no world. `more`:
     additional lines for `plan.txt`. Raises OSError."""
     folder.mkdir(parents=True, exist_ok=True)

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from consensus.quorum import most_witnesses
+from consensus.quorum import max_witnesses
 from sim.explore import worker
 from sim.explore.request import HARNESS, Request, play
 from sim.explore.time_limit import Hung, limited
@@ -30,7 +30,7 @@ OTHER_SEEDS: Final = (4, 25, 150)
 reduction succeeds any more and the plan is still large."""
 SMALL: Final = (2, 2_000_000)
 """A plan with at most this many faults and microseconds is small enough for a person to read."""
-SLACK: Final = 500_000
+SLACK_US: Final = 500_000
 """A candidate may fail up to this many microseconds later than the plan that it simplifies."""
 NEIGHBOURS: Final = 60
 """The most candidates that are tried to find the nearest passing run."""
@@ -117,11 +117,11 @@ class Shrinker:
         self._wanted = signature(result)
         self._found = Shrunk(result, result, tried=1)
         try:
-            self._cut_end(SLACK)
+            self._cut_end(SLACK_US)
             for other_seeds in OTHER_SEEDS:
                 self._other_seeds = other_seeds
                 while self._round():
-                    self._cut_end(SLACK)
+                    self._cut_end(SLACK_US)
                 if len(self._plan.schedule) <= SMALL[0] and self._found.result.at <= SMALL[1]:
                     break
         except _BudgetSpent:
@@ -261,9 +261,9 @@ SIMPLEST: Final = {
     "load": {"hang_ups": 0.0, "wander": 0.0, "queries": 0.0},
 }
 """Values that are even simpler than the defaults, for the network (`weather`) and the clients (`load`)."""
-SOON: Final = 300_000
+SOON_US: Final = 300_000
 """Microseconds after which a cluster has had time to elect a leader."""
-SHORTEST: Final = 10_000
+SHORTEST_US: Final = 10_000
 """The shortest duration, in microseconds, that is tried for the fault phase or for a single fault."""
 
 
@@ -284,14 +284,14 @@ def tails(plan: Plan) -> Iterator[tuple[str, Plan]]:
     schedule = sorted(plan.schedule, key=lambda fault: fault.at)
     for count in range(1, len(schedule) + 1):
         last = schedule[-count:]
-        ahead = max(last[0].at - SOON, 0)
-        if count < len(schedule) or ahead >= SHORTEST:
+        ahead = max(last[0].at - SOON_US, 0)
+        if count < len(schedule) or ahead >= SHORTEST_US:
             yield (f"the last {count}, {ahead / 1e6:.3f} s earlier", _earlier(replace(plan, schedule=tuple(last)), ahead))
 
 
 def _earlier(plan: Plan, ahead: int) -> Plan:
     moved = [replace(fault, at=fault.at - ahead, until=fault.until - ahead) for fault in plan.schedule]
-    return replace(plan, schedule=tuple(moved), duration=max(plan.duration - ahead, SHORTEST))
+    return replace(plan, schedule=tuple(moved), duration=max(plan.duration - ahead, SHORTEST_US))
 
 
 def cut_to(plan: Plan, end: int) -> Plan:
@@ -316,15 +316,15 @@ def shorter(plan: Plan) -> Iterator[tuple[str, Plan]]:
         yield "no minimum number of operations", replace(plan, operations=0)
     for share in (4, 2):
         end = plan.duration // share
-        if end >= SHORTEST:
+        if end >= SHORTEST_US:
             yield f"{end / 1e6:.3f} s", cut_to(plan, end)
     end = plan.duration * 7 // 8
-    if end >= SHORTEST:
+    if end >= SHORTEST_US:
         yield f"{end / 1e6:.3f} s", cut_to(plan, end)
     first = min((fault.at for fault in plan.schedule), default=0)
     for share in (1, 2, 4):
         ahead = first // share
-        if ahead >= SHORTEST:
+        if ahead >= SHORTEST_US:
             yield f"everything {ahead / 1e6:.3f} s earlier", _earlier(plan, ahead)
 
 
@@ -338,7 +338,7 @@ def fewer(plan: Plan) -> Iterator[tuple[str, Plan]]:
         if 3 <= nodes < plan.nodes:
             smaller = replace(plan, nodes=nodes, founders=min(plan.founders, nodes), schedule=fitted(plan.schedule, nodes))
             if plan.over_budget or _tolerable(smaller):
-                yield f"{nodes} nodes", replace(smaller, witnesses=min(plan.witnesses, most_witnesses(nodes)))
+                yield f"{nodes} nodes", replace(smaller, witnesses=min(plan.witnesses, max_witnesses(nodes)))
 
 
 def _tolerable(plan: Plan) -> bool:
@@ -380,9 +380,9 @@ def briefer(plan: Plan) -> Iterator[tuple[str, Plan]]:
     for place, fault in enumerate(plan.schedule):
         lasts = fault.until - fault.at
         for share in (8, 2):
-            if lasts // share >= SHORTEST:
+            if lasts // share >= SHORTEST_US:
                 yield (f"#{fault.number} ends sooner", _with_fault(plan, place, replace(fault, until=fault.at + lasts // share)))
-        if lasts // 2 >= SHORTEST:
+        if lasts // 2 >= SHORTEST_US:
             yield (f"#{fault.number} begins later", _with_fault(plan, place, replace(fault, at=fault.at + lasts // 2)))
 
 

@@ -10,7 +10,7 @@ from random import Random
 from typing import Final
 
 from consensus.hashing import BLAKE3, SHA256
-from consensus.quorum import most_witnesses
+from consensus.quorum import max_witnesses
 from sim.faults.catalogue import not_in_plans
 from sim.faults.fault import Fault, FaultError, Topology
 from sim.faults.themes import THEMES, Themes
@@ -23,11 +23,11 @@ from sim.virtual.plan import LinkProperties, Load, Plan
 from sim.virtual.power import PowerTree
 from sim.virtual.streams import Streams
 
-CALM: Final = 500_000
+CALM_US: Final = 500_000
 """Microseconds without faults at the beginning of a run."""
 WINDOWS: Final = 3
 """Faults are drawn in this many groups. The faults of one group begin within the same window of time."""
-SPAN: Final = 3_100_000
+SPAN_US: Final = 3_100_000
 """Microseconds from the beginning of one window to that of the next."""
 LONELY_HUB_SHARE: Final = 0.04
 """Share of the runs with this additional fault: for a while, only one node reaches a majority, and its log lacks the latest
@@ -95,7 +95,7 @@ def draw(seed: int, options: Options = Options(), mixed_share: float = MIXED_SHA
     plan = replace(
         plan,
         schedule=_in_order(*_schedule(rng, topology, _enabled(rng, topology, options))),
-        duration=CALM + WINDOWS * SPAN,
+        duration=CALM_US + WINDOWS * SPAN_US,
         quorum=rng.choice((700_000, 1_500_000)),
         timing=subject.timing(rng),
         settings={
@@ -220,7 +220,7 @@ def _with_witnesses(plan: Plan, share: float = WITNESSES_SHARE) -> Plan:
     rng = Streams(plan.seed).fresh("witnesses")
     if rng.random() >= share or any(fault.kind == "memory" for fault in plan.schedule):
         return plan
-    return replace(plan, witnesses=rng.randint(1, most_witnesses(plan.nodes)))
+    return replace(plan, witnesses=rng.randint(1, max_witnesses(plan.nodes)))
 
 
 def _with_other_quorums(plan: Plan) -> Plan:
@@ -252,7 +252,7 @@ def _with_lonely_hub(plan: Plan) -> Plan:
     rng = Streams(plan.seed).fresh("hub")
     if rng.random() >= LONELY_HUB_SHARE:
         return plan
-    at, number = CALM + rng.randrange(WINDOWS * SPAN - 2_000_000), _unused_number(plan)
+    at, number = CALM_US + rng.randrange(WINDOWS * SPAN_US - 2_000_000), _unused_number(plan)
     then = at + rng.randrange(10_000, 100_000)
     faults = [
         Fault(number, "partition", at, then, {"shape": "hub-link"}),
@@ -272,7 +272,7 @@ def _with_changes_of_members(plan: Plan, always: bool, sometimes: bool, **params
     # The cluster may shrink to one node. If the memory of that node were damaged, there would be no majority to repair it.
     others = [fault for fault in plan.schedule if fault.kind != "memory"]
     names, damaged = plan.node_names, _damaged(plan)
-    changes = Fault(number, MEMBERS, CALM, plan.duration, {**KINDS[MEMBERS].draw(rng, Topology(names, (), damaged)), **params})
+    changes = Fault(number, MEMBERS, CALM_US, plan.duration, {**KINDS[MEMBERS].draw(rng, Topology(names, (), damaged)), **params})
     founders = [count for count in range(1, plan.nodes + 1) if is_sound(names[:count], damaged, plan)]
     # With too many damaged nodes (`over_budget`), they are a majority of any members. All nodes are then members.
     return replace(plan, founders=rng.choice(founders or [plan.nodes]), schedule=_in_order(*others, changes))
@@ -280,7 +280,7 @@ def _with_changes_of_members(plan: Plan, always: bool, sometimes: bool, **params
 
 def _themed(plan: Plan, rng: Random, topology: Topology, themes: Themes) -> Plan:
     """Replace the plan's schedule by a theme, which may also change its settings."""
-    begins = [CALM + window * SPAN for window in range(WINDOWS)]
+    begins = [CALM_US + window * SPAN_US for window in range(WINDOWS)]
     theme = rng.choice(themes.draws)(rng, topology, begins)
     return replace(
         plan,
@@ -318,7 +318,7 @@ def _schedule(rng: Random, topology: Topology, enabled: list[str]) -> list[Fault
     if not enabled:
         return faults
     for window in range(WINDOWS):
-        begin = CALM + window * SPAN + rng.randrange(300_000)
+        begin = CALM_US + window * SPAN_US + rng.randrange(300_000)
         for _ in range(rng.choice((1, 1, 2, 3))):
             kind = KINDS[rng.choices(enabled, [WEIGHTS.get(name, 1) for name in enabled])[0]]
             at = begin + rng.choice((0, rng.randrange(400_000)))
@@ -364,6 +364,6 @@ def _with_older_disk(plan: Plan, topology: Topology) -> Plan:
         return plan
     if any(KINDS[fault.kind].damages and fault.params.get("node") not in topology.damageable for fault in plan.schedule):
         return plan  # a theme damages another node, and one more may be too many
-    at = rng.randrange(CALM, plan.duration // 2)
+    at = rng.randrange(CALM_US, plan.duration // 2)
     fault = Fault(_unused_number(plan), OLDER_DISK, at, plan.duration, KINDS[OLDER_DISK].draw(rng, topology))
     return replace(plan, schedule=_in_order(*plan.schedule, fault))

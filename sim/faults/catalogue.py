@@ -7,7 +7,7 @@ To add a kind of fault:
 
 1. Add its `Entry` here. The order matters: a seed draws from the kinds of plans in this order.
 2. For plans, write its course in `sim/virtual/faults`, and add it to `KINDS` there. For scenarios, carry it out in
-   `sim/drill/faults.py`; a new key is a field of `sim.scenario.scenario.FaultPlan`.
+   `sim/drill/faults.py`; a new key is a field of `sim.scenario.scenario.ScenarioFault`.
 3. Run `python -m sim.faults.reference`.
 """
 

@@ -11,7 +11,7 @@ from node.io.schema import Check, Whole, shown
 from sim.faults import shapes
 from sim.faults.fault import MAX_US, Params, Topology
 
-MIN_PACE: Final = 100
+MIN_PACE_US: Final = 100
 """The shortest interval in microseconds for repeated actions. Shorter intervals would leave the simulation no time for anything
 else."""
 
@@ -53,8 +53,8 @@ SHARE: Final = plain(schema.SHARE)
 FLAG: Final = plain(schema.flag)
 WAIT: Final = plain(Whole(0, MAX_US))
 """Microseconds from 0 to `MAX_US`. Only for waits that may be 0 without causing an endless loop; for others, see `PACE`."""
-PACE: Final = plain(Whole(MIN_PACE, MAX_US))
-"""Microseconds between actions that repeat without end. At least `MIN_PACE`."""
+PACE: Final = plain(Whole(MIN_PACE_US, MAX_US))
+"""Microseconds between actions that repeat without end. At least `MIN_PACE_US`."""
 
 
 def whole(low: int, high: int) -> Rule:
@@ -68,9 +68,9 @@ def one_of(*allowed: str) -> Rule:
 
 
 def _pace_or_zero(value: Any) -> str:
-    if type(value) is int and (value == 0 or MIN_PACE <= value <= MAX_US):
+    if type(value) is int and (value == 0 or MIN_PACE_US <= value <= MAX_US):
         return ""
-    return f"{shown(value)} is neither 0 nor an integer from {MIN_PACE:,} to {MAX_US:,}"
+    return f"{shown(value)} is neither 0 nor an integer from {MIN_PACE_US:,} to {MAX_US:,}"
 
 
 PACE_OR_ZERO: Final = plain(_pace_or_zero)
@@ -153,7 +153,7 @@ def _by_node(check: Check, expected: str) -> Rule:
 RATES_OF_CLOCKS: Final = _by_node(Whole(-900_000, 900_000), "a list with the error of each node's clock in parts per million")
 
 
-def objection(rules: Rules, params: Params, topology: Topology | None) -> str:
+def first_error(rules: Rules, params: Params, topology: Topology | None) -> str:
     """Check the parameters of a fault. `topology`: see `Rule`. Returns the first error, with the name of the parameter, or an
     empty string."""
     for name, value in params.items():

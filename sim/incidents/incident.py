@@ -29,7 +29,7 @@ from sim.scenario.scenario import (
     ScenarioError,
     ScenarioName,
     Workload,
-    Writing,
+    WriteLoad,
     name_of,
     read_as,
     read_file,
@@ -57,7 +57,7 @@ RANK_PER_S: Final = 60.0
 NODE_RANK_PER_S: Final = 30.0
 """Rank requests per second that one node can answer. The load uses two thirds of the total capacity, as is usual for three
 domains."""
-PATIENCE_MS: Final = 300
+USER_TIMEOUT_MS: Final = 300
 """How long a user waits for an answer."""
 RETRIES: Final = 3
 """How often a user repeats a request that was not answered."""
@@ -242,9 +242,9 @@ def scenario_of(
         cluster=ClusterShape(
             nodes=len(NODES), domains=len(NODES), rank_per_s=NODE_RANK_PER_S, cold_s=incident.cold_s
         ),
-        writes=Writing(per_s=10.0, batch=4, before=8_000),
+        writes=WriteLoad(per_s=10.0, batch=4, before=8_000),
         rank=Ranking(
-            per_s=RANK_PER_S, any=1.0, bounded=0.0, linearizable=0.0, patience_ms=PATIENCE_MS, retries=RETRIES,
+            per_s=RANK_PER_S, any=1.0, bounded=0.0, linearizable=0.0, patience_ms=USER_TIMEOUT_MS, retries=RETRIES,
             hedge_ms=60,
         ),
         cuts=tuple(sorted(cuts, key=lambda cut: (cut.at_s, cut.domain))),

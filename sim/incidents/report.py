@@ -12,7 +12,7 @@ from markdown_it import MarkdownIt
 
 from node import escape
 from sim.incidents.compare import OLD_S, Outcome
-from sim.incidents.incident import NODE_RANK_PER_S, NODES, ONE_FEED, PATIENCE_MS, RANK_PER_S, RETRIES, SEPARATE, Incident
+from sim.incidents.incident import NODE_RANK_PER_S, NODES, ONE_FEED, RANK_PER_S, RETRIES, SEPARATE, USER_TIMEOUT_MS, Incident
 from sim.report.svg import Scale, line, path, picture, rect, text, ticks
 
 PAGE: Final = "comparison.html"
@@ -103,7 +103,7 @@ def staleness(outcomes: Sequence[Outcome]) -> str:
 def _load_sentence() -> str:
     return (
         f"The load was the same for all: {RANK_PER_S:g} rank requests a second on {len(NODES)} nodes that can answer "
-        f"{NODE_RANK_PER_S:g} each; users wait {PATIENCE_MS} ms and ask again up to {RETRIES} times."
+        f"{NODE_RANK_PER_S:g} each; users wait {USER_TIMEOUT_MS} ms and ask again up to {RETRIES} times."
     )
 
 

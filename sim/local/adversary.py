@@ -34,8 +34,8 @@ from node.io.server.recovery import NodeFailed
 from node.io.server.server import Node, now_us
 from sim.faults.byzantine.client_lies import STRATEGIES
 from sim.faults.byzantine.lie_counts import LIES_FILE, Lies
-from sim.faults.byzantine.naming import LiarsError, strategy_name
-from sim.faults.byzantine.strategy import Own, Send, Strategy
+from sim.faults.byzantine.naming import ByzantineSetupError, strategy_name
+from sim.faults.byzantine.strategy import ByzantineContext, Send, Strategy
 
 WRITE_S: Final = 0.25
 """Seconds between two writes of the counts to `lies.json`. A power cut loses what was counted since the last write."""
@@ -50,7 +50,7 @@ def make_strategy(config: NodeConfig, core: BftCore, name: str, seed: int) -> St
     assert config.committee is not None
     key = keys.load_key(config.committee.key)
     keyring = keys.MemberKeyring(key, {member.id: member.key for member in config.members})
-    return STRATEGIES[name](Own(config.node, core.committee, keyring, random.Random(seed), core.timing))
+    return STRATEGIES[name](ByzantineContext(config.node, core.committee, keyring, random.Random(seed), core.timing))
 
 
 class LyingNode(Node):
@@ -149,7 +149,7 @@ class LyingNode(Node):
 def main(path: Path, strategy: str, seed: int | None) -> None:
     try:
         name = strategy_name(strategy)
-    except LiarsError as error:
+    except ByzantineSetupError as error:
         fail(2, error)
     drawn = random.SystemRandom().getrandbits(32) if seed is None else seed
     lies = path.with_name(LIES_FILE)

@@ -18,7 +18,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
 
-from consensus.raft.membership import MOST_VOTES
+from consensus.raft.membership import MAX_VOTES
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.admin.folder import with_model
 from node.io.client.client import Client, open_client
@@ -123,7 +123,7 @@ class ClusterOptions:
             text = ",".join(f"{node}:{strategy}" for node, strategy in text.items()) or None
         try:
             return {} if text is None else naming.parse(text, nodes)
-        except naming.LiarsError as error:
+        except naming.ByzantineSetupError as error:
             raise ClusterError(str(error)) from None
 
     def _new(self) -> tuple[int, int, str, str]:
@@ -505,7 +505,7 @@ class LocalCluster:
         pairs = [pair for senders, receivers in directed for pair in product(senders, receivers)]
         return results.Partition(**self._call("partition", label=f"partition-{secrets.token_hex(4)}", pairs=pairs), pairs=pairs)
 
-    def heal(self, partition: results.Partition | None = None) -> list[results.Healed]:
+    def heal(self, partition: results.Partition | None = None) -> list[results.HealedPartition]:
         """End a partition, or all of them."""
         given: object = partition
         if not isinstance(given, results.Partition | None):
@@ -515,15 +515,15 @@ class LocalCluster:
         else:
             labels = [partition.label]
         healed = [self._call("heal", label=label) for label in labels]
-        return [results.Healed(one["label"], one["healed_at"], one["counts"].get("dropped_bytes", 0)) for one in healed]
+        return [results.HealedPartition(one["label"], one["healed_at"], one["counts"].get("dropped_bytes", 0)) for one in healed]
 
-    def silence(self, domain: str) -> results.Silenced:
+    def silence(self, domain: str) -> results.SilenceResult:
         """Cut a domain off from all nodes and all clients. Its power stays on."""
-        return results.Silenced(**self._call("silence", domain=domain))
+        return results.SilenceResult(**self._call("silence", domain=domain))
 
-    def unsilence(self, domain: str) -> results.Unsilenced:
+    def unsilence(self, domain: str) -> results.UnsilenceResult:
         """End `silence`."""
-        return results.Unsilenced(**self._call("unsilence", domain=domain))
+        return results.UnsilenceResult(**self._call("unsilence", domain=domain))
 
     # Looking and waiting
 
@@ -596,8 +596,8 @@ class LocalCluster:
         """Add a node, by default to the domain with the fewest. A `learner` does not vote until `promote`. A `witness` votes and
         stores the log, but never leads and answers no queries."""
         require_seconds("wait", wait)
-        if type(votes) is not int or not 1 <= votes <= MOST_VOTES:
-            raise ClusterError(f"votes={votes!r}: a node has 1 to {MOST_VOTES} votes")
+        if type(votes) is not int or not 1 <= votes <= MAX_VOTES:
+            raise ClusterError(f"votes={votes!r}: a node has 1 to {MAX_VOTES} votes")
         found = members.add(self.folder, domain, wait, progress, learner=learner, witness=witness, votes=votes)
         return results.MemberAdded(**found)
 

@@ -36,7 +36,7 @@ from node.ranking import commands, queries, switching
 from node.ranking.batches import observe_batches
 from node.ranking.ids import LARGEST_ID, Id
 from node.replica import finality
-from node.replica.finality import Proven
+from node.replica.finality import ProofResult
 from node.replica.status import StatusFields
 from node.storage.journal import JournalVersion
 from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
@@ -468,7 +468,7 @@ def verify(folder: Path, live: bool = False) -> AuditReport:
 MAX_PROOF_BYTES: Final = 64 << 20
 
 
-def verify_proof(folder: Path, proof: Path) -> Proven:
+def verify_proof(folder: Path, proof: Path) -> ProofResult:
     """Check a proof that an entry of a BFT cluster's log is final. The committee (the members and how many may fail) and the
     public keys are read from the cluster's folder. Contacts no node."""
     cluster = layout.load(folder)

@@ -22,7 +22,7 @@ from node.io.disk.durability_marks import (
     TRAP_OFF,
     Extent,
     MarkState,
-    Pending,
+    UnsyncedNameOp,
     read_marks,
     remove_unneeded,
     set_trap,
@@ -84,7 +84,7 @@ def cut_power(data: Path, platter: Path, rng: Random, fates: Sequence[str] = FAT
     return loss
 
 
-def _undo(data: Path, platter: Path, op: Pending) -> None:
+def _undo(data: Path, platter: Path, op: UnsyncedNameOp) -> None:
     """Undo the creation (`c`), renaming (`r`) or removal (`u`) of a file."""
     if op.kind == "c":
         (data / op.name).unlink()

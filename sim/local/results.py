@@ -127,7 +127,7 @@ class BatterySwitched(JsonResult):
 
 
 @dataclass(frozen=True)
-class Silenced(JsonResult):
+class SilenceResult(JsonResult):
     """The result of `silence`."""
 
     domain: str
@@ -135,7 +135,7 @@ class Silenced(JsonResult):
 
 
 @dataclass(frozen=True)
-class Unsilenced(JsonResult):
+class UnsilenceResult(JsonResult):
     """The result of `unsilence`."""
 
     domain: str
@@ -153,7 +153,7 @@ class Partition(JsonResult):
 
 
 @dataclass(frozen=True)
-class Healed(JsonResult):
+class HealedPartition(JsonResult):
     """A partition that `heal` has ended."""
 
     label: str

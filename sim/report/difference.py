@@ -50,7 +50,7 @@ class Difference:
 
 
 @dataclass(slots=True, frozen=True)
-class Comparison:
+class RunComparison:
     """What `compare` has found."""
 
     runs: tuple[str, ...]
@@ -109,14 +109,14 @@ def _value(run: RunFigures, field: str, factor: int) -> float | None:
     return None if value is None else round(value * factor, 4)
 
 
-def compare(folders: Sequence[Path]) -> Comparison:
+def compare(folders: Sequence[Path]) -> RunComparison:
     """Compare the runs in these folders. Raises RunFolderError if one of them is not that of a finished run, or is damaged."""
     verdicts = [read_verdict(folder) for folder in folders]
     facts = [read_facts(folder) for folder in folders]
     names = tuple(str(folder) for folder in folders)
     known = all("settings" in fact for fact in facts)
     settings = _different([_system(fact) | _settings(fact["settings"]) for fact in facts]) if known else []
-    return Comparison(
+    return RunComparison(
         names,
         tuple(map(sentence, verdicts)),
         tuple(_obstacles(names, verdicts, facts, settings)),

@@ -10,7 +10,7 @@ from typing import Any, Final
 from node import escape
 from sim.virtual.trace import Moment
 
-TEXT_LIMIT: Final = 400
+MAX_TEXT_CHARS: Final = 400
 """Maximum number of characters that a report shows of one text. Longer texts end in an ellipsis."""
 
 
@@ -50,7 +50,7 @@ class RunFacts:
     trace_hash: str = ""
 
 
-def clean(value: Any, most: int = TEXT_LIMIT) -> str:
+def clean(value: Any, most: int = MAX_TEXT_CHARS) -> str:
     """Convert any value to one line of text, and cut it to `most` characters.
 
     Then escapes control characters and lone surrogates, so that no value can control a terminal or break a page. The escapes can

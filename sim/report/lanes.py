@@ -3,7 +3,7 @@ between the lanes. Faults are above them, and clients below.
 
 If the run violated a safety property, the page first shows the time around this violation. The page needs no other files, because
 it contains its data (as JSON), scripts and styles (`lanes_page/`). Without scripts and in print, it shows an SVG of the run
-instead (`sim.report.overview`). The size of a page is limited (`SIZE_LIMIT`). For a larger run, the items farthest from the
+instead (`sim.report.overview`). The size of a page is limited (`MAX_PAGE_BYTES`). For a larger run, the items farthest from the
 violation are left out, messages first. The page says how many and in which time range.
 """
 
@@ -25,7 +25,7 @@ from sim.report.overview import overview, pack
 from sim.report.story import Story, build_story
 from sim.virtual.trace import Trace
 
-SIZE_LIMIT: Final = 4_800_000
+MAX_PAGE_BYTES: Final = 4_800_000
 """Maximum size of a page in bytes."""
 CLIENT_ROWS: Final = 5
 """Maximum number of rows for one client. Further concurrent operations share rows."""
@@ -53,7 +53,7 @@ def render(
     history: Sequence[Operation],
     schedule: Sequence[Fault],
     facts: RunFacts,
-    size_limit: int = SIZE_LIMIT,
+    size_limit: int = MAX_PAGE_BYTES,
 ) -> Path:
     """Write the page and return its path. Raises OSError."""
     path.write_text(page(trace, history, schedule, facts, size_limit), encoding="utf-8")
@@ -61,7 +61,7 @@ def render(
 
 
 def page(
-    trace: Trace, history: Sequence[Operation], schedule: Sequence[Fault], facts: RunFacts, size_limit: int = SIZE_LIMIT
+    trace: Trace, history: Sequence[Operation], schedule: Sequence[Fault], facts: RunFacts, size_limit: int = MAX_PAGE_BYTES
 ) -> str:
     """Return the page as text of at most `size_limit` bytes. The page without data already needs about 100,000."""
     story = build_story(trace, history, schedule, facts)

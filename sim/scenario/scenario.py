@@ -16,18 +16,18 @@ from pathlib import Path
 from typing import Annotated, Any, Final, TypeVar
 
 from consensus.bft.committee import Committee, CommitteeError
-from consensus.quorum import majority, most_witnesses
+from consensus.quorum import majority, max_witnesses
 from node import escape
 from node.formats import take_version
 from node.io.config import config, plugins
 from node.io.config.config import MachineName, ProtocolName
 from node.io.config.plugins import PluginError, ProtocolDescription
 from node.io.documents import read_text, read_toml
-from node.io.schema import Keys, Number, Parsed, Reader, Share, Whole, bounds, shown, suggest, text_of_form
+from node.io.schema import Keys, Number, ParsedText, Reader, Share, Whole, bounds, shown, suggest, text_of_form
 from sim.check.verdict import Requirements
 from sim.faults import catalogue, shapes
 from sim.faults.byzantine import naming
-from sim.faults.byzantine.naming import LiarsError
+from sim.faults.byzantine.naming import ByzantineSetupError
 from sim.faults.shapes import Setting
 
 FOLDER: Final = Path(__file__).parents[1] / "scenarios"
@@ -36,7 +36,7 @@ FORMAT: Final = 1
 MAX_NODES: Final = 25
 """The largest number of nodes that a local cluster supports."""
 DAY: Final = 86_400.0
-HOUR: Final = 3_600.0
+HOUR_S: Final = 3_600.0
 """A day and an hour in seconds."""
 HOUR_MS: Final = 3_600_000
 ALL: Final = "all"
@@ -100,7 +100,7 @@ class ClusterShape:
     """Values that replace those of [storage] in each node's configuration."""
     rank_per_s: Annotated[float, Number(0, 1_000_000)] = 0.0
     """Rank requests per second that one node can answer. 0: no limit."""
-    cold_s: Annotated[float, Number(0, HOUR)] = 0.0
+    cold_s: Annotated[float, Number(0, HOUR_S)] = 0.0
     """For this many seconds after its start, a node answers only a quarter of `rank_per_s`."""
 
     @property
@@ -132,7 +132,7 @@ class ByzantineNode:
 
 
 @dataclass(slots=True, frozen=True)
-class Writing:
+class WriteLoad:
     """Table [writes]: training data for the ranking model. Each command contains interactions (user, item) from a recorded
     stream. The commands are sent at a fixed rate, whether or not earlier ones were answered."""
 
@@ -144,7 +144,7 @@ class Writing:
     """How many interactions of the stream are replayed. 0: all."""
     before: Annotated[int, Whole(0, 100_000_000)] = 0
     """How many of those are written at full speed before the load begins."""
-    deadline_s: Annotated[float, Number(0.01, HOUR)] = 30.0
+    deadline_s: Annotated[float, Number(0.01, HOUR_S)] = 30.0
     """A client gives up a write after this time; its outcome may stay unknown."""
 
 
@@ -176,13 +176,13 @@ class Ranking:
 
 
 @dataclass(slots=True, frozen=True)
-class Served:
+class ServiceThreshold:
     """Tables [steady] and [stop]: a threshold for the share of requests answered in time. `Scenario.steady` and
     `Scenario.stop` say what happens below it."""
 
     in_time: Share = 0.0
     """Lowest acceptable share of rank requests (or of key-value reads) answered in time. 0: not checked."""
-    seconds: Annotated[float, Number(0.5, HOUR)] = 3.0
+    seconds: Annotated[float, Number(0.5, HOUR_S)] = 3.0
     """Length of the time window over which the share is measured."""
 
 
@@ -205,7 +205,7 @@ class PowerCut:
 
     at_s: Annotated[float, Number(0, DAY)]
     """When the power fails, in seconds after the load began."""
-    dark_s: Annotated[float, Number(0.01, HOUR)]
+    dark_s: Annotated[float, Number(0.01, HOUR_S)]
     """How long it is off, in seconds."""
     domain: str
     """A domain's name, or one of: `leader`, the leader's domain; `untouched`, a domain that has not been cut yet; `all`, every
@@ -213,7 +213,7 @@ class PowerCut:
     with power. `leader` and `untouched` never select a domain with Byzantine nodes."""
     trap: bool = False
     """Let the power fail exactly when a node has written to its disk and not yet called fsync."""
-    battery_s: Annotated[float, Number(0, HOUR)] = 0.0
+    battery_s: Annotated[float, Number(0, HOUR_S)] = 0.0
     """For this many seconds before the cut, the domain runs on battery, and its nodes are informed."""
     network: bool = False
     """Only the domain's network loses power. Its nodes keep running but cannot be reached."""
@@ -222,15 +222,15 @@ class PowerCut:
 
 
 @dataclass(slots=True, frozen=True)
-class FaultPlan:
+class ScenarioFault:
     """Table [[faults]]: one fault of links, a process or a disk. It can also be additional load, or a change of the members. The
     power stays on."""
 
     at_s: Annotated[float, Number(0, DAY)]
     """When the fault begins, in seconds after the load began."""
-    for_s: Annotated[float, Number(0.01, HOUR)]
+    for_s: Annotated[float, Number(0.01, HOUR_S)]
     """How long it lasts, in seconds."""
-    kind: Annotated[str, Parsed(catalogue.scenario_kind)]
+    kind: Annotated[str, ParsedText(catalogue.scenario_kind)]
     """A name in `sim.faults.catalogue.IN_SCENARIOS`, which says what each kind does and which of the keys below it has."""
     shape: str = ""
     """Faults of links only: a rule that selects links, such as `bridge`, optionally with a direction, as in `bridge:out`.
@@ -318,7 +318,7 @@ class Workload:
     """Shares of the three consistency levels among the reads. They must add up to 1."""
     max_age_ms: Annotated[int, Whole(0, HOUR_MS)] = 1000
     """Largest age of the state that answers a `bounded` read."""
-    deadline_s: Annotated[float, Number(0.01, HOUR)] = 2.0
+    deadline_s: Annotated[float, Number(0.01, HOUR_S)] = 2.0
     """A client gives up a write after this time; its outcome stays unknown."""
     patience_ms: Annotated[int, Whole(1, HOUR_MS)] = 1000
     """A read that gets no answer within this time has failed."""
@@ -331,19 +331,19 @@ class Scenario:
     name: ScenarioName
     title: _Line
     cluster: ClusterShape
-    writes: Writing
+    writes: WriteLoad
     rank: Ranking
     cuts: tuple[PowerCut, ...]
-    faults: tuple[FaultPlan, ...]
+    faults: tuple[ScenarioFault, ...]
     workload: Workload
     require: Requirements
     protections: Protections = Protections()
     hypothesis: _Line = ""
     """What the experiment should confirm or refute, as text for people."""
-    steady: Served = Served()
+    steady: ServiceThreshold = ServiceThreshold()
     """Checked just before the first cut or fault. If the share is below this threshold, no fault is injected and the run is void
     (it proves nothing)."""
-    stop: Served = Served()
+    stop: ServiceThreshold = ServiceThreshold()
     """If the share falls below this threshold, all power is restored immediately and the run ends."""
     evaluate_last: Annotated[int, Whole(1, 100_000_000)] = 50_000
     """How many interactions at the end of the replayed stream are used to measure ranking quality."""
@@ -500,7 +500,7 @@ def _check_shape(shape: ClusterShape, where: str) -> None:
     """Check that the numbers in [cluster] fit together."""
     if shape.founders > shape.nodes or (shape.founders and shape.protocol != "raft"):
         raise ScenarioError(f"{where}: [cluster] founders must be at most the number of nodes, and needs the protocol raft")
-    most = most_witnesses(shape.nodes)
+    most = max_witnesses(shape.nodes)
     if shape.witnesses > most or (shape.witnesses and shape.protocol != "raft"):
         raise ScenarioError(
             f"{where}: [cluster] witnesses: at most {most} of {shape.nodes} nodes, and only with the protocol raft"
@@ -562,9 +562,9 @@ def _check_liars(scenario: Scenario, where: str) -> None:
     strategies = {liar.node: liar.strategy for liar in scenario.liars}
     try:
         if len(strategies) < len(scenario.liars):
-            raise LiarsError("a node can have only one strategy; `whimsical` alternates between several")
+            raise ByzantineSetupError("a node can have only one strategy; `whimsical` alternates between several")
         naming.check(strategies, scenario.cluster.node_names, None if committee is None else committee.lie)
-    except LiarsError as error:
+    except ByzantineSetupError as error:
         raise ScenarioError(f"{where}: [[liars]] {error}") from None
     spared = {scenario.cluster.domain_of[node] for node in strategies}
     if any(cut.domain == "untouched" for cut in scenario.cuts) and len(spared) == scenario.cluster.domains:
@@ -596,7 +596,7 @@ def _check_faults(scenario: Scenario, where: str) -> None:
     _check_order(scenario.faults, where)
 
 
-def _check_fault(fault: FaultPlan, scenario: Scenario, where: str) -> None:
+def _check_fault(fault: ScenarioFault, scenario: Scenario, where: str) -> None:
     """Check that the keys of a fault fit together, and that it names only nodes of the scenario. Raises ScenarioError."""
     if fault.kind not in KINDS:
         raise ScenarioError(f"{where}: unknown kind {shown(fault.kind)}; {suggest(fault.kind, KINDS)}")
@@ -652,7 +652,7 @@ def _check_fault(fault: FaultPlan, scenario: Scenario, where: str) -> None:
             )
 
 
-def _check_length(fault: FaultPlan, scenario: Scenario, where: str) -> None:
+def _check_length(fault: ScenarioFault, scenario: Scenario, where: str) -> None:
     if fault.progress and fault.leaves_quorum(scenario) and fault.for_s * 1000 <= scenario.require.max_progress_ms:
         raise ScenarioError(
             f"{where}: for_s must be longer than [require] max_progress_ms ({scenario.require.max_progress_ms:g} ms) to "
@@ -660,7 +660,7 @@ def _check_length(fault: FaultPlan, scenario: Scenario, where: str) -> None:
         )
 
 
-def _check_order(faults: tuple[FaultPlan, ...], where: str) -> None:
+def _check_order(faults: tuple[ScenarioFault, ...], where: str) -> None:
     times = [fault.at_s for fault in faults]
     if times != sorted(times):
         raise ScenarioError(f"{where}: [[faults]] must be sorted by at_s")

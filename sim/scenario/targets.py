@@ -14,7 +14,7 @@ from typing import Any
 from node.io.config import plugins
 from node.io.config.plugins import ProtocolDescription
 from sim.faults import shapes
-from sim.scenario.scenario import FaultPlan, PowerCut
+from sim.scenario.scenario import PowerCut, ScenarioFault
 
 
 class Undrawable(Exception):
@@ -27,9 +27,9 @@ def stream(seed: int, number: int) -> random.Random:
     return random.Random(f"{seed}/fault/{number}")
 
 
-def new_record(number: int, fault: FaultPlan, leader: str | None, quorum: bool | None = None) -> dict[str, Any]:
+def new_record(number: int, fault: ScenarioFault, leader: str | None, quorum: bool | None = None) -> dict[str, Any]:
     """Returns the initial record of a fault in a run's folder (the keys are in docs/reference/run-folder.md). `quorum`: whether a
-    quorum remains during the fault. If it is None, a majority counts as a quorum (`FaultPlan.quorum`)."""
+    quorum remains during the fault. If it is None, a majority counts as a quorum (`ScenarioFault.quorum`)."""
     return {
         "number": number,
         "label": f"fault {number}",
@@ -46,7 +46,7 @@ def new_record(number: int, fault: FaultPlan, leader: str | None, quorum: bool |
     }
 
 
-def directions(fault: FaultPlan, domains: Mapping[str, str], leader: str | None, rng: random.Random) -> list[shapes.Pair]:
+def directions(fault: ScenarioFault, domains: Mapping[str, str], leader: str | None, rng: random.Random) -> list[shapes.Pair]:
     """Returns the links that a fault affects, as pairs (sender, receiver). `domains`: node -> domain, in the order of the nodes.
     Raises Undrawable if the fault needs a leader and there is none."""
     nodes = list(domains)
@@ -64,7 +64,7 @@ def directions(fault: FaultPlan, domains: Mapping[str, str], leader: str | None,
     return found
 
 
-def victim(fault: FaultPlan, nodes: Sequence[str], leader: str | None, rng: random.Random) -> str:
+def victim(fault: ScenarioFault, nodes: Sequence[str], leader: str | None, rng: random.Random) -> str:
     """Returns the node that a fault of a process affects. `nodes`: those that `follower` and `any` may mean. Raises Undrawable if
     the fault affects the leader or one of them, and there is none."""
     if fault.node == "leader":

@@ -20,7 +20,7 @@ _NO_MESSAGE: Final = 10037
 _READS_AT_ONCE: Final = 100
 
 
-class Connection:
+class NatsClient:
     """The library's client, with an event loop that runs during calls."""
 
     def __init__(self, node: Node) -> None:
@@ -90,27 +90,27 @@ class Nats(System):
         file.write_text(json.dumps(values, indent=2, ensure_ascii=False) + "\n", encoding="utf-8")
         return [locate("nats-server") or "nats-server", "--config", file]
 
-    def connect(self, node: Node) -> Connection:
-        return Connection(node)
+    def connect(self, node: Node) -> NatsClient:
+        return NatsClient(node)
 
-    def create(self, connection: Connection, cluster: Sequence[Node]) -> None:
+    def create(self, connection: NatsClient, cluster: Sequence[Node]) -> None:
         replicas = min(len(cluster), 5)  # the most that JetStream allows
         connection.run(connection.jetstream.add_stream(name=_STREAM, subjects=[f"{_STREAM}.*"], num_replicas=replicas))
 
-    def ready(self, connection: Connection) -> bool:
+    def ready(self, connection: NatsClient) -> bool:
         self.read_many(connection, ["ready"])
         return True
 
-    def write(self, connection: Connection, key: str, value: str) -> None:
+    def write(self, connection: NatsClient, key: str, value: str) -> None:
         try:
             connection.run(connection.jetstream.publish(f"{_STREAM}.{key}", value.encode()))
         except NoStreamResponseError:
             raise Refused("no leader of the stream listens") from None
 
-    def read(self, connection: Connection, key: str) -> str | None:
+    def read(self, connection: NatsClient, key: str) -> str | None:
         return connection.run(_last(connection, key))
 
-    def read_many(self, connection: Connection, keys: Sequence[str]) -> Mapping[str, str]:
+    def read_many(self, connection: NatsClient, keys: Sequence[str]) -> Mapping[str, str]:
         """Writes first. A new leader may answer reads before it has applied its log, which would look like lost writes."""
         self.write(connection, "_barrier", "1")
 
@@ -121,7 +121,7 @@ class Nats(System):
         values = [value for part in parts for value in connection.run(read(part))]
         return {key: value for key, value in zip(keys, values, strict=True) if value is not None}
 
-    def leads(self, connection: Connection) -> bool:
+    def leads(self, connection: NatsClient) -> bool:
         cluster = connection.run(connection.jetstream.stream_info(_STREAM)).cluster
         return cluster is None or cluster.leader == connection.node.name
 
@@ -133,7 +133,7 @@ class NatsDefaultSync(Nats):
     sync_interval = ""
 
 
-async def _last(connection: Connection, key: str) -> str | None:
+async def _last(connection: NatsClient, key: str) -> str | None:
     """Not a "direct get", which any replica may answer."""
     try:
         message = await connection.jetstream.get_last_msg(_STREAM, f"{_STREAM}.{key}")

@@ -42,7 +42,7 @@ _READS_AT_ONCE: Final = 100
 _configuring: Final = threading.Lock()
 
 
-class Connection(SyncClient):
+class SharedClient(SyncClient):
     """A client of the whole cluster that asks one node first. All who ask that node share it: with a thread and a TLS connection
     to every node for each of them, a small machine would do nothing but handshakes."""
 
@@ -52,7 +52,7 @@ class Connection(SyncClient):
         super().__init__(address.members, address.tls, cluster=address.cluster)
 
 
-_shared: Final[dict[Node, Connection]] = {}
+_shared: Final[dict[Node, SharedClient]] = {}
 _sharing: Final = threading.Lock()
 
 
@@ -72,15 +72,15 @@ class Ridethrough(System):
             _configure(node, cluster)
         return [*module_command("node.io"), "--config", node.config / CONFIG]
 
-    def connect(self, node: Node) -> Connection:
+    def connect(self, node: Node) -> SharedClient:
         socket.create_connection((node.host, node.port), TIMEOUT_S).close()  # the client itself would wait for the node
         with _sharing:
             if node not in _shared:
-                _shared[node] = Connection(node)
+                _shared[node] = SharedClient(node)
             _shared[node].users += 1
             return _shared[node]
 
-    def close(self, connection: Connection) -> None:
+    def close(self, connection: SharedClient) -> None:
         with _sharing:
             connection.users -= 1
             if connection.users:
@@ -88,20 +88,20 @@ class Ridethrough(System):
             del _shared[connection.place]
         connection.close()
 
-    def ready(self, connection: Connection) -> bool:
+    def ready(self, connection: SharedClient) -> bool:
         async def ask(client: Client) -> bool:
             await client.status(connection.node, timeout_s=TIMEOUT_S)  # waits for the connection to this very node
             return (await _query(client, connection.node, "ready"))[0] == connection.node
 
         return connection.run(ask)
 
-    def write(self, connection: Connection, key: str, value: str) -> None:
+    def write(self, connection: SharedClient, key: str, value: str) -> None:
         _submit(connection, kv.put(key.encode(), value.encode()))
 
-    def read(self, connection: Connection, key: str) -> str | None:
+    def read(self, connection: SharedClient, key: str) -> str | None:
         return connection.run(lambda client: _query(client, connection.node, key))[1]
 
-    def read_many(self, connection: Connection, keys: Sequence[str]) -> Mapping[str, str]:
+    def read_many(self, connection: SharedClient, keys: Sequence[str]) -> Mapping[str, str]:
         found = {}
         left = iter(keys)
 
@@ -121,10 +121,10 @@ class Ridethrough(System):
             raise errors.exceptions[0] from None
         return found
 
-    def compare_and_set(self, connection: Connection, key: str, expected: str, value: str) -> bool:
+    def compare_and_set(self, connection: SharedClient, key: str, expected: str, value: str) -> bool:
         return _submit(connection, kv.cas(key.encode(), expected.encode(), value.encode())) == OK
 
-    def leads(self, connection: Connection) -> bool:
+    def leads(self, connection: SharedClient) -> bool:
         return connection.status(connection.node, timeout_s=TIMEOUT_S)["role"] == "leader"
 
 
@@ -154,7 +154,7 @@ async def _query(client: Client, node: str, key: str) -> tuple[str, str | None]:
     return answer.node, None if value is None else value.decode(errors="replace")
 
 
-def _submit(connection: Connection, command: bytes) -> int:
+def _submit(connection: SharedClient, command: bytes) -> int:
     """Return the code of a command's result."""
     try:
         code, *details = msgpack.unpackb(connection.submit(command, deadline_s=TIMEOUT_S).result)

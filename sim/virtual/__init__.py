@@ -17,16 +17,19 @@ from typing import TYPE_CHECKING
 from consensus.lazy_exports import export_lazily
 
 if TYPE_CHECKING:
-    from sim.virtual.environment import Course, Running
+    from sim.virtual.environment import ActiveFault, Course
+    from sim.virtual.environment import ActiveFault as Running  # the name in earlier releases
     from sim.virtual.faults.kind import UNTIL_THE_END, Kind
-    from sim.virtual.host import TURN, Host
+    from sim.virtual.host import TURN_US, Host
+    from sim.virtual.host import TURN_US as TURN  # the name in earlier releases
     from sim.virtual.oracles.oracle import Oracle
     from sim.virtual.plan import Plan
     from sim.virtual.subjects import MachineSubject, ProtocolSubject
     from sim.virtual.world import World
 
 __all__ = [
-    "TURN", "UNTIL_THE_END", "Course", "Host", "Kind", "MachineSubject", "Oracle", "Plan", "ProtocolSubject", "Running", "World",
+    "TURN", "TURN_US", "UNTIL_THE_END", "ActiveFault", "Course", "Host", "Kind", "MachineSubject", "Oracle", "Plan",
+    "ProtocolSubject", "Running", "World",
 ]  # fmt: skip
 
 export_lazily(__name__)

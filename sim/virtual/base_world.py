@@ -9,14 +9,14 @@ from collections.abc import Sequence
 from consensus.core import NEVER, Core
 from sim.faults.fault import Fault
 from sim.virtual.clients.client import Client, ClientWorld
-from sim.virtual.environment import Course, Running
+from sim.virtual.environment import ActiveFault, Course
 from sim.virtual.host import of_host
 
 
 class BaseWorld(ClientWorld):
     """The hosts, links, clients and faults of a run. `World` creates them."""
 
-    running: list[Running]
+    running: list[ActiveFault]
     """The faults of the schedule and the injected ones, whether or not they are active."""
 
     def make_client(self, name: str) -> Client:
@@ -46,20 +46,20 @@ class BaseWorld(ClientWorld):
         """Raise FaultError if one of the faults is invalid."""
         raise NotImplementedError
 
-    def course_of(self, running: Running) -> Course:
+    def course_of(self, running: ActiveFault) -> Course:
         """Returns a new generator that carries out the fault."""
         raise NotImplementedError
 
-    def inject(self, fault: Fault) -> Running:
+    def inject(self, fault: Fault) -> ActiveFault:
         """Start a fault now. Its times `at` and `until` are ignored: it lasts until `end_fault`, unless it ends by itself. Has no
         effect after the first part of the run, the one with faults. Raises FaultError if the fault is invalid."""
         self.check_faults([fault])
-        running = Running(self, fault)
+        running = ActiveFault(self, fault)
         self.running.append(running)
         self._begin(running)
         return running
 
-    def _begin(self, running: Running) -> None:
+    def _begin(self, running: ActiveFault) -> None:
         """Start a fault for the first time, if the part of the run with faults has not ended."""
         if self.phase != "faults":
             return  # an edited schedule may contain faults that begin after this part
@@ -68,12 +68,12 @@ class BaseWorld(ClientWorld):
             self.trace.tell(self.timeline.now, "fault", number=fault.number, name=running.label, text=str(fault))
         self.start(running)
 
-    def start(self, running: Running) -> None:
+    def start(self, running: ActiveFault) -> None:
         """Start a fault, for the first time or again. `end_fault` ends it."""
         running.course = self.course_of(running)
         self._step(running)
 
-    def _step(self, running: Running) -> None:
+    def _step(self, running: ActiveFault) -> None:
         """Run the generator of a fault until it yields a number of microseconds, and schedule its next step after that time."""
         course = running.course
         if course is None:
@@ -86,14 +86,14 @@ class BaseWorld(ClientWorld):
         if wait < NEVER:
             self.timeline.after(wait, self._step, running)
 
-    def end_fault(self, running: Running) -> None:
+    def end_fault(self, running: ActiveFault) -> None:
         """End a fault if it is still active."""
         course = running.course
         if course is not None:
             course.close()
             self._ended(running)
 
-    def _ended(self, running: Running) -> None:
+    def _ended(self, running: ActiveFault) -> None:
         running.course = None
         if self.trace is not None:
             self.trace.tell(self.timeline.now, "calm", number=running.fault.number)

@@ -41,7 +41,7 @@ from sim.virtual.clients.dialling import Dialler
 from sim.virtual.clients.trio_clock import WorldClock
 from sim.virtual.disk.faults import overwrite
 from sim.virtual.disk.unsynced_bytes import FATES, LOST
-from sim.virtual.environment import Running
+from sim.virtual.environment import ActiveFault
 from sim.virtual.host import Host
 from sim.virtual.network import Condition, Link
 from sim.virtual.oracles.raft_features import LeaderStability
@@ -57,13 +57,13 @@ ATTACK: Final = "attack"
 """Key in `VirtualCluster._under_way` for an attack: a hostile client, or a program that only uses CPU time."""
 SHUTDOWN_S: Final = 0.1
 """Time that an orderly shutdown takes."""
-UNSYNCED_WAIT: Final = 2_000_000
+UNSYNCED_WAIT_US: Final = 2_000_000
 """Maximum microseconds to wait until a node has unsynced bytes."""
-UNSYNCED_POLL: Final = 50
+UNSYNCED_POLL_US: Final = 50
 """Microseconds between two checks for unsynced bytes. Shorter than any sync."""
 
 
-class PairFault(Running):
+class PairFault(ActiveFault):
     """Counts the effects of a link fault on the messages from node `pair[0]` to node `pair[1]`."""
 
     def __init__(self, world: World, fault: Fault, pair: Pair) -> None:
@@ -138,7 +138,7 @@ class VirtualCluster:
         self._link_faults: dict[str, tuple[Fault, list[PairFault]]] = {}
         self._under_way: dict[str, Fault] = {}
         """Power cuts, pauses, kills, disk hangs and attacks that have not ended, by domain, node or `ATTACK`."""
-        self._lying: list[Running] = []
+        self._lying: list[ActiveFault] = []
         self._real_s = 0.0
         self.violation = ""
         """The violation that ended the run, with the name of the oracle first."""
@@ -168,7 +168,7 @@ class VirtualCluster:
         if world.protocol.liar is None:
             raise ScenarioError(f"[[liars]]: the protocol {world.protocol.name} does not tolerate Byzantine nodes")
         strategy = world.protocol.liar(world, node.id, node.lies, world.streams.of(f"liar/{node.id}"))
-        running = Running(world, self._begin("byzantine", {"node": node.id, "variant": node.lies}))
+        running = ActiveFault(world, self._begin("byzantine", {"node": node.id, "variant": node.lies}))
         self._lying.append(running)
         world.hosts[node.id].lie(strategy, running)
 
@@ -249,7 +249,7 @@ class VirtualCluster:
 
     async def cut(self, domain: str, trap: bool, seed: int) -> CutEffects:
         """Cut the power of a domain, or of all with `ALL`. `trap`: first wait until a node has unsynced bytes, but at most
-        `UNSYNCED_WAIT`. `seed` is ignored; the seed of the run decides what happens to unsynced bytes. Raises Undrawable if a
+        `UNSYNCED_WAIT_US`. `seed` is ignored; the seed of the run decides what happens to unsynced bytes. Raises Undrawable if a
         domain already has no power."""
         domains = list(dict.fromkeys(self._domains.values())) if domain == ALL else [domain]
         for name in domains:
@@ -278,15 +278,15 @@ class VirtualCluster:
         return CutEffects(now, bool(with_unsynced), sum(loss.dropped_bytes for loss in losses), torn)
 
     async def _wait_for_unsynced_bytes(self, hosts: Sequence[Host]) -> None:
-        """Wait until one of the nodes has unsynced bytes, but at most `UNSYNCED_WAIT` microseconds."""
-        found, until = trio.Event(), self.now() + UNSYNCED_WAIT
+        """Wait until one of the nodes has unsynced bytes, but at most `UNSYNCED_WAIT_US` microseconds."""
+        found, until = trio.Event(), self.now() + UNSYNCED_WAIT_US
 
         def look(_: Any) -> None:
             if self.now() >= until or any(host.running and host.disk.unsynced_bytes for host in hosts):
                 found.set()
                 self._clock.wake()
             else:
-                self.world.timeline.after(UNSYNCED_POLL, look)
+                self.world.timeline.after(UNSYNCED_POLL_US, look)
 
         self.world.timeline.after(0, look)
         await found.wait()
@@ -363,7 +363,7 @@ class VirtualCluster:
     async def hang(self, node: str) -> int:
         """Let a node's disk hang: no sync returns until `unhang`."""
         done = self._begin_on_node(node, "hang")
-        self.world.hosts[node].stall = Running(self.world, self._under_way[node])
+        self.world.hosts[node].stall = ActiveFault(self.world, self._under_way[node])
         return done
 
     async def unhang(self, node: str) -> int:

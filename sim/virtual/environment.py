@@ -142,7 +142,7 @@ class Environment:
             self.note_divergence(node, index, f"it may have installed a snapshot from {senders[0]}, whose state had diverged")
 
 
-class Running:
+class ActiveFault:
     """A fault of a run and its effects. `label`: the name under which the effects are counted."""
 
     def __init__(self, world: Environment, fault: Fault) -> None:
@@ -180,14 +180,14 @@ class Overrides:
     active faults. If faults overlap, the one that has begun last decides."""
 
     def __init__(self) -> None:
-        self._values: dict[Hashable, list[tuple[Running | None, Any]]] = {}
+        self._values: dict[Hashable, list[tuple[ActiveFault | None, Any]]] = {}
 
-    def begin(self, setting: Hashable, by: Running, value: Any, present: Any) -> Any:
+    def begin(self, setting: Hashable, by: ActiveFault, value: Any, present: Any) -> Any:
         """Record that a fault changes a setting to `value`, and return `value`. `present`: what the setting is now."""
         self._values.setdefault(setting, [(None, present)]).append((by, value))
         return value
 
-    def end(self, setting: Hashable, by: Running) -> Any:
+    def end(self, setting: Hashable, by: ActiveFault) -> Any:
         """Return what the setting must be after this fault has ended."""
         left = self._values[setting] = [one for one in self._values[setting] if one[0] is not by]
         value = left[-1][1]

@@ -24,13 +24,13 @@ GENERAL_BUDGET_S: Final = 0.5
 """Time limit of the general checker in seconds. Nearly all histories take milliseconds. If the time is not enough, for example
 because many writes on one key have an unknown outcome, the run passes, and its notes say so."""
 
-LONG_ENTRY: Final = 250
+LONG_ENTRY_BYTES: Final = 250
 """The check for overdue snapshots counts at most this many bytes for each entry, because very long entries may arrive while a
 snapshot is being written."""
-SLOW_SNAPSHOT: Final = 10_000_000
+SLOW_SNAPSHOT_US: Final = 10_000_000
 """A time in microseconds in which even the slowest simulated disk can write a snapshot."""
 OVERDUE: Final = 4
-"""A snapshot is overdue when the log has grown by this multiple of `Settings.snapshot_bytes` + LONG_ENTRY."""
+"""A snapshot is overdue when the log has grown by this multiple of `Settings.snapshot_bytes` + LONG_ENTRY_BYTES."""
 
 
 def check_run(world: BaseWorld) -> None:
@@ -110,7 +110,7 @@ def _check_snapshots(world: BaseWorld, log: list[bytes]) -> None:
     if not _overdue(world, log):
         return
     # A disk may still be busy with a snapshot that it began while it was slow.
-    world.timeline.run_until(world.timeline.now + SLOW_SNAPSHOT, lambda: not _overdue(world, log))
+    world.timeline.run_until(world.timeline.now + SLOW_SNAPSHOT_US, lambda: not _overdue(world, log))
     for name, (reached, size) in _overdue(world, log).items():
         raise Violation(
             "journal length",
@@ -122,16 +122,16 @@ def _check_snapshots(world: BaseWorld, log: list[bytes]) -> None:
 
 def _overdue(world: BaseWorld, log: list[bytes]) -> dict[str, tuple[int, int]]:
     """Returns the nodes that should have taken another snapshot: name -> (log index of the last one, bytes since then)."""
-    most = OVERDUE * (world.settings.snapshot_bytes + LONG_ENTRY)
+    most = OVERDUE * (world.settings.snapshot_bytes + LONG_ENTRY_BYTES)
     found: dict[str, tuple[int, int]] = {}
-    if len(log) * LONG_ENTRY <= most:
+    if len(log) * LONG_ENTRY_BYTES <= most:
         return found
     for host in world.hosts.values():
         replica = host.replica
         if replica is None or replica.quarantined or host.name in world.diverged or replica.abilities.snapshots_at_checkpoints:
             continue
         reached = world.snapshots.get(host.name, 0)
-        size = sum([min(len(entry), LONG_ENTRY) for entry in log[reached:]])
+        size = sum([min(len(entry), LONG_ENTRY_BYTES) for entry in log[reached:]])
         if size > most:
             found[host.name] = reached, size
     return found

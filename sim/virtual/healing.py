@@ -17,19 +17,19 @@ from sim.virtual.base_world import BaseWorld
 from sim.virtual.environment import Verdict
 from sim.virtual.faults.lasting import add_permanent_fault, stay_byzantine
 from sim.virtual.faults.members import Operator
-from sim.virtual.host import TURN
+from sim.virtual.host import TURN_US
 from sim.virtual.oracles.oracle import Violation
 from sim.virtual.oracles.raft_quorums import can_work, is_quorum, voters_of
 
-MEMBERS_AGAIN: Final = 300_000
+MEMBERS_AGAIN_US: Final = 300_000
 """Microseconds after which a change of the members is requested again."""
-READ_TIMEOUT: Final = 200_000
+READ_TIMEOUT_US: Final = 200_000
 """Deadline of a linearizable read in microseconds."""
 ATTACK_SHARE: Final = 0.6
 """Share of the runs with hostile clients in which one of them attacks again after the scheduled faults."""
-QUERY_WAIT: Final = 100_000
+QUERY_WAIT_US: Final = 100_000
 """Microseconds without an answer after which a query is repeated."""
-HEAD_START: Final = 500_000
+HEAD_START_US: Final = 500_000
 """Microseconds between the start of the attack and the first query."""
 
 
@@ -84,7 +84,7 @@ class Healing:
         world.power.restore_all()
         for host in world.hosts.values():
             host.set_battery(False)
-            host.turn_cost = TURN
+            host.turn_cost = TURN_US
             host.slowness = 1
             host.trap = None
             host.stop_lying()
@@ -99,7 +99,7 @@ class Healing:
         self.heal()
         wanted = [name for name in world.names if not world.hosts[name].lost]
         world.tell_phase("members", f"everything is repaired, and {', '.join(wanted)} become members")
-        asked = -MEMBERS_AGAIN
+        asked = -MEMBERS_AGAIN_US
 
         def done() -> bool:
             nonlocal asked
@@ -111,7 +111,7 @@ class Healing:
             is_committed = core.state.commit_index >= log.membership_index
             if is_committed and not log.membership.changing and sorted(log.membership.voters) == sorted(wanted):
                 return True
-            if world.timeline.now - asked >= MEMBERS_AGAIN:
+            if world.timeline.now - asked >= MEMBERS_AGAIN_US:
                 asked = world.timeline.now
                 Operator(world.hosts[core.node]).ask(wanted)
             return False
@@ -313,8 +313,8 @@ class Healing:
                 if operation is not None and operation.outcome == "ok":
                     continue
                 found.append(name)
-                if operation is None or world.timeline.now - operation.invoke > 2 * READ_TIMEOUT:
-                    asked[name] = client.ask(name, Consistency.LINEARIZABLE, READ_TIMEOUT)
+                if operation is None or world.timeline.now - operation.invoke > 2 * READ_TIMEOUT_US:
+                    asked[name] = client.ask(name, Consistency.LINEARIZABLE, READ_TIMEOUT_US)
             return found
 
         enough = 1 if world.protocol.vital else len(asked)
@@ -415,7 +415,7 @@ class LastingAttack:
             [name for name in world.names if name not in world.witnesses] if attack else ()
         )
         """Nodes that have not answered yet -> the latest query to them."""
-        self._asks_from = world.timeline.now + HEAD_START
+        self._asks_from = world.timeline.now + HEAD_START_US
 
     def silent(self) -> list[str]:
         """Returns the nodes that could answer a query but have not answered any yet. Sends them another one if it is time."""
@@ -431,6 +431,6 @@ class LastingAttack:
             if replica is None or replica.quarantined or host.paused_until > now or name in world.liars or name in world.diverged:
                 continue
             found.append(name)
-            if now >= self._asks_from and (asked is None or now - asked.invoke > QUERY_WAIT):
+            if now >= self._asks_from and (asked is None or now - asked.invoke > QUERY_WAIT_US):
                 self._silent[name] = self._rng.choice(world.clients).ask(name)
         return found

@@ -27,7 +27,7 @@ from node.storage.segment import Identity
 from node.storage.snapshot import SnapshotError
 from sim.virtual.disk.memory_disk import Image, MemoryDisk
 from sim.virtual.disk.unsynced_bytes import PowerLoss
-from sim.virtual.environment import CoreFailed, Environment, Running, Verdict
+from sim.virtual.environment import ActiveFault, CoreFailed, Environment, Verdict
 from sim.virtual.network import Link, Network, Receiver
 from sim.virtual.observers import Forgotten
 from sim.virtual.timeline import Clock
@@ -38,10 +38,10 @@ if TYPE_CHECKING:
 
 
 CLUSTER: Final = "virtual"
-TURN: Final = 200
+TURN_US: Final = 200
 """Microseconds from the start of a turn until the next one can start. A real node needs this time to handle the messages that
 have arrived, to send its own, and to poll its sockets again."""
-RESTART_DELAY: Final = 400_000
+RESTART_DELAY_US: Final = 400_000
 """Microseconds until a process that stopped because of a disk error is started again."""
 
 # An input of a turn has three parts: one of these kinds, and the two values that are named beside it.
@@ -58,22 +58,30 @@ JobPosition = tuple[int, int, Sequence[Op], int, int, int]
 """Where a job continues: (number of the process, lane, operations, index of the next operation, number of the job, time at which
 the last operation began)."""
 
-JOURNAL_SYNC: Final = (120, 500)
+JOURNAL_SYNC_US: Final = (120, 500)
 """Duration of a journal sync in microseconds: the first number, plus a random share of the second."""
-SLOW_JOURNAL_SYNC: Final = 6_000
+SLOW_JOURNAL_SYNC_US: Final = 6_000
 """Duration of one in a hundred journal syncs, in microseconds."""
-SNAPSHOT_SYNC: Final = (500, 8_000)
+SNAPSHOT_SYNC_US: Final = (500, 8_000)
 """Duration of a sync of a snapshot in microseconds: the first number, plus a random share of the second."""
-RETRY_DELAY: Final = 250_000
+RETRY_DELAY_US: Final = 250_000
 """Microseconds until an operation that failed for lack of disk space is retried."""
 
-RESERVE: Final = 16384
+RESERVE_BYTES: Final = 16384
 """Bytes of disk space that are reserved for each segment."""
 
 
 class Host(Receiver):
     """One machine. `replica` is None while its process does not run. `lost` says why the node can never start again; it is empty
-    if the node can start. All times are virtual, in microseconds."""
+    if the node can start. All times are virtual, in microseconds.
+
+    These members are public, for faults, oracles and tests of your own. All others belong to the simulator and may change,
+    although they have no underscore.
+
+    - To read: `name`, `running`, `lost`, `view`, `applied`, `replica`, `disk`.
+    - To change its speed: `turn_cost`, `slowness`, `clock`, `rearm`.
+    - To act on it: `boot`, `kill`, `cut_power`, `leave`, `pause`, `resume`, `wipe`, `restore`, `lie`, `listen`, `handle`.
+    """
 
     def __init__(self, world: Environment, name: str, clock: Clock) -> None:
         self.world = world
@@ -93,15 +101,15 @@ class Host(Receiver):
         """Role, term and other facts of the protocol after the latest turn. None while the process does not run."""
         self.applied = 0
         """Index of the last log entry that the replica has applied."""
-        self.turn_cost = TURN
+        self.turn_cost = TURN_US
         """Time that a turn takes."""
         self.paused_until = 0
         """End of the latest pause."""
-        self.trap: tuple[str, Running, str] | None = None
+        self.trap: tuple[str, ActiveFault, str] | None = None
         """(moment of `TRAPS`, the fault that set the trap, `power` or `kill`): the process ends when it reaches this moment."""
         self.crashed = ""
         """The exception or disk error that ended the last process, if there was one."""
-        self.no_reboot: Running | None = None
+        self.no_reboot: ActiveFault | None = None
         """The fault during which only the process is restarted after a disk error, as systemd and Kubernetes do it."""
         self.on_battery = False
         self.settings = replace(world.settings, witness=True) if name in world.witnesses else world.settings
@@ -109,15 +117,15 @@ class Host(Receiver):
         if (place := world.names.index(name)) < len(world.plan.priorities):
             self.settings = replace(self.settings, priority=world.plan.priorities[place])
         self.disk = MemoryDisk()
-        self.disk.perform(Journal.create_ops(self.identity, reserve=RESERVE))
+        self.disk.perform(Journal.create_ops(self.identity, reserve=RESERVE_BYTES))
         self._power_rng: Random = world.streams.of(f"power/{name}")
-        self.stall: Running | None = None
+        self.stall: ActiveFault | None = None
         """The fault that blocks every sync at present, if there is one."""
         self.stall_journal_only = False
         """Whether `stall` only blocks syncs of the journal."""
         self.slowness = 1
         """Factor by which a sync takes longer than usual."""
-        self.slowed_by: Running | None = None
+        self.slowed_by: ActiveFault | None = None
         """The fault that has set `slowness` last."""
         self.schedule = TurnSchedule(self)
         self.sender = WatchedSender(self)
@@ -193,7 +201,7 @@ class Host(Receiver):
         else:
             self.no_reboot.took_effect("restarts without a reboot")
             self.kill()
-        self.world.timeline.after(RESTART_DELAY, lambda host: host.boot(), self)
+        self.world.timeline.after(RESTART_DELAY_US, lambda host: host.boot(), self)
 
     def core_failed(self, error: Exception) -> None:
         """Handle an exception of a core, replica or state machine: end the run or only the process (see `World`)."""
@@ -231,7 +239,7 @@ class Host(Receiver):
         for hook in world.observers.went_down:
             hook(self)
 
-    def cut_power(self, by: Running | None = None) -> PowerLoss:
+    def cut_power(self, by: ActiveFault | None = None) -> PowerLoss:
         """Cut the power. Memory is lost. Unsynced bytes and file names may be lost or damaged
         (`sim.virtual.disk.unsynced_bytes`), even if the process was killed before. Returns what was lost. `by`: the fault that
         cuts the power, if any. The effects are counted for this fault."""
@@ -251,7 +259,7 @@ class Host(Receiver):
             self._process_ended("power", loss.unsynced_bytes)
         return loss
 
-    def kill(self, by: Running | None = None) -> None:
+    def kill(self, by: ActiveFault | None = None) -> None:
         """End the process at once, like SIGKILL. What it had written survives in the kernel's page cache. `by`: the fault that
         kills the process, if any. The kill is counted for this fault."""
         if self.replica is None:
@@ -368,7 +376,7 @@ class Host(Receiver):
         connection, message = carried
         if self.replica is not None and connection.life == self.life:
             # Client messages wait until the sockets are polled again, so that commands that arrive together share a log entry.
-            self.schedule.queue((_CLIENT, connection, message), self._timeline.now + TURN)
+            self.schedule.queue((_CLIENT, connection, message), self._timeline.now + TURN_US)
 
     def due(self) -> int:
         """The virtual time at which the replica needs its next turn."""
@@ -503,7 +511,7 @@ class Host(Receiver):
         for hook in world.observers.changed:
             hook(self, view)
 
-    def lie(self, strategy: Any, by: Running) -> None:
+    def lie(self, strategy: Any, by: ActiveFault) -> None:
         """Make the node Byzantine: from now on `strategy` decides what it sends."""
         self.lies, self.lied = Lies(self, strategy, by), True
         self.world.liars[self.name] = strategy.name
@@ -694,7 +702,7 @@ class Lies:
     """Makes a node Byzantine, and counts the lies. Its replica stays correct, but a strategy changes the messages that the
     replica sends and receives. `by`: the fault that made the node Byzantine."""
 
-    def __init__(self, host: Host, strategy: Strategy, by: Running) -> None:
+    def __init__(self, host: Host, strategy: Strategy, by: ActiveFault) -> None:
         self._host = host
         self.strategy = strategy
         self._by = by
@@ -845,7 +853,7 @@ class DiskLanes:
                     world.trace.tell(world.timeline.now, "write", host.name, bytes=len(op.data), file=op.name)
         except NoSpace:
             world.count("writes that waited for disk space")
-            world.timeline.after(RETRY_DELAY, self._continue, (life, lane, ops, place, number, world.timeline.now))
+            world.timeline.after(RETRY_DELAY_US, self._continue, (life, lane, ops, place, number, world.timeline.now))
             return
         except DiskError as error:
             world.count("nodes stopped by their disk")
@@ -869,8 +877,8 @@ class DiskLanes:
     def _sync_time(self, lane: int) -> int:
         draw, slowness = self._draw(), self._host.slowness
         if lane != JOURNAL:
-            return (SNAPSHOT_SYNC[0] + int(SNAPSHOT_SYNC[1] * draw)) * slowness
-        return (JOURNAL_SYNC[0] + int(JOURNAL_SYNC[1] * draw) if draw < 0.99 else SLOW_JOURNAL_SYNC) * slowness
+            return (SNAPSHOT_SYNC_US[0] + int(SNAPSHOT_SYNC_US[1] * draw)) * slowness
+        return (JOURNAL_SYNC_US[0] + int(JOURNAL_SYNC_US[1] * draw) if draw < 0.99 else SLOW_JOURNAL_SYNC_US) * slowness
 
 
 class WatchedJournal:
@@ -905,7 +913,7 @@ def recover(host: Host) -> tuple[Replica, list[Record], list[str]]:
     world = host.world
     rng = world.streams.fresh(f"core/{host.name}/{host.life}")
     core = world.protocol.core(host.name, world.first_members, rng, world.plan)
-    found = read_disk(host.disk, host.identity, core, archive=True, reserve=RESERVE)
+    found = read_disk(host.disk, host.identity, core, archive=True, reserve=RESERVE_BYTES)
     machine = world.machine.make()
     if world.observers.entered:
         hooks = [partial(hook, host) for hook in world.observers.entered]

@@ -22,21 +22,21 @@ from sim.virtual.base_world import BaseWorld
 from sim.virtual.faults.lasting import add_permanent_fault, cut_links, make_sluggish
 from sim.virtual.faults.members import Operator, is_sound, with_learners
 from sim.virtual.final_checks import committed
-from sim.virtual.healing import MEMBERS_AGAIN, Healing, Stuck
+from sim.virtual.healing import MEMBERS_AGAIN_US, Healing, Stuck
 from sim.virtual.oracles.oracle import Violation
 from sim.virtual.oracles.raft_quorums import Voters, can_commit, can_work, is_quorum, names_of, voters_of
 
-REST: Final = 1_500_000
+REST_US: Final = 1_500_000
 """The elections have come to an end if no term has begun for this many microseconds."""
-REST_TIMEOUT: Final = 30_000_000
+REST_TIMEOUT_US: Final = 30_000_000
 """Microseconds in which that must happen. Each node may first have to learn that its attempts to hand over fail."""
-NOTICED: Final = 1_000_000
+NOTICED_US: Final = 1_000_000
 """Microseconds after which a node must know which of its links are cut."""
 STEADY: Final = (40_000, 80_000)
 """Pauses of the first client in microseconds. It writes all the time, so that logs differ during elections."""
-OUTAGE: Final = 2_000_000
+OUTAGE_US: Final = 2_000_000
 """Microseconds for which a node is away before it must catch up."""
-LONGEST_TRANSFER: Final = 4_000_000
+LONGEST_TRANSFER_US: Final = 4_000_000
 """A slow link carries a snapshot in at most this many microseconds."""
 DRAWS: Final = 20
 """How often faults or members are drawn again if they leave no quorum."""
@@ -99,7 +99,7 @@ class LastingRounds:
         for host in world.hosts.values():
             if host.slowness > 1:
                 host.slowness = 1
-                self._demand(host.lanes.is_idle, f"the disk of {host.name} has not finished its work", REST_TIMEOUT)
+                self._demand(host.lanes.is_idle, f"the disk of {host.name} has not finished its work", REST_TIMEOUT_US)
 
     def _change_members(self, leader: CoreView, healthy: list[str]) -> None:
         """Ask for other members, of which the healthy nodes are a quorum, too. Voters keep their votes."""
@@ -134,7 +134,7 @@ class LastingRounds:
         leader for nothing."""
         world, left = self._world, self._left()
         hopeless = [name for name in left if not is_quorum(voters, _reached(name, left, cut))]
-        noticed_at, terms = world.timeline.now + NOTICED, dict.fromkeys(hopeless, 0)
+        noticed_at, terms = world.timeline.now + NOTICED_US, dict.fromkeys(hopeless, 0)
 
         def check() -> None:
             for name in hopeless:
@@ -159,18 +159,18 @@ class LastingRounds:
         host.kill()
         self._begin(f"{host.name} is down", [])
         before = len(committed(world) or ())
-        line.run(line.now + OUTAGE)
+        line.run(line.now + OUTAGE_US)
         grown = sum(map(len, (committed(world) or [])[before:]))
         disks = [other.disk for other in world.hosts.values()]
         size = max([len(disk.contents(name)) for disk in disks for name in disk.listing() if name.endswith(".snap")], default=0)
-        world.bulk = 1024 * min(OUTAGE // (1 + grown * 5 // 4), LONGEST_TRANSFER // (1 + size))
+        world.bulk = 1024 * min(OUTAGE_US // (1 + grown * 5 // 4), LONGEST_TRANSFER_US // (1 + size))
         host.boot()
         self._begin(f"{host.name} is back, and a KiB of a snapshot takes {world.bulk} us", [])
 
         def caught_up() -> bool:
             return host.applied >= max(other.applied for other in world.hosts.values())
 
-        self._demand(caught_up, f"{host.name} has not caught up", world.plan.patience + 4 * LONGEST_TRANSFER)
+        self._demand(caught_up, f"{host.name} has not caught up", world.plan.patience + 4 * LONGEST_TRANSFER_US)
 
     # ------------------------------------------------------------------------------------------------------ demands
 
@@ -188,10 +188,10 @@ class LastingRounds:
             nonlocal since, term, before
             if self._term() != term:
                 since, term, before = world.timeline.now, self._term(), [client.done for client in world.clients]
-            return have_written() and world.timeline.now - since >= REST
+            return have_written() and world.timeline.now - since >= REST_US
 
         self._demand(have_written, "no progress", world.plan.patience)
-        self._demand(at_rest, "the elections have not come to an end", REST_TIMEOUT)
+        self._demand(at_rest, "the elections have not come to an end", REST_TIMEOUT_US)
 
     def _demand(self, done: Callable[[], bool], otherwise: str, limit: int) -> None:
         if not self._healing.wait(done, limit):
@@ -211,12 +211,12 @@ class LastingRounds:
             if core is None:
                 return False
             found[:] = [view := core.observe()]
-            if not view.members_settled and world.timeline.now - asked >= MEMBERS_AGAIN:
+            if not view.members_settled and world.timeline.now - asked >= MEMBERS_AGAIN_US:
                 asked = world.timeline.now
                 Operator(world.hosts[view.node]).ask(names_of(voters_of(view.membership)))
             return view.members_settled and view.commit_index > reached
 
-        self._demand(settled, "the members have not settled", REST_TIMEOUT)
+        self._demand(settled, "the members have not settled", REST_TIMEOUT_US)
         return found[0]
 
     def _repaired(self) -> CoreView:

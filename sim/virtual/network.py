@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from consensus import wire
 from node.protocol import Chunk
-from sim.virtual.environment import Environment, Running
+from sim.virtual.environment import ActiveFault, Environment
 from sim.virtual.plan import LinkProperties
 from sim.virtual.streams import between
 
@@ -34,7 +34,7 @@ class Condition:
     kind: str
     """`clog` (messages wait until the fault ends), `loss`, `corrupt`, `capacity` (limited throughput), `delay`, `duplicate` or
     `reorder`."""
-    by: Running
+    by: ActiveFault
     rng: Random
     rate: float = 1.0
     low: int = 0
@@ -98,7 +98,7 @@ class Link:
         self.loss = properties.loss
         self._last = 0
         """Arrival time of the latest message, if messages arrive in order."""
-        self.cuts: list[Running] = []
+        self.cuts: list[ActiveFault] = []
         """The faults that cut the link at present."""
         self.conditions: list[Condition] = []
         self.delayed: list[Any] = []
@@ -115,13 +115,13 @@ class Link:
 
     # ---------------------------------------------------------------------------------------------------- faults
 
-    def cut(self, by: Running) -> None:
+    def cut(self, by: ActiveFault) -> None:
         """From now until `mend`, drop every message that is sent or would arrive. `by`: the fault that cuts the link. Several
         faults may cut it at the same time."""
         self.cuts.append(by)
         self.plain = False
 
-    def mend(self, by: Running) -> None:
+    def mend(self, by: ActiveFault) -> None:
         """Remove the cut by this fault, if there is one."""
         if by in self.cuts:
             self.cuts.remove(by)
@@ -132,7 +132,7 @@ class Link:
         self.conditions.append(condition)
         self.plain = False
 
-    def lift(self, by: Running) -> None:
+    def lift(self, by: ActiveFault) -> None:
         """Remove every condition of a fault. If the link is no longer clogged, its delayed messages are sent."""
         self.conditions = [condition for condition in self.conditions if condition.by is not by]
         self._update_plain()
@@ -306,7 +306,7 @@ class Link:
                 condition.by.took_effect("corrupted, unreadable")
         self._drop(message, number, "corrupt", condition.by, "corrupted")
 
-    def _drop(self, message: Any, number: int, why: str, by: Running | None, effect: str) -> None:
+    def _drop(self, message: Any, number: int, why: str, by: ActiveFault | None, effect: str) -> None:
         """Count a message that is not delivered. `why`: the reason, for the trace. `by`: the fault that caused the loss, if any.
         It counts the effect under the name `effect`."""
         if by is not None:

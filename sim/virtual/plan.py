@@ -14,16 +14,16 @@ from typing import Annotated, Any, Final
 
 from consensus.bft.timing import Timing as BftTiming
 from consensus.hashing import BLOCK_KINDS
-from consensus.quorum import most_witnesses
+from consensus.quorum import max_witnesses
 from consensus.raft import Timing as RaftTiming
-from consensus.raft.membership import MOST_VOTES
+from consensus.raft.membership import MAX_VOTES
 from node.formats import newer
 from node.io.documents import parse_json, read_json
 from node.io.schema import Check, Keys, Reader, Share, Whole, Word, flag, must_be, one_of, pair, shown, texts, word
 from node.settings import Settings
 from sim.faults import fault
 from sim.faults.fault import MAX_US, Fault, ScheduleError
-from sim.faults.rules import MIN_PACE
+from sim.faults.rules import MIN_PACE_US
 
 FORMAT: Final = 1
 MAX_NODES: Final = 31
@@ -129,7 +129,7 @@ class LinkProperties:
 class Load:
     """How clients behave. Times are in microseconds."""
 
-    pause: Annotated[tuple[int, int], pair(MIN_PACE, MAX_US)] = (300_000, 900_000)
+    pause: Annotated[tuple[int, int], pair(MIN_PACE_US, MAX_US)] = (300_000, 900_000)
     """Shortest and longest time between two actions of a client."""
     beat: Annotated[int, _TIME] = 0
     """If above 0, clients act only at multiples of this time, so that many of them send requests at once."""
@@ -137,10 +137,10 @@ class Load:
     """Maximum number of commands in one request."""
     window: Annotated[int, Whole(1, 100_000)] = 8
     """Maximum number of unanswered commands of one client."""
-    patience: Annotated[tuple[int, int], pair(MIN_PACE, MAX_US)] = (60_000, 120_000)
+    patience: Annotated[tuple[int, int], pair(MIN_PACE_US, MAX_US)] = (60_000, 120_000)
     """Shortest and longest time without an answer after which a write or a request for a session is repeated. For a write, the
     time doubles with every attempt, up to `patience_most`."""
-    patience_most: Annotated[int, Whole(MIN_PACE, MAX_US)] = 250_000
+    patience_most: Annotated[int, Whole(MIN_PACE_US, MAX_US)] = 250_000
     queries: Share = 0.8
     """Share of a client's actions that are followed by a query."""
     wander: Share = 0.15
@@ -197,7 +197,7 @@ class Plan:
     """How many of the nodes are members at first (Raft only); 0 means all. The others join the cluster during the run."""
     witnesses: Annotated[int, Whole(0, MAX_NODES)] = 0
     """Number of witnesses (Raft only, `node.settings.Settings.witness`). These are the last of the nodes."""
-    votes: Annotated[int, Whole(1, MOST_VOTES)] = 1
+    votes: Annotated[int, Whole(1, MAX_VOTES)] = 1
     """How many votes the first node has (Raft only). All others have one."""
     over_budget: bool = False
     """Whether faults may damage the disks of more nodes than the protocol tolerates. From then on, no progress is required, and
@@ -283,7 +283,7 @@ def _check(plan: Plan, reader: Reader) -> None:
         reader.problem("committee", f"{list(plan.committee)}: at most {nodes - 1} of {nodes} nodes may fail")
     if plan.founders > nodes or (plan.founders and not raft):
         reader.problem("founders", f"{plan.founders}: at most {nodes}, and only with the protocol raft")
-    most = most_witnesses(nodes)
+    most = max_witnesses(nodes)
     if plan.witnesses > most or (plan.witnesses and not raft):
         reader.problem("witnesses", f"{plan.witnesses}: at most {most} of {nodes} nodes, and only with the protocol raft")
     for name, value, usual in (("votes", plan.votes, 1), ("priorities", list(plan.priorities), []), ("rounds", plan.rounds, 0)):

@@ -116,7 +116,7 @@ class MachineSubject(MachineDescription):
 
 
 KEYS: Final = 5
-LONG_VALUE: Final = 4_000
+LONG_VALUE_BYTES: Final = 4_000
 """Bytes of a value that causes long results. It is close to the longest result that the machine returns."""
 
 
@@ -135,7 +135,7 @@ class KvWorkload:
         token = b"%s.%d.%d" % (self._client, session, seq)
         if self._sizes == "long results":
             # A failed compare-and-set returns the current value. Only this client writes this key.
-            return put(self._client, token + bytes(LONG_VALUE)) if seq % 8 == 1 else cas(self._client, b"", b"")
+            return put(self._client, token + bytes(LONG_VALUE_BYTES)) if seq % 8 == 1 else cas(self._client, b"", b"")
         draw = rng.random()
         key = b"k%d" % below(rng, KEYS)
         if draw < 0.3:

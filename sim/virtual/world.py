@@ -16,7 +16,7 @@ from consensus import marks
 from sim.faults.fault import Fault
 from sim.virtual import subjects
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.environment import CoreFailed, Course, Running
+from sim.virtual.environment import ActiveFault, CoreFailed, Course
 from sim.virtual.faults import catalogue
 from sim.virtual.final_checks import check_run
 from sim.virtual.healing import Healing, Stuck
@@ -33,7 +33,15 @@ from sim.virtual.trace import Trace
 
 
 class World(BaseWorld):
-    """The simulated cluster. The module docstring describes a run."""
+    """The simulated cluster. The module docstring describes a run.
+
+    These members are public, for faults, oracles and tests of your own. All others belong to the simulator and may change,
+    although they have no underscore.
+
+    - The cluster: `plan`, `names`, `hosts`, `clients`, `network`, `power`, `timeline`.
+    - Its state: `leader`, `core`, `lost`, `explain`, `history`, `running`.
+    - To act on it: `run`, `begin`, `inject`, `start`, `end_fault`, `connect`, `asked`, `count`.
+    """
 
     verdicts = (Violation, Stuck, CoreFailed)
     """The exceptions that end a run with a failure."""
@@ -60,12 +68,12 @@ class World(BaseWorld):
         for host in self.hosts.values():
             host.listen(self.network)
         self.clients = [self.make_client(name) for name in clients]
-        self.running = [Running(self, fault) for fault in plan.schedule]
+        self.running = [ActiveFault(self, fault) for fault in plan.schedule]
 
     def check_faults(self, faults: Sequence[Fault]) -> None:
         catalogue.check(faults, self.topology)
 
-    def course_of(self, running: Running) -> Course:
+    def course_of(self, running: ActiveFault) -> Course:
         return catalogue.KINDS[running.fault.kind].course(self, running)
 
     # ---------------------------------------------------------------------------------------------------- the run

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 from node.io.client.client import Client
-from node.io.client.commands import Pending
+from node.io.client.commands import PendingCommand
 from node.io.client.types import ClientError, NotDone, OutcomeUnknown, QueryFailed, QueryResult
 from node.protocol import Consistency
 from node.ranking import queries
@@ -17,7 +17,7 @@ from sim.check.history import Operation
 NAMES: Final = {Consistency.ANY: "any", Consistency.BOUNDED: "bounded", Consistency.LINEARIZABLE: "linearizable"}
 
 
-def write_settled(operation: Operation, pending: Pending, now_us: int) -> None:
+def write_settled(operation: Operation, pending: PendingCommand, now_us: int) -> None:
     """Record the outcome of a write: `ok`, `refused` (it took no effect and never will) or `unknown`."""
     operation.session, operation.seq = pending.session, getattr(pending, "seq", None)
     operation.attempts = max(pending.attempts, 1)

@@ -20,7 +20,7 @@ from node.state.blocks import PLACES
 
 CLOSED: Final = (OSError, HandshakeError, FrameError, trio.BrokenResourceError, trio.ClosedResourceError)
 """Errors that are raised when a node refuses or closes a connection."""
-PATIENCE_US: Final = 5_000_000
+QUERY_TIMEOUT_US: Final = 5_000_000
 """How long the client claims to wait for the answer to a query."""
 EMPTY_MAPS: Final = 200_000
 """Number of empty maps in the invalid message of `Attacker.invalid_bytes`."""
@@ -69,7 +69,9 @@ class Attacker:
         """Open many sessions (numbered series of commands) and send many queries that wait for a quorum: far more of both than a
         node allows one client."""
         for number in range(20):
-            queries = [Query(number * 100 + n, int(Consistency.LINEARIZABLE), 0, PATIENCE_US, self._query) for n in range(60)]
+            queries = [
+                Query(number * 100 + n, int(Consistency.LINEARIZABLE), 0, QUERY_TIMEOUT_US, self._query) for n in range(60)
+            ]
             await self._send(stream, [*queries, *(OpenSession(1_000_000 + number * 10 + n) for n in range(5))])
             self.counts[name] += 1
             if not await _read_answers(stream, 0.05):
@@ -86,7 +88,7 @@ class Attacker:
 
     async def never_reading(self, stream: Frames, name: str) -> None:
         """Send hundreds of queries and read no answers."""
-        await self._send(stream, [Query(n, 0, 0, PATIENCE_US, self._query) for n in range(400)])
+        await self._send(stream, [Query(n, 0, 0, QUERY_TIMEOUT_US, self._query) for n in range(400)])
         self.counts[name] += 1
         await trio.sleep(3)
 

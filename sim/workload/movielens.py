@@ -19,7 +19,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from node.admin.interactions import InteractionFile, Reading
+from node.admin.interactions import InteractionFile, ReadOptions
 from node.admin.tables.cells import BadCell
 from node.admin.tables.source import UnreadableTable
 from node.ranking.ids import Id
@@ -52,7 +52,7 @@ def load(ratings: str | Path | None = None, *, cache: Path | None = CACHE) -> St
 def _from_file(path: Path) -> Stream:
     try:
         with ExitStack() as stack:
-            file = InteractionFile(path, Reading(), stack, fallback=_WITHOUT_HEADER)
+            file = InteractionFile(path, ReadOptions(), stack, fallback=_WITHOUT_HEADER)
             readers = {role: file.reader(role) for role in _WITHOUT_HEADER if role in file.places}
             top = _best_rating(file)
             if "rating" in readers:

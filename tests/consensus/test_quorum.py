@@ -110,7 +110,7 @@ def test_every_election_quorum_meets_every_commit_that_spans_domains(values: lis
 
 @pytest.mark.parametrize("size", range(1, 8))
 def test_the_most_witnesses_are_one_fewer_than_a_majority(size: int) -> None:
-    assert quorum.most_witnesses(size) == quorum.majority(NODES[:size]) - 1
+    assert quorum.max_witnesses(size) == quorum.majority(NODES[:size]) - 1
 
 
 @pytest.mark.parametrize(("failed", "expected"), [("", 1), ("a", 0), ("ab", -1), ("abc", -2)])

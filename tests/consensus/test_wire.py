@@ -18,7 +18,7 @@ import consensus.raft.messages
 import node.protocol
 from consensus import wire
 from consensus.raft.messages import AppendEntriesReply, Ping
-from consensus.wire import LONGEST_LIST, MAX_INT, SHORT, SMALL, WireError, decode, encode
+from consensus.wire import LONGEST_LIST, MAX_INT, SHORT_BYTES, SMALL, WireError, decode, encode
 
 MESSAGES = sorted(
     {
@@ -139,7 +139,7 @@ def test_messages_of_untrusted_senders_are_decoded_like_those_of_trusted_ones(me
     if wire._lists_of[wire.kind_of(message)] is None:
         return  # this message may contain any value, and is accepted if it is short
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(wire, "SHORT", -1)
+        patch.setattr(wire, "SHORT_BYTES", -1)
         try:
             expected = decode(bytes(body))
         except WireError:
@@ -268,15 +268,15 @@ def test_a_field_of_any_type_takes_every_value_but_no_long_one_from_an_untrusted
     wire.register(18)(free)
     for value in (None, -1, "text", [[b"x"]]):
         assert decode(encode(free(value)), {18}) == free(value)
-    long = free(bytes(wire.SHORT))
+    long = free(bytes(wire.SHORT_BYTES))
     assert decode(encode(long)) == long
-    with pytest.raises(WireError, match=f"kind 18 may have at most {wire.SHORT} bytes"):
+    with pytest.raises(WireError, match=f"kind 18 may have at most {wire.SHORT_BYTES} bytes"):
         decode(encode(long), {18})
 
 
 def test_a_long_body_that_begins_with_an_empty_array_is_not_a_message() -> None:
     with pytest.raises(WireError, match="not a message: expected an array"):
-        decode(msgpack.packb([]) + bytes(wire.SHORT), {5})
+        decode(msgpack.packb([]) + bytes(wire.SHORT_BYTES), {5})
 
 
 # ------------------------------------------------------------------------- values of each type of field, and limits
@@ -333,7 +333,7 @@ def test_a_field_that_was_added_later_is_not_sent_to_an_older_node_and_not_expec
     assert decode(older) == sample(1, 7)
 
 
-@pytest.mark.parametrize("size", [1, SHORT])
+@pytest.mark.parametrize("size", [1, SHORT_BYTES])
 def test_an_untrusted_sender_may_send_only_the_accepted_kinds(size: int) -> None:
     message = registered(data=bytes)(bytes(size))
     assert decode(encode(message), {KIND}) == message
@@ -343,10 +343,10 @@ def test_an_untrusted_sender_may_send_only_the_accepted_kinds(size: int) -> None
 
 def test_an_untrusted_message_with_a_map_may_be_short_and_no_longer() -> None:
     sample = registered(facts=dict[str, Any])
-    longest, too_long = sample({"a": bytes(SHORT - 7)}), sample({"a": bytes(SHORT - 6)})
-    assert len(encode(longest)) == SHORT
+    longest, too_long = sample({"a": bytes(SHORT_BYTES - 7)}), sample({"a": bytes(SHORT_BYTES - 6)})
+    assert len(encode(longest)) == SHORT_BYTES
     assert decode(encode(longest), {KIND}) == longest
-    with pytest.raises(WireError, match=f"may have at most {SHORT} bytes, got {SHORT + 1}"):
+    with pytest.raises(WireError, match=f"may have at most {SHORT_BYTES} bytes, got {SHORT_BYTES + 1}"):
         decode(encode(too_long), {KIND})
 
 
@@ -359,7 +359,7 @@ def test_a_list_in_an_untrusted_message_may_have_the_maximum_length_and_no_more(
 
 
 def test_a_long_untrusted_message_must_end_exactly_where_its_body_ends() -> None:
-    body = encode(registered(numbers=list[int])([0] * SHORT))
+    body = encode(registered(numbers=list[int])([0] * SHORT_BYTES))
     with pytest.raises(WireError, match="the body ends within a list"):
         decode(body[:-1], {KIND})
     with pytest.raises(WireError, match="extra bytes after the message"):

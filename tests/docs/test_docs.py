@@ -14,14 +14,14 @@ from sim.check.verdict import Requirements
 from sim.scenario.scenario import (
     ByzantineNode,
     ClusterShape,
-    FaultPlan,
     PowerCut,
     Protections,
     Ranking,
     Scenario,
-    Served,
+    ScenarioFault,
+    ServiceThreshold,
     Workload,
-    Writing,
+    WriteLoad,
 )
 
 ROOT = Path(__file__).parents[2]
@@ -32,14 +32,14 @@ FENCE = re.compile(r"^```(\w*)\n(.*?)^```$", re.M | re.S)
 PARTS = {
     "[cluster]": ClusterShape,
     "[workload]": Workload,
-    "[writes]": Writing,
+    "[writes]": WriteLoad,
     "[rank]": Ranking,
-    "[steady]": Served,
-    "[stop]": Served,
+    "[steady]": ServiceThreshold,
+    "[stop]": ServiceThreshold,
     "[protections]": Protections,
     "[[cuts]]": PowerCut,
     "[[liars]]": ByzantineNode,
-    "[[faults]]": FaultPlan,
+    "[[faults]]": ScenarioFault,
     "[require]": Requirements,
 }
 

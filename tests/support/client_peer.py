@@ -14,7 +14,7 @@ import trio
 import trio.testing
 
 from consensus import wire
-from node.io.client.client import Client, ClientError, Event, Pending, Settings, Signing, open_client
+from node.io.client.client import Client, ClientError, Event, PendingCommand, Settings, Signing, open_client
 from node.io.config.config import Address, Member
 from node.io.net.frames import FrameStream, HandshakeError
 from node.protocol import (
@@ -216,7 +216,7 @@ async def client_of(
         yield client
 
 
-async def gather(pendings: list[Pending]) -> list[bytes | type]:
+async def gather(pendings: list[PendingCommand]) -> list[bytes | type]:
     """Returns each command's result, or the type of its error."""
     results: list[bytes | type] = []
     for pending in pendings:

@@ -3,7 +3,7 @@ effect."""
 
 from __future__ import annotations
 
-from sim.virtual.environment import Course, Running
+from sim.virtual.environment import ActiveFault, Course
 from sim.virtual.faults.kind import UNTIL_THE_END, Kind
 from sim.virtual.host import Host
 from sim.virtual.oracles.oracle import Oracle
@@ -19,7 +19,7 @@ class NobodyDies(Oracle):
         self.violated(f"{host.name} went down", host.name)
 
 
-def _idle(world: World, running: Running) -> Course:
+def _idle(world: World, running: ActiveFault) -> Course:
     yield UNTIL_THE_END
 
 

@@ -19,7 +19,7 @@ from node.state.blocks import Group, encode_block
 from node.state.signed_requests import RequestCheck
 from node.state.state import ReplicatedState
 from node.storage import snapshot
-from node.storage.journal import Journal, Recovered
+from node.storage.journal import Journal, RecoveredJournal
 from node.storage.segment import Identity
 from sim.virtual.disk.memory_disk import MemoryDisk
 
@@ -114,7 +114,7 @@ class MarkedCore(ScriptedCore):
     snapshots_at_marks = True
 
 
-def replica_around(core: Core, recovered: Recovered | None = None) -> Replica:
+def replica_around(core: Core, recovered: RecoveredJournal | None = None) -> Replica:
     """Create the replica n1 with this core, on a new disk. `recovered`: what it is told that its journal contains."""
     disk, identity = MemoryDisk(), Identity("bench", "n1")
     disk.perform(Journal.create_ops(identity, 4096))

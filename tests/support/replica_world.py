@@ -30,7 +30,7 @@ from node.storage.journal import read_segments
 from node.storage.snapshot import SnapshotError
 from sim.check.audit.folders import Damage, Item
 from sim.check.history import Operation
-from sim.check.run.all_checks import Checked, check_everything
+from sim.check.run.all_checks import CheckResults, check_everything
 from sim.check.run.replicated import NodeState
 
 TIMING = Timing(heartbeat=25_000, election=120_000, stall=2_000_000, retain_bytes=800)
@@ -199,7 +199,7 @@ class World:
 
     # -- a whole run
 
-    def run_story(self, duration: int = 3_000_000) -> Checked:
+    def run_story(self, duration: int = 3_000_000) -> CheckResults:
         """Inject faults for `duration`, repair everything, and run all checks. Raises AssertionError with the seed in its
         text."""
         try:
@@ -269,7 +269,7 @@ class World:
         (index, last), *others = reached
         return not others and index == last and not any(client.open for client in self.clients)
 
-    def check(self) -> Checked:
+    def check(self) -> CheckResults:
         replicas = [host.replica for host in self.hosts.values() if host.replica is not None]
         assert len({replica.state.digest() for replica in replicas}) == 1, "the states differ"
         assert not any(replica.quarantined for replica in replicas)
@@ -289,7 +289,7 @@ class World:
         self.bites["checked writes"] += checked.replay.acked_updates
         return checked
 
-    def check_history(self) -> Checked:
+    def check_history(self) -> CheckResults:
         """Run the checks of `sim.check` on the history and on the segments of all disks."""
         return check_everything(
             self.history,

@@ -18,7 +18,7 @@ MAX_LINE: Final = 1 << 20
 SPACES: Final = " "
 SEPARATORS: Final = ("\t", "::", ";", "|", ",", "\x01")
 """The likeliest first, if several fit equally: fields often contain commas, and seldom tabs."""
-_BLOCK: Final = 1 << 20
+_BLOCK_BYTES: Final = 1 << 20
 _WESTERN: Final = re.compile(r"[À-ÿœŒšß‘’“”„–—…€•™\xa0¡¿«»°£§©®´·½²³ºª]{1,3}")
 """What western European text has between two ASCII characters. Other encodings, read as Windows-1252, give longer runs or rarer
 signs."""
@@ -37,12 +37,12 @@ def find_encoding(source: Source, watch: Callable[[float], None]) -> str:
         raise UnreadableTable(f"{source.name}: this is binary data, and none of CSV, JSON Lines, Parquet and xlsx")
     decoder = codecs.getincrementaldecoder("utf-8")("surrogateescape")
     with source.opened() as stream:
-        while block := stream.read(_BLOCK):
+        while block := stream.read(_BLOCK_BYTES):
             watch(source.share_read)
-            if len(block) == _BLOCK and b"\n" not in block and b"\r" not in block:
+            if len(block) == _BLOCK_BYTES and b"\n" not in block and b"\r" not in block:
                 break  # the reader refuses this line
             if not block.isascii():
-                text = decoder.decode(block, final=len(block) < _BLOCK)
+                text = decoder.decode(block, final=len(block) < _BLOCK_BYTES)
                 invalid = len(re.findall("[\udc80-\udcff]", text))
                 if invalid > len(re.findall("[^\0-\x7f]", text)) - invalid:
                     return _legacy_encoding(source.name, block)

@@ -25,9 +25,9 @@ SAMPLE: Final = 200
 BATCH: Final = 4096
 """Number of rows of a Parquet file that are decoded together."""
 MAX_COLUMNS: Final = 16_384
-MAX_WORKBOOK_PART: Final = 128 << 20
+MAX_WORKBOOK_PART_BYTES: Final = 128 << 20
 """Maximum unpacked bytes of a part of a workbook that is kept in memory. That is every part except the sheets."""
-MAX_SHEET: Final = 1 << 30
+MAX_SHEET_BYTES: Final = 1 << 30
 _DATA: Final = re.compile(r"[-+]?\d[\d.,:/ TZ+-]*")
 """A number or a time, which is no name of a column."""
 
@@ -101,7 +101,7 @@ def open_table(path: Path, form: Format, knows: KnowsHeader, stack: ExitStack, w
         )
     if re.match(r"<(\?xml|!doctype|html|table)", start, re.IGNORECASE):
         raise UnreadableTable(f"{source.name}: this is HTML or XML, not a table; perhaps a download has failed")
-    table = _JsonLines(source, encoding) if re.match(r"\{\s*[\"}]", start) else _Delimited(source, encoding, form, knows)
+    table = _JsonLines(source, encoding) if re.match(r"\{\s*[\"}]", start) else _DelimitedGrid(source, encoding, form, knows)
     if encoding == "cp1252" and form.encoding is None:
         table.notes.append("the text is not UTF-8, and is read as Windows-1252 (Latin-1); --encoding names another encoding")
     return table
@@ -186,7 +186,7 @@ def _is_header(first: Sequence[str], below: Sequence[Sequence[str]]) -> bool | N
     return True if any(all(_DATA.fullmatch(cell) for cell in column) for column in columns) else None
 
 
-class _Delimited(_Grid):
+class _DelimitedGrid(_Grid):
     row_name = "line"
 
     def __init__(self, source: Source, encoding: str, form: Format, knows: KnowsHeader) -> None:
@@ -243,7 +243,7 @@ class _Workbook(_Grid):
 
         super().__init__(source)
         for part in zipfile.ZipFile(source.unpacked()).infolist():
-            limit = MAX_SHEET if part.filename.startswith("xl/worksheets/") else MAX_WORKBOOK_PART
+            limit = MAX_SHEET_BYTES if part.filename.startswith("xl/worksheets/") else MAX_WORKBOOK_PART_BYTES
             if part.file_size > limit and part.filename.endswith(".xml"):
                 raise UnreadableTable(f"{self.name}: the workbook's {part.filename} has over {limit >> 20} MiB; save it as CSV")
         try:

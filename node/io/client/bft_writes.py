@@ -15,7 +15,7 @@ import random
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any, Final
 
-from node.io.client.commands import Commands, Pending
+from node.io.client.commands import Commands, PendingCommand
 from node.io.client.link import Channel, Links, Sender
 from node.io.client.types import (
     BadCommand,
@@ -95,7 +95,7 @@ class Bundles:
         """Returns the bundle that contains an unsettled command, or None if there is no such command."""
         return self._bundle_of.get(seq)
 
-    def sign(self, session: int, low: int, part: list[Pending]) -> Bundle:
+    def sign(self, session: int, low: int, part: list[PendingCommand]) -> Bundle:
         """Sign the commands `part` as one bundle, add it, and return it. The bundle tells the nodes that all commands up to
         sequence number `low` are settled."""
         seqs, commands = [pending.seq for pending in part], [pending.command for pending in part]
@@ -125,7 +125,7 @@ class Bundles:
         self._bundle_of.clear()
 
 
-def split(batch: list[Pending], most: int) -> Iterator[list[Pending]]:
+def split(batch: list[PendingCommand], most: int) -> Iterator[list[PendingCommand]]:
     """Split commands into parts, one for each bundle. A part has no more than `most` commands. It has no more than `BUNDLE_BYTES`
     bytes, unless a single command is longer."""
     most = min(most, _BUNDLE_COMMANDS)
@@ -142,7 +142,7 @@ def split(batch: list[Pending], most: int) -> Iterator[list[Pending]]:
         start = end
 
 
-def confirmed(pending: Pending, node: str, report: Any, need: int) -> bool:
+def confirmed(pending: PendingCommand, node: str, report: Any, need: int) -> bool:
     """Record what a node reports about a command. The new report replaces the node's earlier one. Returns whether `need` nodes
     have now reported the same."""
     reports = pending.reports
@@ -273,7 +273,7 @@ class BftWrites(Commands):
             return
         fresh, open_ = self._fresh, self._open
         room = min(len(fresh), self._settings.window - len(open_))
-        batch: list[Pending] = []
+        batch: list[PendingCommand] = []
         for _ in range(room):
             pending = fresh.popleft()
             pending.seq = self._next_seq
@@ -285,7 +285,7 @@ class BftWrites(Commands):
         for part in split(batch, self._settings.bundle):
             self._send(self._sign(part), preferred, now)
 
-    def _sign(self, part: list[Pending]) -> Bundle:
+    def _sign(self, part: list[PendingCommand]) -> Bundle:
         assert self.session is not None
         return self.bundles.sign(self.session, next(iter(self._open)) - 1, part)
 
@@ -298,7 +298,7 @@ class BftWrites(Commands):
         replacement.full, replacement.attempts = True, bundle.attempts
         return replacement
 
-    def _take_apart(self, bundle: Bundle) -> list[Pending]:
+    def _take_apart(self, bundle: Bundle) -> list[PendingCommand]:
         """Remove a bundle, and return its unsettled commands."""
         self.bundles.remove(bundle)
         return [self._open[seq] for seq in bundle.message.seqs if seq in self._open]
@@ -547,7 +547,7 @@ class BftWrites(Commands):
         self.bundles.clear()
         self.opening.on_lost()
         session, self.session = self.session, None
-        again: list[Pending] = []
+        again: list[PendingCommand] = []
         for pending in lost.values():
             if pending.attempts:
                 pending.fail(SessionLost(f"session {session} does not exist any more ({reason})"))
@@ -606,7 +606,7 @@ class BftWrites(Commands):
 
     # ---------------------------------------------------------------------------------------------- settling
 
-    def _give_up(self, pending: Pending, why: str) -> None:
+    def _give_up(self, pending: PendingCommand, why: str) -> None:
         problem = f"; latest problem: {pending.last_problem}" if pending.last_problem else ""
         if pending.session is not None:
             self.bundles.settle(pending.seq)

@@ -23,7 +23,7 @@ from typing import Any, Final, cast
 import trio
 
 from node.io.client.bft_writes import BftWrites
-from node.io.client.commands import Pending
+from node.io.client.commands import PendingCommand
 from node.io.client.link import Channel, Dial, Link, Links, Sender
 from node.io.client.queries import Queries
 from node.io.client.query_state import QueryOptions
@@ -58,13 +58,13 @@ from node.protocol import (
     Consistency,
     Leader,
     MembersAnswer,
-    Missed,
     Outcome,
     QueryRefused,
     Refused,
     SessionOpened,
     Status,
     StatusRequest,
+    UnreachableMembers,
 )
 from node.replica.status import StatusFields
 
@@ -81,7 +81,7 @@ __all__ = [
     "NotDone",
     "OutcomeUnknown",
     "Overloaded",
-    "Pending",
+    "PendingCommand",
     "QueryFailed",
     "QueryResult",
     "Result",
@@ -156,10 +156,12 @@ class Client:
 
     # ------------------------------------------------------------------------------------------------ commands
 
-    def begin(self, command: bytes, *, deadline_s: float = 30.0, callback: Callable[[Pending], None] | None = None) -> Pending:
+    def begin(
+        self, command: bytes, *, deadline_s: float = 30.0, callback: Callable[[PendingCommand], None] | None = None
+    ) -> PendingCommand:
         """Start a command and return at once; for load generators.
 
-        `callback`, if given, is called once, with the returned `Pending`, when the command has an outcome. The client does
+        `callback`, if given, is called once, with the returned `PendingCommand`, when the command has an outcome. The client does
         nothing else while the callback runs, so it must return quickly and must not raise an exception. Commands that are started
         without an `await` in between are sent together, or in a few parts if there are many. Raises Overloaded if too many
         commands wait already, BadCommand if the command is too long, and NotDone if the client was closed."""
@@ -357,7 +359,7 @@ class Client:
             before = unreachable
             if twice:
                 for channel in self._links.channels():
-                    channel.put(Missed(twice))
+                    channel.put(UnreachableMembers(twice))
 
     async def _tick(self) -> None:
         """Call `writes.tick` regularly while any command is unsettled. `_wake` ends the wait for the next command."""

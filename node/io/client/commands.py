@@ -16,14 +16,14 @@ from consensus import wire
 from node.io.client.link import Channel, Links, Sender
 from node.io.client.types import BadCommand, Budget, ClientError, EventHook, NotDone, Overloaded, Result, Settings, backoff
 
-LONGEST_COMMAND: Final = wire.MAX_FRAME // 2
+LONGEST_COMMAND: Final = wire.MAX_FRAME_BYTES // 2
 """Maximum length of a command in bytes. With a longer one, a node closes the connection, so all other commands would wait."""
 NEVER: Final = float("inf")
 TICK_S: Final = 0.01
 """While commands are unsettled (have no outcome yet), their deadlines and retries are checked this often."""
 
 
-class Pending:
+class PendingCommand:
     """A command in progress. It is settled when `done` becomes true. Then either `error` is set, or all of these: the
     `index` of its log entry, its `place` in the entry, a hash of the log up to there (`chain`), and its `result`.
 
@@ -41,7 +41,7 @@ class Pending:
     chain: bytes
     result: bytes
 
-    def __init__(self, command: bytes, deadline: float, callback: Callable[[Pending], None] | None) -> None:
+    def __init__(self, command: bytes, deadline: float, callback: Callable[[PendingCommand], None] | None) -> None:
         self.command = command
         self.deadline = deadline
         self.callback = callback
@@ -117,8 +117,8 @@ class Commands:
         self._events = events
         self._part = NEVER
         """When this many new commands wait, they are sent at once."""
-        self._fresh: deque[Pending] = deque()
-        self._open: dict[int, Pending] = {}
+        self._fresh: deque[PendingCommand] = deque()
+        self._open: dict[int, PendingCommand] = {}
         """Sequence number -> command, in ascending order."""
         self._next_seq = 1
         self._earliest = NEVER
@@ -130,7 +130,9 @@ class Commands:
         self.budget = Budget(settings.retry_ratio, settings.retry_floor_per_s, cap=max(64.0, settings.window * 0.25))
         self.budget.start(sender.now())
 
-    def begin(self, command: bytes, deadline_s: float = 30.0, callback: Callable[[Pending], None] | None = None) -> Pending:
+    def begin(
+        self, command: bytes, deadline_s: float = 30.0, callback: Callable[[PendingCommand], None] | None = None
+    ) -> PendingCommand:
         """See `Client.begin`."""
         fresh = self._fresh
         if self._closed is not None:
@@ -140,7 +142,7 @@ class Commands:
         if len(command) > LONGEST_COMMAND:
             raise BadCommand(f"the command has {len(command)} bytes; no node accepts more than {LONGEST_COMMAND}")
         deadline = self._sender.now() + deadline_s
-        pending = Pending(command, deadline, callback)
+        pending = PendingCommand(command, deadline, callback)
         if deadline < self._earliest:
             self._earliest = deadline
         fresh.append(pending)
@@ -183,7 +185,7 @@ class Commands:
     def _expire(self, now: float) -> None:
         """Fail the commands whose deadline has passed."""
         earliest = NEVER
-        late: list[Pending] = []
+        late: list[PendingCommand] = []
         for pending in self._open.values():
             if pending.deadline <= now:
                 late.append(pending)
@@ -200,6 +202,6 @@ class Commands:
         if late:
             self._wake()
 
-    def _give_up(self, pending: Pending, why: str) -> None:
+    def _give_up(self, pending: PendingCommand, why: str) -> None:
         """Fail a command that has no outcome, with the error that fits its state."""
         raise NotImplementedError

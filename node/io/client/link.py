@@ -16,7 +16,7 @@ from node.io.config.addresses import listed
 from node.io.config.config import Member
 from node.io.net.frames import FrameError, Frames, FrameStream, HandshakeError
 from node.io.net.listen import listen
-from node.io.net.outbox import LONG_FLUSH, Outbox
+from node.io.net.outbox import LONG_FLUSH_BYTES, Outbox
 from node.io.net.reactor import HOST, run_timer
 from node.protocol import Goodbye, Hello, Leader, Ping, Pong
 
@@ -184,7 +184,7 @@ class Link:
     async def _serve(self, frames: Frames) -> bool:
         """Use one connection until it ends. Returns whether the node has sent a valid `Hello` and no invalid message after it. If
         so, the wait before the next connection is short."""
-        outbox = Outbox(frames, self._settings.outbox_bytes, flush_soon=self._sender.flush_soon, flush_bytes=LONG_FLUSH)
+        outbox = Outbox(frames, self._settings.outbox_bytes, flush_soon=self._sender.flush_soon, flush_bytes=LONG_FLUSH_BYTES)
         channel = Channel(self, outbox)
         channel.put(Hello(self._version, self._cluster, self._role))
         self.heard = trio.current_time()

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from node.io.client.types import BadQuery, Budget, Event, EventHook, QueryResult, code_name
 from node.protocol import Answer, Code, Consistency, Query, QueryRefused
-from node.requests.pinned_queries import HOLD, Lead, TargetEntry
+from node.requests.pinned_queries import HOLD_US, Lead, TargetEntry
 
 _RAFT_PAUSE_MIN_S: Final = 0.01
 _RAFT_PAUSE_MAX_S: Final = 0.1
@@ -26,7 +26,7 @@ _BFT_PAUSE_MAX_S: Final = 0.02
 """The same bounds in a BFT cluster."""
 _SLOW_S: Final = 0.25
 """An answer counts as late after this time, unless the option `hedge_ms` sets another one."""
-_PINNED_S: Final = HOLD / 1e6
+_PINNED_S: Final = HOLD_US / 1e6
 """Nodes that are asked to answer from one particular log entry may take this much longer."""
 
 

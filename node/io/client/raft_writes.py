@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Final
 
-from node.io.client.commands import NEVER, Commands, Pending
+from node.io.client.commands import NEVER, Commands, PendingCommand
 from node.io.client.link import Channel, Links, Sender
 from node.io.client.types import (
     BadCommand,
@@ -110,7 +110,7 @@ class RaftWrites(Commands):
         self.budget.earn(room)
         self._send(channel, batch)
 
-    def _send(self, channel: Channel, batch: list[Pending]) -> None:
+    def _send(self, channel: Channel, batch: list[PendingCommand]) -> None:
         """Send a copy of each command to `channel`, in frames of bounded size."""
         now = self._sender.now()
         low = next(iter(self._open)) - 1
@@ -141,11 +141,11 @@ class RaftWrites(Commands):
                     pending.last_problem = f"too much is waiting to be sent to {channel.node}"
                     self._send_later(pending, now)
 
-    def _send_again(self, channel: Channel, batch: list[Pending], why: str) -> None:
+    def _send_again(self, channel: Channel, batch: list[PendingCommand], why: str) -> None:
         self._events(Event(self._sender.now(), "resend", channel.node, why, len(batch)))
         self._send(channel, batch)
 
-    def _send_later(self, pending: Pending, now: float) -> None:
+    def _send_later(self, pending: PendingCommand, now: float) -> None:
         """Send a command again after a random wait, whose upper limit doubles with each attempt."""
         heapq.heappush(self._retries, (now + self._resend_wait(pending.attempts), pending.seq))
 
@@ -255,7 +255,7 @@ class RaftWrites(Commands):
             return
         code = message.code
         problem = f"{channel.node}: {code_name(code)}: {message.reason}"
-        again: list[Pending] = []
+        again: list[PendingCommand] = []
         for seq in message.seqs:
             pending = self._open.get(seq)
             if pending is None or (pending.awaiting is not channel and code != _BAD_COMMAND):
@@ -316,7 +316,7 @@ class RaftWrites(Commands):
     def _end_session(self, reason: str, wait: bool = False) -> None:
         """The session does not exist any more. Commands that were certainly not applied are sent in the next session. Commands
         that may have been applied fail with SessionLost. With `wait`, commands that still expect an answer are kept."""
-        again: list[Pending] = []
+        again: list[PendingCommand] = []
         for seq, pending in list(self._open.items()):
             if pending.awaiting is not None and wait:
                 continue
@@ -361,7 +361,7 @@ class RaftWrites(Commands):
             self._next_check_at = now + 0.05
             self._retry_unanswered(channel, now)
 
-    def _give_up(self, pending: Pending, why: str) -> None:
+    def _give_up(self, pending: PendingCommand, why: str) -> None:
         problem = f"; latest problem: {pending.last_problem}" if pending.last_problem else ""
         if pending.maybe_applied or pending.awaiting is not None:
             pending.fail(OutcomeUnknown(f"{why}, {pending.attempts} copies sent{problem}"))
@@ -376,7 +376,7 @@ class RaftWrites(Commands):
             no_space = self._no_space and self._leader_channel() is not None
             pending.fail((NoDiskSpace if no_space else NotDone)(f"{why}{where}{problem}"))
 
-    def _due(self, now: float) -> Iterable[Pending]:
+    def _due(self, now: float) -> Iterable[PendingCommand]:
         """Take all due retries off the heap. Yields their commands, except those that are settled or have been sent again in the
         meantime."""
         while self._retries and self._retries[0][0] <= now:

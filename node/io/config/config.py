@@ -14,7 +14,7 @@ from typing import Annotated, Any, Final
 from consensus.bft.committee import Committee
 from consensus.hashing import BLOCK_KINDS, SHA256
 from node.io.config import plugins
-from node.io.schema import Check, Parsed, Whole, Word, one_of
+from node.io.schema import Check, ParsedText, Whole, Word, one_of
 from node.io.security.names import ClusterId, Name, read_public
 from node.io.security.names import TlsFiles as TlsFiles
 from node.ranking import switching
@@ -95,7 +95,7 @@ def _built_in_or_plugin(built_in: tuple[str, ...]) -> Check:
     return lambda name: "" if type(name) is str and plugins.is_plugin(name) else known(name)
 
 
-WrittenAddress = Annotated[Address, Parsed(parse_address)]
+WrittenAddress = Annotated[Address, ParsedText(parse_address)]
 ProtocolName = Annotated[str, _built_in_or_plugin(PROTOCOLS)]
 MachineName = Annotated[str, _built_in_or_plugin(MACHINES)]
 HashName = Annotated[str, one_of(*BLOCK_KINDS)]
@@ -108,7 +108,7 @@ class Member:
     id: Name
     domain: Name
     address: WrittenAddress
-    key: Annotated[bytes, Parsed(read_public)] = b""
+    key: Annotated[bytes, ParsedText(read_public)] = b""
     """With `protocol = "bft"`: the public Ed25519 key of the member, 32 bytes."""
 
 

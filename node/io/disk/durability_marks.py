@@ -53,10 +53,10 @@ TRAP_HANGING: Final = ord("3")
 NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,200}")
 """File names that the marks can record; `FileDisk` accepts no others."""
 
-TRAP_PATIENCE_MS: Final = 2000
+TRAP_TIMEOUT_MS: Final = 2000
 """If a waiting process is not killed within this time, it continues."""
 
-COMPACT_AT: Final = 1 << 17
+COMPACT_AT_BYTES: Final = 1 << 17
 """After this many bytes of marks, the file is replaced by one that has only the resulting state."""
 
 
@@ -82,7 +82,7 @@ class Extent:
 
 
 @dataclass(slots=True)
-class Pending:
+class UnsyncedNameOp:
     """A name operation that no fsync of the folder has covered yet.
 
     `kind`: `c` (create), `r` (rename to `new`) or `u` (remove). `kept`: name under which the removed or replaced file is kept in
@@ -107,7 +107,7 @@ class MarkState:
     files: dict[str, Extent] = field(default_factory=dict)
     kept: dict[str, Extent] = field(default_factory=dict)
     """The removed and replaced files that are kept in the platter folder."""
-    pending: list[Pending] = field(default_factory=list)
+    pending: list[UnsyncedNameOp] = field(default_factory=list)
     number: int = 0
     """Number of the latest name operation or truncation."""
 
@@ -117,7 +117,7 @@ class MarkState:
 
         A line has one of these forms:
 
-        - `c|r|u NUMBER NAME NEW KEPT`: a name operation will be done now (see `Pending`).
+        - `c|r|u NUMBER NAME NEW KEPT`: a name operation will be done now (see `UnsyncedNameOp`).
         - `x`: the latest name operation was not done, for lack of space.
         - `t NUMBER NAME SIZE KEPT DURABLE`: a file will be truncated now (see `Cut`). After a power cut, the
           file is still at least DURABLE bytes long. Without DURABLE, as release 13f445f9 writes it: SIZE bytes.
@@ -141,7 +141,7 @@ class MarkState:
             extent.cuts.append(Cut(int(size), kept, extent.synced, extent.durable))
             extent.synced, extent.durable = min(extent.synced, int(size)), min(extent.durable, int(durable))
             return []
-        op = Pending(int(words[0]), kind, words[1], words[2], words[3])
+        op = UnsyncedNameOp(int(words[0]), kind, words[1], words[2], words[3])
         self.number = max(self.number, op.number)
         if kind == "c":
             self.files[op.name] = Extent()
@@ -166,7 +166,7 @@ class MarkState:
                 unneeded.extend(cut.kept for cut in self.kept.pop(op.kept, Extent()).cuts)
         return unneeded
 
-    def take_back(self, op: Pending) -> None:
+    def take_back(self, op: UnsyncedNameOp) -> None:
         """Change this state as if a name operation had never happened. No later operation may have changed the same names."""
         self.pending.remove(op)
         if op.kind == "c":
@@ -190,7 +190,7 @@ class MarkState:
         return cls(
             {name: _extent(extent) for name, extent in fields["files"].items()},
             {name: _extent(extent) for name, extent in fields["kept"].items()},
-            [Pending(**op) for op in fields["pending"]],
+            [UnsyncedNameOp(**op) for op in fields["pending"]],
             fields["number"],
         )
 
@@ -235,14 +235,14 @@ def read_marks(folder: Path, platter: Path) -> MarkState:
 
 
 def write_marks(platter: Path, state: MarkState) -> int:
-    """Replace the file of marks by a new one that begins with `state` and has room for COMPACT_AT more bytes. Returns the offset
-    for the next mark. If this raises OSError or the process is killed, the old marks are unchanged."""
+    """Replace the file of marks by a new one that begins with `state` and has room for COMPACT_AT_BYTES more bytes. Returns the
+    offset for the next mark. If this raises OSError or the process is killed, the old marks are unchanged."""
     aside = platter / (MARKS + ".new")
     line = state.dump().encode() + b"\n"
-    overwrite(aside, line.ljust(len(line) + COMPACT_AT, b"\0"))
+    overwrite(aside, line.ljust(len(line) + COMPACT_AT_BYTES, b"\0"))
     os.replace(aside, platter / MARKS)
     with contextlib.suppress(OSError):  # on a full disk, the next call creates this file
-        overwrite(aside, bytes(len(line) + 2 * COMPACT_AT))
+        overwrite(aside, bytes(len(line) + 2 * COMPACT_AT_BYTES))
     return len(line)
 
 
@@ -294,7 +294,7 @@ class Marks:
             os.close(self._file)
         self._file = os.open(self.platter / MARKS, os.O_WRONLY | os.O_CLOEXEC)
         self._size = begin
-        self._room = begin + COMPACT_AT
+        self._room = begin + COMPACT_AT_BYTES
 
     def _write(self, line: str) -> list[str]:
         """Write a mark and apply it. Returns the names of kept files that are no longer needed. Raises OSError; if the disk
@@ -319,8 +319,8 @@ class Marks:
                 self._drop(unneeded)
 
     def announce(self, kind: str, name: str, new: str = "-", replaces: bool = False) -> Path | None:
-        """Announce a name operation (see `Pending`). `replaces`: the operation removes or replaces a file. Returns the path at
-        which the caller must keep that file, or None if there is none."""
+        """Announce a name operation (see `UnsyncedNameOp`). `replaces`: the operation removes or replaces a file. Returns the
+        path at which the caller must keep that file, or None if there is none."""
         with self._lock:
             number = self.state.number + 1
             kept = f"kept-{number}" if replaces else "-"
@@ -364,7 +364,7 @@ class Marks:
             if self._trap[0] != TRAP_ARMED:
                 return
             self._trap[0] = TRAP_HOLDING
-        for _ in range(TRAP_PATIENCE_MS):
+        for _ in range(TRAP_TIMEOUT_MS):
             if self._trap[0] != TRAP_HOLDING:
                 return
             time.sleep(0.001)

@@ -46,10 +46,10 @@ RESERVE_SHARE: Final = 32
 """A journal reserves at most 1 / RESERVE_SHARE of the file system."""
 _FULL: Final = (errno.ENOSPC, errno.EDQUOT)
 """Errors for lack of disk space."""
-LARGE_FILE: Final = 64 << 20
-FREED_AT_ONCE: Final = 8 << 20
-"""The space of a removed file of at least `LARGE_FILE` bytes is freed in steps of this size. Freeing 500 MB at once can delay the
-journal's writes for so long that the leader resigns."""
+LARGE_FILE_BYTES: Final = 64 << 20
+FREED_AT_ONCE_BYTES: Final = 8 << 20
+"""The space of a removed file of at least `LARGE_FILE_BYTES` bytes is freed in steps of this size. Freeing 500 MB at once can
+delay the journal's writes for so long that the leader resigns."""
 PLENTY: Final = 4
 """If this many times its size is free, another thread frees a large segment, so that the journal's writes do not wait for it."""
 SEGMENT_SUFFIX: Final = ".seg"
@@ -464,7 +464,7 @@ class FileDisk:
         with self._names:
             if not path.exists():
                 return
-            if self.size(op.name) >= LARGE_FILE:
+            if self.size(op.name) >= LARGE_FILE_BYTES:
                 with contextlib.suppress(OSError):
                     fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
                     self._removed.setdefault(threading.get_ident(), []).append((op.name, fd))
@@ -514,7 +514,9 @@ class FileDisk:
         try:
             found = self._call("fstat", ".", os.fstat, fd)
             # A file with another name, such as a hard link in a backup, must stay as it is.
-            for size in range(found.st_size - FREED_AT_ONCE, 0, -FREED_AT_ONCE) if gradually and not found.st_nlink else ():
+            for size in (
+                range(found.st_size - FREED_AT_ONCE_BYTES, 0, -FREED_AT_ONCE_BYTES) if gradually and not found.st_nlink else ()
+            ):
                 with contextlib.suppress(OSError):  # closing frees the rest
                     os.ftruncate(fd, size)
                 self._call("fsync", ".", os.fsync, fd)

@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-_WINDOW: Final = 4 << 20
+_WINDOW_BYTES: Final = 4 << 20
 """Bytes of a file that are examined at once."""
 _mincore: Final = ctypes.CDLL(None, use_errno=True).mincore
 _mincore.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_char_p)
@@ -45,7 +45,7 @@ def drop(path: Path) -> bool:
                 writer.write(bytes(length))
                 writer.truncate(size)
             _flush_and_drop(fd)
-        windows = [(start, min(_WINDOW, size - start)) for start in range(0, size, _WINDOW)]
+        windows = [(start, min(_WINDOW_BYTES, size - start)) for start in range(0, size, _WINDOW_BYTES)]
         kept = [window for window in windows if _is_cached(fd, *window)]
         return all(_is_on_disk(path, start, os.pread(fd, length, start)) for start, length in kept)
 
@@ -104,7 +104,7 @@ def _is_cached(fd: int, start: int, length: int) -> bool:
 def _is_on_disk(path: Path, start: int, cached: bytes) -> bool:
     """Whether a read that bypasses the cache returns these bytes. True if the file system has no such reads."""
     try:
-        with open(os.open(path, os.O_RDONLY | os.O_DIRECT), "rb", buffering=0) as file, mmap.mmap(-1, _WINDOW) as aligned:
+        with open(os.open(path, os.O_RDONLY | os.O_DIRECT), "rb", buffering=0) as file, mmap.mmap(-1, _WINDOW_BYTES) as aligned:
             return aligned[: os.preadv(file.fileno(), [aligned], start)] == cached
     except OSError as error:
         if error.errno not in (errno.EINVAL, errno.EIO):

@@ -11,16 +11,16 @@ from typing import Final
 
 import trio
 
-from node.io.http.wire import MAX_HEAD, Head, WireError, parse_head
+from node.io.http.wire import MAX_HEAD_BYTES, Head, WireError, parse_head
 from node.io.security.tls import TlsStream
 
-READ: Final = 1 << 16
+READ_BYTES: Final = 1 << 16
 """Maximum number of bytes read from a socket at once."""
 LINGER_S: Final = 1.0
 """Before a connection is closed, the client has this much time to read the last response."""
-MAX_LINGERING: Final = 8 << 20
+MAX_LINGERING_BYTES: Final = 8 << 20
 """Maximum number of bytes from the client that are read and discarded in that time."""
-MAX_FRAMING: Final = 64 << 10
+MAX_FRAMING_BYTES: Final = 64 << 10
 """Maximum number of bytes of a chunked body that are not content: chunk sizes and trailers."""
 LINES_AT_ONCE: Final = 256
 """Number of chunk sizes and trailers that are read from one connection before other tasks may run."""
@@ -53,7 +53,7 @@ def waited(sock: socket.socket) -> float:
     return int.from_bytes(info[_LAST_DATA_RECEIVED], "little") / 1000
 
 
-class Connection:
+class HttpConnection:
     """A client's connection, plain or over TLS."""
 
     def __init__(self, sock: socket.socket) -> None:
@@ -105,7 +105,7 @@ class Connection:
         """Read the data that has arrived on a plain connection into the buffer, without waiting. Returns False if the client has
         disconnected."""
         try:
-            data = self.socket.recv(READ)
+            data = self.socket.recv(READ_BYTES)
         except BlockingIOError:
             return True
         except OSError:
@@ -138,7 +138,7 @@ class Connection:
         response. Closing a socket with unread data sends a TCP reset, and the client's kernel would discard that response."""
         with trio.move_on_after(LINGER_S):
             self.socket.shutdown(socket.SHUT_WR)
-            room = MAX_LINGERING
+            room = MAX_LINGERING_BYTES
             while room > 0 and (data := await self._receive()):
                 room -= len(data)
 
@@ -149,18 +149,18 @@ class Connection:
         the client closes the connection."""
         while True:
             self._skip_empty_lines()
-            end = self._data.find(b"\r\n\r\n", 0, MAX_HEAD)
+            end = self._data.find(b"\r\n\r\n", 0, MAX_HEAD_BYTES)
             if end >= 0:
                 return parse_head(self._cut(end + 4)[:-4])
-            if len(self._data) >= MAX_HEAD:
-                raise WireError(431, f"the headers are longer than {MAX_HEAD} bytes", "too_large")
+            if len(self._data) >= MAX_HEAD_BYTES:
+                raise WireError(431, f"the headers are longer than {MAX_HEAD_BYTES} bytes", "too_large")
             await self._receive_more()
 
     def next_request(self) -> tuple[Head, bytes] | None:
         """Returns the head and body of the next request in the buffer, or None if the request is incomplete or malformed, or has
         a chunked body. The request stays in the buffer until `skip_request` is called."""
         self._skip_empty_lines()
-        end = self._data.find(b"\r\n\r\n", 0, MAX_HEAD)
+        end = self._data.find(b"\r\n\r\n", 0, MAX_HEAD_BYTES)
         if end < 0:
             return None
         try:
@@ -239,8 +239,8 @@ class Connection:
             # Some gateways end a line at a bare CR or LF. They would read the following bytes as a separate request.
             raise WireError(400, "a line between the chunks of a body must end with CR LF", "bad_request")
         self._framing += end + 2
-        if self._framing > MAX_FRAMING:
-            text = f"the body has more than {MAX_FRAMING} bytes around its chunks; send longer chunks"
+        if self._framing > MAX_FRAMING_BYTES:
+            text = f"the body has more than {MAX_FRAMING_BYTES} bytes around its chunks; send longer chunks"
             raise WireError(413, text, "too_large")
         self._lines += 1
         if not self._lines % LINES_AT_ONCE:
@@ -266,7 +266,7 @@ class Connection:
             # Wait before reading: usually the next data has not arrived yet, and meanwhile other tasks can run.
             await trio.lowlevel.wait_readable(self.socket)
             try:
-                return self.socket.recv(READ)
+                return self.socket.recv(READ_BYTES)
             except BlockingIOError:
                 pass
 
@@ -282,19 +282,19 @@ class IdleWatch:
     One epoll descriptor watches them all. Waking a trio task for each connection would take longer than refusing a request. Under
     overload, most requests are refused, so this would leave less time for the requests that the node can handle."""
 
-    def __init__(self, ready: Callable[[list[Connection]], bool]) -> None:
+    def __init__(self, ready: Callable[[list[HttpConnection]], bool]) -> None:
         self._ready = ready
         self._epoll = select.epoll()
-        self._connections: dict[int, Connection] = {}
+        self._connections: dict[int, HttpConnection] = {}
 
-    def add(self, connection: Connection) -> None:
+    def add(self, connection: HttpConnection) -> None:
         """Watch a connection until it is removed."""
         number = connection.socket.fileno()
         if number not in self._connections:
             self._connections[number] = connection
             self._epoll.register(number, _EVENTS)
 
-    def remove(self, connection: Connection) -> None:
+    def remove(self, connection: HttpConnection) -> None:
         """Remove a connection. Call this before its socket is closed."""
         number = connection.socket.fileno()
         if self._connections.pop(number, None) is not None:

@@ -21,7 +21,7 @@ from node.io.config.config import BFT
 from node.io.http.calls import Backend, ServerState, mark_unverified
 from node.io.http.listen import Offer
 from node.io.http.origin import Origins
-from node.io.http.overload import BEHIND_S, LONGEST_BODY
+from node.io.http.overload import BEHIND_S, MAX_PARSED_BODY_BYTES
 from node.io.http.parameters import TEXT_IDS
 from node.io.http.routes.ranking import INFER_PATH, MODEL_SCALE, NAME, OUTPUTS, Inference, query_for, read_inference, response_to
 from node.io.http.tensors import HEADER_LENGTH, split_body
@@ -134,7 +134,7 @@ class DirectRanking:
     def _read(self, head: Head, body: bytes) -> tuple[_Form, Id | None] | None:
         """Returns the form and the user of a request, or None if it must go to its handler."""
         headers = head.headers
-        if head.path != INFER_PATH or head.method != "POST" or len(body) > LONGEST_BODY or "content-encoding" in headers:
+        if head.path != INFER_PATH or head.method != "POST" or len(body) > MAX_PARSED_BODY_BYTES or "content-encoding" in headers:
             return None
         try:
             self._origins.check(headers)

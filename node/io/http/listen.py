@@ -25,7 +25,7 @@ import trio
 
 from node.io.config.config import Address, ConfigError, TlsFiles
 from node.io.http.calls import Request
-from node.io.http.connection import Connection, Disconnected, IdleWatch, has_disconnected, waited
+from node.io.http.connection import Disconnected, HttpConnection, IdleWatch, has_disconnected, waited
 from node.io.http.limits import Limits
 from node.io.http.wire import RETRY_AFTER, Head, HttpError, Response, WireError
 from node.io.logs import RateLimitedLog
@@ -207,11 +207,11 @@ class HttpServer:
         self._address = address
         self._listeners = list(listeners)
         self._limits = state.limits
-        self._open: dict[Connection, None] = {}
-        self._idle: OrderedDict[Connection, None] = OrderedDict()
+        self._open: dict[HttpConnection, None] = {}
+        self._idle: OrderedDict[HttpConnection, None] = OrderedDict()
         """Connections on which the server waits for the client to send a request or read a response. The longest wait comes
         first."""
-        self._unused: OrderedDict[Connection, None] = OrderedDict()
+        self._unused: OrderedDict[HttpConnection, None] = OrderedDict()
         """Connections whose client has not sent anything yet, oldest first."""
         self._burst = Burst(self._limits.burst)
         self._arriving: dict[trio.CancelScope, int] = {}
@@ -306,7 +306,7 @@ class HttpServer:
                 return False
         return len(self._open) < self._limits.connections or self._close_if_silent(self._idle, self._limits.silent_s)
 
-    def _close_if_silent(self, connections: OrderedDict[Connection, None], silent_s: float) -> bool:
+    def _close_if_silent(self, connections: OrderedDict[HttpConnection, None], silent_s: float) -> bool:
         """Close the first connection if its client has been silent for `silent_s`. Returns whether it was closed."""
         first = next(iter(connections), None)
         if first is None or first.idle_since > time.monotonic() - silent_s:
@@ -321,7 +321,7 @@ class HttpServer:
         accepted.setblocking(False)
         # Otherwise a response that follows another one waits for the client's delayed acknowledgement, about 40 ms.
         accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        connection = Connection(accepted)
+        connection = HttpConnection(accepted)
         self._open[connection] = self._unused[connection] = None
         self._state.connections = len(self._open)
         self._start_idle_time(connection)
@@ -330,16 +330,16 @@ class HttpServer:
         else:
             self._start_task(connection)
 
-    def _on_data(self, connections: list[Connection]) -> bool:
+    def _on_data(self, connections: list[HttpConnection]) -> bool:
         """Called when data has arrived on connections that have no task. Returns what `IdleWatch` expects."""
         is_crowded, directly = len(connections) > self._limits.reads + self._limits.queue, False
         for start in range(0, len(connections), BATCH):
             directly |= self._serve_without_tasks(connections[start : start + BATCH], is_crowded)
         return directly and not self._tasks
 
-    def _serve_without_tasks(self, connections: list[Connection], is_crowded: bool) -> bool:
+    def _serve_without_tasks(self, connections: list[HttpConnection], is_crowded: bool) -> bool:
         """Read from plain connections, and offer the first request of each for a direct response. Returns whether one got it."""
-        asking: list[Connection] = []
+        asking: list[HttpConnection] = []
         offers: list[Offer] = []
         for connection in connections:
             if not connection.receive_now():
@@ -365,7 +365,7 @@ class HttpServer:
                 self._start_task(connection)
         return any(responses)
 
-    def _serve_rest(self, connection: Connection) -> None:
+    def _serve_rest(self, connection: HttpConnection) -> None:
         """Send overload responses to the requests that have been read from a connection. Starts a task for the first request that
         needs another response, or that is still incomplete."""
         while connection.has_more:
@@ -378,14 +378,14 @@ class HttpServer:
                 return
         self._idle_watch.add(connection)
 
-    def _offer_of(self, connection: Connection, head: Head, body: bytes) -> Offer | None:
+    def _offer_of(self, connection: HttpConnection, head: Head, body: bytes) -> Offer | None:
         """Returns None if a request must not get a direct response."""
         if connection.offered or not head.keep_alive or self._stopping or (waited := connection.waited_if_open()) is None:
             return None
         return head, body, waited
 
-    def _send_now(self, connection: Connection, response: bytes) -> bool:
-        """Answer the request that `Connection.next_request` has returned. Returns False if a task must send the rest."""
+    def _send_now(self, connection: HttpConnection, response: bytes) -> bool:
+        """Answer the request that `HttpConnection.next_request` has returned. Returns False if a task must send the rest."""
         is_sent = connection.send_now(response)
         connection.skip_request()
         connection.offered, connection.followed = False, connection.has_more
@@ -393,7 +393,7 @@ class HttpServer:
         self._start_idle_time(connection)
         return is_sent
 
-    def _start_task(self, connection: Connection) -> None:
+    def _start_task(self, connection: HttpConnection) -> None:
         self._idle_watch.remove(connection)
         if connection.has_more:
             self._unused.pop(connection, None)
@@ -403,13 +403,13 @@ class HttpServer:
         assert self._nursery is not None
         self._nursery.start_soon(self._serve, connection)
 
-    def _start_idle_time(self, connection: Connection) -> None:
+    def _start_idle_time(self, connection: HttpConnection) -> None:
         """Start the client's time limit, `Limits.idle_s`, for reading a response and sending the next request."""
         connection.idle_since = time.monotonic()
         self._idle[connection] = None
         self._idle.move_to_end(connection)
 
-    def _close_idle(self, connection: Connection) -> None:
+    def _close_idle(self, connection: HttpConnection) -> None:
         """Close a connection on which the server waits for the client."""
         self._idle.pop(connection, None)
         self._unused.pop(connection, None)  # now, because a cancelled task ends later; only then does it call `_close`
@@ -418,7 +418,7 @@ class HttpServer:
         else:
             self._close(connection)
 
-    def _close(self, connection: Connection) -> None:
+    def _close(self, connection: HttpConnection) -> None:
         self._idle_watch.remove(connection)
         connection.socket.close()
         self._idle.pop(connection, None)
@@ -434,7 +434,7 @@ class HttpServer:
             while self._idle and (longest := next(iter(self._idle))).idle_since < late:
                 self._close_idle(longest)
 
-    async def _serve(self, connection: Connection) -> None:
+    async def _serve(self, connection: HttpConnection) -> None:
         """The task of a connection: does the TLS handshake, if any, and answers requests. At the end, closes the connection or
         gives it to `IdleWatch`, which waits for the next request."""
         keep_open = False
@@ -455,7 +455,7 @@ class HttpServer:
         else:
             self._close(connection)
 
-    async def _do_handshake(self, connection: Connection, tls: Credentials) -> bool:
+    async def _do_handshake(self, connection: HttpConnection, tls: Credentials) -> bool:
         """Do the TLS handshake and check the client's certificate. Returns whether the client is accepted."""
         stream = trio.SocketStream(trio.socket.from_stdlib_socket(connection.socket))
         try:
@@ -491,7 +491,7 @@ class HttpServer:
 
     # ---------------------------------------------------------------------------------------------- requests
 
-    async def _answer_requests(self, connection: Connection) -> bool:
+    async def _answer_requests(self, connection: HttpConnection) -> bool:
         """Answer requests. Returns whether the connection stays open.
 
         Over TLS, answers all requests of the connection. Over plain HTTP, returns when all requests that have arrived are
@@ -536,7 +536,7 @@ class HttpServer:
         await connection.linger()
         return False
 
-    async def _reply(self, connection: Connection, data: bytes) -> None:
+    async def _reply(self, connection: HttpConnection, data: bytes) -> None:
         """Send a complete response. Raises OSError or trio.BrokenResourceError if the client has disconnected."""
         self._start_idle_time(connection)
         await connection.send(data)
@@ -545,7 +545,7 @@ class HttpServer:
         if connection.has_more:
             await trio.lowlevel.checkpoint()  # let other connections have their turn
 
-    async def _wait_for_body(self, connection: Connection, head: Head) -> bytes:
+    async def _wait_for_body(self, connection: HttpConnection, head: Head) -> bytes:
         """Receive a body that has not arrived completely, and return it. Until then, the request has no slot (`RequestSlots`),
         and its connection may be closed to make room for another. If all bodies being received exceed `Limits.arriving_bytes`
         together, the oldest is dropped, so that slow senders cannot block others.

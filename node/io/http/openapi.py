@@ -20,8 +20,8 @@ from node.io.http.tensors import FLOATS, HEADER_LENGTH, INTEGERS, MAX_DIMENSIONS
 from node.io.http.wire import BINARY, JSON, OPENAPI
 from node.io.monitoring.metrics import CONTENT_TYPE
 from node.ranking.batches import LARGEST_FACTOR
-from node.ranking.commands import LIVE, MAX_BIAS, MAX_ROWS, MAX_TITLE, MAX_VALUE, SERVING, TABLE_NAMES
-from node.ranking.ids import MAX_ID
+from node.ranking.commands import LIVE, MAX_BIAS, MAX_ROWS, MAX_TITLE_BYTES, MAX_VALUE, SERVING, TABLE_NAMES
+from node.ranking.ids import MAX_ID_BYTES
 from node.ranking.settings import ModelSettings, model_bounds
 from node.version import VERSION
 
@@ -33,8 +33,8 @@ INTEGER: Final[Schema] = {"type": "integer"}
 COUNT: Final[Schema] = {"type": "integer", "minimum": 0}
 ANY_OBJECT: Final[Schema] = {"type": "object"}
 CHAIN: Final[Schema] = {"type": "string", "pattern": "^[0-9a-f]{64}$", "description": "chain value: a hash of the log up to here"}
-_TEXT_ID: Final = {"type": "string", "minLength": 1, "maxLength": MAX_ID, "pattern": r"^[^\u0000]*$"}
-_ID: Final = {"anyOf": [COUNT, _TEXT_ID], "description": f"a text has at most {MAX_ID} bytes in UTF-8"}
+_TEXT_ID: Final = {"type": "string", "minLength": 1, "maxLength": MAX_ID_BYTES, "pattern": r"^[^\u0000]*$"}
+_ID: Final = {"anyOf": [COUNT, _TEXT_ID], "description": f"a text has at most {MAX_ID_BYTES} bytes in UTF-8"}
 """The id of a user or an item."""
 
 
@@ -259,9 +259,9 @@ _ITEM: Final = table(
     {
         "title": {
             "type": ["string", "null"],
-            "maxLength": MAX_TITLE,
+            "maxLength": MAX_TITLE_BYTES,
             "pattern": r"^[^\u0000]*$",
-            "description": f"at most {MAX_TITLE} bytes in UTF-8",
+            "description": f"at most {MAX_TITLE_BYTES} bytes in UTF-8",
         },
         "bias": nullable(integer_schema(-MAX_BIAS, MAX_BIAS, description="in Q16: 65536 is 1.0")),
     },

@@ -33,7 +33,7 @@ LIST_SIZE: Final = 100
 """Number of items in the list."""
 MAX_POPULAR_CELLS: Final = 1000
 """Maximum number of items in one response: the number of users times `k`, the number of items for each."""
-LONGEST_BODY: Final = 2048
+MAX_PARSED_BODY_BYTES: Final = 2048
 """Longest request body that is parsed here. Parsing a longer one would take an overloaded node too much time."""
 REUSE_S: Final = 0.1
 """How long a rendered response is reused. It reports the age that the state will have at the end of this time. So the age is
@@ -85,10 +85,10 @@ class PopularItems:
         """Returns a response with popular items to a rank request. Returns None if they do not fit the request: it forbids this
         fallback, requires a recent state, restricts the items, asks for too many, or is invalid. Also returns None if this node
         has no list."""
-        if self._latest is None or head.path != INFER_PATH or len(body) > LONGEST_BODY:
+        if self._latest is None or head.path != INFER_PATH or len(body) > MAX_PARSED_BODY_BYTES:
             return None
         try:
-            wanted = read_inference(*split_body(head.headers, unpack_body(head.headers, body, LONGEST_BODY)))
+            wanted = read_inference(*split_body(head.headers, unpack_body(head.headers, body, MAX_PARSED_BODY_BYTES)))
         except HttpError:
             return None
         users, k = len(wanted.users), wanted.parameters.k

@@ -16,10 +16,10 @@ from http import HTTPStatus
 from typing import Any, Final
 from urllib.parse import unquote
 
-MAX_HEAD: Final = 16 << 10
+MAX_HEAD_BYTES: Final = 16 << 10
 """Longest head of a request in bytes: first line and headers."""
 
-MAX_CACHED_HEAD: Final = 1 << 10
+MAX_CACHED_HEAD_BYTES: Final = 1 << 10
 """Longest head in bytes whose parsed form is cached."""
 
 _TOKEN: Final = rb"[!#$%&'*+\-.^_`|~0-9A-Za-z]++"
@@ -38,7 +38,7 @@ OPENAPI: Final = "application/vnd.oai.openapi+json;version=3.1"
 """Media type of the document that describes the whole API (`node.io.http.openapi`)."""
 RETRY_AFTER: Final = {"retry-after": "1"}
 
-SHORTEST_COMPRESSED: Final = 1024
+MIN_COMPRESSED_BYTES: Final = 1024
 """Shorter responses are not compressed, because that would take more time than it saves."""
 _LEVEL: Final = 1
 _WINDOW_BITS: Final = {"gzip": 31, "x-gzip": 31, "deflate": 15}
@@ -67,7 +67,7 @@ def parse_head(data: bytes) -> Head:
 
     The results of short heads are cached and shared, because most requests have the same head. A cached result takes a tenth of
     the time."""
-    return _parse_cached(data) if len(data) <= MAX_CACHED_HEAD else _parse(data)
+    return _parse_cached(data) if len(data) <= MAX_CACHED_HEAD_BYTES else _parse(data)
 
 
 def _parse(data: bytes) -> Head:
@@ -231,7 +231,7 @@ def unpack_body(headers: Mapping[str, str], body: bytes, limit: int) -> bytes:
 def compress(response: Response, accepted: str) -> None:
     """Compress the body of a response if it is long enough and the client accepts gzip or deflate. `accepted`: the value of the
     request's header `Accept-Encoding`."""
-    if len(response.body) < SHORTEST_COMPRESSED:
+    if len(response.body) < MIN_COMPRESSED_BYTES:
         return
     response.headers["vary"] = "accept-encoding"
     offered = [_offer(part) for part in accepted.lower().split(",")]

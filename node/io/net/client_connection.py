@@ -33,19 +33,19 @@ CLIENT_STUCK_S: Final = 10.0
 """A client that reads none of its queued messages for this long is disconnected."""
 CLIENT_QUEUE_BYTES: Final = 32 << 20
 """Maximum number of bytes of messages that may wait to be sent to one client."""
-CLIENT_FRAME: Final = wire.MAX_FRAME // 2 + (64 << 10)
+CLIENT_FRAME_BYTES: Final = wire.MAX_FRAME_BYTES // 2 + (64 << 10)
 """Longest frame from or to a client. Nodes send a client's commands on to other nodes, together with more data, in one frame. So
-a client's frame must be much shorter than the longest frame between nodes (`wire.MAX_FRAME`)."""
-LONGEST_ANSWER: Final = wire.MAX_FRAME // 2
+a client's frame must be much shorter than the longest frame between nodes (`wire.MAX_FRAME_BYTES`)."""
+LONGEST_ANSWER: Final = wire.MAX_FRAME_BYTES // 2
 """Maximum length of the answer to a query, in bytes."""
-LONGEST_RESULT: Final = LONGEST_ANSWER - (2 << 20)
+MAX_RESULT_BYTES: Final = LONGEST_ANSWER - (2 << 20)
 """Maximum number of bytes of results in a frame with several results. The rest of the frame contains their sequence numbers and
 log positions."""
 UNPACKED: Final = 4
 """A queued request uses about this many times its encoded size in memory, because each command and each number is an object."""
 PAUSE_PING_S: Final = 0.1
 """While the node does not read from a client, it sends a ping this often. Otherwise the client would take the node for dead."""
-LAST_WORDS_S: Final = 0.5
+FINAL_MESSAGE_S: Final = 0.5
 """Longest time for sending the queued messages of a connection that is being closed."""
 
 
@@ -132,7 +132,7 @@ class ClientConnection:
             if self._ending:
                 return
             body = wire.encode(part)
-            if len(body) > CLIENT_FRAME:
+            if len(body) > CLIENT_FRAME_BYTES:
                 self.drop(f"{type(part).__name__} of {len(body)} bytes does not fit in a frame")
             elif not self.outbox.put(body):
                 self.drop("does not read what it is sent")
@@ -173,11 +173,11 @@ class ClientConnection:
             self._event = None
 
     def expel(self, reason: str) -> None:
-        """Disconnect the client with a reason. Queued messages are still sent, for at most `LAST_WORDS_S`."""
+        """Disconnect the client with a reason. Queued messages are still sent, for at most `FINAL_MESSAGE_S`."""
         self.reason = self.reason or reason
         self.expelled = True
         self.finish(reason)
-        self.scope.deadline = trio.current_time() + LAST_WORDS_S
+        self.scope.deadline = trio.current_time() + FINAL_MESSAGE_S
 
     def finish(self, reason: str) -> None:
         """Send `Goodbye` after all queued messages, and accept no more messages."""
@@ -209,12 +209,12 @@ def _in_frames(message: Any) -> list[Any]:
     if kind is Answer and len(message.result) > LONGEST_ANSWER:
         reason = f"the answer has {len(message.result)} bytes; the limit is {LONGEST_ANSWER}"
         return [QueryRefused(message.request, Code.BAD_QUERY, reason, None)]
-    if kind is not Outcome or sum(map(len, message.results)) <= LONGEST_RESULT:
+    if kind is not Outcome or sum(map(len, message.results)) <= MAX_RESULT_BYTES:
         return [message]
     parts: list[Any] = []
     start = size = 0
     for place, result in enumerate(message.results):
-        if place > start and size + len(result) > LONGEST_RESULT:
+        if place > start and size + len(result) > MAX_RESULT_BYTES:
             parts.append(_part(message, start, place))
             start, size = place, 0
         size += len(result)

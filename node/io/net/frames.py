@@ -18,7 +18,7 @@ import trio
 
 from consensus import wire
 from node.io.net.host_names import open_stream
-from node.io.net.intake import MESSAGE_COST, Pace
+from node.io.net.intake import MESSAGE_COST_BYTES, Pace
 from node.io.net.memory import Account
 from node.io.security.certificates import CertificateError, Identity
 from node.io.security.credentials import Credentials
@@ -54,7 +54,7 @@ __all__ = [
 _pack_length: Final = struct.Struct(">I").pack
 _HEADER: Final = 4
 _READ_SIZE: Final = 1 << 18
-FIRST_FRAME: Final = 4 << 10
+FIRST_FRAME_BYTES: Final = 4 << 10
 """Longest first frame from an untrusted sender (see `FrameStream`). It contains only the short message `Hello`."""
 MAX_AT_ONCE: Final = 1024
 """Maximum number of messages of an untrusted sender that are decoded before other tasks may run."""
@@ -102,7 +102,7 @@ class FrameStream:
         "direct", "ended", "frames_received", "identity", "max_frame", "pace", "read_at", "stream",
     )  # fmt: skip
 
-    def __init__(self, stream: trio.abc.Stream, max_frame: int = wire.MAX_FRAME, identity: Identity | None = None) -> None:
+    def __init__(self, stream: trio.abc.Stream, max_frame: int = wire.MAX_FRAME_BYTES, identity: Identity | None = None) -> None:
         self.stream = stream
         self.direct: Direct | None = stream.direct if isinstance(stream, TlsStream) and stream.fd >= 0 else None
         """Reads and writes without waiting. None unless the stream is TLS over a socket."""
@@ -179,7 +179,7 @@ class FrameStream:
         `receive`, and `pending` is true until then."""
         messages = self._decode(data)
         if self.pace is not None:
-            self.pace.left -= len(data) + MESSAGE_COST * len(messages)
+            self.pace.left -= len(data) + MESSAGE_COST_BYTES * len(messages)
         if self.account is not None:
             self._charge(self.account)
         return messages
@@ -207,7 +207,7 @@ class FrameStream:
             buffer.clear()
         size, position = len(data), 0
         longest, accepted = self.max_frame, self.accepted
-        limit = longest if accepted is None or self.frames_received else min(FIRST_FRAME, longest)
+        limit = longest if accepted is None or self.frames_received else min(FIRST_FRAME_BYTES, longest)
         self._more, self._needed = False, _HEADER
         while size - position >= _HEADER:
             if accepted is not None and len(messages) >= MAX_AT_ONCE:
@@ -280,7 +280,7 @@ async def connect(
     cluster: str,
     expect_node: str,
     timeout_s: float = HANDSHAKE_TIMEOUT_S,
-    max_frame: int = wire.MAX_FRAME,
+    max_frame: int = wire.MAX_FRAME_BYTES,
 ) -> FrameStream:
     """Connect to the node `expect_node` of `cluster` by TCP and TLS, within `timeout_s`. If the first lookup of a host name
     takes more than half of this time, the call fails, and a later one uses the result (`node.io.net.host_names`).
@@ -322,7 +322,7 @@ async def accept(
     *,
     cluster: str,
     timeout_s: float = HANDSHAKE_TIMEOUT_S,
-    max_frame: int = wire.MAX_FRAME,
+    max_frame: int = wire.MAX_FRAME_BYTES,
 ) -> FrameStream:
     """Do the TLS handshake on a new connection from a node or client of `cluster`. `FrameStream.identity` is the identity of the
     other side.

@@ -19,9 +19,9 @@ TURN_US: Final = 10_000
 """A turn stops handling clients' requests after this time. Proposing the collected commands to the cluster then takes about as
 long again."""
 READ_BYTES: Final = 1 << 20
-"""Maximum number of bytes from clients that are decoded between two turns, including `MESSAGE_COST` for each message. In a BFT
-cluster, the same limit applies to the bytes from peers."""
-MESSAGE_COST: Final = 256
+"""Maximum number of bytes from clients that are decoded between two turns, including `MESSAGE_COST_BYTES` for each message. In a
+BFT cluster, the same limit applies to the bytes from peers."""
+MESSAGE_COST_BYTES: Final = 256
 """Bytes that are added to the size of each message, because decoding takes some time even for an empty one."""
 WAITING_BYTES: Final = 1 << 20
 """The node stops reading from a connection while this many bytes of its requests are in the queue."""

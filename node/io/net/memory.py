@@ -17,7 +17,7 @@ CONNECTION_BYTES: Final = 64 << 10
 """Memory that is counted for an idle connection: TLS state, buffers, tasks."""
 MESSAGE_BYTES: Final = 64
 """Memory that is counted for a queued message, in addition to its bytes."""
-MUCH: Final = 512 << 10
+MUCH_BYTES: Final = 512 << 10
 """A client's connection is closed to make room for others only if all connections of that client use at least this many bytes
 together. A connection to a peer that uses less may always queue another message, of any length."""
 
@@ -50,8 +50,8 @@ class Memory:
     def make_room(self, account: Account, size: int) -> bool:
         """Called when the limit is exceeded because `account` has allocated `size` bytes. Closes connections until the limit is
         kept. If that is impossible, undoes the allocation and returns False. Also returns False if `account` itself was closed. A
-        peer's connection may exceed the limit if it had less than `MUCH` bytes before."""
-        if account.drop is None and account.held < MUCH:
+        peer's connection may exceed the limit if it had less than `MUCH_BYTES` bytes before."""
+        if account.drop is None and account.held < MUCH_BYTES:
             self.peak = max(self.peak, self.used)
             return True  # heartbeats to peers must be sent in any case
         while self.used > self.limit:
@@ -61,9 +61,9 @@ class Memory:
                     shares.take(other.owner, other.held)
             # Compare the totals of clients: a client can have hundreds of connections that each use little.
             greedy = shares.greediest() if shares.total else ""
-            if shares.held.get(greedy, 0) < MUCH:
-                if account.drop is None and account.held - size < MUCH:
-                    break  # a message with log entries can be longer than `MUCH`, and the peer would never get it
+            if shares.held.get(greedy, 0) < MUCH_BYTES:
+                if account.drop is None and account.held - size < MUCH_BYTES:
+                    break  # a message with log entries can be longer than `MUCH_BYTES`, and the peer would never get it
                 account.shrink(size)
                 return False
             largest = max(

@@ -11,12 +11,12 @@ import trio
 from node.io.net.frames import Frames, pack
 from node.io.net.memory import MESSAGE_BYTES, Account
 
-LONG: Final = 1 << 16
+LONG_BYTES: Final = 1 << 16
 """Each write makes a copy of its data. If the write has at least this many bytes, the copy also counts as used memory."""
 WRITE_SIZE: Final = 1 << 18
 """Maximum number of bytes in one write, unless a single message is longer. Larger writes would use more memory, because up to
 three copies of the data exist meanwhile."""
-LONG_FLUSH: Final = 3 << 20
+LONG_FLUSH_BYTES: Final = 3 << 20
 """`flush_bytes` for the few connections that carry commands to a node. Handing a write to a task takes longer than encrypting
 it."""
 
@@ -142,7 +142,7 @@ class Outbox:
         self._writing = len(batch)
         account, copies = self._account, size
         # While a long batch is written, another copy of it exists, in one piece. Count it as well.
-        if account is None or size < LONG or not account.grow(copies):
+        if account is None or size < LONG_BYTES or not account.grow(copies):
             copies = 0
         try:
             await self._frames.send(batch)

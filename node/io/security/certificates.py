@@ -68,7 +68,7 @@ class Identity:
 
 
 @dataclass(frozen=True, slots=True)
-class Issued:
+class IssuedCertificate:
     """Paths of a new certificate and its key."""
 
     certificate: Path
@@ -138,7 +138,9 @@ def days_of(place: int, count: int) -> float:
     return LONGEST_DAYS - (LONGEST_DAYS - SHORTEST_DAYS) * place / max(count, 1)
 
 
-def create_authority(folder: Path, cluster: str, *, days: float = AUTHORITY_DAYS, not_before: datetime | None = None) -> Issued:
+def create_authority(
+    folder: Path, cluster: str, *, days: float = AUTHORITY_DAYS, not_before: datetime | None = None
+) -> IssuedCertificate:
     """Create a cluster's authority: `ca.pem` and `ca-key.pem` (mode 0600) in `folder`. `days`, `not_before`: see `validity`.
 
     Raises CertificateError if either file exists already, or `cluster` is not a valid cluster id."""
@@ -165,7 +167,7 @@ def issue_node(
     *,
     days: float = LONGEST_DAYS,
     not_before: datetime | None = None,
-) -> Issued:
+) -> IssuedCertificate:
     """Issue a node's certificate: `cert.pem` and `key.pem` (mode 0600) in `out_folder`.
 
     `hosts`: names and addresses that HTTP clients use for the node. Peers and this project's own client check the node's name
@@ -195,7 +197,7 @@ def issue_client(
     *,
     days: float = LONGEST_DAYS,
     not_before: datetime | None = None,
-) -> Issued:
+) -> IssuedCertificate:
     """Issue a client's certificate: `cert.pem` and `key.pem` (mode 0600) in `out_folder`. The certificate cannot be used to
     accept connections or to act as a node. Raises CertificateError as `issue_node` does."""
     return _issue(ca_folder, out_folder, Identity("client", cluster, client), [], days, not_before)
@@ -208,7 +210,7 @@ def _issue(
     names: Sequence[x509.GeneralName],
     days: float,
     not_before: datetime | None,
-) -> Issued:
+) -> IssuedCertificate:
     _require_cluster(identity.cluster)
     if not is_name(identity.name):
         raise CertificateError(f"{identity.role} name {identity.name!r} has a wrong form; it must be {NAME_FORM}")
@@ -321,8 +323,8 @@ def validity(days: float, not_before: datetime | None = None) -> tuple[datetime,
 
 def _write(
     folder: Path, certificate_name: str, key_name: str, certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey
-) -> Issued:
-    issued = Issued(folder / certificate_name, folder / key_name)
+) -> IssuedCertificate:
+    issued = IssuedCertificate(folder / certificate_name, folder / key_name)
     for path in (issued.key, issued.certificate):
         if path.exists() or path.is_symlink():
             raise CertificateError(f"{path} exists already and is not overwritten; choose another folder or remove it")

@@ -98,7 +98,7 @@ def _advice(now: float, begins: float, ends: float) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class _Loaded:
+class _LoadedFiles:
     """What was read from the certificate and key files."""
 
     version: tuple[object, ...]
@@ -301,7 +301,7 @@ class Credentials:
         files = self.files
         return tuple(map(_version_of, (files.ca, files.certificate, files.key, files.key.with_name(files.key.name + NEW))))
 
-    def _load(self, version: tuple[object, ...]) -> _Loaded:
+    def _load(self, version: tuple[object, ...]) -> _LoadedFiles:
         ca, certificate, key = self.files.ca, self.files.certificate, self.files.key
         owner = self._owner
         if owner is not None:
@@ -311,7 +311,7 @@ class Credentials:
         server = server_context(ca, certificate, key, check_time=False)
         if self._protocols:
             server.set_alpn_protocols(self._protocols)
-        return _Loaded(
+        return _LoadedFiles(
             version,
             server,
             client_context(ca, certificate, key, check_time=False),

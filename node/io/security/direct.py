@@ -10,11 +10,11 @@ import ssl
 from collections.abc import Callable
 from typing import Any, Final
 
-RECORD: Final = 1 << 14
+RECORD_BYTES: Final = 1 << 14
 """Longest TLS record."""
-READ: Final = 1 << 18
+READ_BYTES: Final = 1 << 18
 """Maximum number of bytes read from the socket at once."""
-PORTION: Final = 1 << 18
+PORTION_BYTES: Final = 1 << 18
 """Maximum number of bytes encrypted at once. Encryption makes a copy, in a buffer of OpenSSL that never shrinks."""
 
 _read: Final = os.read
@@ -50,7 +50,7 @@ class Direct:
         """Returns the data that has arrived, without waiting. Returns None if no complete TLS record has arrived. Returns b"" at
         the end of the stream or after an error: call `TlsStream.receive_some` then, which distinguishes them."""
         try:
-            data = _read(self.fileno(), READ)
+            data = _read(self.fileno(), READ_BYTES)
         except BlockingIOError:
             return None
         except OSError as error:
@@ -62,7 +62,7 @@ class Direct:
         self._feed(data)
         records: list[bytes] = []
         try:
-            while record := self._decrypt(RECORD):
+            while record := self._decrypt(RECORD_BYTES):
                 records.append(record)
                 if not incoming.pending:
                     break  # another read would raise SSLWantReadError, which takes longer than reading a record
@@ -84,7 +84,7 @@ class Direct:
         """Encrypt data and send as much as the socket accepts, without waiting. Returns False if some could not be sent. Then the
         caller must call `TlsStream.send_all`, which sends the rest first; `send_all(b"")` sends only the rest. Call `send_now`
         only if `can_send_now`. Raises ssl.SSLError if the connection has failed."""
-        if len(data) > PORTION:
+        if len(data) > PORTION_BYTES:
             return self._send_portions(data)
         self._encrypt(data)
         return self._send_encrypted(self._drain())
@@ -92,8 +92,8 @@ class Direct:
     def _send_portions(self, data: bytes) -> bool:
         view = memoryview(data)
         unsent: list[bytes] = []
-        for start in range(0, len(data), PORTION):
-            self._encrypt(view[start : start + PORTION])
+        for start in range(0, len(data), PORTION_BYTES):
+            self._encrypt(view[start : start + PORTION_BYTES])
             if unsent:
                 unsent.append(self._drain())
             elif not self._send_encrypted(self._drain()):

@@ -20,7 +20,7 @@ from typing import Any, Final
 import trio
 
 from node.io.security.certificates import CertificateError, Identity, identity_from_uris
-from node.io.security.direct import PORTION, READ, RECORD, Direct
+from node.io.security.direct import PORTION_BYTES, READ_BYTES, RECORD_BYTES, Direct
 from node.io.security.tls_files import key_of
 
 HANDSHAKE_TIMEOUT_S: Final = 3.0
@@ -148,7 +148,7 @@ class TlsStream(trio.abc.HalfCloseableStream):
             records: list[bytes] = []
             try:
                 ended = True
-                while record := read(RECORD):
+                while record := read(RECORD_BYTES):
                     records.append(record)
                     if not self._incoming.pending:
                         ended = False
@@ -183,10 +183,10 @@ class TlsStream(trio.abc.HalfCloseableStream):
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         """Encrypt and send data. Raises trio.BrokenResourceError if the connection fails."""
         async with self._sending():
-            while len(data) > PORTION:
-                self._encrypt(data[:PORTION])
+            while len(data) > PORTION_BYTES:
+                self._encrypt(data[:PORTION_BYTES])
                 await self._send_outgoing()
-                data = memoryview(data)[PORTION:]
+                data = memoryview(data)[PORTION_BYTES:]
             if data:
                 self._encrypt(data)
             await self._send_outgoing()
@@ -233,7 +233,7 @@ class TlsStream(trio.abc.HalfCloseableStream):
 
     async def _fill(self) -> None:
         """Wait for encrypted data and pass it to OpenSSL."""
-        data = await self.transport.receive_some(READ)
+        data = await self.transport.receive_some(READ_BYTES)
         if data:
             self._incoming.write(data)
         else:
@@ -278,7 +278,7 @@ async def close_after_reading(stream: trio.abc.Stream, timeout_s: float = 0.5) -
         with trio.move_on_after(timeout_s):
             if isinstance(stream, trio.abc.HalfCloseableStream):
                 await stream.send_eof()
-                while await stream.receive_some(READ):
+                while await stream.receive_some(READ_BYTES):
                     pass
     except (trio.BrokenResourceError, trio.ClosedResourceError, trio.BusyResourceError):
         pass

@@ -17,10 +17,10 @@ from node.io.config import plugins
 from node.io.config.config import BFT, FORMAT_KEY, RAFT, NodeConfig
 from node.io.logs import RateLimitedLog
 from node.io.net.client_connection import (
-    CLIENT_FRAME,
+    CLIENT_FRAME_BYTES,
     CLIENT_QUEUE_BYTES,
+    FINAL_MESSAGE_S,
     INVALID_FRAME_MISTAKES,
-    LAST_WORDS_S,
     ClientConnection,
     Mistakes,
 )
@@ -37,20 +37,20 @@ from node.io.security.tls import close_after_reading
 from node.io.server.http_thread import MAX_CALLERS
 from node.protocol import (
     SPEAKS_FOR,
-    Agreed,
     ChangeMembers,
     Goodbye,
     Hello,
     Introduce,
-    Missed,
     OpenSession,
     Ping,
     Pong,
     Query,
+    SharedSettings,
     SignedOpen,
     SignedSubmit,
     StatusRequest,
     Submit,
+    UnreachableMembers,
 )
 from node.shares import Shares
 
@@ -78,7 +78,7 @@ see `consensus.wire`."""
 _PEER_FRAMES: Final = _PEER_KINDS | {40, 41, 42, 43, 44}
 """Message types that are decoded for a peer of a BFT cluster: the above, and Hello, Agreed, Ping, Pong, Goodbye."""
 _REQUESTS: Final = frozenset(
-    {OpenSession, Submit, Query, StatusRequest, Introduce, SignedOpen, SignedSubmit, Missed, ChangeMembers}
+    {OpenSession, Submit, Query, StatusRequest, Introduce, SignedOpen, SignedSubmit, UnreachableMembers, ChangeMembers}
 )
 _CLIENT_KINDS: Final = frozenset({*range(40, 44), *range(60, 70)})
 """Message types that are decoded for a client: Hello, Ping, Pong, Goodbye, and requests."""
@@ -103,7 +103,7 @@ class IncomingConnections:
         reactor: Reactor,
         heard_contact: Callable[[str, str], None] = lambda peer, contact: None,
         max_clients: int | None = None,
-        agreed: Callable[[], Agreed] | None = None,
+        agreed: Callable[[], SharedSettings] | None = None,
     ) -> None:
         """`from_peer(peer, messages)` and `from_client(connection, messages, size)` are called with decoded messages. `size`:
         length of the messages in bytes, which must be passed to `ClientConnection.taken` when they have been handled.
@@ -111,7 +111,7 @@ class IncomingConnections:
         `pace` limits how much is decoded for clients, and `peer_pace` how much for peers in a BFT cluster, because these may be
         Byzantine. `heard_contact(peer, contact)` is called when a peer has said where it can be reached. `max_clients`
         replaces the configured limit. `agreed` returns what this node tells its peers, if that is more than the configuration."""
-        self._agreed = agreed or (lambda: Agreed(config.agreed()))
+        self._agreed = agreed or (lambda: SharedSettings(config.agreed()))
         self.formats: dict[str, int] = {}
         """Connected peer -> the newest format of commands that it knows."""
         self._max_clients = max_clients or config.limits.max_clients
@@ -230,7 +230,7 @@ class IncomingConnections:
         if self._closing < MAX_CLOSING:
             self._closing += 1
             try:
-                await frames.farewell(reason, LAST_WORDS_S)
+                await frames.farewell(reason, FINAL_MESSAGE_S)
             finally:
                 self._closing -= 1
 
@@ -244,7 +244,7 @@ class IncomingConnections:
             return None
         assert frames.identity is not None
         if frames.identity.role != "node":
-            frames.max_frame = CLIENT_FRAME
+            frames.max_frame = CLIENT_FRAME_BYTES
             frames.accepted = _CLIENT_KINDS
         elif self._config.protocol == BFT:
             frames.accepted, frames.pace = _PEER_FRAMES, self._peer_pace
@@ -264,7 +264,7 @@ class IncomingConnections:
             return None  # the other side has disconnected; nothing to log
         who = _describe(frames)
         self._rate_limited(log.warning, "connection_closed", who, who=who, reason=reason)
-        await frames.farewell(reason, LAST_WORDS_S)
+        await frames.farewell(reason, FINAL_MESSAGE_S)
         return None
 
     def _refusal(self, frames: FrameStream, hello: Hello) -> str:
@@ -345,7 +345,7 @@ class IncomingConnections:
                     outbox.put(wire.encode(Pong(message.stamp)))
                 elif type(message) is Goodbye:
                     return ""
-                elif type(message) is Agreed:
+                elif type(message) is SharedSettings:
                     if difference := self._settings_difference(peer, message):
                         return difference
                     self._heard_contact(peer, message.contact)
@@ -366,7 +366,7 @@ class IncomingConnections:
             nursery.cancel_scope.cancel()
         return reason
 
-    def _settings_difference(self, peer: str, agreed: Agreed) -> str:
+    def _settings_difference(self, peer: str, agreed: SharedSettings) -> str:
         """Returns an error message if settings that must be equal differ between this node and a peer, else ""."""
         ours, where = self._agreed(), self._config.node
         (needed_here, known_here), (needed_there, known_there) = _formats(ours), _formats(agreed)
@@ -396,7 +396,7 @@ class IncomingConnections:
             account.close()
             return "no memory is left for another connection; try another node"
         # Set these here as well, because `_exchange_hellos` does not set them if another node has connected as a client.
-        frames.max_frame, frames.accepted = CLIENT_FRAME, _CLIENT_KINDS
+        frames.max_frame, frames.accepted = CLIENT_FRAME_BYTES, _CLIENT_KINDS
         frames.account, frames.pace = account, self._pace
         self.clients[connection] = None
         self._connections.take(certificate)
@@ -415,10 +415,10 @@ class IncomingConnections:
                     if reason:
                         # Send the reason after the replies that are already queued.
                         connection.finish(reason)
-                        await trio.sleep(LAST_WORDS_S)
+                        await trio.sleep(FINAL_MESSAGE_S)
                     nursery.cancel_scope.cancel()
                 if reason or self._shutdown_reason or connection.expelled:
-                    await close_after_reading(frames.stream, LAST_WORDS_S)
+                    await close_after_reading(frames.stream, FINAL_MESSAGE_S)
         finally:
             del self.clients[connection]
             account.close()
@@ -461,7 +461,7 @@ class IncomingConnections:
             return f"bad frame: {error}"
 
 
-def _formats(agreed: Agreed) -> tuple[int, int]:
+def _formats(agreed: SharedSettings) -> tuple[int, int]:
     """Returns the format of commands that a node needs its peers to know, and the newest one that it knows. 0: it has none."""
     values = [value for key, _, value in (line.partition("=") for line in agreed.settings) if key == FORMAT_KEY]
     needed = int(values[0]) if values and values[0].isascii() and values[0].isdigit() and len(values[0]) < 10 else 0

@@ -21,9 +21,9 @@ from node.io.logs import RateLimitedLog
 from node.io.net.frames import FrameError, FrameStream, HandshakeError
 from node.io.net.listen import listen
 from node.io.net.memory import Account
-from node.io.net.outbox import LONG_FLUSH, WRITE_SIZE, Outbox
+from node.io.net.outbox import LONG_FLUSH_BYTES, WRITE_SIZE, Outbox
 from node.io.net.reactor import Reactor, run_timer
-from node.protocol import Agreed, Goodbye, Hello, Ping, Pong
+from node.protocol import Goodbye, Hello, Ping, Pong, SharedSettings
 
 PING_S: Final = 0.1
 """Time between two pings."""
@@ -61,7 +61,7 @@ class PeerLink:
         changed: Callable[[str, bool | None], None],
         reactor: Reactor,
         account: Account | None = None,
-        agreed: Callable[[], Agreed] | None = None,
+        agreed: Callable[[], SharedSettings] | None = None,
     ) -> None:
         """`role`: `peer` for the connection of the consensus protocol, `bulk` for that of snapshot pieces. `round_trip(peer,
         seconds)` and `changed(peer, connected)` update the metrics. `changed` is called for role `peer` only; `connected` is None
@@ -143,7 +143,7 @@ class PeerLink:
 
     async def _serve(self, frames: FrameStream) -> tuple[bool, str]:
         """Send on one connection until it ends. Returns (whether the peer had accepted it with a Hello, why it ended)."""
-        flush_bytes = LONG_FLUSH if self.role == "peer" else WRITE_SIZE
+        flush_bytes = LONG_FLUSH_BYTES if self.role == "peer" else WRITE_SIZE
         outbox = Outbox(frames, QUEUE_BYTES, self._account, self._reactor.flush_soon, flush_bytes)
         outbox.put(wire.encode(Hello(self.version, self._cluster, self.role)))
         if self._agreed is not None:

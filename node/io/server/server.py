@@ -45,7 +45,7 @@ from node.io.server.protocols import proof_of
 from node.io.server.recovery import NodeFailed, explain, recover
 from node.io.server.watches import RemovalWatch, watch_battery, watch_certificates, watch_members
 from node.machine import ApplyFailed
-from node.protocol import Agreed, Answer
+from node.protocol import Answer, SharedSettings
 from node.replica.finality import Proof
 from node.replica.replica import Effects
 from node.requests.queries import Read, T
@@ -253,8 +253,8 @@ class Node:
         formats, machine = self.replica.writes.formats, self.replica.state.abilities.formats
         newest_format = 0 if machine is None else machine.newest_format
 
-        def agreed() -> Agreed:
-            return Agreed(config.agreed(formats.needed()), contact(config.me), newest_format)
+        def agreed() -> SharedSettings:
+            return SharedSettings(config.agreed(formats.needed()), contact(config.me), newest_format)
 
         def link(peer: str, role: str) -> PeerLink | None:
             member = book.find(peer)

@@ -28,7 +28,7 @@ def near(value: float, share: float, least: float = 0) -> Tolerance:
 
 
 @dataclass(frozen=True, slots=True)
-class Comparison:
+class Reproduction:
     """A published result beside this project's. All numbers have the same unit. `reason` explains a result outside the tolerance.
     It is empty if no explanation was found."""
 

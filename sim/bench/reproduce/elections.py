@@ -19,7 +19,7 @@ from typing import Any, Final
 from consensus.core import EntryKind, NodeId, encode_entry
 from consensus.raft import RaftCore, Timing, records
 from consensus.raft.messages import AppendEntries, RequestVoteReply
-from sim.bench.reproduce.comparison import Comparison, Tolerance, near
+from sim.bench.reproduce.comparison import Reproduction, Tolerance, near
 from sim.bench.reproduce.plain_raft import intercept
 from sim.cores import Cluster
 from sim.report import plots
@@ -61,7 +61,7 @@ class Trial:
 
 
 @dataclass(frozen=True, slots=True)
-class Published:
+class PublishedFigure:
     """A number that the paper reports, in milliseconds."""
 
     statistic: str
@@ -72,11 +72,11 @@ class Published:
 STATISTICS: Final[Mapping[str, Callable[[Sequence[float]], float]]] = {
     "median": median, "mean": fmean, "worst": max, "best": min,
 }  # fmt: skip
-PUBLISHED: Final[Mapping[Setup, Sequence[Published]]] = {
-    Setup(150, 150, 100): [Published("best", "over 10,000", Tolerance(LIMIT_US / 1000))],
-    Setup(150, 155, 1000): [Published("median", "287", near(287, 0.2))],
-    Setup(150, 200, 1000): [Published("worst", "513", near(513, 0.35))],
-    Setup(12, 24, 1000): [Published("mean", "35", near(35, 0.2)), Published("worst", "152", near(152, 0.35))],
+PUBLISHED: Final[Mapping[Setup, Sequence[PublishedFigure]]] = {
+    Setup(150, 150, 100): [PublishedFigure("best", "over 10,000", Tolerance(LIMIT_US / 1000))],
+    Setup(150, 155, 1000): [PublishedFigure("median", "287", near(287, 0.2))],
+    Setup(150, 200, 1000): [PublishedFigure("worst", "513", near(513, 0.35))],
+    Setup(12, 24, 1000): [PublishedFigure("mean", "35", near(35, 0.2)), PublishedFigure("worst", "152", near(152, 0.35))],
 }
 """The numbers that the paper reports. The worst of 1,000 trials differs by up to a third from one seed to the next, so its
 tolerance is wider."""
@@ -136,11 +136,11 @@ def run_trials(setup: Setup, seed: int) -> list[float]:
 
 
 def reproduce(
-    seed: int, published: Mapping[Setup, Sequence[Published]] = PUBLISHED
-) -> tuple[list[Comparison], dict[str, list[float]]]:
+    seed: int, published: Mapping[Setup, Sequence[PublishedFigure]] = PUBLISHED
+) -> tuple[list[Reproduction], dict[str, list[float]]]:
     """Returns the comparisons, and the curves for the plot: label -> times. Each setup has two curves: Raft as in the paper, and
     this project's Raft."""
-    rows: list[Comparison] = []
+    rows: list[Reproduction] = []
     curves: dict[str, list[float]] = {}
     for setup, figures in published.items():
         times = curves[f"{setup.timeouts}, as in the paper"] = run_trials(setup, seed)
@@ -151,14 +151,18 @@ def reproduce(
 
 
 def compare(
-    setup: Setup, figure: Published, times: Sequence[float], own: Sequence[float], repeat: Callable[[Setup], Sequence[float]]
-) -> tuple[Comparison, Comparison]:
+    setup: Setup,
+    figure: PublishedFigure,
+    times: Sequence[float],
+    own: Sequence[float],
+    repeat: Callable[[Setup], Sequence[float]],
+) -> tuple[Reproduction, Reproduction]:
     """Compare a published number (`figure`) with the results of plain Raft (`times`) and of this project's Raft (`own`). `repeat`
     measures again with another setup. It is used for results outside the tolerance, to confirm that the duration of a
     broadcast explains them."""
     statistic = STATISTICS[figure.statistic]
     setting = f"{setup.timeouts}, {figure.statistic} of {setup.trials:,}"
-    row = Comparison(NAME, setting, "as in the paper", figure.text, statistic(times), figure.tolerance)
+    row = Reproduction(NAME, setting, "as in the paper", figure.text, statistic(times), figure.tolerance)
     if not row.within:
         faster = statistic(repeat(replace(setup, broadcast_us=12_000)))
         if faster in figure.tolerance:

@@ -19,7 +19,7 @@ from typing import Any, Final
 from consensus.core import EntryKind, NodeId, entry_position
 from consensus.raft import RaftCore
 from consensus.raft.messages import LentEntries
-from sim.bench.reproduce.comparison import Comparison, Tolerance
+from sim.bench.reproduce.comparison import Reproduction, Tolerance
 from sim.bench.reproduce.plain_raft import intercept
 from sim.cores import Cluster
 
@@ -134,10 +134,10 @@ class Experiment:
         return max(later - earlier for earlier, later in pairwise(times)) / 1e6
 
 
-def reproduce(seed: int, cases: Sequence[Case] = PUBLISHED) -> list[Comparison]:
+def reproduce(seed: int, cases: Sequence[Case] = PUBLISHED) -> list[Reproduction]:
     """Returns the downtime in each case, in seconds, beside what is published."""
     return [
-        Comparison(
+        Reproduction(
             NAME,
             f"{case.name}, {case.seconds} s",
             "with lent entries" if case.lending else "with pre-votes" if case.pre_votes else "without pre-votes",

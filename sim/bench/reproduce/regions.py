@@ -23,7 +23,7 @@ from consensus.bft.core import BftCore
 from consensus.bft.messages import Batch, Proposal, Vote
 from consensus.bft.timing import Timing
 from consensus.core import EntryKind, NodeId, entry_position
-from sim.bench.reproduce.comparison import Comparison, near
+from sim.bench.reproduce.comparison import Reproduction, near
 from sim.bench.reproduce.geography import Latency
 from sim.cores import Cluster
 from sim.faults.byzantine.keys import Notary
@@ -137,12 +137,12 @@ class Experiment:
         return fmean(times) / 1000
 
 
-def reproduce(seed: int, latency: Latency, published: Sequence[Spread] = PUBLISHED, turns: int = 3) -> list[Comparison]:
+def reproduce(seed: int, latency: Latency, published: Sequence[Spread] = PUBLISHED, turns: int = 3) -> list[Reproduction]:
     """Returns three comparisons for each spread; the module docstring describes them. `turns`: how often each member leads."""
     return [row for spread in published for row in compare(spread, latency, seed, turns)]
 
 
-def compare(spread: Spread, latency: Latency, seed: int, turns: int) -> list[Comparison]:
+def compare(spread: Spread, latency: Latency, seed: int, turns: int) -> list[Reproduction]:
     """Compare the calculation and the cores with the published time. The cores change the leader in each round, which the
     published model does not. If the calculation with changing leaders gives the same time as the cores, this explains why the
     cores differ from the published time."""
@@ -150,8 +150,8 @@ def compare(spread: Spread, latency: Latency, seed: int, turns: int) -> list[Com
     setting = f"{count} region{'s' if count > 1 else ''}, {len(spread.regions)} members"
     tolerance = near(spread.published_ms, 0.15, least=5)
 
-    def row(variant: str, ours: float, reason: str) -> Comparison:
-        return Comparison(NAME, setting, variant, f"{spread.published_ms:g}", ours, tolerance, reason)
+    def row(variant: str, ours: float, reason: str) -> Reproduction:
+        return Reproduction(NAME, setting, variant, f"{spread.published_ms:g}", ours, tolerance, reason)
 
     model = row("one leader, calculated", five_messages_ms(spread, latency, rotating=False), "")
     rotating = five_messages_ms(spread, latency, rotating=True)

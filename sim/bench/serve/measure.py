@@ -28,7 +28,7 @@ from sim.bench.loads import Load, LoadRecorder, why_void
 from sim.bench.serve import workload
 from sim.bench.serve.baseline import PACKAGES
 from sim.bench.serve.generator import DEGRADED, WARM_UP, Stream, drive, exchange
-from sim.bench.serve.results import DARK, NUMPY, OWN, SAME, SINGLE, Limit, Run, Serving
+from sim.bench.serve.results import DARK, NUMPY, OWN, SAME, SINGLE, Limit, Run, ServingResults
 from sim.bench.statistics import percentile
 from sim.bench.systems.cluster import OwnCluster, http_port, servers_of, write_cluster
 from sim.bench.systems.system import START_S, BenchError, Meter, Servers, data_folder
@@ -68,9 +68,9 @@ class _System:
     """Where interactions are sent. A baseline makes its own."""
 
 
-def measure(sizes: Sequence[int], plan: Plan, say: Callable[[str], None]) -> Serving:
+def measure(sizes: Sequence[int], plan: Plan, say: Callable[[str], None]) -> ServingResults:
     """Measure with each number of items in `sizes`. Raises BenchError, ClientError, NoPorts and OSError."""
-    result = Serving()
+    result = ServingResults()
     if lacking := [name for name in PACKAGES if importlib.util.find_spec(name) is None]:
         result.missing.append(f"uvicorn was not run, for lack of {', '.join(lacking)}; the extra `baselines` installs them")
     for items in sizes:
@@ -79,7 +79,7 @@ def measure(sizes: Sequence[int], plan: Plan, say: Callable[[str], None]) -> Ser
     return result
 
 
-def _measure_size(items: int, plan: Plan, folder: Path, result: Serving, say: Callable[[str], None]) -> None:
+def _measure_size(items: int, plan: Plan, folder: Path, result: ServingResults, say: Callable[[str], None]) -> None:
     def run(system: _System, load: Load) -> None:
         what = f"{load.rate:,.0f} requests a second" if load.rate else f"closed loop of {load.in_flight}"
         say(f"{items:,} items, {system.name}: {what}")

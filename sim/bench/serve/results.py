@@ -65,13 +65,13 @@ class Limit:
 
 
 @dataclass(slots=True)
-class Serving:
+class ServingResults:
     runs: list[Run] = field(default_factory=list)
     limits: list[Limit] = field(default_factory=list)
     missing: list[str] = field(default_factory=list)
 
     @classmethod
-    def read(cls, table: Mapping[str, Any]) -> Serving:
+    def read(cls, table: Mapping[str, Any]) -> ServingResults:
         """Returns the figures in the JSON result. Raises KeyError and TypeError if it is another."""
         return cls([Run(**run) for run in table["runs"]], [Limit(**limit) for limit in table["limits"]], list(table["missing"]))
 
@@ -145,7 +145,7 @@ def _ratio(above: Sequence[float], below: Sequence[float]) -> str:
     return f"{found.middle:.2f}" + (f" ({found.low:.2f} to {found.high:.2f})" if found.repetitions > 1 else "")
 
 
-def plot(serving: Serving, path: Path, caption: str) -> None:
+def plot(serving: ServingResults, path: Path, caption: str) -> None:
     """Draw latency and counted answers against the offered load, in a column for each size of the model. Raises OSError."""
     with plots.plotting(path, max(5.5, 3.2 * len(serving.limits)), 4.4, caption) as canvas:
         columns = canvas.subplots(2, len(serving.limits), sharex="col", squeeze=False).T
@@ -163,7 +163,7 @@ def plot(serving: Serving, path: Path, caption: str) -> None:
         plots.legend(canvas, answers, 2)
 
 
-def render(serving: Serving, caption: str, image: str) -> str:
+def render(serving: ServingResults, caption: str, image: str) -> str:
     """Returns the section of a Markdown page. `image`: the link to the plot."""
     parts = (
         "## Ranking over HTTP while the model learns",

@@ -25,7 +25,7 @@ from node.admin.folder import LOOPBACK, SIGNING_KEY, ClusterFolder, member_table
 from node.disk import written_bytes
 from node.io.client.bft_writes import BftWrites
 from node.io.client.client import Client, open_client
-from node.io.client.commands import Pending
+from node.io.client.commands import PendingCommand
 from node.io.client.types import ClientError, Settings, Signing
 from node.io.config import config
 from node.io.config.config import BFT
@@ -45,7 +45,7 @@ from sim.bench.systems.system import (
     READ_KEYS,
     START_S,
     BenchError,
-    Measured,
+    LoadResults,
     Meter,
     Servers,
     key,
@@ -63,7 +63,7 @@ READ_TIMEOUT_MS: Final = 10_000
 """How long a read may take. Reads that time out are not part of the latencies, so a short limit would hide slow reads."""
 _DEADLINE_S: Final = 30.0
 """How long an update may take."""
-_BLOCK: Final = 1 << 20
+_BLOCK_BYTES: Final = 1 << 20
 
 
 class _BenchFolder(ClusterFolder):
@@ -126,8 +126,8 @@ def _disk_bytes(folder: Path) -> int:
 def _written_bytes(path: Path) -> int:
     """Returns the size of a file without the zeros at its end. Reads only these, because a journal may have gigabytes."""
     with path.open("rb") as file:
-        for start in reversed(range(0, path.stat().st_size, _BLOCK)):
-            if written := written_bytes(os.pread(file.fileno(), _BLOCK, start)):
+        for start in reversed(range(0, path.stat().st_size, _BLOCK_BYTES)):
+            if written := written_bytes(os.pread(file.fileno(), _BLOCK_BYTES, start)):
                 return start + written
     return 0
 
@@ -150,10 +150,10 @@ class OwnCluster:
         self._gets = [get(key(number)) for number in range(min(READ_KEYS, len(self._puts)))]
         self._filled = False
 
-    def measure(self, load: Load, warm_up: float, seconds: float) -> Measured:
+    def measure(self, load: Load, warm_up: float, seconds: float) -> LoadResults:
         """Put a load on the cluster. The first `warm_up` seconds are not measured, the next `seconds` are. Raises BenchError."""
         try:
-            measured: Measured = reactor.run_hosted(self._measure, load, warm_up, seconds)
+            measured: LoadResults = reactor.run_hosted(self._measure, load, warm_up, seconds)
             return measured
         except ClientError as error:
             raise BenchError(str(error)) from error
@@ -180,7 +180,7 @@ class OwnCluster:
 
         return trio.run(ask)
 
-    async def _measure(self, load: Load, warm_up: float, seconds: float) -> Measured:
+    async def _measure(self, load: Load, warm_up: float, seconds: float) -> LoadResults:
         async with self.client(Settings(window=8192, bundle=load.bundle)) as client:
             asked = client.leader or self._members[0].id
             if load.operation == READ and not self._filled:
@@ -204,7 +204,7 @@ class OwnCluster:
             measured.more["updates_per_signature"] = updates / max(bundles.signatures - signed, 1)
         return measured
 
-    async def _run(self, client: Client, asked: str, load: Load, warm_up: float, seconds: float) -> Measured:
+    async def _run(self, client: Client, asked: str, load: Load, warm_up: float, seconds: float) -> LoadResults:
         """Put a load on the cluster, with the client that suits it. `asked`: the node that the client talks to."""
         meter = Meter(os.getpid(), self.servers.pids)
         recorder = LoadRecorder(load, time.perf_counter(), warm_up, seconds)
@@ -221,7 +221,7 @@ class OwnCluster:
             else:
                 leader = next(member for member in self._members if member.id == asked)
                 await drive_reads(leader, self._tls, self._cluster, recorder, self._gets)
-        return Measured(recorder, meter.read())
+        return LoadResults(recorder, meter.read())
 
     @asynccontextmanager
     async def client(self, settings: Settings, connected: bool = True) -> AsyncIterator[Client]:
@@ -256,7 +256,7 @@ async def drive(client: Client, recorder: LoadRecorder, commands: list[bytes], l
     def write(intended: float) -> None:
         """Start an update. In a closed loop, its outcome starts the next one."""
 
-        def go_on(previous: Pending | None) -> None:
+        def go_on(previous: PendingCommand | None) -> None:
             nonlocal intended
             if previous is not None:
                 began, intended = intended, clock()

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-from sim.bench.systems.peer import Finished
+from sim.bench.systems.peer import FinishedCall
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
@@ -19,7 +19,7 @@ END_STREAM: Final = 0x1
 ACK: Final = 0x1
 END_HEADERS: Final = 0x4
 _INITIAL_WINDOW_SIZE: Final = 4
-_WINDOW: Final = 65_535
+_WINDOW_BYTES: Final = 65_535
 """Bytes that a peer may send before the first WINDOW_UPDATE. RFC 9113, section 6.9.2."""
 _LARGE: Final = 1 << 30
 """Bytes that this client lets the server send without a WINDOW_UPDATE. Large, so that the server never waits."""
@@ -69,7 +69,7 @@ class Calls:
         self._stream = 1
         self._open: dict[int, tuple[float, bool]] = {}
         """Stream -> (intended start, whether a message has arrived)."""
-        self._window = _WINDOW
+        self._window = _WINDOW_BYTES
         self._blocked: deque[tuple[bytes, float]] = deque()
         """Calls that wait until the server accepts more bytes."""
         self._received = 0
@@ -79,7 +79,7 @@ class Calls:
 
     def start(self, body: bytes, intended: float) -> None:
         """Start a call with an encoded request. `body` may have up to 65,530 bytes. `intended`: when the call was meant to start,
-        for `Finished`."""
+        for `FinishedCall`."""
         self._blocked.append((body, intended))
         self._send_blocked()
 
@@ -103,11 +103,11 @@ class Calls:
         self._outgoing.clear()
         return data
 
-    def receive(self, data: bytes) -> list[Finished]:
+    def receive(self, data: bytes) -> list[FinishedCall]:
         """Process received bytes. Returns the calls that have ended. Raises ConnectionError if the server announces that it
         closes the connection (GOAWAY)."""
         self._incoming += data
-        finished: list[Finished] = []
+        finished: list[FinishedCall] = []
         buffer, place, length = self._incoming, 0, len(self._incoming)
         while length - place >= 9:
             end = place + 9 + int.from_bytes(buffer[place : place + 3])
@@ -119,7 +119,7 @@ class Calls:
         del buffer[:place]
         return finished
 
-    def _on_frame(self, kind: int, flags: int, stream: int, payload: bytearray, finished: list[Finished]) -> None:
+    def _on_frame(self, kind: int, flags: int, stream: int, payload: bytearray, finished: list[FinishedCall]) -> None:
         if kind == DATA:
             self._open[stream] = (self._open[stream][0], True)
             self.last_message = bytes(payload[5:])
@@ -129,9 +129,9 @@ class Calls:
                 self._received = 0
         elif kind == HEADERS and flags & END_STREAM:
             intended, answered = self._open.pop(stream)
-            finished.append(Finished(intended, "" if answered else "refused by the server"))
+            finished.append(FinishedCall(intended, "" if answered else "refused by the server"))
         elif kind == RST_STREAM and stream in self._open:
-            finished.append(Finished(self._open.pop(stream)[0], "reset by the server"))
+            finished.append(FinishedCall(self._open.pop(stream)[0], "reset by the server"))
         elif kind == WINDOW_UPDATE and stream == 0:
             self._window += int.from_bytes(payload)
             self._send_blocked()

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from sim.bench.loads import READ, Load
-from sim.bench.systems.peer import Finished, Requests, RunningPeer, installed, started
+from sim.bench.systems.peer import FinishedCall, Requests, RunningPeer, installed, started
 from sim.bench.systems.system import NotOffered, Servers
 from sim.systems.system import Node, System
 
@@ -48,7 +48,7 @@ class Publications:
         self._outgoing.clear()
         return data
 
-    def receive(self, data: bytes) -> list[Finished]:
+    def receive(self, data: bytes) -> list[FinishedCall]:
         buffer, place = self._incoming + data, 0
         finished = []
         while (end := buffer.find(b"\r\n", place)) >= 0:
@@ -58,7 +58,7 @@ class Publications:
                 if end + 2 > len(buffer):
                     break
                 if words[1] in self._open:
-                    finished.append(Finished(self._open.pop(words[1]), _error(buffer[start:end])))
+                    finished.append(FinishedCall(self._open.pop(words[1]), _error(buffer[start:end])))
             elif words[0] == b"PING":
                 self._outgoing.append(b"PONG\r\n")
             elif words[0] == b"-ERR":

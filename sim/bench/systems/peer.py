@@ -18,14 +18,14 @@ from pathlib import Path
 from typing import Protocol
 
 from sim.bench.loads import Load, LoadRecorder
-from sim.bench.systems.system import DRAIN_S, START_S, BenchError, Measured, Meter, Missing, Servers, killed, timer
+from sim.bench.systems.system import DRAIN_S, START_S, BenchError, LoadResults, Meter, Missing, Servers, killed, timer
 from sim.local.folder.ports import HOST, find_row
 from sim.systems import lookup
 from sim.systems.system import PORTS, Node, System, SystemUnavailable
 
 
 @dataclass(slots=True)
-class Finished:
+class FinishedCall:
     """A call that has ended."""
 
     intended: float
@@ -45,12 +45,12 @@ class Exchange(Protocol):
         """Returns the bytes to send."""
         ...
 
-    def receive(self, data: bytes) -> list[Finished]:
+    def receive(self, data: bytes) -> list[FinishedCall]:
         """Process received bytes. Returns the calls that have ended. Raises ConnectionError."""
         ...
 
 
-class Connection:
+class PeerSocket:
     """A non-blocking socket with its calls."""
 
     def __init__(self, port: int, calls: Exchange) -> None:
@@ -83,7 +83,7 @@ class Connection:
 
 def call(port: int, calls: Exchange, body: bytes) -> None:
     """Make a single call on a new connection. Raises OSError if it fails or the server is silent for a second."""
-    connection = Connection(port, calls)
+    connection = PeerSocket(port, calls)
     with connection.socket:
         calls.start(body, 0.0)
         connection.flush()
@@ -94,7 +94,7 @@ def call(port: int, calls: Exchange, body: bytes) -> None:
             raise ConnectionError(finished[0].error)
 
 
-def drive(connections: Sequence[Connection], recorder: LoadRecorder, request: Callable[[int], bytes]) -> None:
+def drive(connections: Sequence[PeerSocket], recorder: LoadRecorder, request: Callable[[int], bytes]) -> None:
     """Run a load. The operations that `LoadRecorder.due` returns are spread over the connections in turn. In a closed loop, each
     answer starts the next operation on the same connection. `request` returns the n-th encoded request."""
     clock = time.perf_counter
@@ -180,7 +180,7 @@ class RunningPeer(ABC):
             time.sleep(0.05)
         raise BenchError(f"it did not start within {START_S:g} s: {error}")
 
-    def measure(self, load: Load, warm_up: float, seconds: float) -> Measured:
+    def measure(self, load: Load, warm_up: float, seconds: float) -> LoadResults:
         """Put a load on the leader, or on the other nodes if the leader will be killed. The first `warm_up` seconds are not
         measured, the next `seconds` are. Raises BenchError."""
         leader = self.leader()
@@ -190,7 +190,7 @@ class RunningPeer(ABC):
         recorder = LoadRecorder(load, time.perf_counter(), warm_up, seconds)
         with killed(lambda: self.servers.processes[leader.name], recorder) if load.failover else nullcontext():
             self.run(asked, requests, recorder)
-        return Measured(recorder, meter.read())
+        return LoadResults(recorder, meter.read())
 
     def run(self, nodes: Sequence[Node], requests: Requests, recorder: LoadRecorder) -> None:
         """Connect to these nodes, and run the load of `recorder`. Raises BenchError."""
@@ -200,7 +200,7 @@ class RunningPeer(ABC):
                 connections = []
                 for number in range(self.connections if recorder.load.in_flight != 1 else 1):
                     port = nodes[number % len(nodes)].port
-                    connections.append(Connection(port, requests.exchange(port)))
+                    connections.append(PeerSocket(port, requests.exchange(port)))
                     stack.enter_context(connections[-1].socket)
                 drive(connections, recorder, lambda number: bodies[number % len(bodies)])
             except OSError as error:

@@ -28,7 +28,7 @@ from sim.bench.systems.system import (
     READ_KEYS,
     START_S,
     BenchError,
-    Measured,
+    LoadResults,
     Meter,
     Missing,
     Servers,
@@ -74,7 +74,7 @@ class PySyncObj:
                     time.sleep(0.05)
         raise BenchError(f"pysyncobj did not start within {START_S:g} s")
 
-    def measure(self, load: Load, warm_up: float, seconds: float) -> Measured:
+    def measure(self, load: Load, warm_up: float, seconds: float) -> LoadResults:
         """Have the leader put a load on the cluster, and return the measurements. For the arguments see
         `RunningCluster.measure`. Raises BenchError."""
         if load.failover:
@@ -87,7 +87,7 @@ class PySyncObj:
         recorder = LoadRecorder(load, time.perf_counter(), warm_up, seconds)
         recorder = _ask(leader, (recorder, self._size), warm_up + seconds + 2 * DRAIN_S)
         del recorder.late[:]  # these delays would be blamed on a slow client, but here a server causes them
-        return Measured(recorder, meter.read())
+        return LoadResults(recorder, meter.read())
 
     def first_write(self) -> None:
         """Always raises BenchError: only a node can write, so no client can try to write while the nodes are starting."""

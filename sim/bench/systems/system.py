@@ -26,7 +26,7 @@ KEYS: Final = 10_000
 """Updates write this many different keys, or fewer if the values are large (`keys_for`)."""
 READ_KEYS: Final = 1_000
 """Number of keys that reads use. These are the first keys, and they are written before the load begins."""
-MAX_READY: Final = 64 << 20
+MAX_READY_BYTES: Final = 64 << 20
 """Highest total size of the values under all keys, in bytes. The client prepares them in advance, and every node keeps them in
 memory."""
 
@@ -44,7 +44,7 @@ class NotOffered(BenchError):
 
 
 @dataclass(slots=True)
-class Measured:
+class LoadResults:
     """The raw results of one load."""
 
     recorder: LoadRecorder
@@ -105,7 +105,7 @@ class RunningCluster(Protocol):
     cores_per_server: int
     """How many CPU cores one server process can use."""
 
-    def measure(self, load: Load, warm_up: float, seconds: float) -> Measured:
+    def measure(self, load: Load, warm_up: float, seconds: float) -> LoadResults:
         """Put a load on the cluster. The first `warm_up` seconds are not measured, the next `seconds` are. Raises BenchError."""
         ...
 
@@ -142,9 +142,9 @@ def data_folder(parent: Path | None) -> Iterator[Path]:
 
 
 def keys_for(size: int) -> int:
-    """Returns how many keys are written: `KEYS`, or fewer if all values together would exceed `MAX_READY`. `size`: bytes of a
-    value."""
-    return min(KEYS, MAX_READY // size)
+    """Returns how many keys are written: `KEYS`, or fewer if all values together would exceed `MAX_READY_BYTES`. `size`: bytes of
+    a value."""
+    return min(KEYS, MAX_READY_BYTES // size)
 
 
 def key(number: int) -> bytes:

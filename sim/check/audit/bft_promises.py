@@ -68,7 +68,7 @@ class SignedMessages:
 
 
 @dataclass(slots=True)
-class Collected:
+class CollectedMessages:
     """Signed messages of all nodes.
 
     `own`: from each node's own journal. `received`: from the journals of the other nodes. `problems`: contradictions within one
@@ -83,7 +83,7 @@ class Collected:
 class _Journal:
     """Reads one node's journal, record by record."""
 
-    def __init__(self, node: str, collected: Collected) -> None:
+    def __init__(self, node: str, collected: CollectedMessages) -> None:
         self._node = node
         self._collected = collected
         self._own = collected.own.setdefault(node, SignedMessages())
@@ -151,9 +151,9 @@ class _Journal:
         return self._collected.received.setdefault(who, SignedMessages())
 
 
-def collect(journals: Mapping[str, Iterable[Item]]) -> Collected:
+def collect(journals: Mapping[str, Iterable[Item]]) -> CollectedMessages:
     """Read journals. `journals`: node -> its records. Skips damaged records, which `sim.check.audit` reports."""
-    collected = Collected()
+    collected = CollectedMessages()
     for node, items in journals.items():
         journal = _Journal(node, collected)
         for item in items:
@@ -175,7 +175,7 @@ def check_signed_messages(folders: Mapping[str, Path], signatures: Signatures, l
     return judge(collect({node: read_folder(folder) for node, folder in folders.items()}), signatures, liars)
 
 
-def judge(collected: Collected, signatures: Signatures, liars: Collection[str] = ()) -> list[Check]:
+def judge(collected: CollectedMessages, signatures: Signatures, liars: Collection[str] = ()) -> list[Check]:
     """Check messages that `collect` has read; see `check_signed_messages`."""
     honest = {
         node: (own, collected.received.get(node, SignedMessages())) for node, own in collected.own.items() if node not in liars

@@ -61,7 +61,7 @@ class Event:
 
 
 @dataclass(slots=True)
-class Loaded:
+class LoadedHistory:
     """A history that was read.
 
     `ops` are in order of invocation. `failed` operations and `empty_appends` are counted, but not in `ops`. `unanswered`
@@ -91,7 +91,7 @@ class Loaded:
         return sum(op.returned is not None for op in self.ops)
 
 
-def pair(events: Iterable[Event], model: str, source: str, form: str, order: str | None = None) -> Loaded:
+def pair(events: Iterable[Event], model: str, source: str, form: str, order: str | None = None) -> LoadedHistory:
     """Join invocations with their completions. `model`: one of `MODELS`. `source`, `form`: the history's file and format, for
     messages. The time of an event is its position in the history, so times are unique. `order`: see `load`.
 
@@ -101,7 +101,7 @@ def pair(events: Iterable[Event], model: str, source: str, form: str, order: str
     if model not in MODELS:
         raise FormatError(f"unknown model {model!r}; known are {', '.join(MODELS)}")
     listed = list(events)
-    loaded = Loaded(source, form, model, passed_over=sum(event.process is None for event in listed))
+    loaded = LoadedHistory(source, form, model, passed_over=sum(event.process is None for event in listed))
     listed = _unwrapped([event for event in listed if event.process is not None], model, source)
     _check_fields(listed, model, source)
     waiting: dict[Hashable, tuple[int, Event]] = {}
@@ -150,7 +150,7 @@ def pair(events: Iterable[Event], model: str, source: str, form: str, order: str
     return loaded
 
 
-def _add_times(loaded: Loaded, events: list[Event], required: bool) -> None:
+def _add_times(loaded: LoadedHistory, events: list[Event], required: bool) -> None:
     """Set `by_time` and `step_back`. An event without a time has that of the event before it."""
     times: list[Time] = []
     for event, stated in zip(events, to_times([event.time for event in events]), strict=True):

@@ -11,7 +11,7 @@ from typing import ClassVar, Final
 from node.admin.tables.source import STANDARD_INPUT, Source, UnreadableTable, listed
 from sim.check.formats.events import FormatError
 
-MAX_FILE: Final = 512 << 20
+MAX_FILE_BYTES: Final = 512 << 20
 """Maximum bytes of a history, unpacked."""
 _NAMES: Final = ("history.edn", "history.jsonl", "history.txt", "jepsen.log")
 """The files of a test's folder that have its history, the most exact first."""
@@ -50,11 +50,11 @@ def read_file(path: Path) -> tuple[bytes, str]:
                 raise FormatError(f"{source.name}: this is a workbook; write the events as JSON lines")
             data = bytearray()
             with source.opened() as stream:
-                while len(data) <= MAX_FILE and (block := stream.read(1 << 20)):
+                while len(data) <= MAX_FILE_BYTES and (block := stream.read(1 << 20)):
                     data += block
     except UnreadableTable as error:
         raise FormatError(error.cause) from None
     name = "<stdin>" if path == STANDARD_INPUT else source.name
-    if len(data) > MAX_FILE:
-        raise FormatError(f"{name}: larger than {MAX_FILE >> 20} MiB; check the history of each key by itself")
+    if len(data) > MAX_FILE_BYTES:
+        raise FormatError(f"{name}: larger than {MAX_FILE_BYTES >> 20} MiB; check the history of each key by itself")
     return bytes(data), name

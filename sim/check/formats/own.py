@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgpack
 
 from node.kv import machine as kv
-from sim.check.formats.events import FormatError, Loaded
+from sim.check.formats.events import FormatError, LoadedHistory
 from sim.check.general.operations import APPEND, CAS, READ, WRITE, Op
 from sim.check.history import SYSTEM, Operation, decode_operation
 
@@ -98,12 +98,12 @@ def _query(operation: Operation) -> Op | None:
     return Op(READ, query[1], operation.client, operation.invoke, operation.returned, value)
 
 
-def from_rows(rows: Sequence[tuple[int, dict[str, Any]]], model: str, source: str) -> Loaded:
+def from_rows(rows: Sequence[tuple[int, dict[str, Any]]], model: str, source: str) -> LoadedHistory:
     """Convert the rows of a `history.jsonl`, each as (line, JSON object). `model` must be `kv`. `source`: the file's name for
     error messages. Raises FormatError."""
     if model != "kv":
         raise FormatError(f"{source}: this is a history of the project's own key-value machine; give --model kv")
-    loaded = Loaded(source, "jsonl", model)
+    loaded = LoadedHistory(source, "jsonl", model)
     for line, row in rows:
         try:
             operation = decode_operation(row)

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from node.admin.tables.source import unicode_encoding
 from sim.check.formats.edn import DEPTH, MAX_VALUE, TOO_LARGE, TOO_LONG, EdnError, read_records, real
-from sim.check.formats.events import FormatError, Loaded, fields, pair
+from sim.check.formats.events import FormatError, LoadedHistory, fields, pair
 from sim.check.formats.log import is_json_log, is_log, read_log
 from sim.check.formats.own import from_rows
 
@@ -25,13 +25,13 @@ _EDN: Final = re.compile(r"[\[(]?\s*+(?:\^|(?:#[\w.:/-]++\s*+)?\{\s*+:)")
 _INSTEAD: Final = "give the file history.edn, history.txt or jepsen.log of the same folder"
 
 
-def load(data: bytes, model: str, source: str = "history", form: str | None = None, *, order: str | None = None) -> Loaded:
+def load(data: bytes, model: str, source: str = "history", form: str | None = None, *, order: str | None = None) -> LoadedHistory:
     """Read a history from a file's bytes.
 
     `model`: the data type that the clients used, such as `kv`. `form` is one of `FORMATS`; None detects the format. `source` is
     the file name for error messages. `order`, one of `ORDERS`, says what the order of events is; with None it is that of the
-    lines, and `Loaded.by_time` is set if the times contradict it. Raises FormatError, which names the file, the line, the problem
-    and how to fix it.
+    lines, and `LoadedHistory.by_time` is set if the times contradict it. Raises FormatError, which names the file, the line, the
+    problem and how to fix it.
     """
     if order is not None and order not in ORDERS:
         raise FormatError(f"unknown order {order!r}; known are {', '.join(ORDERS)}")

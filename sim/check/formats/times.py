@@ -59,8 +59,8 @@ def ranks(times: Sequence[Time]) -> list[int]:
 
 
 def outcome_by_time(by_time: Sequence[Op], verdict: Verdict, budget_s: float, initial: Any) -> Outcome:
-    """Return the outcome for `Loaded.by_time`, given the verdict for `Loaded.ops`. Jepsen's times step back a little in most
-    histories, so a cell is searched again only if the order that was found for it does not fit the times."""
+    """Return the outcome for `LoadedHistory.by_time`, given the verdict for `LoadedHistory.ops`. Jepsen's times step back a
+    little in most histories, so a cell is searched again only if the order that was found for it does not fit the times."""
     numbers: dict[Hashable, list[int]] = {}
     for number, op in enumerate(by_time):
         numbers.setdefault(typed(op.key), []).append(number)

@@ -10,19 +10,19 @@ from typing import Any, Final
 from sim.check.general.cells import prepare
 from sim.check.general.operations import CellVerdict, Op, Outcome, Verdict, return_time, typed, verify
 from sim.check.general.paths import checked_order, full_order, possible_values, unroll
-from sim.check.general.search import Budget, Found, search
-from sim.check.general.unique import Decided, decide
+from sim.check.general.search import Budget, SearchResult, search
+from sim.check.general.unique import Decision, decide
 
 BUDGET_S: Final = 60.0
 """Default time limit for a history in seconds."""
-MEMORY: Final = 1_600_000_000
+MEMORY_BYTES: Final = 1_600_000_000
 """Default memory limit of the process in bytes."""
 PARTIALS: Final = 3
 """Number of partial linearizations (valid orders of some operations) reported for a cell that is not linearizable."""
 
 
 def check_history(
-    ops: Sequence[Op], budget_s: float = BUDGET_S, memory: int = MEMORY, *, initial: Any = None, polynomial: bool = True
+    ops: Sequence[Op], budget_s: float = BUDGET_S, memory: int = MEMORY_BYTES, *, initial: Any = None, polynomial: bool = True
 ) -> Verdict:
     """Check whether a history is linearizable. Each cell (`Op.key`) is checked separately. If one of them is not linearizable,
     neither is the history.
@@ -102,7 +102,7 @@ def _by_search(ops: Sequence[Op], initial: Any, budget: Budget) -> CellVerdict:
     return verdict
 
 
-def _add_details(verdict: CellVerdict, ops: Sequence[Op], found: Found, initial: Any) -> None:
+def _add_details(verdict: CellVerdict, ops: Sequence[Op], found: SearchResult, initial: Any) -> None:
     """Add details of the failure to the verdict: the longest partial linearizations and the values possible after them."""
     cell = prepare(ops, initial)
     longest = sorted(found.links[:200], key=lambda link: len(unroll(link)), reverse=True)[: 4 * PARTIALS]
@@ -112,7 +112,7 @@ def _add_details(verdict: CellVerdict, ops: Sequence[Op], found: Found, initial:
     verdict.values = possible_values(ops, found.links, initial, found.failed.number)
 
 
-def _with_details(ops: Sequence[Op], decided: Decided, initial: Any, budget: Budget) -> CellVerdict:
+def _with_details(ops: Sequence[Op], decided: Decision, initial: Any, budget: Budget) -> CellVerdict:
     """Build the verdict for a failure that a polynomial check found. To describe the failure, the general search repeats the
     check up to the return of the failed operation. If that takes more than a second, the description is shorter."""
     assert decided.failed is not None

@@ -62,7 +62,7 @@ store."""
 
 
 @dataclass(slots=True)
-class Found:
+class SearchResult:
     """Result of a search."""
 
     linearizable: bool | None
@@ -103,7 +103,7 @@ def resident_bytes() -> int:
         return 0
 
 
-def search(cell: Cell, budget: Budget) -> Found:
+def search(cell: Cell, budget: Budget) -> SearchResult:
     """Search for a linearization of a cell's history. The layers are narrow at first, and are widened until the result is certain
     or a limit is reached: that of the budget, or the last of `WIDTHS`."""
     visited = 0
@@ -114,7 +114,7 @@ def search(cell: Cell, budget: Budget) -> Found:
         found.configurations = visited
         if found.linearizable is not False or not one_pass.truncated:
             return found
-    return Found(None, visited, f"more than {WIDTHS[-1]:,} configurations at once")
+    return SearchResult(None, visited, f"more than {WIDTHS[-1]:,} configurations at once")
 
 
 class _Spent(Exception):
@@ -158,7 +158,7 @@ class _Pass:
         self.cached_steps: list[tuple[int, int, int, int, Step, int]] | None = None
         """Result of `_steps`, until `changes` is modified."""
 
-    def run(self) -> Found:
+    def run(self) -> SearchResult:
         """Read the events of the cell in order, and compute a layer at each return. Returns the result for this layer
         width."""
         frontier: Layer = {(0, 0, self.cell.start): None}
@@ -171,10 +171,10 @@ class _Pass:
                 frontier = self._return(step, step.returned, frontier)
                 if not frontier:
                     links = list(before.values()) if self.paths else []
-                    return Found(False, self.visited, failed=step, position=step.returned, links=links)
+                    return SearchResult(False, self.visited, failed=step, position=step.returned, links=links)
         except _Spent as spent:
-            return Found(None, self.visited, str(spent))
-        return Found(True, self.visited, links=list(frontier.values())[:1] if self.paths else [])
+            return SearchResult(None, self.visited, str(spent))
+        return SearchResult(True, self.visited, links=list(frontier.values())[:1] if self.paths else [])
 
     # Adding and removing pending operations.
 

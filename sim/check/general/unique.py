@@ -27,7 +27,7 @@ from sim.check.general.operations import APPEND, READ, WRITE, Op, typed
 
 
 @dataclass(slots=True)
-class Decided:
+class Decision:
     """Result of a polynomial check."""
 
     method: str
@@ -40,7 +40,7 @@ class Decided:
     """If the history fails: a linearization of the operations that returned before `failed`."""
 
 
-def decide(ops: Sequence[Op], initial: Any = None) -> Decided | None:
+def decide(ops: Sequence[Op], initial: Any = None) -> Decision | None:
     """Decide in polynomial time. Returns None if neither check applies to the history."""
     for method, fits, check in (("zones", fits_zones, _zones), ("append order", fits_appends, _append_order)):
         if not fits(ops, initial):
@@ -50,7 +50,7 @@ def decide(ops: Sequence[Op], initial: Any = None) -> Decided | None:
         if order is _Unfit:
             return None
         if isinstance(order, list):
-            return Decided(method, order)
+            return Decision(method, order)
         return _locate(method, ranked, initial, check)
     return None
 
@@ -78,7 +78,7 @@ def _ranked(ops: Sequence[Op]) -> list[Op]:
     return ranked
 
 
-def _locate(method: str, ops: Sequence[Op], initial: Any, check: _Check) -> Decided | None:
+def _locate(method: str, ops: Sequence[Op], initial: Any, check: _Check) -> Decision | None:
     """Find the first return that cannot be explained, by bisection. Returns None if the check does not apply to some prefix."""
     returns = sorted((op.returned, number) for number, op in enumerate(ops) if op.returned is not None)
     low, high = 0, len(returns) - 1
@@ -93,7 +93,7 @@ def _locate(method: str, ops: Sequence[Op], initial: Any, check: _Check) -> Deci
             low, before = middle + 1, [numbers[each] for each in order]
         else:
             high = middle - 1
-    return Decided(method, None, returns[low][1], before)
+    return Decision(method, None, returns[low][1], before)
 
 
 def _upto(ops: Sequence[Op], time: int) -> tuple[list[Op], list[int]]:

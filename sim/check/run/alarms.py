@@ -15,7 +15,7 @@ AFTERMATH_US: Final = 10_000_000
 
 
 @dataclass(slots=True, frozen=True)
-class Raised:
+class RaisedAlarm:
     """An alarm that a node raised."""
 
     at: int
@@ -28,13 +28,13 @@ class Warnings:
     """Summary of the alarms of a run. Times are microseconds of the run."""
 
     raised: int = 0
-    first: Raised | None = None
+    first: RaisedAlarm | None = None
     """First alarm for a disturbance. If several disturbances have alarms, the one for the earliest disturbance."""
     affected: int | None = None
     """The earliest time at which a request passed its deadline without an answer; None if all were answered in time."""
     missed: list[str] = field(default_factory=list)
     """Disturbances without an alarm."""
-    false: list[Raised] = field(default_factory=list)
+    false: list[RaisedAlarm] = field(default_factory=list)
     """Alarms that belong to no disturbance."""
 
     @property
@@ -58,7 +58,7 @@ def warnings(
     power before a cut belongs to that cut. `timeout_us`: how long users wait for an answer. `begin_us`, `end_us`: the time of
     the load. Requests whose deadline lies after `end_us` are ignored.
     """
-    raised = [Raised(row["t"], row["node"], row["alarm"]) for row in rows if row.get("event") == "alarm" and row["raised"]]
+    raised = [RaisedAlarm(row["t"], row["node"], row["alarm"]) for row in rows if row.get("event") == "alarm" and row["raised"]]
     found = Warnings(len(raised))
     gave_up = [
         operation.invoke + timeout_us

@@ -19,7 +19,7 @@ from sim.check.verdict import Check, CheckJson, Cut, Quality, Requirements, RunF
 
 
 @dataclass(slots=True)
-class Checked:
+class CheckResults:
     """Results of all checks; input for `assemble`."""
 
     audit: AuditReport
@@ -63,7 +63,7 @@ def check_everything(
     digests_at: Sequence[int] = (),
     members: int | None = None,
     source: Source | None = None,
-) -> Checked:
+) -> CheckResults:
     """Audit the nodes' folders, replay the log that they agree on, and check the clients' history against it. The nodes must be
     stopped.
 
@@ -75,7 +75,7 @@ def check_everything(
     archived = ArchivedLog(folders, source, members)
     replay = replay_history(archived, state, operations, digests_at)
     findings = check_answers(operations, replay.positions, fresh_limit_us, age_slack_us)
-    return Checked(archived.report, archived, replay, findings)
+    return CheckResults(archived.report, archived, replay, findings)
 
 
 _EXPLAINED: Final = {

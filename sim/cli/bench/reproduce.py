@@ -12,7 +12,7 @@ import click
 
 from node.io.terminal import echo
 from sim.bench.reproduce import elections, geography, partitions, regions
-from sim.bench.reproduce.comparison import Comparison
+from sim.bench.reproduce.comparison import Reproduction
 from sim.cli.bench.output import console, fail, show_table
 
 EXPERIMENTS: Final = (elections.NAME, partitions.NAME, regions.NAME)
@@ -53,16 +53,16 @@ def reproduce(experiments: Sequence[str], seed: int, picture: Path | None, laten
     sys.exit(0 if all(row.accounted_for for row in rows) else 1)
 
 
-def run(chosen: Sequence[str], seed: int, latency: geography.Latency, picture: Path | None) -> list[Comparison]:
+def run(chosen: Sequence[str], seed: int, latency: geography.Latency, picture: Path | None) -> list[Reproduction]:
     """Carry out the chosen experiments. Raises OSError if the picture cannot be written."""
 
-    def run_elections() -> list[Comparison]:
+    def run_elections() -> list[Reproduction]:
         rows, times = elections.reproduce(seed)
         if picture is not None:
             picture.write_text(elections.draw(times, elections.LIMIT_US / 1000), encoding="utf-8")
         return rows
 
-    steps: dict[str, Callable[[], list[Comparison]]] = {
+    steps: dict[str, Callable[[], list[Reproduction]]] = {
         elections.NAME: run_elections,
         partitions.NAME: lambda: partitions.reproduce(seed),
         regions.NAME: lambda: regions.reproduce(seed, latency),
@@ -70,7 +70,7 @@ def run(chosen: Sequence[str], seed: int, latency: geography.Latency, picture: P
     return [row for name in chosen for row in steps[name]()]
 
 
-def show(rows: Sequence[Comparison]) -> None:
+def show(rows: Sequence[Reproduction]) -> None:
     """Print a table for each experiment, and below it the explanations of results outside their tolerance."""
     for name in dict.fromkeys(row.experiment for row in rows):
         shown = [row for row in rows if row.experiment == name]

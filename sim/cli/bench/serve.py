@@ -16,7 +16,7 @@ from sim.bench import page, workers
 from sim.bench.loads import LATENCY
 from sim.bench.machine import describe_machine
 from sim.bench.serve import results
-from sim.bench.serve.results import Run, Serving
+from sim.bench.serve.results import Run, ServingResults
 from sim.bench.systems.system import BenchError
 from sim.cli.bench.measurement import check_files, folder_option, from_option, json_option, out_option, write_files
 from sim.cli.bench.output import check_output, console, fail, read_result, say, show_environment, show_table
@@ -62,7 +62,7 @@ def serve(
     result = read_result(source, as_json) if source else _measure(sizes, rates, seconds, repeat, folder, as_json)
     text = json.dumps(result, indent=2)
     try:
-        serving, caption = Serving.read(result), _caption(result)
+        serving, caption = ServingResults.read(result), _caption(result)
         closed, opened, problems = serving.closed_rows(), serving.open_rows(), serving.problems()
     except (KeyError, TypeError, ValueError, AttributeError, ArithmeticError) as error:
         if source is None:

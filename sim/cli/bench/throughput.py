@@ -11,7 +11,7 @@ from typing import Final, cast
 
 import click
 
-from consensus.raft.membership import MOST_MEMBERS
+from consensus.raft.membership import MAX_MEMBERS
 from node.io.config.config import BFT, RAFT
 from node.io.config.plugins import is_plugin
 from node.io.terminal import echo
@@ -21,7 +21,7 @@ from sim.bench.page import plot
 from sim.bench.results import FORMAT, BenchResult, Run, compare, parse_runs
 from sim.bench.scale import Scale, measure_scale
 from sim.bench.systems.system import BenchError
-from sim.bench.targets import LARGE, MANY_UPDATES, SHARED, SIGNED, UPDATES, bft_costs
+from sim.bench.targets import LARGE_VALUE_BYTES, MANY_UPDATES, SHARED, SIGNED, UPDATES, bft_costs
 from sim.bench.throughput import PEERS, Contender, check_bytes, nodes_of
 from sim.cli.bench.measurement import Measurement, check_files, from_option, measurement_options
 from sim.cli.bench.output import check_output, console, fail, read_result, say, show_table
@@ -153,7 +153,7 @@ def _simulate(protocols: Sequence[str], problems: list[str]) -> list[Scale]:
     """Simulate ever larger clusters of each protocol. If one fails, that is added to `problems`, and no larger one is tried."""
     found = []
     for protocol in protocols:
-        for count in dict.fromkeys(min(count, MOST_MEMBERS) if protocol == RAFT else count for count in SIMULATED):
+        for count in dict.fromkeys(min(count, MAX_MEMBERS) if protocol == RAFT else count for count in SIMULATED):
             say(f"{count} simulated nodes of {protocol}")
             try:
                 found.append(measure_scale(count, protocol=protocol))
@@ -203,7 +203,7 @@ def plan(long: bool) -> list[Contender]:
     shared = (RAFT, *PEERS)
     contenders = [Contender(system, 3, 256, UPDATES if system == "nats" else SHARED) for system in shared]
     contenders.append(Contender(BFT, 4, 256, SIGNED))
-    contenders += [Contender(system, 3, LARGE, UPDATES) for system in shared if long or system != "pysyncobj"]
+    contenders += [Contender(system, 3, LARGE_VALUE_BYTES, UPDATES) for system in shared if long or system != "pysyncobj"]
     if long:
         contenders += [Contender(system, nodes, 256, UPDATES) for nodes in (5, 7) for system in shared]
         contenders += [Contender(system, 3, 16, (MANY_UPDATES,)) for system in shared]
@@ -236,7 +236,7 @@ def write_page(path: Path, result: BenchResult, runs: Sequence[Run]) -> None:
     images = []
     shared = [run for run in runs if (run.nodes, run.value_bytes) == (3, 256)]
     signed = [run for run in runs if (run.system, run.nodes) == (BFT, 4)]
-    large = [run for run in runs if (run.nodes, run.value_bytes) == (3, LARGE)]
+    large = [run for run in runs if (run.nodes, run.value_bytes) == (3, LARGE_VALUE_BYTES)]
     for image, chosen in zip(images_of(path), (shared, signed, large), strict=True):
         if any(not run.void for run in chosen):
             plot(chosen, image, page.caption(result, chosen))

@@ -74,7 +74,7 @@ def battery(domain: str, off: bool, folder: Path) -> results.BatterySwitched:
 @click.command()
 @click.argument("domain")
 @common
-def silence(domain: str, folder: Path) -> results.Silenced:
+def silence(domain: str, folder: Path) -> results.SilenceResult:
     """Cut a domain off from the network. Its power stays on."""
     result = LocalCluster(folder).silence(domain)
     hint(f"domain {domain} is cut off from the network; `unsilence {domain}` reconnects it")
@@ -84,7 +84,7 @@ def silence(domain: str, folder: Path) -> results.Silenced:
 @click.command()
 @click.argument("domain")
 @common
-def unsilence(domain: str, folder: Path) -> results.Unsilenced:
+def unsilence(domain: str, folder: Path) -> results.UnsilenceResult:
     """Reconnect a domain that `silence` has cut off."""
     result = LocalCluster(folder).unsilence(domain)
     say(f"domain {domain} is connected again")

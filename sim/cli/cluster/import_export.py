@@ -16,7 +16,7 @@ from node.admin.columns import NAMES
 from node.admin.earlier_imports import earlier_rows
 from node.admin.errors import FAILED, ClusterError
 from node.admin.importing import Importer, ImportStopped, NoRoom, check_room, model_stats
-from node.admin.interactions import Reading, Rows, Survey
+from node.admin.interactions import ReadOptions, Rows, Survey
 from node.admin.table_files import CSV, EXACT_HELP, FORMATS, TableError, check_formats
 from node.admin.tables.source import UnreadableTable
 from node.io.client.client import Client
@@ -61,11 +61,11 @@ def import_file(file: Path, folder: Path, dry_run: bool, skip_invalid: bool, **o
         raise
 
 
-def _for_model(reading: Reading, cluster: Cluster | None) -> Reading:
+def _for_model(reading: ReadOptions, cluster: Cluster | None) -> ReadOptions:
     """Add what the cluster's model takes, so that a file with more is refused early. If the cluster does not answer now, the file
     is compared with it later."""
 
-    async def ask(cluster: Cluster) -> Reading | None:
+    async def ask(cluster: Cluster) -> ReadOptions | None:
         with suppress(ClusterError), trio.move_on_after(3):
             async with operate.connected(cluster) as client:
                 stats = await model_stats(client)
@@ -79,7 +79,7 @@ def _for_model(reading: Reading, cluster: Cluster | None) -> Reading:
 class _Import:
     """Reads a file. If it is refused, that is said only after it is clear that no earlier release has begun to import it."""
 
-    def __init__(self, file: Path, reading: Reading, skip_invalid: bool, stack: ExitStack) -> None:
+    def __init__(self, file: Path, reading: ReadOptions, skip_invalid: bool, stack: ExitStack) -> None:
         self._file, self._reading, self._stack = file, reading, stack
         self._survey: Survey | None = None
         self._refusal: UnreadableTable | None = None

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from consensus.raft.membership import MOST_VOTES
+from consensus.raft.membership import MAX_VOTES
 from node.admin.errors import ClusterError
 from sim.cli.cluster.options import common, hint, say, warn
 from sim.cli.command_line import Finite
@@ -43,7 +43,7 @@ def members(folder: Path) -> results.Members:
 @_DOMAIN
 @click.option("--learner", is_flag=True, help="The node gets the log, but does not vote. `promote` changes that.")
 @click.option("--witness", is_flag=True, help="The node votes and stores the log, but never leads and answers no queries.")
-@click.option("--votes", type=click.IntRange(1, MOST_VOTES), default=1, show_default=True, help="How many votes the node has.")
+@click.option("--votes", type=click.IntRange(1, MAX_VOTES), default=1, show_default=True, help="How many votes the node has.")
 @_HOST
 @_WAIT
 @common

@@ -13,7 +13,7 @@ import click
 from node.admin import progress
 from node.admin.columns import NAMES
 from node.admin.errors import ClusterError
-from node.admin.interactions import InteractionFile, Reading, Survey, Watch
+from node.admin.interactions import InteractionFile, ReadOptions, Survey, Watch
 from node.admin.tables.cells import DAY_FIRST, MONTH_FIRST
 from node.admin.tables.delimited import SPACES
 from node.admin.tables.readers import Format
@@ -64,11 +64,11 @@ def reading_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return command
 
 
-def reading_of(options: dict[str, Any]) -> Reading:
+def reading_of(options: dict[str, Any]) -> ReadOptions:
     """Return what the values of `reading_options` say. Raises UsageError."""
     if options["rating"] is not None and options["min_rating"] is None:
         raise click.UsageError("--rating only names the column for --min-rating; give that, too")
-    return Reading(
+    return ReadOptions(
         columns={role: options.pop(role) for role in NAMES},
         form=Format(**{name: options.pop(name) for name in ("separator", "encoding", "header", "member", "sheet")}),
         decimal={"point": ".", "comma": ","}.get(options.pop("decimal")),
@@ -83,7 +83,7 @@ def step(what: str) -> Iterator[Watch]:
         yield lambda share: watch(round(100 * share), "")
 
 
-def read(file: Path, reading: Reading, stack: ExitStack) -> Survey:
+def read(file: Path, reading: ReadOptions, stack: ExitStack) -> Survey:
     """Read a whole file, and show the progress. Raises UnreadableTable and ClusterError."""
     try:
         with step("checking the encoding") as watch:

@@ -12,7 +12,7 @@ from rich.table import Table
 from rich.text import Text
 
 from sim.drill.live import Live
-from sim.report.difference import Comparison, Row
+from sim.report.difference import Row, RunComparison
 
 
 def panel(live: Live) -> Group:
@@ -42,7 +42,7 @@ def figures_table(runs: Sequence[str], figures: Sequence[Row], rated: bool = Tru
     return table
 
 
-def comparison(found: Comparison) -> Group:
+def comparison(found: RunComparison) -> Group:
     """Return the result of comparing runs: whether they can be compared, and tables of what differs."""
     names = [Path(run).name for run in found.runs]
     runs = names if len(set(names)) == len(names) else found.runs

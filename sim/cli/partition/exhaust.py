@@ -22,7 +22,7 @@ from sim.cli.partition.output import fail, say
 from sim.engine import cores, processes, why_died
 from sim.explore.exhaust.protocol import canonical, plugin
 from sim.explore.exhaust.scopes import PLUGIN_SCOPES, SCOPES, Scope, with_protocol
-from sim.explore.exhaust.search import Found, ScopeError, Search
+from sim.explore.exhaust.search import Exploration, ScopeError, Search
 from sim.explore.summary import EXIT_BAD_INPUT, EXIT_CRASH, EXIT_OK, EXIT_VIOLATION
 
 EVERY_S: Final = 10.0
@@ -72,10 +72,10 @@ def exhaust(
 
 def _run(
     names: Sequence[str], protocol: str | None, seconds: float, jobs: int | None, as_json: bool
-) -> tuple[list[Found], dict[str, int]]:
+) -> tuple[list[Exploration], dict[str, int]]:
     """Search scopes in parallel, and print each result. Returns the results, and for scopes without a result: error -> exit
     code."""
-    results: list[Found] = []
+    results: list[Exploration] = []
     errors: dict[str, int] = {}
     with processes(jobs or cores()) as engine:
         for task in as_completed([engine.executor.submit(_search, name, protocol, seconds) for name in names]):
@@ -130,7 +130,7 @@ def _named(spec: str, known: Mapping[str, Scope]) -> Scope:
     return scope
 
 
-def _search(spec: str, protocol: str | None, seconds: float) -> Found:
+def _search(spec: str, protocol: str | None, seconds: float) -> Exploration:
     """Search a scope in this process, and report the progress on standard error."""
     scope = _scope(spec, protocol)
     reported = time.monotonic()
@@ -144,7 +144,7 @@ def _search(spec: str, protocol: str | None, seconds: float) -> Found:
     return Search(scope, watch).run(seconds)
 
 
-def _words(found: Found) -> list[str]:
+def _words(found: Exploration) -> list[str]:
     """Returns the result of a search as lines for people."""
     visited = f"{found.states:,} states in {found.seconds:.0f} s"
     if found.violation:

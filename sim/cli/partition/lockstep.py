@@ -23,7 +23,7 @@ from sim.explore.lockstep import campaign as campaigns
 from sim.explore.lockstep import twins as twinning
 from sim.explore.lockstep.byzzfuzz import SCOPES
 from sim.explore.lockstep.campaign import FOR_EVER, FuzzTask, Player, Tally, Task, TwinsTask, space_of
-from sim.explore.lockstep.lockstep import Played
+from sim.explore.lockstep.lockstep import LockstepResult
 from sim.explore.lockstep.scenarios import ScenarioError
 from sim.explore.request import options_of_mutants
 
@@ -235,7 +235,7 @@ def campaign(
     sys.exit(code)
 
 
-def _row(asked: Asked, found: Played) -> dict[str, Any]:
+def _row(asked: Asked, found: LockstepResult) -> dict[str, Any]:
     row = {asked.one: found.number, "oracle": found.oracle, "text": found.text}
     return {**row, "replay": f"{asked.line} {found.number}"}
 

@@ -24,7 +24,7 @@ from sim.cli.partition.mutants import with_mutant_option
 from sim.cli.partition.output import fail, say
 from sim.explore.debug import language
 from sim.explore.debug.language import CommandError
-from sim.explore.replay import Replayed, as_command, plan_in_words, plan_line, replay, replay_line, verdict_lines, write
+from sim.explore.replay import TracedRun, as_command, plan_in_words, plan_line, replay, replay_line, verdict_lines, write
 from sim.explore.request import Request, check, check_plan
 from sim.explore.shrink import HarnessFailed, Neighbour, NotFailing, Reduction, Shrinker, Shrunk, nearest_passing, signature, size
 from sim.explore.summary import EXIT_CRASH, EXIT_OK, EXITS
@@ -134,7 +134,7 @@ def replay_(
     sys.exit(EXITS[run.result.outcome])
 
 
-def _print_result(run: Replayed, report: Path | None, as_json: bool) -> None:
+def _print_result(run: TracedRun, report: Path | None, as_json: bool) -> None:
     result = run.result
     bites = ", ".join(f"{name} {count:,}" for name, count in result.bites.items() if count)
     lines = [

@@ -34,7 +34,7 @@ class CallFailed(Exception):
         """False if there was no connection."""
 
 
-class Connection:
+class NodeConnection:
     """A connection to one node, made when it is needed and again after each failure. One call at a time.
 
     Each has a thread of its own, because some clients insist on that, and because a thread of a pool may have been started in the

@@ -21,7 +21,7 @@ import trio
 from node.kv import machine as kv
 from sim.check.history import SYSTEM, Operation
 from sim.drill.load import OperationRecorder
-from sim.drill.systems.connection import CallFailed, Connection
+from sim.drill.systems.connection import CallFailed, NodeConnection
 from sim.drill.systems.observer import Observer
 from sim.scenario.scenario import Workload
 from sim.systems.system import Node, offers
@@ -123,7 +123,7 @@ class SystemLoad:
 
     async def _write_unique_keys(self, node: Node, period_s: float) -> None:
         client, numbers = WRITER + node.name, itertools.count(1)
-        idle: list[Connection] = []
+        idle: list[NodeConnection] = []
         waiting, next_s, latency_s = 0, 0.0, 0.0
 
         def close_idle() -> None:
@@ -132,7 +132,7 @@ class SystemLoad:
 
         async def write(key: str) -> None:
             nonlocal waiting, next_s, latency_s
-            connection, value = idle.pop() if idle else Connection(self._system, node), value_of(key)
+            connection, value = idle.pop() if idle else NodeConnection(self._system, node), value_of(key)
             operation = await self._change(client, node, kv.put(key.encode(), value.encode()), connection.write(key, value))
             waiting -= 1
             if operation.outcome == "ok":
@@ -163,7 +163,7 @@ class SystemLoad:
         seen: tuple[str, str] | None = None
         # Each write with an unknown outcome makes the check of the history harder. So after a failure, a read must succeed first.
         failed = False
-        with contextlib.closing(Connection(self._system, node)) as connection:
+        with contextlib.closing(NodeConnection(self._system, node)) as connection:
             async with contextlib.aclosing(self._turns(period_s, rng)) as turns:
                 async for _ in turns:
                     if failed:
@@ -195,7 +195,7 @@ class SystemLoad:
         self._record(operation)
         return operation
 
-    async def _read(self, client: str, connection: Connection, key: str) -> tuple[bool, str | None]:
+    async def _read(self, client: str, connection: NodeConnection, key: str) -> tuple[bool, str | None]:
         """Return whether the read has failed, and the value."""
         operation = Operation(
             "query", client, self._world.now(), None, "ok", query=kv.get(key.encode()), consistency="linearizable",
@@ -232,7 +232,7 @@ class SystemLoad:
         self._last_error = "no answer"
         with trio.move_on_after(QUIET_S if self._world.ended else CATCH_UP_S):
             for node in itertools.cycle(self._world.places):
-                with contextlib.closing(Connection(self._system, node)) as connection:
+                with contextlib.closing(NodeConnection(self._system, node)) as connection:
                     try:
                         await connection.write(LAST_KEY, value_of(LAST_KEY))
                     except CallFailed as error:
@@ -245,7 +245,7 @@ class SystemLoad:
     async def _read_back_from(self, node: Node) -> None:
         """Ask for the missing keys again until there is no hope: a replica that is still catching up has lost nothing."""
         found, progress_s = self._read_back[node.name], trio.current_time()
-        with contextlib.closing(Connection(self._system, node)) as connection:
+        with contextlib.closing(NodeConnection(self._system, node)) as connection:
             while node.name not in self._world.ended:
                 before = len(found.missing), found.current
                 try:
@@ -262,7 +262,7 @@ class SystemLoad:
                     return
                 await trio.sleep(0.3)
 
-    async def _read_missing(self, connection: Connection, found: ReadBack) -> None:
+    async def _read_missing(self, connection: NodeConnection, found: ReadBack) -> None:
         found.current = await connection.read(LAST_KEY) == value_of(LAST_KEY) or found.current
         for keys in _batches(found.missing):
             values = await connection.read_many(keys)

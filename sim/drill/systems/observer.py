@@ -9,7 +9,7 @@ from typing import Final
 import trio
 
 from node.admin.errors import ClusterError
-from sim.drill.systems.connection import LONG_S, CallFailed, Connection
+from sim.drill.systems.connection import LONG_S, CallFailed, NodeConnection
 from sim.drill.systems.world import SystemWorld
 from sim.systems.system import Node, offers
 
@@ -50,7 +50,7 @@ class Observer:
             nursery.cancel_scope.cancel()
 
     async def _poll_ready(self, node: Node) -> None:
-        with contextlib.closing(Connection(self._system, node)) as connection:
+        with contextlib.closing(NodeConnection(self._system, node)) as connection:
             while True:
                 asked = self.world.now()
                 try:
@@ -63,7 +63,7 @@ class Observer:
                 await self._pause(node)
 
     async def _poll_leads(self, node: Node) -> None:
-        with contextlib.closing(Connection(self._system, node)) as connection:
+        with contextlib.closing(NodeConnection(self._system, node)) as connection:
             while True:
                 try:
                     leads = bool(await connection.call(self._system.leads))
@@ -120,7 +120,7 @@ class Observer:
         """Let a new system create what it needs, wait until all nodes serve, and sync their disks. Raises ClusterError."""
         world, first = self.world, self.world.places[0]
         created, node, why = False, first.name, "no answer"
-        with trio.move_on_after(START_S), contextlib.closing(Connection(self._system, first)) as connection:
+        with trio.move_on_after(START_S), contextlib.closing(NodeConnection(self._system, first)) as connection:
             while not world.ended:
                 try:
                     if not created:

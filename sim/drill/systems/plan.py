@@ -9,7 +9,7 @@ from typing import Final
 from sim.local.cut_disk import no_slow_disks
 from sim.local.isolation import isolate
 from sim.scenario import scenario as scenarios
-from sim.scenario.scenario import ALL, MAX_NODES, ON_LINKS, FaultPlan, Scenario, ScenarioError
+from sim.scenario.scenario import ALL, MAX_NODES, ON_LINKS, Scenario, ScenarioError, ScenarioFault
 from sim.systems import lookup
 from sim.systems.system import System, offers
 
@@ -101,7 +101,7 @@ def _obstacles(scenario: Scenario, subject: Subject, domains: int) -> Iterator[s
             yield f"[[faults]] number {number} ({fault.kind}) {obstacle}"
 
 
-def _fault_obstacle(fault: FaultPlan, subject: Subject, no_leader: str) -> str:
+def _fault_obstacle(fault: ScenarioFault, subject: Subject, no_leader: str) -> str:
     if fault.kind not in KINDS:
         return f"is not possible with another program; possible are {', '.join(KINDS)}"
     if fault.kind in ON_LINKS and subject.system.nodes == 1 and not fault.pairs:

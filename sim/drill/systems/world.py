@@ -40,8 +40,8 @@ T = TypeVar("T")
 
 
 @dataclass(slots=True, frozen=True)
-class Member:
-    """Implements `sim.drill.world.Member`."""
+class SystemMember:
+    """Implements `sim.drill.world.DrillNode`."""
 
     id: str
     domain: str
@@ -57,7 +57,7 @@ class SystemWorld:
         self.links = LOOPBACK if subject.no_network else NAMESPACES
         self.now = now_us
         self.begin_us = now_us()
-        self.nodes = [Member(name, domain) for name, domain in scenario.cluster.domain_of.items()]
+        self.nodes = [SystemMember(name, domain) for name, domain in scenario.cluster.domain_of.items()]
         self.places: Sequence[Node] = ()
         """The nodes, as the system knows them."""
         self.started_us: dict[str, int] = {}

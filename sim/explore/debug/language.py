@@ -50,7 +50,7 @@ class Time:
 
 
 @dataclass(slots=True, frozen=True)
-class Comparison:
+class FieldCondition:
     """A condition such as `term > 4`. `field`: one of `FIELDS`. `relation`: the operator. `node`: empty for any node."""
 
     field: str
@@ -76,7 +76,7 @@ class Occurrence:
         return " ".join(filter(None, (self.kind, self.party, self.text)))
 
 
-Condition = Time | Comparison | Occurrence
+Condition = Time | FieldCondition | Occurrence
 Argument = Condition | int | str | None
 
 
@@ -193,7 +193,9 @@ def condition(words: list[str], names: Names) -> Condition:
         node, what, relation, number = compared.groups(default="")
         if what not in FIELDS:
             raise CommandError(f"nodes have no number {shown(what)}; {suggest(what, FIELDS)}")
-        return Comparison(what, "==" if relation == "=" else relation, int(number), _maybe_node([node] if node else [], names))
+        return FieldCondition(
+            what, "==" if relation == "=" else relation, int(number), _maybe_node([node] if node else [], names)
+        )
     kind, *rest = words
     if kind not in (LEADER, *KINDS):
         raise CommandError(f"no condition {shown(kind)}; {suggest(kind, (*KINDS, LEADER, *FIELDS), '`help until` lists them')}")

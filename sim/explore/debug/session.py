@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from sim.explore.coverage import mark_places
 from sim.explore.debug import language, views
-from sim.explore.debug.language import LEADER, Argument, Command, CommandError, Comparison, Condition, Names, Occurrence, Time
+from sim.explore.debug.language import LEADER, Argument, Command, CommandError, Condition, FieldCondition, Names, Occurrence, Time
 from sim.explore.debug.paused_run import PausedRun
 from sim.explore.debug.views import EntryLog, numbers
 from sim.explore.replay import verdict_lines
@@ -225,7 +225,7 @@ class Trigger:
     def refuse_if_true(self) -> None:
         """Raise CommandError if the condition is true already. It might never become true again, and the run would go on to its
         end."""
-        if isinstance(self.condition, Time | Comparison) and self._before:
+        if isinstance(self.condition, Time | FieldCondition) and self._before:
             now = seconds(self._run.timeline.now)
             raise CommandError(f"this is true already, at {now} s; `back until CONDITION` goes to where it became true")
 
@@ -241,7 +241,7 @@ class Trigger:
         condition, run = self.condition, self._run
         if isinstance(condition, Time):
             return run.timeline.now >= condition.us
-        if isinstance(condition, Comparison):
+        if isinstance(condition, FieldCondition):
             return self._compared(condition)
         if condition.kind == LEADER and run.world.protocol.leader is not None:
             # In this protocol, `CoreView.role` does not say which node leads.
@@ -250,7 +250,7 @@ class Trigger:
             return (leader, core.observe().term) if core is not None and condition.party in ("", leader) else None
         return run.position if any(self._shows(moment, condition) for moment in run.moments(run.position)) else 0
 
-    def _compared(self, condition: Comparison) -> bool:
+    def _compared(self, condition: FieldCondition) -> bool:
         holds = _RELATIONS[condition.relation]
         hosts = self._run.world.hosts
         chosen = [hosts[condition.node]] if condition.node else hosts.values()

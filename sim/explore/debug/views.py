@@ -143,7 +143,7 @@ class EntryEvent:
 
 
 @dataclass(slots=True, frozen=True)
-class Stored:
+class StoredEntry:
     """An entry in the log of a node. `size`: in bytes."""
 
     index: int
@@ -164,14 +164,14 @@ class EntryLog:
     def __init__(self, run: PausedRun) -> None:
         self._run = run
         self._record = run.world.protocol.entry_record
-        self._logs: dict[str, dict[int, Stored]] = {name: {} for name in run.world.names}
+        self._logs: dict[str, dict[int, StoredEntry]] = {name: {} for name in run.world.names}
         self._events: dict[int, list[EntryEvent]] = {}
         observers = run.world.observers
         observers.recorded.append(self._recorded)
         observers.recovered.append(self._recovered)
         observers.entered.append(self._entered)
 
-    def last(self, node: str, count: int) -> list[Stored]:
+    def last(self, node: str, count: int) -> list[StoredEntry]:
         """Returns the last `count` entries of a node's log, as far as they are known."""
         log = self._logs[node]
         return [log[index] for index in sorted(log)[-count:]]
@@ -230,7 +230,7 @@ class EntryLog:
         if self._record is None:
             return
         before = self._logs[host.name]
-        log: dict[int, Stored] = {}
+        log: dict[int, StoredEntry] = {}
         for kind, data in records:
             if kind == self._record:
                 _put(log, _decoded(data))
@@ -255,15 +255,15 @@ class EntryLog:
         self._events.setdefault(index, []).append(EntryEvent(self._run.timeline.now, node, text))
 
 
-def _put(log: dict[int, Stored], entry: Stored) -> list[Stored]:
+def _put(log: dict[int, StoredEntry], entry: StoredEntry) -> list[StoredEntry]:
     """Store an entry in place of all from its index on. Returns those."""
-    removed: list[Stored] = []
+    removed: list[StoredEntry] = []
     while entry.index + len(removed) in log:
         removed.append(log.pop(entry.index + len(removed)))
     log[entry.index] = entry
     return removed
 
 
-def _decoded(data: bytes) -> Stored:
+def _decoded(data: bytes) -> StoredEntry:
     index, term, kind = entry_position(data)
-    return Stored(index, term, CONTENTS.get(EntryKind(kind), "unknown contents"), len(data))
+    return StoredEntry(index, term, CONTENTS.get(EntryKind(kind), "unknown contents"), len(data))

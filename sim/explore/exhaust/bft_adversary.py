@@ -35,13 +35,13 @@ from sim.explore.exhaust.bft_member import (
     LAST_ROUND,
     TIMING,
     Delivery,
+    HonestMember,
     Keys,
-    Member,
     make,
     timeouts_of_all,
     votes_of_all,
 )
-from sim.explore.exhaust.protocol import Byzantine, Explored, Relayed
+from sim.explore.exhaust.protocol import Byzantine, ByzantineMoves, ExplorableProtocol
 
 HONEST: Final = tuple(name for name in COMMITTEE.members if name != BYZANTINE)
 _HELPERS: Final = COMMITTEE.quorum - 1
@@ -49,7 +49,7 @@ _HELPERS: Final = COMMITTEE.quorum - 1
 
 
 @dataclass(slots=True, frozen=True)
-class Voted:
+class HonestVote:
     """An honest member has voted for the block with this digest."""
 
     round: int
@@ -69,7 +69,7 @@ GivenUp = list[tuple[int, Block, bytes]]
 
 
 @dataclass(slots=True)
-class _Known:
+class _Knowledge:
     """What honest members have signed so far, and the blocks that the Byzantine member proposes."""
 
     blocks: dict[bytes, Block] = field(default_factory=dict)
@@ -113,16 +113,16 @@ def _proposal(block: Block, tc: bytes = b"") -> Proposal:
     return Proposal(block.encoded, tc, Keys(BYZANTINE).sign(proposal_statement(COMMITTEE, block.round, block.digest)))
 
 
-def _relay(sent: Iterable[tuple[NodeId, Any]]) -> Relayed:
+def _relay(sent: Iterable[tuple[NodeId, Any]]) -> ByzantineMoves:
     """See `Byzantine.relay`."""
-    known = _Known()
+    known = _Knowledge()
     for batch in range(len(BATCHES)):
         block = _child(BASE, FIRST_ROUND, batch)
         known.add(block, _proposal(block))
     for sender, message in sent:
         if type(message) is Proposal:
             known.add(decode_block(message.block), message)
-        elif type(message) is Voted:
+        elif type(message) is HonestVote:
             known.votes[message.block].add(sender)
         else:
             highest = known.timeouts[message.round]
@@ -131,10 +131,10 @@ def _relay(sent: Iterable[tuple[NodeId, Any]]) -> Relayed:
     for parent in known.certified():
         if parent.round < LAST_ROUND:
             _propose_last(parent, given_up, known)
-    return Relayed([*_deliveries(known, given_up)], [*_useless(known, given_up)], _why_unsafe(known))
+    return ByzantineMoves([*_deliveries(known, given_up)], [*_useless(known, given_up)], _why_unsafe(known))
 
 
-def _given_up(known: _Known) -> GivenUp:
+def _given_up(known: _Knowledge) -> GivenUp:
     """Return all timeout certificates that there can be."""
     found = []
     for round, highest in known.timeouts.items():
@@ -146,7 +146,7 @@ def _given_up(known: _Known) -> GivenUp:
     return found
 
 
-def _propose_last(parent: Block, given_up: GivenUp, known: _Known) -> None:
+def _propose_last(parent: Block, given_up: GivenUp, known: _Knowledge) -> None:
     """Propose a child of `parent` in the last round. If rounds lie between them, that needs a timeout certificate. Try every one,
     and also none, although honest members must not accept that."""
     block = _child(parent, LAST_ROUND, None)
@@ -156,7 +156,7 @@ def _propose_last(parent: Block, given_up: GivenUp, known: _Known) -> None:
             known.add(block, _proposal(block, tc), f", because members {_gave_up(round, high)}")
 
 
-def _deliveries(known: _Known, given_up: GivenUp) -> Iterator[Delivery]:
+def _deliveries(known: _Knowledge, given_up: GivenUp) -> Iterator[Delivery]:
     """Yield everything that can be delivered to honest members."""
     for text, block, proposal in known.proposals:
         ancestors = Blocks([step.encoded for step in known.branch(block)][1:])
@@ -188,17 +188,17 @@ def _timeouts(round: int, high: Block) -> tuple[tuple[NodeId, Timeout], ...]:
     return tuple(found)
 
 
-def _useless(known: _Known, given_up: GivenUp) -> Iterator[tuple[NodeId, Any]]:
+def _useless(known: _Knowledge, given_up: GivenUp) -> Iterator[tuple[NodeId, Any]]:
     """Yield (sender, message) of votes and timeouts that honest members may still send, but that add nothing, because there is
     such a certificate already. They count as sent, so that fewer states differ."""
     for name in HONEST:
         for block in known.certified()[1:]:
-            yield name, Voted(block.round, block.digest)
+            yield name, HonestVote(block.round, block.digest)
         for round, high, _ in given_up:
             yield name, GaveUp(round, high.round)
 
 
-def _why_unsafe(known: _Known) -> str:
+def _why_unsafe(known: _Knowledge) -> str:
     """Return which of the lemmas in the module docstring does not hold, or an empty string."""
     certified = known.certified()
     for one, other in pairwise(certified):
@@ -220,16 +220,16 @@ def _seen(receiver: NodeId, message: Any) -> Any:
         if type(message) is Proposal and decode_block(message.block).round <= LAST_ROUND:
             return message
         if type(message) is Vote and message.round <= LAST_ROUND:
-            return Voted(message.round, message.block)
+            return HonestVote(message.round, message.block)
         if type(message) is Timeout:
             return GaveUp(message.round, decode_qc(message.high_qc).round)
     return None
 
 
-BFT: Final = Explored(
+BFT: Final = ExplorableProtocol(
     "bft",
     make,
-    Member.reset,
+    HonestMember.reset,
     leads=lambda core: False,
     log=lambda core: (0, ()),
     term=lambda core: 0,

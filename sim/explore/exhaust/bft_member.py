@@ -132,7 +132,7 @@ class Delivery:
         return self.text
 
 
-class Member(BftCore):
+class HonestMember(BftCore):
     """An honest member. See the module docstring."""
 
     def __init__(self, node: NodeId) -> None:
@@ -210,6 +210,6 @@ class Member(BftCore):
             placed.ticket = max(0, placed.ticket - ticket)
 
 
-def make(node: NodeId, members: Sequence[NodeId]) -> Member:
+def make(node: NodeId, members: Sequence[NodeId]) -> HonestMember:
     """Create the core of an honest member."""
-    return Member(node)
+    return HonestMember(node)

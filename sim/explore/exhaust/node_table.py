@@ -13,7 +13,7 @@ from typing import Any, Final
 from consensus.core import Core, EntryKind, NodeId, Out, Record, SnapshotMeta, entry_position
 from consensus.raft.membership import of_names
 from node.protocol import StateWanted
-from sim.explore.exhaust.protocol import LATER, NOW, Explored, canonical
+from sim.explore.exhaust.protocol import LATER, NOW, ExplorableProtocol, canonical
 
 # Inputs of a node, besides messages.
 TIMEOUT: Final = "a time-out"
@@ -119,8 +119,8 @@ class NodeTable:
     `founders`, `witnesses`, `priorities`: as in `Scope`."""
 
     def __init__(
-        self, protocol: Explored, members: Sequence[NodeId], slow_disks: bool, restarts: bool, founders: Sequence[str] = (),
-        witnesses: Collection[NodeId] = (), priorities: Mapping[NodeId, int] | None = None,
+        self, protocol: ExplorableProtocol, members: Sequence[NodeId], slow_disks: bool, restarts: bool,
+        founders: Sequence[str] = (), witnesses: Collection[NodeId] = (), priorities: Mapping[NodeId, int] | None = None,
     ) -> None:  # fmt: skip
         self.protocol = protocol
         self.members = (*members, protocol.byzantine.name) if protocol.byzantine else tuple(members)

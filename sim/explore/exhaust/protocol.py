@@ -128,7 +128,7 @@ def attributes(value: Any) -> Iterable[str]:
 
 
 @dataclass(slots=True, frozen=True)
-class Relayed:
+class ByzantineMoves:
     """What a Byzantine member can do. `messages`: all that it can send to the honest members now. `useless`: (sender, message) of
     further messages to it that would not change this. `violation`: the property that the messages to it violate, or an empty
     string."""
@@ -143,7 +143,7 @@ class Byzantine:
     """A member that may do anything. It is the network, too: the honest members get only what it sends to them."""
 
     name: NodeId
-    relay: Callable[[Iterable[tuple[NodeId, Any]]], Relayed]
+    relay: Callable[[Iterable[tuple[NodeId, Any]]], ByzantineMoves]
     """Takes (sender, message) of all messages to this member so far."""
     seen: Callable[[NodeId, Any], Any]
     """(receiver, message of an honest member) -> what this member needs of the message, or None if it needs nothing."""
@@ -154,7 +154,7 @@ def _snapshot(core: RaftCore, index: int) -> SnapshotMeta:
 
 
 @dataclass(slots=True, frozen=True)
-class Explored:
+class ExplorableProtocol:
     """A protocol whose runs can be explored."""
 
     name: str
@@ -180,10 +180,10 @@ class Explored:
     """Returns the alarm that a core raises although no disk is ever rolled back in a search, or an empty string."""
 
 
-def plugin(spec: str) -> Explored:
+def plugin(spec: str) -> ExplorableProtocol:
     """Returns a user's protocol `module:Class`, of which the search uses only `consensus.core.Core`. Raises PluginError."""
     make = plugins.protocol(spec).make
-    return Explored(spec, lambda node, members: make(node, members, NO_CHANCE))
+    return ExplorableProtocol(spec, lambda node, members: make(node, members, NO_CHANCE))
 
 
 def _make(node: NodeId, members: Sequence[NodeId]) -> Core:
@@ -212,7 +212,7 @@ def _log(core: RaftCore) -> tuple[int, Sequence[bytes]]:
 
 
 _TIMING: Final = Timing(retain_bytes=0)
-RAFT: Final = Explored(
+RAFT: Final = ExplorableProtocol(
     "raft",
     _make,
     _reset,

@@ -12,7 +12,7 @@ from consensus.raft import records
 from consensus.raft.membership import read_texts
 from sim.explore.exhaust.bft_adversary import BFT, HONEST
 from sim.explore.exhaust.bft_member import Start
-from sim.explore.exhaust.protocol import RAFT, Explored
+from sim.explore.exhaust.protocol import RAFT, ExplorableProtocol
 
 UNLIMITED: Final[Any] = inf
 """As the limit of something: it may happen any number of times."""
@@ -79,7 +79,7 @@ class Scope:
     slow_disks: bool = False
     """Whether a node handles messages, deadlines and commands while it writes to disk. If not, only a restart can interrupt the
     write."""
-    protocol: Explored = field(default=RAFT)
+    protocol: ExplorableProtocol = field(default=RAFT)
     reads: int = 0
     """How many linearizable reads clients ask leaders for."""
     snapshots: int = 0
@@ -109,7 +109,7 @@ class EmptyDisk(Disk):
         return []
 
 
-def with_protocol(scope: Scope, protocol: Explored) -> Scope:
+def with_protocol(scope: Scope, protocol: ExplorableProtocol) -> Scope:
     """Returns a scope with another protocol. Raises ValueError if it needs Raft or BFT."""
     special = ("changes", "snapshots", "snapshot_requests", "founders", "witnesses", "priorities")
     needs = [name for name in special if getattr(scope, name)]

@@ -45,7 +45,7 @@ Path = list[tuple[int, Inputs]]
 
 
 @dataclass(slots=True, frozen=True)
-class Found:
+class Exploration:
     """The result of a search. `states`: how many were visited. `complete`: whether all states of the scope are visited or
     covered. `violation`: the property that does not hold, or empty. `events`: a short run that leads to the violation, as
     text."""
@@ -77,7 +77,7 @@ class Search:
         self._visited: dict[tuple[tuple[int, ...], int], list[tuple[Limits, int]]] = {}
         """(states of the nodes, history) -> (limits, messages) of each visited state that no other covers."""
 
-    def run(self, seconds: float) -> Found:
+    def run(self, seconds: float) -> Exploration:
         """Visit all states, or as many as possible within this time, but stop at the first violation. States that take fewer
         moves to reach come first. Raises ScopeError."""
         began = time.monotonic()
@@ -85,13 +85,13 @@ class Search:
             first = self.first()
         except Violation as violation:
             events = ("the start of the members, and the election with which the scope begins",)
-            return Found(self.scope.name, 0, False, time.monotonic() - began, str(violation), events)
+            return Exploration(self.scope.name, 0, False, time.monotonic() - began, str(violation), events)
         self._is_new(first)
         parents, causes = array("q", [-1]), Path([(0, ())])
         frontier = [(first, 0)]
 
-        def found(complete: bool, violation: str = "", events: tuple[str, ...] = ()) -> Found:
-            return Found(self.scope.name, len(parents), complete, time.monotonic() - began, violation, events)
+        def found(complete: bool, violation: str = "", events: tuple[str, ...] = ()) -> Exploration:
+            return Exploration(self.scope.name, len(parents), complete, time.monotonic() - began, violation, events)
 
         while frontier:
             following: list[tuple[State, int]] = []

@@ -16,7 +16,7 @@ from dataclasses import replace
 from random import Random
 from typing import Final
 
-from sim.explore.swarm import CALM, Options
+from sim.explore.swarm import CALM_US, Options
 from sim.faults.fault import Fault
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.faults.members import MEMBERS
@@ -27,7 +27,7 @@ CLIENTS: Final = 3
 FEW: Final = 3
 """Number of nodes in most busy plans, if the user has not asked for another number than the usual one. Most bugs need no more,
 and such a run takes half of the time."""
-MOVE: Final = 400_000
+MOVE_US: Final = 400_000
 """The longest time by which a change moves a fault, in microseconds."""
 CONDITIONS: Final = ("load", "weather", "settings", "timing")
 """Fields of a plan that are not faults and can be taken from another plan."""
@@ -75,7 +75,7 @@ def with_faults(plan: Plan, faults: Sequence[Fault]) -> Plan:
 
 
 def _moved(fault: Fault, at: int) -> Fault:
-    at = max(at, CALM)
+    at = max(at, CALM_US)
     return replace(fault, at=at, until=at + fault.until - fault.at)
 
 
@@ -94,7 +94,7 @@ def _shift(rng: Random, plan: Plan, other: Plan) -> Plan:
     """Let a fault begin earlier or later."""
 
     def moved(fault: Fault) -> Fault:
-        return _moved(fault, min(fault.at + rng.randint(-MOVE, MOVE), plan.duration - 1))
+        return _moved(fault, min(fault.at + rng.randint(-MOVE_US, MOVE_US), plan.duration - 1))
 
     return _with_one_changed(rng, plan, moved)
 
@@ -156,7 +156,7 @@ CHANGES: Final[tuple[Change, ...]] = (_shift, _stretch, _remove, _repeat, _add, 
 
 LENGTHS: Final = (1_500_000, 2_500_000)
 """Lengths of busy plans, in microseconds (`Plan.duration`). Ordinary plans last 10 s."""
-FIRST: Final = 300_000
+FIRST_US: Final = 300_000
 """Microseconds without faults at the beginning of a busy plan."""
 EVERY: Final = (400_000, 800_000)
 """About how many microseconds pass from one fault to the next of the same kind. An election takes 0.1 to 0.3 s."""
@@ -164,7 +164,7 @@ PAUSES: Final = ((10_000, 80_000), (40_000, 200_000))
 """Pauses of the clients in a busy plan (`Load.pause`)."""
 SNAPSHOT_BYTES: Final = (400, 1_500, 8 << 20)
 """Values of `Settings.snapshot_bytes`. With the small ones, even a short run has many snapshots."""
-DIGEST: Final = 200_000
+DIGEST_US: Final = 200_000
 """Microseconds between two comparisons of the replicas' states, so that a short run has several."""
 BARE_MAJORITY: Final = 0.2
 """Share of the busy plans at whose end only a random majority is healthy, and must make progress (`Plan.quorum`). This
@@ -205,7 +205,7 @@ class BusyPlans:
         faults = [fault if fault.kind == MEMBERS else _early(rng, fault, length) for fault in base.schedule if stays(fault)]
         for choices in self._repeated(rng, [fault for plan in sources for fault in plan.schedule if not stays(fault)]):
             every = rng.choice(EVERY)
-            at = FIRST + rng.randrange(every)
+            at = FIRST_US + rng.randrange(every)
             while at < length:
                 fault = rng.choice(choices)
                 lasts = min(fault.until - fault.at, rng.randint(every // 3, every))
@@ -220,7 +220,7 @@ class BusyPlans:
             rounds=min(base.rounds, 1) if lasting else 0,
             clients=min(base.clients, CLIENTS),
             load=replace(base.load, beat=0, pause=rng.choice(PAUSES), wander=0.3, sleep=0.0),
-            settings={**base.settings, "snapshot_bytes": rng.choice(SNAPSHOT_BYTES), "digest": DIGEST},
+            settings={**base.settings, "snapshot_bytes": rng.choice(SNAPSHOT_BYTES), "digest": DIGEST_US},
         )
         return with_faults(short, faults)
 
@@ -241,5 +241,5 @@ class BusyPlans:
 
 
 def _early(rng: Random, fault: Fault, length: int) -> Fault:
-    at = FIRST + rng.randrange(length // 2)
+    at = FIRST_US + rng.randrange(length // 2)
     return replace(fault, at=at, until=at + min(fault.until - fault.at, length // 3))

@@ -37,7 +37,7 @@ FIXED_COST: Final = 500
 
 
 @dataclass(slots=True)
-class Kept:
+class CorpusEntry:
     """A plan that was the first to reach a mark. `marks`: all marks of its run. `cost`: the cost of this run, in turns.
     `copies`: how often the plan was copied."""
 
@@ -68,7 +68,7 @@ class Guide:
         """Number of results that plans depend on."""
         self._reached: Counter[str] = Counter()
         """Mark -> number of runs that reached it."""
-        self._kept: list[Kept] = []
+        self._kept: list[CorpusEntry] = []
         self._busy_plans = BusyPlans()
 
     def add(self, result: RunResult) -> None:
@@ -88,7 +88,7 @@ class Guide:
         """Keep the plan of a run if it reached a mark for the first time."""
         self._learned += 1
         if any(not self._reached[mark] for mark in result.marks):
-            self._kept.append(Kept(result.plan, tuple(sorted(result.marks)), FIXED_COST + result.turns))
+            self._kept.append(CorpusEntry(result.plan, tuple(sorted(result.marks)), FIXED_COST + result.turns))
         self._reached.update(result.marks.keys())
 
     def finish(self) -> list[Plan]:
@@ -128,7 +128,7 @@ class Guide:
             plan = rng.choice(CHANGES)(rng, plan, other)
         return plan
 
-    def _worth(self, kept: Kept) -> float:
+    def _worth(self, kept: CorpusEntry) -> float:
         """Returns a weight: high for plans that reach many rare marks in a short run and were seldom copied so far."""
         rarity = sum(1 / self._reached[mark] for mark in kept.marks)
         return float(rarity / kept.cost / (1 + kept.copies) ** 0.5)

@@ -23,12 +23,12 @@ from consensus.bft.messages import Batch, Blocks, Certificates, Proposal, ReadRe
 from consensus.bft.signing import timeout_statement, vote_statement
 from consensus.core import NodeId
 from sim.explore.lockstep.forced import Build, Schedule, build
-from sim.explore.lockstep.lockstep import PACE, Instance, Lockstep, Played, partitioned, run_script
+from sim.explore.lockstep.lockstep import PACE, Instance, Lockstep, LockstepResult, partitioned, run_script
 from sim.explore.lockstep.scenarios import ScenarioError
 from sim.explore.lockstep.twins import node_names, settle_rounds
 from sim.faults.byzantine import forging
 from sim.faults.byzantine.keys import Notary
-from sim.faults.byzantine.strategy import Own, Send, Strategy
+from sim.faults.byzantine.strategy import ByzantineContext, Send, Strategy
 
 # ----------------------------------------------------------------------------------------------------------- the Byzantine node
 
@@ -51,7 +51,7 @@ class Fuzz(Strategy):
 
     name = "byzzfuzz"
 
-    def __init__(self, own: Own, scope: str, lies: Sequence[Lie]) -> None:
+    def __init__(self, own: ByzantineContext, scope: str, lies: Sequence[Lie]) -> None:
         super().__init__(own)
         self._scope = scope
         self._lies = [(lie, random.Random(lie.seed)) for lie in lies]
@@ -366,7 +366,7 @@ class Player:
         self._settle = settle_rounds(self.committee)
         self._schedule = Schedule.forced(self.committee, [])
 
-    def play(self, number: int, log_line: Callable[[str], None] | None = None) -> Played:
+    def play(self, number: int, log_line: Callable[[str], None] | None = None) -> LockstepResult:
         """Run the test of a seed and return its result. `log_line` is called with each line of its log. Raises ScenarioError."""
         case = self.shape.case(number)
         liar = self._fuzz(case)
@@ -392,7 +392,7 @@ class Player:
 
     def _fuzz(self, case: Case) -> Fuzz:
         rng = random.Random(f"liar/{case.seed}")
-        own = Own(case.liar, self.committee, self._notary.keyring(case.liar), rng, PACE)
+        own = ByzantineContext(case.liar, self.committee, self._notary.keyring(case.liar), rng, PACE)
         return Fuzz(own, self.shape.scope, case.lies)
 
     def _instance(self, case: Case, place: int, liar: Fuzz) -> Instance:

@@ -16,7 +16,7 @@ from typing import Any, Final, Protocol
 
 from sim.engine import processes, why_died
 from sim.explore.lockstep import byzzfuzz, twins
-from sim.explore.lockstep.lockstep import CRASH, TERMINATION, Played
+from sim.explore.lockstep.lockstep import CRASH, TERMINATION, LockstepResult
 from sim.explore.lockstep.scenarios import Order, Space
 from sim.explore.summary import EXIT_CRASH, EXIT_INTERRUPTED, EXIT_LIVENESS, EXIT_OK, EXIT_VIOLATION, EXIT_VOID
 
@@ -31,7 +31,7 @@ FOR_EVER: Final = 1 << 200
 class Player(Protocol):
     """Runs a test by its number."""
 
-    def play(self, number: int, log_line: Callable[[str], None] | None = None) -> Played:
+    def play(self, number: int, log_line: Callable[[str], None] | None = None) -> LockstepResult:
         """Run one test and return its result. `log_line` is called with each line of its log."""
 
 
@@ -99,14 +99,14 @@ class Tally:
     cut: int = 0
     rounds: Counter[int] = field(default_factory=Counter)
     found: Counter[str] = field(default_factory=Counter)
-    findings: list[Played] = field(default_factory=list)
+    findings: list[LockstepResult] = field(default_factory=list)
     core_s: float = 0.0
     wall_s: float = 0.0
     interrupted: bool = False
     died: str = ""
     """Why a worker process died, or an empty string."""
 
-    def add(self, run: Played) -> None:
+    def add(self, run: LockstepResult) -> None:
         self.played += 1
         self.lied += run.lied
         self.blamed += run.evidence > 0

@@ -47,7 +47,7 @@ PACE: Final = Timing(round=1_000, idle=500, backoff_most=16_000, resend=1_000, s
 _BLOCK: Final = int(EntryKind.BLOCK)
 _HARNESS: Final = Path(__file__).parent
 CRASH: Final = "crash"
-"""Reported as the failed check (`Played.oracle`) if a core raises an exception."""
+"""Reported as the failed check (`LockstepResult.oracle`) if a core raises an exception."""
 TERMINATION: Final = "termination"
 """Reported as the failed check if new requests are not committed in time, or the cores never stop sending messages."""
 
@@ -135,7 +135,7 @@ class Counts:
 
 
 @dataclass(slots=True)
-class Played:
+class LockstepResult:
     """The result of a run. `number`: the scenario's number, or the seed. `oracle`: the check that failed, or empty. `lied`:
     whether a Byzantine node really misbehaved: its two copies contradicted each other (Twins), or it changed or dropped a message
     (ByzzFuzz). `evidence`: how many pieces of evidence honest nodes hold."""
@@ -428,10 +428,10 @@ def run_script(
     script: Callable[[Lockstep], None],
     rounds: int,
     log_line: Callable[[str], None] | None = None,
-) -> tuple[Played, Lockstep | None]:
+) -> tuple[LockstepResult, Lockstep | None]:
     """Start a run with new instances, call `script` with this run, and then `settle(rounds)`. Returns the result and the run. The
     run is None if it could not be started. `number`: identifies the result."""
-    played = Played(number)
+    played = LockstepResult(number)
     run: Lockstep | None = None
     try:
         run = Lockstep(instances(), log_line)

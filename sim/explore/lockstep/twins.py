@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from consensus.bft.committee import Committee
 from consensus.core import NodeId
 from sim.explore.lockstep.forced import Build, Schedule, build
-from sim.explore.lockstep.lockstep import PACE, Instance, Lockstep, Played, partitioned, run_script
+from sim.explore.lockstep.lockstep import PACE, Instance, Lockstep, LockstepResult, partitioned, run_script
 from sim.explore.lockstep.scenarios import RoundPlan, Space
 from sim.faults.byzantine.keys import Notary
 
@@ -60,12 +60,12 @@ class Player:
         self._notary = Notary(self.committee.members)
         self._settle = settle_rounds(self.committee)
 
-    def play(self, number: int, log_line: Callable[[str], None] | None = None) -> Played:
+    def play(self, number: int, log_line: Callable[[str], None] | None = None) -> LockstepResult:
         """Run a scenario by number and return its result. `log_line` is called with each line of its log. Raises ScenarioError if
         the number does not exist."""
         return self.run(number, self.space.scenario(number), log_line)
 
-    def run(self, number: int, plans: tuple[RoundPlan, ...], log_line: Callable[[str], None] | None = None) -> Played:
+    def run(self, number: int, plans: tuple[RoundPlan, ...], log_line: Callable[[str], None] | None = None) -> LockstepResult:
         """Run the given scenario, one `RoundPlan` per round, and return its result. `number` identifies it in the result and
         seeds the few random choices of the cores."""
 

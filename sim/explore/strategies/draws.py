@@ -20,9 +20,9 @@ from sim.virtual.power import PowerTree
 from sim.virtual.result import OK, RunResult
 from sim.virtual.world import observed
 
-STEP: Final = 50_000
+STEP_US: Final = 50_000
 """Microseconds. Faults begin and end at multiples of it, so that shrunk examples are easy to read."""
-EARLIEST: Final = 500_000
+EARLIEST_US: Final = 500_000
 """Microseconds from the start of a run to the earliest fault. By then a leader has been elected."""
 
 
@@ -45,7 +45,7 @@ def _possible(kinds: Sequence[str], where: Topology) -> list[Kind]:
     ]
 
 
-class Drawn(Random):
+class HypothesisRandom(Random):
     """A random source that takes every value from Hypothesis. Hypothesis shrinks each choice to the first item and each integer
     to the lowest one. `random()` shrinks to its highest value instead, because code usually tests `random() < share` to do
     something rare."""
@@ -72,7 +72,7 @@ class Drawn(Random):
 
 @st.composite
 def _params(draw: st.DrawFn, kind: Kind, where: Topology) -> Params:
-    return kind.draw(Drawn(draw), where)
+    return kind.draw(HypothesisRandom(draw), where)
 
 
 @st.composite
@@ -89,9 +89,9 @@ def faults(
     `nodes`: the size of the cluster. `number`: see `Fault.number`. Raises FaultError for an unknown kind."""
     where = topology(nodes)
     chosen = draw(st.sampled_from(_possible([kind] if kind is not None else kinds, where)))
-    steps = max(1, (duration - EARLIEST) // STEP)
-    at = EARLIEST + STEP * draw(st.integers(0, steps - 1))
-    until = min(duration, at + STEP * draw(st.integers(1, steps)))
+    steps = max(1, (duration - EARLIEST_US) // STEP_US)
+    at = EARLIEST_US + STEP_US * draw(st.integers(0, steps - 1))
+    until = min(duration, at + STEP_US * draw(st.integers(1, steps)))
     return Fault(number, chosen.name, at, until, draw(_params(chosen, where)))
 
 

@@ -12,7 +12,7 @@ from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, initial
 from sim.explore.strategies.draws import faults
 from sim.faults import shapes
 from sim.faults.fault import Fault
-from sim.virtual.environment import CoreFailed, Running
+from sim.virtual.environment import ActiveFault, CoreFailed
 from sim.virtual.oracles.oracle import Violation
 from sim.virtual.plan import Plan
 from sim.virtual.world import World, observed
@@ -121,28 +121,28 @@ class WorldMachine(RuleBasedStateMachine):
         self.step(self.node(node).boot)
 
     @rule(target=troubles, shape=st.sampled_from(shapes.common()), ways=st.sampled_from(("", ":out", ":in")))
-    def partition(self, shape: str, ways: str) -> Running:
+    def partition(self, shape: str, ways: str) -> ActiveFault:
         """Cut links between nodes, in one of the partition shapes."""
         return self._inject("partition", {"shape": shape + ways})
 
     @rule(target=troubles, node=NODES)
-    def stall_disk(self, node: int) -> Running:
+    def stall_disk(self, node: int) -> ActiveFault:
         """Stall a node's disk: no sync returns."""
         return self._inject("disk stall", {"node": node % len(self.world.names)})
 
     @rule(target=troubles, fault=st.runner().flatmap(_faults_of))
-    def trouble(self, fault: Fault) -> Running:
+    def trouble(self, fault: Fault) -> ActiveFault:
         """Inject a fault of one of the kinds in `self.kinds`."""
         return self._inject(fault.kind, fault.params)
 
     @rule(running=consumes(troubles))
-    def end_fault(self, running: Running) -> None:
+    def end_fault(self, running: ActiveFault) -> None:
         self.step(self.world.end_fault, running)
 
-    def _inject(self, kind: str, params: dict[str, Any]) -> Running:
+    def _inject(self, kind: str, params: dict[str, Any]) -> ActiveFault:
         self._faults += 1
         now = self.world.timeline.now
-        running: Running = self.step(self.world.inject, Fault(self._faults, kind, now, now, params))
+        running: ActiveFault = self.step(self.world.inject, Fault(self._faults, kind, now, now, params))
         return running
 
     # ------------------------------------------------------------------------------------------------------- invariants

@@ -17,11 +17,11 @@ from consensus.core import NodeId
 from node.protocol import Answer, Chunk, Code, DigestReport, Outcome, QueryRefused, Refused, SessionOpened
 from node.storage.snapshot import SnapshotError, decode_manifest
 from sim.faults.byzantine.strategies import ORDERING, ForgeTimeouts, Whimsical
-from sim.faults.byzantine.strategy import Own, Send, Strategy
+from sim.faults.byzantine.strategy import ByzantineContext, Send, Strategy
 
 _STATES: Final = 64
 """How many snapshot transfers are remembered."""
-_NEAR: Final = 4096
+_NEAR_BYTES: Final = 4096
 """How many bytes of a snapshot chunk are searched for a digit to change."""
 
 
@@ -71,13 +71,13 @@ class LiesToClients(Strategy):
         return [message]
 
 
-class StateLiar(Strategy):
+class LiesAboutState(Strategy):
     """Reports digests and checkpoints of wrong states, votes for two checkpoints at once, and sends corrupt snapshot chunks and
     checkpoint certificates (checkpoints that a quorum has signed)."""
 
     name = "state liar"
 
-    def __init__(self, own: Own) -> None:
+    def __init__(self, own: ByzantineContext) -> None:
         super().__init__(own)
         self._signs_correctly = self.rng.random() < 0.5
         """Whether it signs correct checkpoints, so that other nodes fetch snapshots from it."""
@@ -133,7 +133,7 @@ class StateLiar(Strategy):
             return []
         spoilt = bytearray(data)
         start = rng.randrange(len(spoilt))
-        digits = [place for place, byte in enumerate(data[start : start + _NEAR], start) if byte in b"0123456789"]
+        digits = [place for place, byte in enumerate(data[start : start + _NEAR_BYTES], start) if byte in b"0123456789"]
         if digits and rng.random() < 0.8:
             spoilt[rng.choice(digits)] ^= 1
         else:
@@ -182,7 +182,7 @@ class LiesAboutReads(Strategy):
 class AnyLie(Whimsical):
     """Switches at random between all strategies."""
 
-    of = (*ORDERING, LiesToClients, StateLiar, LiesAboutReads, ForgeTimeouts)
+    of = (*ORDERING, LiesToClients, LiesAboutState, LiesAboutReads, ForgeTimeouts)
 
 
 _KINDS: Final[tuple[type[Strategy], ...]] = (*AnyLie.of, AnyLie)

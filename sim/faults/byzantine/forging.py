@@ -13,22 +13,22 @@ from consensus.bft.chain import extend
 from consensus.bft.messages import Proposal, Timeout, Vote
 from consensus.bft.signing import proposal_statement, timeout_statement, vote_statement
 from sim.faults.byzantine.keys import SIGNATURE_SIZE
-from sim.faults.byzantine.strategy import Knowledge, Own
+from sim.faults.byzantine.strategy import ByzantineContext, Knowledge
 
 
-def proposal(own: Own, block: Block, tc: bytes = b"") -> Proposal:
+def proposal(own: ByzantineContext, block: Block, tc: bytes = b"") -> Proposal:
     """Returns a block as a proposal, signed by this node. `tc`: the encoded timeout certificate (the timeout messages of a
     quorum) that the proposal contains. It may be empty."""
     return Proposal(block.encoded, tc, own.sign(proposal_statement(own.committee, block.round, block.digest)))
 
 
-def vote(own: Own, round: int, block: bytes) -> Vote:
+def vote(own: ByzantineContext, round: int, block: bytes) -> Vote:
     """Returns a signed vote for any round and any block digest."""
     signature = own.sign(vote_statement(own.committee, round, block))
     return Vote(own.committee.epoch, round, block, signature)
 
 
-def timeout(own: Own, round: int, high_qc: bytes, tc: bytes = b"", claimed: int | None = None) -> Timeout:
+def timeout(own: ByzantineContext, round: int, high_qc: bytes, tc: bytes = b"", claimed: int | None = None) -> Timeout:
     """Returns a signed timeout message, with which a node gives up a round. `high_qc`: the certificate that it names as the
     highest it knows. The signature covers the round of this certificate, or the round `claimed` instead if it is given."""
     high = decode_qc(high_qc).round if claimed is None else claimed
@@ -42,7 +42,7 @@ def with_fields(block: Block, **changes: Any) -> Block:
     return make_block(**values)
 
 
-def sibling(own: Own, known: Knowledge, block: Block) -> Block | None:
+def sibling(own: ByzantineContext, known: Knowledge, block: Block) -> Block | None:
     """Returns another valid block with the same author, round and parent, or None if it cannot build one."""
     parent = known.parent(block)
     batches = None if parent is None else known.sizes(block, parent)
@@ -64,7 +64,7 @@ def sibling(own: Own, known: Knowledge, block: Block) -> Block | None:
     return made if made.digest != block.digest else None
 
 
-def other_parent(own: Own, known: Knowledge, block: Block) -> Block | None:
+def other_parent(own: ByzantineContext, known: Knowledge, block: Block) -> Block | None:
     """Returns a block of the same round that extends an older certified block, or None if no such block is known."""
     certificate = block.parent
     for encoded, older in reversed(known.qcs.items()):
@@ -74,7 +74,7 @@ def other_parent(own: Own, known: Knowledge, block: Block) -> Block | None:
     return None
 
 
-def bad_qc(own: Own, known: Knowledge, round: int, block: bytes) -> bytes:
+def bad_qc(own: ByzantineContext, known: Knowledge, round: int, block: bytes) -> bytes:
     """Returns a certificate that nodes must reject, but that a careless check would accept."""
     committee, rng = own.committee, own.rng
     mine = (own.node, own.sign(vote_statement(committee, round, block)))
@@ -98,7 +98,7 @@ def bad_qc(own: Own, known: Knowledge, round: int, block: bytes) -> bytes:
     return QuorumCertificate(round, block, tuple(votes[:60])).encode()
 
 
-def _borrowed(own: Own, known: Knowledge, round: int, block: bytes) -> list[tuple[str, bytes]]:
+def _borrowed(own: ByzantineContext, known: Knowledge, round: int, block: bytes) -> list[tuple[str, bytes]]:
     """Returns real signatures of other members, as (member, signature) pairs. They belong to votes for the same round and block
     in another cluster or epoch, or to votes for other blocks."""
     if own.elsewhere is not None and own.rng.random() < 0.6:
@@ -111,7 +111,7 @@ def _borrowed(own: Own, known: Knowledge, round: int, block: bytes) -> list[tupl
     return [(peer, found[peer]) for peer in own.peers if peer in found]
 
 
-def spoilt(own: Own, message: Any) -> Any:
+def spoilt(own: ByzantineContext, message: Any) -> Any:
     """Returns a copy of a message in which one field has a wrong value of the right type."""
     rng = own.rng
     cls = type(message)
@@ -135,7 +135,7 @@ def spoilt(own: Own, message: Any) -> Any:
     return cls(**values)
 
 
-def _spoilt_bytes(own: Own, value: bytes) -> bytes:
+def _spoilt_bytes(own: ByzantineContext, value: bytes) -> bytes:
     rng = own.rng
     how = rng.randrange(5)
     if how == 0 or not value:
@@ -151,7 +151,7 @@ def _spoilt_bytes(own: Own, value: bytes) -> bytes:
     return bytes(spoilt)
 
 
-def _spoilt_list(own: Own, value: list[Any]) -> list[Any]:
+def _spoilt_list(own: ByzantineContext, value: list[Any]) -> list[Any]:
     rng = own.rng
     how = rng.randrange(4)
     if how == 0 or not value:

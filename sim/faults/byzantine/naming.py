@@ -9,34 +9,34 @@ from node.io.schema import suggest
 from sim.faults.byzantine.client_lies import STRATEGIES
 
 
-class LiarsError(ValueError):
+class ByzantineSetupError(ValueError):
     """These nodes cannot be Byzantine in this way. The text says why, and what is allowed."""
 
 
 def strategy_name(text: str) -> str:
-    """Returns the name of a strategy; hyphens may replace spaces. Raises LiarsError if it is unknown."""
+    """Returns the name of a strategy; hyphens may replace spaces. Raises ByzantineSetupError if it is unknown."""
     name = text.strip().replace("-", " ")
     if name not in STRATEGIES:
-        raise LiarsError(f"no strategy {text!r}; {suggest(name, STRATEGIES)}")
+        raise ByzantineSetupError(f"no strategy {text!r}; {suggest(name, STRATEGIES)}")
     return name
 
 
 def parse(text: str, nodes: Sequence[NodeId]) -> dict[NodeId, str]:
     """Parse `NODE:STRATEGY[,NODE:STRATEGY...]` into strategies by node. A node is given by name or by number, starting with 1.
-    `none` means that no node is Byzantine. Raises LiarsError."""
+    `none` means that no node is Byzantine. Raises ByzantineSetupError."""
     found: dict[NodeId, str] = {}
     if text.strip() == "none":
         return found
     for part in text.split(","):
         who, colon, how = part.strip().partition(":")
         if not colon or not who:
-            raise LiarsError(f"{part!r}: write NODE:STRATEGY, such as 2:equivocate; several with commas between")
+            raise ByzantineSetupError(f"{part!r}: write NODE:STRATEGY, such as 2:equivocate; several with commas between")
         number = int(who) if who.isascii() and who.isdigit() else 0
         node = nodes[number - 1] if 1 <= number <= len(nodes) else who
         if node not in nodes:
-            raise LiarsError(f"{part!r}: there is no node {who!r}; there are: {', '.join(nodes)}")
+            raise ByzantineSetupError(f"{part!r}: there is no node {who!r}; there are: {', '.join(nodes)}")
         if node in found:
-            raise LiarsError(
+            raise ByzantineSetupError(
                 f"{part!r}: {node} is named twice; a node has only one strategy (`whimsical` alternates between several)"
             )
         found[node] = strategy_name(how)
@@ -45,17 +45,17 @@ def parse(text: str, nodes: Sequence[NodeId]) -> dict[NodeId, str]:
 
 def check(liars: Mapping[NodeId, str], nodes: Sequence[NodeId], lie: int | None) -> None:
     """Check that these nodes may be Byzantine. `lie`: how many Byzantine nodes the cluster tolerates; None for Raft, which
-    tolerates none. Raises LiarsError."""
+    tolerates none. Raises ByzantineSetupError."""
     if not liars:
         return
     if lie is None:
-        raise LiarsError("Raft does not tolerate Byzantine nodes; use --protocol bft")
+        raise ByzantineSetupError("Raft does not tolerate Byzantine nodes; use --protocol bft")
     for node, strategy in liars.items():
         if node not in nodes:
-            raise LiarsError(f"there is no node {node!r}; there are: {', '.join(nodes)}")
+            raise ByzantineSetupError(f"there is no node {node!r}; there are: {', '.join(nodes)}")
         strategy_name(strategy)
     if len(liars) > lie:
-        raise LiarsError(
+        raise ByzantineSetupError(
             f"{len(liars)} Byzantine nodes ({', '.join(liars)}) among {len(nodes)}: this cluster tolerates {lie}. A cluster of "
             f"3f + 1 nodes tolerates f; one of n nodes that also works with only n - s of them tolerates n - 2s - 1"
         )

@@ -29,7 +29,7 @@ from consensus.bft.signing import timeout_statement
 from consensus.core import EntryKind, NodeId
 from sim.faults.byzantine import forging
 from sim.faults.byzantine.keys import SIGNATURE_SIZE
-from sim.faults.byzantine.strategy import Own, Send, Strategy, trim
+from sim.faults.byzantine.strategy import ByzantineContext, Send, Strategy, trim
 
 CORE: Final = (
     Proposal, Vote, Timeout, Batch, BatchRequest, BlockRequest, Blocks, Certificates, ReadRequest, ReadReply, CheckpointVote,
@@ -42,7 +42,7 @@ class Silent(Strategy):
 
     name = "silent"
 
-    def __init__(self, own: Own) -> None:
+    def __init__(self, own: ByzantineContext) -> None:
         super().__init__(own)
         peers = own.peers
         self._shunned = peers if self.rng.random() < 0.4 else self.rng.sample(peers, self.rng.randint(1, len(peers)))
@@ -57,7 +57,7 @@ class Equivocate(Strategy):
 
     name = "equivocate"
 
-    def __init__(self, own: Own) -> None:
+    def __init__(self, own: ByzantineContext) -> None:
         super().__init__(own)
         self._twins: dict[bytes, Block] = {}
         """Digest of a proposed block -> the second block for the same round."""
@@ -413,7 +413,7 @@ class ForgeTimeouts(Strategy):
     name = "forge timeouts"
     every = 40_000
 
-    def __init__(self, own: Own) -> None:
+    def __init__(self, own: ByzantineContext) -> None:
         super().__init__(own)
         self._beginning = genesis_qc(own.committee).encode()
         """The certificate of the first block, which is valid without votes."""
@@ -508,7 +508,7 @@ class Whimsical(Strategy):
     every = 20_000
     of: ClassVar[tuple[type[Strategy], ...]] = ()
 
-    def __init__(self, own: Own) -> None:
+    def __init__(self, own: ByzantineContext) -> None:
         super().__init__(own)
         self._all = [kind(own) for kind in self.of]
         for one in self._all:

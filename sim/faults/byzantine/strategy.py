@@ -2,8 +2,8 @@
 changes the messages that the node exchanges with others.
 
 A strategy sees every message that its node sends or receives, and may replace it. It holds the key of its own node only. It gets
-signatures of other members from messages that it has seen, or from another cluster (`Own.elsewhere`). It does not depend on
-whether the cluster is simulated or real. All its random choices come from the generator `Own.rng`.
+signatures of other members from messages that it has seen, or from another cluster (`ByzantineContext.elsewhere`). It does not
+depend on whether the cluster is simulated or real. All its random choices come from the generator `ByzantineContext.rng`.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ and messages, and the votes for at most this many blocks."""
 
 
 @dataclass(slots=True)
-class Own:
+class ByzantineContext:
     """What a Byzantine node can use. `rng`: the source of its random choices. `elsewhere(node, statement)` returns a signature
     that an honest member has made with the same key in another cluster or epoch. `elsewhere` is None if there are no
     such signatures."""
@@ -137,7 +137,7 @@ class Strategy:
     name: ClassVar[str] = "honest"
     every: ClassVar[int] = 20_000
 
-    def __init__(self, own: Own) -> None:
+    def __init__(self, own: ByzantineContext) -> None:
         self.own = own
         self.rng = own.rng
         self.known = Knowledge()

@@ -20,7 +20,7 @@ from node.requests.queries import QueryScheduler
 from node.settings import Settings
 from sim.workload.retries import Budget, Users
 
-HOP: Final = 500
+HOP_US: Final = 500
 """Network delay in microseconds, in each direction."""
 CHEAP: Final = b"cheap"
 """A query that an overloaded node may answer in place of the original one, because it takes less time."""
@@ -171,7 +171,7 @@ class Crowd:
             self._number += 1
             self._attempts[self._number] = request, self._now
             query = Query(self._number, int(Consistency.ANY), 0, users.patience, b"ranking")
-            self._schedule(self._now + HOP, self._receive_request, (self._nodes[rng.choice(lit)], query))
+            self._schedule(self._now + HOP_US, self._receive_request, (self._nodes[rng.choice(lit)], query))
         self._schedule(self._now + users.patience, self._send_request, about)
 
     def _receive_answer(self, message: Any) -> None:
@@ -190,7 +190,7 @@ class Crowd:
             return
         refused = node.queries.add(None, query, self._now, "users")
         if refused is not None:
-            self._schedule(self._now + HOP, self._receive_answer, refused[1])
+            self._schedule(self._now + HOP_US, self._receive_answer, refused[1])
         self._answer(node)
 
     def _answer(self, node: _Node) -> None:
@@ -203,7 +203,7 @@ class Crowd:
             if not queries.can_answer(now):
                 break
         for _, message in effects.clients:
-            self._schedule(now + HOP, self._receive_answer, message)
+            self._schedule(now + HOP_US, self._receive_answer, message)
         effects.clients.clear()
         due = queries.deadline() if queries.answerable else 0
         if due and (node.due <= now or due < node.due):

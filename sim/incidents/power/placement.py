@@ -13,11 +13,11 @@ from typing import Final
 from consensus.quorum import majority
 from sim.incidents.power.grid import Grid, Part
 
-MOST_AT_ONCE: Final = 3
+MAX_AT_ONCE: Final = 3
 """Largest number of simultaneous failures that is examined."""
-MOST_PLACEMENTS: Final = 2_000
+MAX_PLACEMENTS: Final = 2_000
 """Largest number of other placements that are compared with the current one."""
-MOST_SHOWN: Final = 10
+MAX_SHOWN: Final = 10
 """Largest number of sets of failures that are printed."""
 
 
@@ -51,14 +51,14 @@ def study(grid: Grid, nodes: Mapping[str, str]) -> Study:
     quorum = majority(tuple(nodes))
     stops_writes = cut_sets(grid, list(nodes), lambda dark: len(nodes) - len(dark) < quorum)
     stops_ranking = cut_sets(grid, list(nodes), lambda dark: len(dark) == len(nodes))
-    least = min((len(found.parts) for found in stops_writes), default=MOST_AT_ONCE + 1)
+    least = min((len(found.parts) for found in stops_writes), default=MAX_AT_ONCE + 1)
     single = ((name, _dark(grid, list(nodes), [name])) for name in grid.parts)
     widest = max(single, key=lambda found: len(found[1]))
     return Study(stops_writes, stops_ranking, _shared(grid, nodes), least - 1, widest)
 
 
 def cut_sets(grid: Grid, nodes: Sequence[str], down: Callable[[tuple[str, ...]], bool]) -> list[CutSet]:
-    """Returns the minimal sets of at most `MOST_AT_ONCE` parts whose joint failure stops a service, smallest sets first. `down`
+    """Returns the minimal sets of at most `MAX_AT_ONCE` parts whose joint failure stops a service, smallest sets first. `down`
     tells whether the service stops when these nodes have no power."""
     # In a chain of parts that each feed only the next one, a failure of any part has the same effect at the end of the chain. So
     # only the first part of the chain is examined.
@@ -67,7 +67,7 @@ def cut_sets(grid: Grid, nodes: Sequence[str], down: Callable[[tuple[str, ...]],
     uses.update(part.backs for part in grid.parts.values() if part.backs)
     candidates = [name for name, part in grid.parts.items() if len(part.feeds) != 1 or uses[part.feeds[0]] > 1]
     found: list[CutSet] = []
-    for size in range(1, MOST_AT_ONCE + 1):
+    for size in range(1, MAX_AT_ONCE + 1):
         for parts in combinations(candidates, size):
             if any(set(smaller.parts) <= set(parts) for smaller in found):
                 continue
@@ -102,7 +102,7 @@ def better(grid: Grid, nodes: Mapping[str, str], racks: Sequence[str]) -> tuple[
     best: tuple[dict[str, str], Study] | None = None
     badness = _badness(study(grid, nodes))
     others = [part for name, part in grid.parts.items() if name not in nodes]
-    for counts in islice(_shares(len(nodes), len(racks)), MOST_PLACEMENTS):
+    for counts in islice(_shares(len(nodes), len(racks)), MAX_PLACEMENTS):
         names = iter(nodes)
         where = {next(names): rack for rack, count in zip(racks, counts, strict=True) for _ in range(count)}
         moved = Grid([*others, *(Part(node, (rack,)) for node, rack in where.items())])
@@ -118,10 +118,10 @@ def advice(grid: Grid, nodes: Mapping[str, str], found: Study) -> list[str]:
     for part, domains in found.shared.items():
         lines.append(f"{', '.join(domains)} are separate power domains, but all depend on {part}")
     for what, sets in (("writes", found.stops_writes), ("ranking", found.stops_ranking)):
-        lines.append(f"{what} stop if these fail:" if sets else f"{what} survive any {MOST_AT_ONCE} failures at the same time")
-        lines += [f"  {' and '.join(one.parts)} (no power for {', '.join(one.dark)})" for one in sets[:MOST_SHOWN]]
-        if len(sets) > MOST_SHOWN:
-            lines.append(f"  and {len(sets) - MOST_SHOWN} more sets")
+        lines.append(f"{what} stop if these fail:" if sets else f"{what} survive any {MAX_AT_ONCE} failures at the same time")
+        lines += [f"  {' and '.join(one.parts)} (no power for {', '.join(one.dark)})" for one in sets[:MAX_SHOWN]]
+        if len(sets) > MAX_SHOWN:
+            lines.append(f"  and {len(sets) - MAX_SHOWN} more sets")
     lines.append(
         "acknowledged writes are lost only if a majority of the machines never comes back; such failures also stop writes"
     )
@@ -139,7 +139,7 @@ def _badness(found: Study) -> list[int]:
     """Returns numbers by which placements are compared, the most important first. Lower is better: how many single failures stop
     writes, how many nodes lose power in the worst single failure, how many pairs of failures stop writes, and so on."""
     sizes = Counter(len(one.parts) for one in found.stops_writes)
-    return [sizes[1], len(found.widest[1]), *(sizes[size] for size in range(2, MOST_AT_ONCE + 1))]
+    return [sizes[1], len(found.widest[1]), *(sizes[size] for size in range(2, MAX_AT_ONCE + 1))]
 
 
 def _shares(nodes: int, racks: int) -> Iterator[tuple[int, ...]]:

@@ -29,8 +29,8 @@ from typing import Annotated, Any, Final
 
 from consensus.bft.committee import Committee, CommitteeError
 from consensus.hashing import SHA256
-from consensus.quorum import most_witnesses
-from consensus.raft.membership import MOST_VOTES
+from consensus.quorum import max_witnesses
+from consensus.raft.membership import MAX_VOTES
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import (
     BATTERY,
@@ -58,7 +58,7 @@ from node.io.schema import Reader, Whole, Word, must_be, one_of, shown, text_of_
 from node.io.security import certificates
 from node.io.security.names import Name
 from sim.faults.byzantine import naming
-from sim.faults.byzantine.naming import LiarsError
+from sim.faults.byzantine.naming import ByzantineSetupError
 from sim.local.folder import ports
 from sim.local.folder.ports import HOST, LAST_PORT, NoPorts
 from sim.local.network import namespaces
@@ -101,7 +101,7 @@ class Place:
     """How a Byzantine node misbehaves (a name in `sim.faults.byzantine.strategies`); empty for an honest node."""
     witness: bool = False
     """Raft only: whether the node votes and stores the log, but does not apply it."""
-    votes: Annotated[int, Whole(1, MOST_VOTES)] = 1
+    votes: Annotated[int, Whole(1, MAX_VOTES)] = 1
 
 
 @dataclass(slots=True, frozen=True)
@@ -298,7 +298,7 @@ def _contradictions(cluster: Cluster) -> list[str]:
             cluster.committee()
         elif cluster.stop or cluster.lie:
             found.append(f"stop, lie: only allowed with the protocol {BFT}")
-    except (naming.LiarsError, CommitteeError) as error:
+    except (naming.ByzantineSetupError, CommitteeError) as error:
         found.append(str(error))
     return found
 
@@ -368,8 +368,8 @@ def check_options(
     check_names(protocol, machine, nodes)
     stop, lie = _fault_limits(nodes, protocol, stop, lie)
     _check_liars(liars, list(deal(nodes, domains)), lie if protocol == BFT else None)
-    if witnesses and (protocol != RAFT or witnesses > most_witnesses(nodes)):
-        most = most_witnesses(nodes)
+    if witnesses and (protocol != RAFT or witnesses > max_witnesses(nodes)):
+        most = max_witnesses(nodes)
         raise ClusterError(f"at most {most} of {nodes} nodes can be witnesses, and only with the protocol {RAFT}")
     return stop, lie
 
@@ -449,7 +449,7 @@ def set_liars(folder: Path, liars: Mapping[str, str]) -> Cluster:
 def _check_liars(liars: Mapping[str, str], nodes: list[str], lie: int | None) -> None:
     try:
         naming.check(liars, nodes, lie)
-    except LiarsError as error:
+    except ByzantineSetupError as error:
         raise ClusterError(str(error)) from None
 
 

@@ -35,7 +35,7 @@ HUB: Final = "hub"
 COMMANDS: Final = {"ip": "iproute2", "nft": "nftables", "nsenter": "util-linux"}
 """Program -> Debian package that contains it."""
 ALTERNATIVE: Final = "; or use --links relay"
-SMALLEST_BURST: Final = 4096
+MIN_BURST_BYTES: Final = 4096
 """A rate limit lets short bursts pass: the data of a tenth of a second, but at least this many bytes (two or three packets).
 Linux may pass on several packets as one large one. If it exceeds the burst, it is dropped, and TCP then sends single packets,
 which fit. So even a very low limit does not stop TCP."""
@@ -304,7 +304,7 @@ class NamespaceLinks:
         """Drop the packets above the rate limit in each of these directions. Raises ValueError or LinksError."""
         if bytes_per_s < 1:
             raise ValueError(f"{bytes_per_s} bytes a second: at least 1 is needed; `block` stops all data")
-        burst = max(SMALLEST_BURST, bytes_per_s // 10)
+        burst = max(MIN_BURST_BYTES, bytes_per_s // 10)
         above = f"limit rate over {bytes_per_s} bytes/second burst {burst} bytes"
         return self._add_chain(label, pairs, f"{above} counter drop")
 

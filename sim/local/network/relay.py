@@ -14,12 +14,13 @@ Rules, numbered for the tests:
 4. A connection opened while its link is silent is accepted by the kernel but never answered. This simulates a lost SYN:
    the client learns nothing, but it times out in its handshake instead of in `connect`. The connection is never joined to
    the other side, even after power is restored.
-5. From a dead connection, the relay reads `DARK_WINDOW` bytes per direction and then no more. So the sender's buffers fill up, as
+5. From a dead connection, the relay reads `DARK_WINDOW_BYTES` bytes per direction and then no more. So the sender's buffers fill
+up, as
    they do when acknowledgements stop.
 6. If a node refuses a connection on an open link, the relay resets the client's connection: a machine with power answers
    for a closed port.
 7. A slow direction (one with a delay or a rate limit) delays every piece of a connection by at least its delay. It keeps the
-   order of all bytes and of the connection's end. It buffers `DELAY_WINDOW` bytes per connection and then stops reading.
+   order of all bytes and of the connection's end. It buffers `DELAY_WINDOW_BYTES` bytes per connection and then stops reading.
    When the fault ends, buffered data is still sent at its planned time, and new data waits behind it. Opening a connection
    is not delayed, because the kernel does it before the relay is involved.
 
@@ -54,7 +55,7 @@ from sim.local.process import now_us
 
 SLICES_PER_S: Final = 50
 """With a rate limit, data is sent in pieces that take at most 1/50 second each at this rate, so that it flows evenly."""
-SMALLEST_PIECE: Final = 64
+MIN_PIECE_BYTES: Final = 64
 """Bytes. Data is not divided into smaller pieces, however low the limit is."""
 
 
@@ -147,7 +148,7 @@ class Direction:
         """Return the largest size of a piece in bytes. Without a rate limit, any size is allowed, and the result is None."""
         if not self._rates:
             return None
-        return max(SMALLEST_PIECE, min(self._rates.values()) // SLICES_PER_S)
+        return max(MIN_PIECE_BYTES, min(self._rates.values()) // SLICES_PER_S)
 
     def due(self, size: int, now: int) -> int:
         """Return the time at which `size` bytes that arrived now must be sent.
@@ -170,13 +171,13 @@ class Direction:
 # One direction of one connection
 
 
-CHUNK: Final = 64 * 1024
+CHUNK_BYTES: Final = 64 * 1024
 """Maximum number of bytes read from a socket at once."""
 
-DARK_WINDOW: Final = 256 * 1024
+DARK_WINDOW_BYTES: Final = 256 * 1024
 """Number of bytes that a dead direction reads before it stops reading (rule 5)."""
 
-DELAY_WINDOW: Final = 4 << 20
+DELAY_WINDOW_BYTES: Final = 4 << 20
 """Number of bytes per connection that a slow direction buffers before it stops reading (rule 7)."""
 
 _LINGER_RESET: Final = struct.pack("ii", 1, 0)
@@ -202,7 +203,7 @@ class LinkCounts:
 
 
 @dataclass(slots=True)
-class _Delayed:
+class _DelayedItem:
     """An item that waits in a slow direction: bytes, or the end of the connection."""
 
     due: int
@@ -235,7 +236,7 @@ class Flow:
         """Bytes that were read but not forwarded."""
         self._scope: trio.CancelScope | None = None
         self._nursery: trio.Nursery | None = None
-        self._delayed: deque[_Delayed] = deque()
+        self._delayed: deque[_DelayedItem] = deque()
         self._delayed_bytes = 0
         self._last_due = 0
         self._room = trio.Event()
@@ -273,7 +274,7 @@ class Flow:
         self._nursery = nursery
         reset = False
         while self.reader is not None:
-            if not self.alive and self.discarded >= DARK_WINDOW:
+            if not self.alive and self.discarded >= DARK_WINDOW_BYTES:
                 await self._await_close(self.reader)
                 break
             try:
@@ -296,14 +297,14 @@ class Flow:
                 await self._forward(buffer[:size])
         if self.reader is not None:
             if self.alive and self._pump_running:
-                self._push(_Delayed(self._last_due, b"", True, reset))
+                self._push(_DelayedItem(self._last_due, b"", True, reset))
             else:
                 self._ended(reset)
 
     # Delayed data
 
     async def _delay(self, data: bytes) -> None:
-        """Add bytes to the delayed data. Waits while there is more of it than `DELAY_WINDOW`."""
+        """Add bytes to the delayed data. Waits while there is more of it than `DELAY_WINDOW_BYTES`."""
         piece = self.direction.piece_size() or len(data)
         now = now_us()
         for start in range(0, len(data), piece):
@@ -313,12 +314,12 @@ class Flow:
                 continue
             # Jitter must not change the order within a connection.
             self._last_due = max(self._last_due, self.direction.due(len(part), now))
-            self._push(_Delayed(self._last_due, part))
-        while self.alive and self._delayed_bytes > DELAY_WINDOW:
+            self._push(_DelayedItem(self._last_due, part))
+        while self.alive and self._delayed_bytes > DELAY_WINDOW_BYTES:
             self._room = trio.Event()
             await self._room.wait()
 
-    def _push(self, item: _Delayed) -> None:
+    def _push(self, item: _DelayedItem) -> None:
         self._delayed.append(item)
         self._delayed_bytes += len(item.data)
         if not self._pump_running:
@@ -482,7 +483,7 @@ class Relay:
         """Name of a link -> the link, and the socket that listens on its port."""
         self._accepting: dict[str, trio.CancelScope] = {}
         self._nursery: trio.Nursery | None = None
-        self._buffer = memoryview(bytearray(CHUNK))
+        self._buffer = memoryview(bytearray(CHUNK_BYTES))
         self._ledger = Ledger()
         self._silenced: dict[str, dict[str, None]] = {}
         """Power domain -> labels of the faults that silence it now."""

@@ -57,9 +57,9 @@ EVENTS_FILE: Final = "events.jsonl"
 SOCKET_FILE: Final = "control.sock"
 AFTER_RENAMING: Final = ("status", "stop", "kill", "down")
 """The operations that work after the folder was renamed. Others would use the old path, where another cluster may be."""
-LONGEST_SOCKET_PATH: Final = 100
+MAX_SOCKET_PATH_BYTES: Final = 100
 """Bytes. The kernel's own limit is 107."""
-LONGEST_REQUEST: Final = 64 * 1024
+MAX_REQUEST_BYTES: Final = 64 * 1024
 """Bytes. A connection that sends a longer request is closed."""
 LOG_FILE: Final = "supervisor.log"
 _STARTED: Final = re.compile(r"^supervisor (\d{1,9}) has started\n", re.MULTILINE)
@@ -199,8 +199,8 @@ def control_socket(folder: Path, anchor: Path) -> Iterator[tuple[socket.socket, 
     """Open a listening Unix socket in `folder`. If the path of the socket would be too long there, use a new temporary folder.
     `anchor`: the folder as `anchored` provides it."""
     path, extra = folder / SOCKET_FILE, None
-    if len(os.fsencode(path)) > LONGEST_SOCKET_PATH:
-        short = len(os.fsencode(tempfile.gettempdir())) <= LONGEST_SOCKET_PATH // 2  # TMPDIR may be too long, too
+    if len(os.fsencode(path)) > MAX_SOCKET_PATH_BYTES:
+        short = len(os.fsencode(tempfile.gettempdir())) <= MAX_SOCKET_PATH_BYTES // 2  # TMPDIR may be too long, too
         extra = Path(tempfile.mkdtemp(prefix="ridethrough-", dir=None if short else "/tmp"))
         path = extra / SOCKET_FILE
     (anchor / SOCKET_FILE).unlink(missing_ok=True)
@@ -243,13 +243,13 @@ class ControlServer:
         buffer = bytearray()
         with contextlib.suppress(trio.BrokenResourceError, trio.ClosedResourceError):
             async with stream:
-                while data := await stream.receive_some(LONGEST_REQUEST):
+                while data := await stream.receive_some(MAX_REQUEST_BYTES):
                     buffer += data
                     while (end := buffer.find(b"\n")) >= 0:
                         line = bytes(buffer[:end])
                         del buffer[: end + 1]
                         await self._answer(stream, line)
-                    if len(buffer) > LONGEST_REQUEST:
+                    if len(buffer) > MAX_REQUEST_BYTES:
                         return
 
     async def _answer(self, stream: trio.SocketStream, line: bytes) -> None:

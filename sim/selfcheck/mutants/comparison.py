@@ -40,7 +40,7 @@ class Effort:
 
 
 @dataclass(slots=True)
-class Comparison:
+class MutantEfforts:
     """The efforts for one mutant."""
 
     mutant: Mutant
@@ -59,7 +59,7 @@ class Comparison:
 
 def compare(
     names: Sequence[str], protocol: str, terms: Terms, jobs: int, corpus: Path | None, on_result: Callable[[str], None]
-) -> list[Comparison]:
+) -> list[MutantEfforts]:
     """Search for each mutant with both kinds of exploration. Each kind starts one search after another, until it has caught the
     mutant `terms.stop` times or has used `terms.budget` seconds of CPU time. `names`: if empty, all mutants of the protocol
     except those of the test harness. `corpus`: a folder of plans with which guided searches begin. `on_result` is called with a
@@ -75,8 +75,8 @@ def compare(
     return in_parallel(partial(_compare, terms=terms, corpus=corpus), chosen, jobs, lambda found: on_result(str(found)))
 
 
-def _compare(mutant: Mutant, terms: Terms, corpus: Path | None) -> Comparison:
-    found = Comparison(mutant)
+def _compare(mutant: Mutant, terms: Terms, corpus: Path | None) -> MutantEfforts:
+    found = MutantEfforts(mutant)
     for search, effort in ((RANDOM, found.random), (GUIDED, found.guided)):
         folder = str(corpus.resolve()) if corpus is not None and search == GUIDED else ""
         order = Order(mutant.protocol, [mutant.name], stop=terms.stop, purpose=mutant.purpose, budget=terms.budget)
@@ -88,7 +88,7 @@ def _compare(mutant: Mutant, terms: Terms, corpus: Path | None) -> Comparison:
     return found
 
 
-def save_plans(folder: Path, found: Sequence[Comparison]) -> Iterator[str]:
+def save_plans(folder: Path, found: Sequence[MutantEfforts]) -> Iterator[str]:
     """Save one plan for each mutant that guided exploration has caught. Yields the commands that replay them. Raises OSError."""
     for comparison in found:
         if comparison.guided.plan:
@@ -98,7 +98,7 @@ def save_plans(folder: Path, found: Sequence[Comparison]) -> Iterator[str]:
             yield invocation.line("partition", "replay", path, "--on-crash", "go-on", "--mutant", comparison.mutant.name)
 
 
-def summary(found: Sequence[Comparison]) -> str:
+def summary(found: Sequence[MutantEfforts]) -> str:
     """Returns the result for the median mutant, and how many mutants were caught. A mutant that was not caught counts with the
     time that was spent on it."""
     texts = []
@@ -108,7 +108,7 @@ def summary(found: Sequence[Comparison]) -> str:
     return f"median mutant: {', '.join(texts)}"
 
 
-def markdown(found: Sequence[Comparison]) -> list[str]:
+def markdown(found: Sequence[MutantEfforts]) -> list[str]:
     """Returns the table for the documentation."""
     lines = ["| mutant | random | guided |", "|---|---|---|"]
     return [*lines, *(f"| `{one.mutant.name}` | {one.random} | {one.guided} |" for one in found), "", summary(found)]

@@ -21,7 +21,7 @@ from sim.engine import threads
 from sim.installation import ROOT
 from sim.selfcheck.mutants.catalogue import CORE, HARNESS, LIVENESS, LOCAL, Mutant, MutantError, focus_of, load, mutate, pick
 from sim.selfcheck.mutants.findings import Control, Finding, Table, Terms, seed_factor
-from sim.selfcheck.mutants.worker import ERROR, HANGS, MAX_HANGS, NO_LIMIT, TIMEOUT_S, Order, Row, is_caught, run_order
+from sim.selfcheck.mutants.worker import ERROR, HANGS, MAX_HANGS, NO_LIMIT_S, TIMEOUT_S, Order, Row, is_caught, run_order
 
 SCOPE_S: Final = 10.0
 """Maximum number of seconds for the search of one scope of `ridethrough partition exhaust`."""
@@ -38,7 +38,7 @@ TESTS: Final = (
 """The tests of protocols and nodes that need no sockets, threads and real disks."""
 
 
-class Pursued(Protocol):
+class MutantStatus(Protocol):
     """What is known about a mutant so far."""
 
     @property
@@ -46,7 +46,7 @@ class Pursued(Protocol):
         """Whether no other way need be tried."""
 
 
-Known = TypeVar("Known", bound=Pursued)
+Known = TypeVar("Known", bound=MutantStatus)
 Limits = TypeVar("Limits")
 Item = TypeVar("Item")
 Outcome = TypeVar("Outcome")
@@ -93,7 +93,7 @@ def campaign(
 # ------------------------------------------------------------------------------------------------------------- seeds and scopes
 
 
-def seeds(protocol: str, names: Sequence[str], focus: str, first: int, count: int, budget: float = NO_LIMIT) -> Iterator[Row]:
+def seeds(protocol: str, names: Sequence[str], focus: str, first: int, count: int, budget: float = NO_LIMIT_S) -> Iterator[Row]:
     """Run `count` seeds from `first` on with the mutants `names`. See `Order` and `run_order`."""
     return run_order(Order(protocol, names, {focus: range(first, first + count)}, budget=budget))
 

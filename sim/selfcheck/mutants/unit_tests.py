@@ -35,7 +35,7 @@ from sim.selfcheck.mutants import conditions
 from sim.selfcheck.mutants.catalogue import MutantError
 from sim.selfcheck.mutants.conditions import Change, Span
 from sim.selfcheck.mutants.import_hook import activate
-from sim.selfcheck.mutants.worker import MEMORY
+from sim.selfcheck.mutants.worker import MEMORY_BYTES
 
 TIMEOUT_S: Final = 1.0
 SLOWER: Final = 4
@@ -276,7 +276,7 @@ def _fork(work: Callable[[], None]) -> int:
         return pid
     code = 1
     try:
-        resource.setrlimit(resource.RLIMIT_AS, (MEMORY, MEMORY))
+        resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES, MEMORY_BYTES))
         work()
         code = 0
     finally:
@@ -284,7 +284,7 @@ def _fork(work: Callable[[], None]) -> int:
 
 
 def main() -> None:
-    resource.setrlimit(resource.RLIMIT_AS, (MEMORY, MEMORY))
+    resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES, MEMORY_BYTES))
     activate(*filter(None, sys.argv[1:2]))
     # This project brings a plugin, so pytest would load its modules by itself to rewrite their asserts, without the mutant.
     sys.exit(pytest.main(["--assert=plain", *sys.argv[2:]]))

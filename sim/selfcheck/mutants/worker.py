@@ -47,11 +47,11 @@ ERROR: Final = "error"
 """The outcome of a seed that the test harness could not finish."""
 MAX_HANGS: Final = 2
 """After this many seeds that hang, a mutant is not run any further: it would take minutes and show nothing new."""
-MEMORY: Final = 4 << 30
+MEMORY_BYTES: Final = 4 << 30
 """Limit on the memory of a worker process, in bytes. A mutant may allocate without end."""
 TIMEOUT_S: Final = 20.0
 """The usual limit on the CPU time of one seed. Most take less than a second."""
-NO_LIMIT: Final = 1e9
+NO_LIMIT_S: Final = 1e9
 """As a number of seconds."""
 _ORDER: Final = 0
 """The seed that shuffles the scenarios of Twins. It is also the default of `ridethrough partition twins`."""
@@ -81,7 +81,7 @@ class Order:
     """End after this many seeds that caught the mutant (0: never)."""
     purpose: str = SAFETY
     """See `is_caught`."""
-    budget: float = NO_LIMIT
+    budget: float = NO_LIMIT_S
     """End after this many seconds; with `search`, of CPU time."""
     timeout_s: float = TIMEOUT_S
     """Limit on the CPU time of one seed."""
@@ -120,7 +120,7 @@ def run_order(order: Order) -> Iterator[Row]:
     assert worker.stdout is not None
     lines: queue.SimpleQueue[str] = queue.SimpleQueue()
     reader = threading.Thread(target=_read_lines, args=(worker.stdout, lines), daemon=True)
-    until = time.monotonic() + (NO_LIMIT if order.search else order.budget)
+    until = time.monotonic() + (NO_LIMIT_S if order.search else order.budget)
     try:
         worker.stdin.write(json.dumps(asdict(order), default=list) + "\n")
         worker.stdin.close()
@@ -160,7 +160,7 @@ def _read_lines(stream: IO[str], lines: queue.SimpleQueue[str]) -> None:
 
 
 def main() -> None:
-    resource.setrlimit(resource.RLIMIT_AS, (MEMORY, MEMORY))
+    resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES, MEMORY_BYTES))
     try:
         for row in _carry_out(Order(**json.loads(sys.stdin.readline()))):
             print(json.dumps(row), flush=True)

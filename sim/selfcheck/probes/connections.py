@@ -21,7 +21,7 @@ from sim.selfcheck.probes.probe import Probe, Target, until_idle
 
 ENOUGH_S: Final = 2.0
 """Time in which a node answers a simple query, even on a busy machine."""
-PATIENCE_US: Final = int(ENOUGH_S * 1e6)
+QUERY_TIMEOUT_US: Final = int(ENOUGH_S * 1e6)
 
 
 async def hears(stream: FrameStream, wanted: type, seconds: float = ENOUGH_S) -> bool:
@@ -38,7 +38,7 @@ async def answered(target: Target, who: Path | None = None, role: str = "client"
     the legitimate client. `role`: the role in its `Hello`, the first message on a connection."""
     try:
         stream = await target.connect(who, role)
-        await stream.send([wire.encode(Query(1, 0, 0, PATIENCE_US, get(b"key")))])
+        await stream.send([wire.encode(Query(1, 0, 0, QUERY_TIMEOUT_US, get(b"key")))])
     except (HandshakeError, trio.BrokenResourceError):
         return False
     served = await hears(stream, Answer)
@@ -99,7 +99,7 @@ async def client_that_never_reads(target: Target) -> str:
     async with open_client(target.members, target.tls, cluster=target.cluster.cluster) as client:
         await client.submit(put(b"long", bytes(60_000)), deadline_s=10)
     stream = await target.connect()
-    await stream.send([wire.encode(Query(number, 0, 0, PATIENCE_US, get(b"long"))) for number in range(asked)])
+    await stream.send([wire.encode(Query(number, 0, 0, QUERY_TIMEOUT_US, get(b"long"))) for number in range(asked)])
     await trio.sleep(seconds)
     answers = 0
     with trio.move_on_after(ENOUGH_S):

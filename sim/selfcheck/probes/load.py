@@ -18,7 +18,7 @@ from node.io.client.types import ClientError
 from node.kv import get, put
 from node.protocol import Query
 from sim.local.folder.ports import HOST
-from sim.selfcheck.probes.connections import ENOUGH_S, PATIENCE_US, answered
+from sim.selfcheck.probes.connections import ENOUGH_S, QUERY_TIMEOUT_US, answered
 from sim.selfcheck.probes.probe import Probe, ProbeError, Target
 
 
@@ -136,7 +136,7 @@ async def answers_that_nobody_reads(target: Target) -> str:
     before = target.most_memory()
     streams = [await target.connect() for _ in range(clients)]
     for stream in streams:
-        await stream.send([wire.encode(Query(n, 0, 0, PATIENCE_US, get(b"long"))) for n in range(answers)])
+        await stream.send([wire.encode(Query(n, 0, 0, QUERY_TIMEOUT_US, get(b"long"))) for n in range(answers)])
     await answered(target)  # returns after the node has handled all queries above
     more = (target.most_memory() - before) >> 20
     for stream in streams:

@@ -21,7 +21,7 @@ from sim.local.recorded_disk.device import Device, device
 from sim.local.recorded_disk.recording import Cut, Recording
 from sim.local.sandbox import scratch
 from sim.local.system_calls import end_with_parent
-from sim.selfcheck.real_disk.losses import DiskOperation, Expected, Files, Loss, ObservedDisk, SyncedDataLost
+from sim.selfcheck.real_disk.losses import DiskOperation, ExpectedFiles, Files, Loss, ObservedDisk, SyncedDataLost
 from sim.selfcheck.real_disk.neighbours import Neighbour, RandomFiles
 from sim.selfcheck.real_disk.node_files import BrokenPromise, NodeFiles, Promise
 
@@ -160,7 +160,7 @@ class Experiment:
     def _compare(self, life: Life, cut: Cut, found: dict[str, Files]) -> None:
         """Count each kind of loss, and see whether the simulated disk can lose the same. Raises SyncedDataLost."""
         for name in found:
-            expected = Expected(life.before[name], life.steps[name], cut.position)
+            expected = ExpectedFiles(life.before[name], life.steps[name], cut.position)
             losses = set(expected.losses(found[name]))
             self.result.losses.update(losses)
             tries = 0

@@ -1,7 +1,7 @@
 """Compares the files that are left after a power cut with those that were written, and names each kind of loss.
 
-`Expected` knows what had been written, synced and renamed before the cut. It names the losses on a real file system and on the
-simulated disk in the same way. So the two can be compared: whatever happens to real files must also be possible in the
+`ExpectedFiles` knows what had been written, synced and renamed before the cut. It names the losses on a real file system and on
+the simulated disk in the same way. So the two can be compared: whatever happens to real files must also be possible in the
 simulation.
 """
 
@@ -102,7 +102,7 @@ class SyncedDataLost(Exception):
 
 
 @dataclass(slots=True)
-class _Past:
+class _FileHistory:
     """The past of a file. `versions`: its content when it was last synced, and after each change since then. After a power cut,
     each sector may have any of these versions. `replaced`: it was renamed over another file before it was synced."""
 
@@ -111,7 +111,7 @@ class _Past:
     replaced: bool = False
 
 
-class Expected:
+class ExpectedFiles:
     """The files of a folder at the moment of a power cut. `disk`: the same files on a simulated disk."""
 
     def __init__(self, before: Files, steps: Sequence[DiskOperation], position: int) -> None:
@@ -125,7 +125,7 @@ class Expected:
         self._names: list[tuple[Loss | None, dict[str, File]]] = [(None, self._files())]
         """(loss, files by name) after the last sync of the folder, and after each creation, renaming or removal since then.
         `loss` says what a power cut does if it undoes this operation. It is None for the sync."""
-        self._past: dict[int, _Past] = {}
+        self._past: dict[int, _FileHistory] = {}
         """id of a file -> its past."""
         for file in self._names[0][1].values():
             self._of(file).versions = [bytes(file.data)]
@@ -136,9 +136,9 @@ class Expected:
     def _files(self) -> dict[str, File]:
         return {name: self.disk.file(name) for name in self.disk.listing()}
 
-    def _of(self, file: File) -> _Past:
+    def _of(self, file: File) -> _FileHistory:
         if id(file) not in self._past:
-            self._past[id(file)] = _Past(file, [b""])
+            self._past[id(file)] = _FileHistory(file, [b""])
         return self._past[id(file)]
 
     def _note(self, step: DiskOperation, done: bool) -> None:

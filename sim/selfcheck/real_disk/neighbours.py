@@ -10,7 +10,7 @@ from typing import Final
 
 from node.disk import Append, Create, Disk, NoSpace, Op, Remove, Rename, Sync, SyncDirectory, Truncate
 
-_SPACE: Final = 64 << 10
+_SPACE_BYTES: Final = 64 << 10
 
 
 class Neighbour:
@@ -52,7 +52,7 @@ class Neighbour:
                 self.free_space()
         elif self._rng.random() < 0.4:
             status = os.statvfs(self._root)
-            size = status.f_bavail * status.f_frsize - self._rng.randrange(_SPACE)
+            size = status.f_bavail * status.f_frsize - self._rng.randrange(_SPACE_BYTES)
             with contextlib.suppress(OSError), open(self._ballast, "wb") as file:
                 os.posix_fallocate(file.fileno(), 0, max(1, size))
 

@@ -16,7 +16,7 @@ from node.storage.journal import Journal, JournalError
 from node.storage.segment import Identity
 
 OWNER: Final = Identity("cluster", "n1")
-RESERVE: Final = 96 << 10
+RESERVE_BYTES: Final = 96 << 10
 _STATE, _ENTRY = 1, 2
 """Kinds of journal records."""
 
@@ -88,7 +88,7 @@ class NodeFiles:
         self._rng = rng
         self.promises = [(0, promise)]
         try:
-            self._journal, recovered = Journal.open(disk, OWNER, reserve=RESERVE)
+            self._journal, recovered = Journal.open(disk, OWNER, reserve=RESERVE_BYTES)
             found = snapshot.newest(disk, OWNER)
         except NoSpace:
             raise
@@ -106,7 +106,7 @@ class NodeFiles:
     @staticmethod
     def create(disk: Disk) -> None:
         """Create the journal in an empty folder."""
-        disk.perform(Journal.create_ops(OWNER, RESERVE))
+        disk.perform(Journal.create_ops(OWNER, RESERVE_BYTES))
 
     def step(self) -> None:
         """Perform the next operation of a random lane, or give this lane new work if it has none."""

@@ -28,7 +28,7 @@ from node.state.signed_requests import SUFFIXES, open_statement, submit_statemen
 from sim.check.history import Operation
 from sim.faults.byzantine.keys import Notary, Signer
 from sim.virtual.clients.client import CONSISTENCIES, UNKNOWN_SESSION, Client, ClientWorld
-from sim.virtual.clients.connection import Connection
+from sim.virtual.clients.connection import SimulatedConnection
 from sim.virtual.host import CLUSTER
 from sim.virtual.plan import Load
 from sim.virtual.streams import pick
@@ -36,7 +36,7 @@ from sim.virtual.streams import pick
 QUERY_ATTEMPTS: Final = 4
 """How often a query is sent before its client gives up. Several attempts may be needed, because nodes that have applied different
 numbers of entries give different answers."""
-QUERY_WAIT: Final = 60_000
+QUERY_WAIT_US: Final = 60_000
 """Microseconds between two attempts of a query. Longer if the links are so slow that answers cannot arrive in this time."""
 _HOPS: Final = 5
 """Message delays to allow for an answer: client to node, node to peers and back, node to client, and one spare."""
@@ -47,7 +47,7 @@ ROOMY: Final = 1_000
 within a run. If they allow fewer, `open_idle` does nothing, because the other clients might then make no progress."""
 
 
-class Asked:
+class QueryAttempt:
     """One attempt to get a query answered. `message`: the request that was sent. `said`: node -> its answer. `target` chooses the
     log entry from whose state all nodes should answer the next attempt. `tries`: number of this attempt, from 1."""
 
@@ -70,14 +70,14 @@ class BftClient(Client):
         self.signer = notary.client(name)
         self.enough = enough
         links = world.plan.weather
-        self._query_wait = max(QUERY_WAIT, _HOPS * (links.low + links.spread))
+        self._query_wait = max(QUERY_WAIT_US, _HOPS * (links.low + links.spread))
         self._opened_reports: dict[str, tuple[int, int, int, bytes]] = {}
         """Node -> the new session, as this node has reported it."""
         self._outcomes: dict[int, dict[str, tuple[int, int, bytes, bytes]]] = {}
         """Sequence number -> node -> the outcome of this write, as the node has reported it."""
         self._unknown: dict[str, None] = {}
         """Nodes that have reported that they do not know the session."""
-        self._queries: dict[int, Asked] = {}
+        self._queries: dict[int, QueryAttempt] = {}
         """Request number -> the attempt of a query that waits for answers."""
         self._old_requests: list[SignedSubmit] = []
         self._leads = [Lead() for _ in CONSISTENCIES]
@@ -142,10 +142,10 @@ class BftClient(Client):
         query = self.workload.query()
         operation = self._record_query(consistency, age, query, None)
         message = Query(self.request, consistency, age, timeout, query)
-        self._send_query(self.request, Asked(operation, message, TargetEntry(self.enough, self._leads[consistency])))
+        self._send_query(self.request, QueryAttempt(operation, message, TargetEntry(self.enough, self._leads[consistency])))
         return operation
 
-    def _send_query(self, request: int, asked: Asked) -> None:
+    def _send_query(self, request: int, asked: QueryAttempt) -> None:
         self._queries[request] = asked
         for name in self.world.names:
             self._connection(name).to_node(asked.message)
@@ -160,7 +160,7 @@ class BftClient(Client):
         self.request += 1
         old, entry = asked.message, asked.target.entry()
         message = Query(self.request, old.consistency, old.max_age, old.patience, old.query, entry)
-        fresh = Asked(asked.operation, message, asked.target)
+        fresh = QueryAttempt(asked.operation, message, asked.target)
         fresh.tries = asked.tries + 1
         asked.operation.attempts += 1
         self._send_query(self.request, fresh)
@@ -249,7 +249,7 @@ class BftClient(Client):
 
     # ------------------------------------------------------------------------------------------- receiving replies
 
-    def hear(self, carried: tuple[Connection, Any]) -> None:
+    def hear(self, carried: tuple[SimulatedConnection, Any]) -> None:
         connection, message = carried
         if connection.closed:
             return
@@ -330,7 +330,7 @@ class BftClient(Client):
         asked.operation.node = name
         self._accept(asked.operation, oldest)
 
-    def _plausible(self, asked: Asked, message: Answer) -> bool:
+    def _plausible(self, asked: QueryAttempt, message: Answer) -> bool:
         """Whether the age of an answer agrees with its tier (`fresh` or `stale`) and with what the query allows."""
         age = message.age
         fresh = age is not None and age <= self.world.settings.fresh

@@ -21,10 +21,10 @@ from node.protocol import (
     SessionOpened,
     Submit,
 )
-from node.requests.queries import MAX_TIMEOUT
+from node.requests.queries import MAX_TIMEOUT_US
 from node.state.blocks import PLACES
 from sim.check.history import Operation
-from sim.virtual.clients.connection import CONNECT, HANG_UP, Connection
+from sim.virtual.clients.connection import CONNECT, HANG_UP, SimulatedConnection
 from sim.virtual.environment import Environment
 from sim.virtual.host import Host
 from sim.virtual.network import Network
@@ -33,7 +33,7 @@ from sim.virtual.streams import below, between, pick
 
 NO_QUORUM: Final = int(Code.NO_QUORUM)
 NOT_LEADER: Final = int(Code.NOT_LEADER)
-REDIRECT_DELAY: Final = 1_000
+REDIRECT_DELAY_US: Final = 1_000
 """Microseconds between a reply that names another leader and the next attempt."""
 BEAT_SPREAD: Final = 120
 """If all clients act at common times (`Load.beat`), each of them acts up to this many microseconds later."""
@@ -62,7 +62,7 @@ class Client:
         self.world, self.name, self.load = world, name, load
         self.rng = world.streams.of(f"client/{name}")
         self.workload = world.machine.workload(name, self.rng)
-        self.connections: dict[str, Connection] = {}
+        self.connections: dict[str, SimulatedConnection] = {}
         self.leader = pick(self.rng, world.names)
         """The node that the client believes to be the leader."""
         self.session: int | None = None
@@ -169,12 +169,12 @@ class Client:
         limit = age if consistency == 1 else None
         return self._record("query", consistency=CONSISTENCIES[consistency], max_age_us=limit, query=query, node=node)
 
-    def _connection(self, name: str) -> Connection:
+    def _connection(self, name: str) -> SimulatedConnection:
         host = self.world.hosts[name]
         old = self.connections.get(name)
         if old is not None and old.life == host.life:
             return old
-        made = self.connections[name] = Connection(self.name, host)
+        made = self.connections[name] = SimulatedConnection(self.name, host)
         made.to_node(CONNECT)
         return made
 
@@ -284,7 +284,7 @@ class Client:
         """Send `count` linearizable queries with the longest allowed deadline to node `name`, and ignore the answers."""
         connection = self._connection(name)
         for _ in range(count):
-            connection.to_node(Query(UNANSWERED_REQUEST, 2, 0, MAX_TIMEOUT, self.workload.query()))
+            connection.to_node(Query(UNANSWERED_REQUEST, 2, 0, MAX_TIMEOUT_US, self.workload.query()))
 
     def flood(self, rng: Random, count: int) -> None:
         """Send `count` invalid requests."""
@@ -332,7 +332,7 @@ class Client:
 
     # ------------------------------------------------------------------------------------------- receiving replies
 
-    def hear(self, carried: tuple[Connection, Any]) -> None:
+    def hear(self, carried: tuple[SimulatedConnection, Any]) -> None:
         """Receive a message from a node."""
         connection, message = carried
         if connection.closed:
@@ -382,7 +382,7 @@ class Client:
                 self.low += 1
                 del self.settled[self.low]
 
-    def _refused(self, connection: Connection, message: Refused) -> None:
+    def _refused(self, connection: SimulatedConnection, message: Refused) -> None:
         self.refusal = message.reason
         if message.code == NOT_LEADER and message.leader not in (None, connection.host.name):
             self.leader = message.leader or self.leader
@@ -390,7 +390,7 @@ class Client:
             wanted = (message.request, message.session, min(message.seqs, default=0))
             if wanted not in self._redirected:
                 self._redirected[wanted] = None
-                self.world.timeline.after(REDIRECT_DELAY, self._follow, (wanted, message.seqs))
+                self.world.timeline.after(REDIRECT_DELAY_US, self._follow, (wanted, message.seqs))
         elif message.code == NO_QUORUM:
             self.leader = pick(self.rng, self.world.names)
         if message.code == UNKNOWN_SESSION and message.session == self.session:

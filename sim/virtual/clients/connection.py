@@ -24,7 +24,7 @@ CONNECT: Final = Connect()
 HANG_UP: Final = HangUp()
 
 
-class Connection:
+class SimulatedConnection:
     """A connection between a client and one process of a node. It ends with that process. `client`: the name of the client.
     `life`: the number of the process (`Host.life`)."""
 

@@ -17,7 +17,7 @@ from node.io.security.direct import Direct
 from node.protocol import Ping, Pong, SignedOpen, SignedSubmit
 from sim.faults.byzantine.committee import notary
 from sim.virtual.clients.client import ClientWorld
-from sim.virtual.clients.connection import HANG_UP, Connection
+from sim.virtual.clients.connection import HANG_UP, SimulatedConnection
 from sim.virtual.clients.trio_clock import WorldClock
 from sim.virtual.host import CLUSTER
 
@@ -25,12 +25,12 @@ from sim.virtual.host import CLUSTER
 class Frames:
     """Implements `node.io.net.frames.Frames` over a simulated connection."""
 
-    max_frame: int = wire.MAX_FRAME
+    max_frame: int = wire.MAX_FRAME_BYTES
     direct: Direct | None = None
     read_at = 0.0
     """When a part of a message last arrived. Always 0 here, because messages arrive as a whole."""
 
-    def __init__(self, dialler: Dialler, connection: Connection) -> None:
+    def __init__(self, dialler: Dialler, connection: SimulatedConnection) -> None:
         self.ended: str | None = None
         self._dialler = dialler
         self._connection = connection
@@ -109,7 +109,7 @@ class Dialler:
         self.active = True
         self.done = 0
         """Number of acknowledged writes, if the user of this class counts them."""
-        self._open: dict[Connection, Frames] = {}
+        self._open: dict[SimulatedConnection, Frames] = {}
         for node in world.names:
             world.network.links[node, name].deliver = self._hear
 
@@ -131,7 +131,7 @@ class Dialler:
     async def dial(self, member: Member) -> Frames:
         """Connect to a node. Waits forever if the node does not answer, for example because it has no power. See
         `node.io.client.link.Dial`."""
-        connection = Connection(self.name, self.world.hosts[member.id])
+        connection = SimulatedConnection(self.name, self.world.hosts[member.id])
         frames = self._open[connection] = Frames(self, connection)
         try:
             connection.to_node(Ping(0))  # one round trip, like the handshake on a real connection
@@ -143,7 +143,7 @@ class Dialler:
             raise
         return frames
 
-    def forget(self, connection: Connection) -> None:
+    def forget(self, connection: SimulatedConnection) -> None:
         """Remove a closed connection."""
         self._open.pop(connection, None)
 
@@ -157,7 +157,7 @@ class Dialler:
         """Returns one line about the client, for the description of a run that makes no progress."""
         return f"{self.name}: {len(self._open)} connections"
 
-    def _hear(self, carried: tuple[Connection, Any]) -> None:
+    def _hear(self, carried: tuple[SimulatedConnection, Any]) -> None:
         connection, message = carried
         frames = self._open.get(connection)
         if frames is not None:

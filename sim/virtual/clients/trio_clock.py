@@ -13,7 +13,7 @@ from trio._core import _run as scheduler
 from sim.exception_groups import first
 from sim.virtual.timeline import Timeline
 
-LONGEST: Final = 1_000_000
+MAX_STEP_US: Final = 1_000_000
 """Maximum virtual microseconds until trio gets control again, so that it can check for signals."""
 SWITCH: Final = "_ALLOW_DETERMINISTIC_SCHEDULING"
 """Name of an internal variable of trio. If it is true, the order of tasks depends only on the seed of trio's random numbers."""
@@ -77,7 +77,7 @@ class WorldClock(trio.abc.Clock):
         """Called by trio when every task waits. Runs the simulation. `deadline`: the earliest time at which a task continues by
         itself, in seconds. Always returns 0, so that trio does not sleep."""
         timeline = self._timeline
-        end = timeline.now + LONGEST
+        end = timeline.now + MAX_STEP_US
         if deadline < math.inf:
             end = min(end, max(timeline.now, round(deadline * 1e6)))
         if self.verdict is None:

@@ -124,7 +124,7 @@ class File:
 
 
 @dataclass(slots=True)
-class Pending:
+class PendingNameOp:
     """A creation, renaming or removal of a file that is not durable yet. `kind`: its class in `node.disk`. `new`: the new name of
     a renamed file. `gone`: the file that it removed or replaced."""
 
@@ -145,7 +145,7 @@ UNLIMITED_SPACE: Final = 1 << 50
 """Free bytes on a disk that is not full."""
 
 Handler = Callable[[Any], None]
-Image = tuple[dict[str, File], list[Pending]]
+Image = tuple[dict[str, File], list[PendingNameOp]]
 """A copy of a disk's files, and of the changes of names that are not durable yet."""
 
 
@@ -173,7 +173,7 @@ class MemoryDisk:
         self._files: dict[str, File] = {}
         self._dirty: dict[str, File] = {}
         """Contains every file that has unsynced bytes, and possibly files that have none."""
-        self._pending: list[Pending] = []
+        self._pending: list[PendingNameOp] = []
         """Creations, renames and removals of files since the last sync of the directory, oldest first."""
         self._failed = ""
         """Why all reads and writes raise DiskError; empty if the disk works."""
@@ -312,7 +312,7 @@ class MemoryDisk:
 
     def image(self) -> Image:
         """Returns a copy of everything that was written, like a snapshot of a virtual machine."""
-        pending = [Pending(op.kind, op.name, op.new, None if op.gone is None else op.gone.copy()) for op in self._pending]
+        pending = [PendingNameOp(op.kind, op.name, op.new, None if op.gone is None else op.gone.copy()) for op in self._pending]
         return {name: file.copy() for name, file in self._files.items()}, pending
 
     def restore(self, image: Image) -> None:
@@ -463,7 +463,7 @@ class MemoryDisk:
             file.size = max(file.size, op.reserve)
             return
         self._files[op.name] = File(size=op.reserve, reserve=op.reserve)
-        self._pending.append(Pending(Create, op.name, "", None))
+        self._pending.append(PendingNameOp(Create, op.name, "", None))
 
     def _reserve(self, op: Reserve) -> None:
         file = self._files.get(_checked(op.name))
@@ -483,20 +483,20 @@ class MemoryDisk:
         self._dirty.pop(op.new, None)
         if op.old in self._dirty:
             self._dirty[op.new] = self._dirty.pop(op.old)
-        self._pending.append(Pending(Rename, op.old, op.new, gone))
+        self._pending.append(PendingNameOp(Rename, op.old, op.new, gone))
 
     def _remove(self, op: Remove) -> None:
         gone = self._files.pop(_checked(op.name), None)
         if gone is not None:
             self._dirty.pop(op.name, None)
-            self._pending.append(Pending(Remove, op.name, "", gone))
+            self._pending.append(PendingNameOp(Remove, op.name, "", gone))
 
     def _sync_directory(self, op: SyncDirectory) -> None:
         self._pending.clear()
 
     # ---------------------------------------------------------------------------------------- effects of power cuts
 
-    def _undo(self, op: Pending) -> None:
+    def _undo(self, op: PendingNameOp) -> None:
         """Undo the creation, renaming or removal of a file."""
         if op.kind is Create:
             del self._files[op.name]

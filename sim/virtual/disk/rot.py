@@ -38,7 +38,7 @@ segment or snapshot."""
 
 _SEGMENT: Final = re.compile(r"(journal|archive)-(\d{16})\.seg")
 _SNAPSHOT: Final = re.compile(r"snapshot-(\d{16})\.snap")
-_SNAPSHOT_HEAD: Final = 46
+_SNAPSHOT_HEAD_BYTES: Final = 46
 """Bytes of the head of a snapshot, which comes before the manifest."""
 _MANIFEST_LENGTH: Final = 10
 """Offset of the field in the head of a snapshot that contains the length of the manifest. The field is four bytes long."""
@@ -165,10 +165,10 @@ def _of_snapshot(disk: MemoryDisk, name: str, newest: bool) -> list[Place]:
     if not newest:
         return [Place(name, "older snapshot", 0, disk.file(name).promised)]
     data = disk.contents(name)
-    end = _SNAPSHOT_HEAD + int.from_bytes(data[_MANIFEST_LENGTH : _MANIFEST_LENGTH + 4], "little")
-    found = [Place(name, "snapshot head", 0, _SNAPSHOT_HEAD), Place(name, "manifest", _SNAPSHOT_HEAD, end)]
+    end = _SNAPSHOT_HEAD_BYTES + int.from_bytes(data[_MANIFEST_LENGTH : _MANIFEST_LENGTH + 4], "little")
+    found = [Place(name, "snapshot head", 0, _SNAPSHOT_HEAD_BYTES), Place(name, "manifest", _SNAPSHOT_HEAD_BYTES, end)]
     try:
-        sizes = decode_manifest(data[_SNAPSHOT_HEAD:end]).sizes
+        sizes = decode_manifest(data[_SNAPSHOT_HEAD_BYTES:end]).sizes
     except SnapshotError:
         return found
     for size in sizes:

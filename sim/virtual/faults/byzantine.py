@@ -8,11 +8,11 @@ from typing import Final
 from sim.faults.byzantine.client_lies import STRATEGIES
 from sim.faults.fault import FaultError, Params, Topology
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.environment import Course, Running
+from sim.virtual.environment import ActiveFault, Course
 from sim.virtual.faults.kind import UNTIL_THE_END, built_in
 
 
-def _byzantine(world: BaseWorld, running: Running) -> Course:
+def _byzantine(world: BaseWorld, running: ActiveFault) -> Course:
     """A node is Byzantine until the fault ends. `node`: its name. `variant`: its strategy, which changes the messages that it
     sends. Has no effect if the protocol would not tolerate one more Byzantine node. Nodes that were Byzantine earlier in the run
     count, too. Raises FaultError if the protocol tolerates no Byzantine nodes at all."""

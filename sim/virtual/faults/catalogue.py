@@ -8,7 +8,7 @@ from typing import Final
 
 from sim.faults.catalogue import IN_PLANS, not_in_plans
 from sim.faults.fault import Fault, FaultError, Topology
-from sim.faults.rules import objection
+from sim.faults.rules import first_error
 from sim.virtual.faults import byzantine, clocks, disks, links, load, members, older_disk, power
 from sim.virtual.faults.kind import Kind
 
@@ -34,7 +34,7 @@ def check(schedule: Sequence[Fault], topology: Topology | None = None) -> None:
         if fault.kind not in KINDS:
             raise FaultError(f"schedule[{place}].kind: {not_in_plans(fault.kind, KINDS)}")
         rules = KINDS[fault.kind].params
-        wrong = "" if rules is None else objection(rules, fault.params, topology)
+        wrong = "" if rules is None else first_error(rules, fault.params, topology)
         if wrong:
             raise FaultError(f"schedule[{place}].{wrong} (fault #{fault.number}, {fault.kind!r})")
 

@@ -7,11 +7,11 @@ from typing import Final
 
 from sim.faults.fault import Params, Topology
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.environment import Course, Running
+from sim.virtual.environment import ActiveFault, Course
 from sim.virtual.faults.kind import UNTIL_THE_END, built_in
 
 
-def _drift(world: BaseWorld, running: Running) -> Course:
+def _drift(world: BaseWorld, running: ActiveFault) -> Course:
     """Clocks run too fast or too slow until the fault ends. `ppm`: the error of each node's clock in parts per million, 0 for no
     change."""
     changed = []
@@ -38,7 +38,7 @@ def _draw_drift(rng: Random, topology: Topology) -> Params:
     return {"ppm": [rng.randint(-most, most) if rng.random() < 0.6 else 0 for _ in topology.nodes]}
 
 
-def _jump(world: BaseWorld, running: Running) -> Course:
+def _jump(world: BaseWorld, running: ActiveFault) -> Course:
     """A clock jumps ahead, as after the suspension of a machine. `ahead`: by how many microseconds. `every`: microseconds between
     two jumps, 0 for a single jump."""
     params = running.fault.params

@@ -13,7 +13,7 @@ from sim.virtual.base_world import BaseWorld
 from sim.virtual.disk.faults import DiskFault, FullDisk, MisdirectedWrite, ReadError, SyncError, WriteError, overwrite
 from sim.virtual.disk.memory_disk import UNLIMITED_SPACE
 from sim.virtual.disk.rot import in_window, places
-from sim.virtual.environment import Course, Running
+from sim.virtual.environment import ActiveFault, Course
 from sim.virtual.faults.kind import UNTIL_THE_END, built_in
 from sim.virtual.faults.power import draw_node, victim
 from sim.virtual.host import Host
@@ -21,7 +21,7 @@ from sim.virtual.host import Host
 # -------------------------------------------------------------------------------------------------------- slow disks
 
 
-def _stall(world: BaseWorld, running: Running) -> Course:
+def _stall(world: BaseWorld, running: ActiveFault) -> Course:
     """No sync returns until the fault ends. `journal`: only syncs of the journal are affected. If several faults of this kind
     overlap on a node, all of them end when the one that began last ends."""
     host = victim(world, running)
@@ -38,7 +38,7 @@ def _draw_stall(rng: Random, topology: Topology) -> Params:
     return {"node": draw_node(rng, topology), "journal": rng.random() < 0.4}
 
 
-def _slow(world: BaseWorld, running: Running) -> Course:
+def _slow(world: BaseWorld, running: ActiveFault) -> Course:
     """Every sync is slow until the fault ends. `times`: factor by which it takes longer than usual. If several faults of this
     kind overlap on a node, the factor of the one that began last applies, and all of them end when that one ends."""
     host = victim(world, running)
@@ -57,15 +57,15 @@ def _draw_slow(rng: Random, topology: Topology) -> Params:
 
 # ------------------------------------------------------------------------------------------------------------ errors
 
-MakeCondition = Callable[[Running, "Host"], DiskFault]
+MakeCondition = Callable[[ActiveFault, "Host"], DiskFault]
 
 
-def _lay(make: MakeCondition) -> Callable[[BaseWorld, Running], Course]:
+def _lay(make: MakeCondition) -> Callable[[BaseWorld, ActiveFault], Course]:
     """Returns the generator function of a fault. While the fault lasts, the `DiskFault` from `make` acts on one disk. After an
     error the node stops, and is restarted a little later. `restart`: the node loses power first, so that the errors occur while
     it starts. `reboot` (default: true): whether the machine reboots after an error. If not, the kernel keeps its cache."""
 
-    def course(world: BaseWorld, running: Running) -> Course:
+    def course(world: BaseWorld, running: ActiveFault) -> Course:
         host = victim(world, running)
         condition = make(running, host)
         try:
@@ -95,7 +95,7 @@ def _draw_read_error(rng: Random, topology: Topology) -> Params:
     return {"node": draw_node(rng, topology), "rate": rng.choice((0.05, 0.3, 1.0)), "restart": True}
 
 
-def _full(world: BaseWorld, running: Running) -> Course:
+def _full(world: BaseWorld, running: ActiveFault) -> Course:
     """Another program fills disks and leaves `room` bytes. No node may stop because of that.
 
     `node`: the first affected node. `disks`: how many nodes are affected (`FULL`). `greedy`: the program also takes what the
@@ -156,7 +156,7 @@ def _draw_full(rng: Random, topology: Topology) -> Params:
 # ------------------------------------------------------------------------------------------------------------ damage
 
 
-def _rot(world: BaseWorld, running: Running) -> Course:
+def _rot(world: BaseWorld, running: ActiveFault) -> Course:
     """A bit flips in synced data, in the part of the files named by `variant` (`sim.virtual.disk.rot.PARTS`). The node is
     restarted and must detect the damage. A Raft node can often get the damaged data from its peers again; otherwise it must not
     start. Damage that a single node cannot distinguish from a torn write (docs/explanation/durability.md) is avoided."""
@@ -200,11 +200,11 @@ def _draw_rot(rng: Random, topology: Topology) -> Params:
     return {"node": rng.choice(topology.damageable), "variant": rng.choice(ROTTING)}
 
 
-def _errors(kind: type[WriteError | SyncError | ReadError]) -> Callable[[BaseWorld, Running], Course]:
+def _errors(kind: type[WriteError | SyncError | ReadError]) -> Callable[[BaseWorld, ActiveFault], Course]:
     return _lay(lambda running, host: kind(running.rng, running.fault.params["rate"], by=running.took_effect))
 
 
-def _misdirected(running: Running, host: Host) -> DiskFault:
+def _misdirected(running: ActiveFault, host: Host) -> DiskFault:
     """Parts of snapshots are written to wrong places. As with `_rot`, damage that looks like a torn write is avoided."""
     running.world.excused[host.name] = "misdirected writes"
     fault = MisdirectedWrite(running.rng, running.fault.params["rate"], ("snapshot",), running.took_effect)
@@ -216,7 +216,7 @@ def _draw_misdirected(rng: Random, topology: Topology) -> Params:
     return {"node": rng.choice(topology.damageable), "rate": 0.5}
 
 
-def _memory(world: BaseWorld, running: Running) -> Course:
+def _memory(world: BaseWorld, running: ActiveFault) -> Course:
     """A node's memory or CPU is faulty: commands that are not in the log change its state. The nodes regularly compare hashes of
     their states. The next comparison must reveal the error, and the node must stop serving. From the first error on, the
     simulated clients ignore its replies, because no replicated log can guarantee that they are correct. `rest`: microseconds

@@ -20,7 +20,7 @@ from consensus.core import NEVER
 from sim.faults.catalogue import IN_PLANS
 from sim.faults.fault import Params, Topology
 from sim.faults.rules import Rules
-from sim.virtual.environment import Course, Running
+from sim.virtual.environment import ActiveFault, Course
 
 UNTIL_THE_END: Final = NEVER
 """A course yields this to wait until the fault's time is over."""
@@ -33,7 +33,7 @@ class Kind:
 
     name: str
     title: str
-    course: Callable[[Any, Running], Course]
+    course: Callable[[Any, ActiveFault], Course]
     """Called with a `World`. The function may declare this parameter as `World` or, like the built-in ones, as `BaseWorld`."""
     draw: Callable[[Random, Topology], Params]
     variants: tuple[str, ...] = ()
@@ -42,7 +42,7 @@ class Kind:
     params: Rules | None = None
 
 
-def built_in(name: str, course: Callable[[Any, Running], Course], draw: Callable[[Random, Topology], Params]) -> Kind:
+def built_in(name: str, course: Callable[[Any, ActiveFault], Course], draw: Callable[[Random, Topology], Params]) -> Kind:
     """Returns the kind for an entry of `sim.faults.catalogue`."""
     entry = IN_PLANS[name]
     return Kind(name, entry.title, course, draw, entry.variants, entry.damages, entry.lies, entry.params)

@@ -13,14 +13,14 @@ from typing import Final
 
 from sim.faults.fault import Fault
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.environment import Running
+from sim.virtual.environment import ActiveFault
 from sim.virtual.network import Condition
 
 
-def _running(world: BaseWorld, name: str) -> Running:
+def _running(world: BaseWorld, name: str) -> ActiveFault:
     """Returns an object that counts the effects of a lasting fault. The fault is not in the schedule, so its number is
     negative."""
-    return Running(world, Fault(-1 - world.names.index(name), "lasting", world.timeline.now, world.timeline.now))
+    return ActiveFault(world, Fault(-1 - world.names.index(name), "lasting", world.timeline.now, world.timeline.now))
 
 
 def _no_power(world: BaseWorld, name: str, healthy: Sequence[str]) -> str:

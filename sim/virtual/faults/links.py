@@ -12,7 +12,7 @@ from sim.faults import shapes
 from sim.faults.fault import Params, Topology
 from sim.faults.shapes import Setting
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.environment import Course, Running
+from sim.virtual.environment import ActiveFault, Course
 from sim.virtual.faults.kind import UNTIL_THE_END, built_in
 from sim.virtual.network import OUTSIDE, Condition, Link
 
@@ -27,7 +27,7 @@ def setting(world: BaseWorld) -> Setting:
 # ------------------------------------------------------------------------------------------------------------ partitions
 
 
-def _partition(world: BaseWorld, running: Running) -> Course:
+def _partition(world: BaseWorld, running: ActiveFault) -> Course:
     """Links between nodes are cut. `shape`: the rule that chooses them, a name in `sim.faults.shapes`. `deaf`: number of a node
     that is also cut off from clients. `again`: microseconds after which other links are drawn and cut instead, 0 for never."""
     params = running.fault.params
@@ -64,7 +64,7 @@ def _draw_partition(rng: Random, topology: Topology) -> Params:
 # ------------------------------------------------------------------------------------------------- conditions on links
 
 
-def _chosen(world: BaseWorld, running: Running) -> list[Link]:
+def _chosen(world: BaseWorld, running: ActiveFault) -> list[Link]:
     """Returns the links named by the parameter `links`: `all`, `clients`, or the shape of a partition, which stands for the links
     that it would cut."""
     which = running.fault.params.get("links", "all")
@@ -76,11 +76,11 @@ def _chosen(world: BaseWorld, running: Running) -> list[Link]:
     return [network.links[pair] for pair in shapes.grudge(which, setting(world), running.rng)]
 
 
-def _condition(kind: str) -> Callable[[BaseWorld, Running], Course]:
+def _condition(kind: str) -> Callable[[BaseWorld, ActiveFault], Course]:
     """Returns a fault (a generator function) that does something to the messages of some links until its time is over. `kind`:
     what it does (`Condition.kind`), such as `loss`."""
 
-    def course(world: BaseWorld, running: Running) -> Course:
+    def course(world: BaseWorld, running: ActiveFault) -> Course:
         params = running.fault.params
         chosen = _chosen(world, running)
         try:
@@ -127,7 +127,7 @@ def _draw_capacity(rng: Random, topology: Topology) -> Params:
 # ---------------------------------------------------------------------------------------------------- changing clogs
 
 
-def _swizzle(world: BaseWorld, running: Running) -> Course:
+def _swizzle(world: BaseWorld, running: ActiveFault) -> Course:
     """The links of half the nodes are clogged node by node, and released in another order (FoundationDB's swizzle-clog). `step`:
     microseconds between two nodes."""
     rng, step = running.rng, running.fault.params["step"]
@@ -161,7 +161,7 @@ def _draw_swizzle(rng: Random, topology: Topology) -> Params:
     return {"step": rng.randrange(60_000, 300_000)}
 
 
-def _jam(world: BaseWorld, running: Running) -> Course:
+def _jam(world: BaseWorld, running: ActiveFault) -> Course:
     """A node's messages to the others are held back for some time (`on`) and then sent together. After that, messages are
     delivered normally for some time (`off`), and so on. Both times are in microseconds."""
     params = running.fault.params

@@ -11,12 +11,12 @@ from sim.faults.catalogue import ATTACKS, STORMS
 from sim.faults.fault import Params, Topology
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.clients.client import Client
-from sim.virtual.environment import Course, Running
+from sim.virtual.environment import ActiveFault, Course
 from sim.virtual.faults.kind import UNTIL_THE_END, built_in
 from sim.virtual.network import Condition, Link
 
 
-def _storm(world: BaseWorld, running: Running) -> Course:
+def _storm(world: BaseWorld, running: ActiveFault) -> Course:
     """Clients change their behaviour until the fault ends. `variant` says how. `burst`: they send requests much more often.
     `retry`: they resend everything to random nodes before an answer can have arrived. `hang-up`: they often close their
     connections. `huge`, `empty`: size of their commands. `queries`: repeatedly, one client sends many queries to one node at
@@ -60,7 +60,7 @@ def _links_to(client: Client) -> list[Link]:
     return [link for link in client.world.network.links.values() if link.dest == client.name]
 
 
-def _deaf(world: BaseWorld, running: Running) -> Course:
+def _deaf(world: BaseWorld, running: ActiveFault) -> Course:
     """A client receives no messages until the fault ends. Then all of them arrive."""
     links = _links_to(world.clients[running.fault.params["client"] % len(world.clients)])
     try:
@@ -79,15 +79,15 @@ def _deaf(world: BaseWorld, running: Running) -> Course:
 
 PAUSE: Final = (30_000, 120_000)
 """Shortest and longest time between two attacks in microseconds."""
-OPENING: Final = 30_000
+OPENING_US: Final = 30_000
 """Microseconds in which a new client usually opens its session."""
-VICTIM_STAYS: Final = 1_000_000
+VICTIM_STAYS_US: Final = 1_000_000
 """After this time, such a client leaves again. If the nodes allow few sessions, there is room for only one additional client."""
 BUSY: Final[dict[str, Any]] = {"pause": (40_000, 150_000), "beat": 0, "sleep": 0.0, "hang_ups": 0.0}
 """Overrides of `sim.virtual.plan.Load` for a client that sends requests without long pauses."""
 
 
-def _greedy(world: BaseWorld, running: Running, client: Client) -> None:
+def _greedy(world: BaseWorld, running: ActiveFault, client: Client) -> None:
     """Use far more than a client's share of queries, sessions and memory for results."""
     client.workload.sizes("long results")
     rng = running.rng
@@ -97,7 +97,7 @@ def _greedy(world: BaseWorld, running: Running, client: Client) -> None:
         running.took_effect("idle sessions")
 
 
-def _never_reads(world: BaseWorld, running: Running, client: Client) -> None:
+def _never_reads(world: BaseWorld, running: ActiveFault, client: Client) -> None:
     """Receive nothing more as soon as the client has a session. The client then repeats its commands, and the nodes must keep
     the long results of these commands."""
     client.workload.sizes("long results")
@@ -108,7 +108,7 @@ def _never_reads(world: BaseWorld, running: Running, client: Client) -> None:
             link.lay(Condition("clog", running, running.rng))
 
 
-def _guessing(world: BaseWorld, running: Running, client: Client) -> None:
+def _guessing(world: BaseWorld, running: ActiveFault, client: Client) -> None:
     """Write in the session of another client. If that client has none, write in sessions that will be opened later."""
     if client.session is None:
         return  # it might guess the number of its own session, and would write there without a record in the history
@@ -119,20 +119,20 @@ def _guessing(world: BaseWorld, running: Running, client: Client) -> None:
         running.took_effect("used sessions before they were opened")
 
 
-def _flooding(world: BaseWorld, running: Running, client: Client) -> None:
+def _flooding(world: BaseWorld, running: ActiveFault, client: Client) -> None:
     """Send many invalid requests."""
     client.flood(running.rng, 15)
     running.took_effect("invalid requests by the dozen")
 
 
-def _bulky(world: BaseWorld, running: Running, client: Client) -> None:
+def _bulky(world: BaseWorld, running: ActiveFault, client: Client) -> None:
     """Write very large commands, or commands with long results."""
     sizes = running.rng.choice(("huge", "long results"))
     client.workload.sizes(sizes)
     running.took_effect(f"{sizes} from now on")
 
 
-_ATTACKS: Final[dict[str, tuple[Callable[[BaseWorld, Running, Client], None], dict[str, Any]]]] = {
+_ATTACKS: Final[dict[str, tuple[Callable[[BaseWorld, ActiveFault, Client], None], dict[str, Any]]]] = {
     "greedy": (_greedy, {"batch": 6, "window": 12}),
     "never reads": (_never_reads, {"batch": 4, "window": 64}),
     "guessing": (_guessing, {}),
@@ -142,7 +142,7 @@ _ATTACKS: Final[dict[str, tuple[Callable[[BaseWorld, Running, Client], None], di
 """Variant -> (a function that attacks once, overrides of the client's load)."""
 
 
-def _hostile(world: BaseWorld, running: Running) -> Course:
+def _hostile(world: BaseWorld, running: ActiveFault) -> Course:
     """An additional client sends normal requests without long pauses, and attacks repeatedly. `variant`: the attack."""
     attack, load = _ATTACKS[running.fault.params["variant"]]
     client = world.admit(f"x{running.fault.number}")
@@ -154,11 +154,11 @@ def _hostile(world: BaseWorld, running: Running) -> Course:
                 yield 5_000
             # Another new client opens a session soon. Guess its number before the log entry that opens it is applied.
             victim = world.admit(client.name)
-            guess_until = world.timeline.now + OPENING
+            guess_until = world.timeline.now + OPENING_US
             while victim.session is None and world.timeline.now < guess_until:
                 client.write_in_future_sessions()
                 yield 500
-        leaves_at = world.timeline.now + VICTIM_STAYS
+        leaves_at = world.timeline.now + VICTIM_STAYS_US
         while True:
             if victim is not None and world.timeline.now > leaves_at:
                 victim.quit()

@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from random import Random
 from typing import Any, Final
 
-from consensus.quorum import most_witnesses
+from consensus.quorum import max_witnesses
 from node.protocol import ChangeMembers, MembersAnswer
 from node.replica.replica import Replica
 from sim.faults.fault import Params, Topology
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.environment import Course, Running
+from sim.virtual.environment import ActiveFault, Course
 from sim.virtual.faults.kind import built_in
 from sim.virtual.host import Host
 from sim.virtual.oracles.raft_quorums import can_work, names_of, voters_of
@@ -26,7 +26,7 @@ class Operator:
 
     closed = forgotten = False
 
-    def __init__(self, host: Host, running: Running | None = None) -> None:
+    def __init__(self, host: Host, running: ActiveFault | None = None) -> None:
         """`running`: the fault that counts the changes."""
         self.life = host.life
         self._host = host
@@ -55,7 +55,7 @@ def is_sound(voters: Sequence[str], damaged: Sequence[str], plan: Plan) -> bool:
     can write without the `damaged` nodes."""
     counted = voters_of(voters)
     names = names_of(counted)
-    few_witnesses = len({*names}.intersection(plan.witness_names)) <= most_witnesses(len(names))
+    few_witnesses = len({*names}.intersection(plan.witness_names)) <= max_witnesses(len(names))
     return few_witnesses and can_work(counted, [name for name in names if name not in damaged], plan)
 
 
@@ -67,7 +67,7 @@ def with_learners(host: Host, voters: list[str], share: float, rng: Random) -> l
     return [*voters, *(f"{name} learner" for name in host.world.names if name not in taken and rng.random() < share)]
 
 
-def _members(world: BaseWorld, running: Running) -> Course:
+def _members(world: BaseWorld, running: ActiveFault) -> Course:
     """Every `pace` microseconds, an operator asks a node that considers itself the leader to replace the members by a random
     selection of nodes. `damaged`: the nodes that other faults may damage permanently. They are a minority in each selection.
     `learners`: share of the other nodes that become or stay learners."""

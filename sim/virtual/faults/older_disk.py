@@ -24,13 +24,13 @@ from consensus.raft.records import Position
 from sim.faults.fault import Params, Topology
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.disk.memory_disk import Image
-from sim.virtual.environment import Course, Running
+from sim.virtual.environment import ActiveFault, Course
 from sim.virtual.faults.kind import built_in
 from sim.virtual.host import Host
 from sim.virtual.oracles.raft_quorums import is_quorum, voters_of
 
 OLDER_DISK: Final = "older disk"
-_POLL: Final = 3_000
+_POLL_US: Final = 3_000
 """Microseconds between two looks at the node and its leader."""
 
 
@@ -81,17 +81,17 @@ def _copy_and_wait(world: BaseWorld, host: Host, age: int) -> Generator[int, Non
     while True:
         now = _settled(world, host)
         if now is None:
-            yield _POLL
+            yield _POLL_US
         elif copy is None or not now.has_only_added_entries(copy[1]):
             copy = host.disk.image(), now
             yield age
         elif now.position > copy[1].position:
             return *copy, now
         else:
-            yield _POLL
+            yield _POLL_US
 
 
-def _older_disk(world: BaseWorld, running: Running) -> Course:
+def _older_disk(world: BaseWorld, running: ActiveFault) -> Course:
     """`age`: the least age of the copy. `rest`: how long the node is down. Both in microseconds."""
     params = running.fault.params
     host = world.hosts[params["node"]]
@@ -112,7 +112,7 @@ def _older_disk(world: BaseWorld, running: Running) -> Course:
         yield params["rest"]
         host.boot()
         while not reminded and not host.lost and _leading_core(world, now.leader, now.term) is not None:
-            yield _POLL
+            yield _POLL_US
             core = _idle_core(host)
             reminded = core is not None and core.state.position >= now.position
     finally:

@@ -17,12 +17,12 @@ from sim.faults.fault import Params, Topology
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.disk.faults import DiskFault
 from sim.virtual.disk.memory_disk import Handler, MemoryDisk
-from sim.virtual.environment import Course, Running
+from sim.virtual.environment import ActiveFault, Course
 from sim.virtual.faults.kind import UNTIL_THE_END, built_in
 from sim.virtual.host import Host
 
 
-def _cut(world: BaseWorld, place: str, running: Running) -> None:
+def _cut(world: BaseWorld, place: str, running: ActiveFault) -> None:
     """Cut the power of a place. `running`: the fault that counts the effects."""
     for name in world.power.cut(place):
         world.hosts[name].cut_power(running)
@@ -40,7 +40,7 @@ def _boot(world: BaseWorld, names: Sequence[str], stagger: int = 0) -> None:
         world.timeline.after(stagger * turn, lambda host: host.boot(), world.hosts[name])
 
 
-def _place(world: BaseWorld, running: Running) -> str:
+def _place(world: BaseWorld, running: ActiveFault) -> str:
     """Returns the place named by the parameter `place`: a path, a node, or `leader` for the place of the current leader."""
     place: str = running.fault.params["place"]
     if place == "leader":
@@ -56,7 +56,7 @@ def _wait_for_unsynced_bytes(world: BaseWorld, place: str, limit: int) -> Course
         yield 100
 
 
-def _outage(world: BaseWorld, running: Running) -> Course:
+def _outage(world: BaseWorld, running: ActiveFault) -> Course:
     """A place loses power until the fault ends. `wait`: maximum microseconds to wait until a disk has unsynced bytes, before the
     power is cut. `stagger`: microseconds between the restarts of two nodes. `reverse`: they restart in reverse order."""
     params = running.fault.params
@@ -78,7 +78,7 @@ def _draw_outage(rng: Random, topology: Topology) -> Params:
     return {"place": place, "wait": rng.choice((0, 20_000)), "stagger": stagger, "reverse": rng.random() < 0.3}
 
 
-def _flap(world: BaseWorld, running: Running) -> Course:
+def _flap(world: BaseWorld, running: ActiveFault) -> Course:
     """A place has no power for `off` microseconds, then power for `on` microseconds, and so on."""
     params = running.fault.params
     place = _place(world, running)
@@ -101,7 +101,7 @@ def _draw_flap(rng: Random, topology: Topology) -> Params:
     return {"place": place, "off": rng.randrange(20_000, 250_000), "on": rng.randrange(30_000, 400_000)}
 
 
-def _rolling(world: BaseWorld, running: Running) -> Course:
+def _rolling(world: BaseWorld, running: ActiveFault) -> Course:
     """The places of one level of the power tree lose power one after the other. `level`: 0 is the root. `dark`: microseconds
     without power. `gap`: microseconds until the next cut."""
     params = running.fault.params
@@ -126,7 +126,7 @@ def _draw_rolling(rng: Random, topology: Topology) -> Params:
     return {"level": rng.choice((1, 2)), "dark": rng.randrange(100_000, 500_000), "gap": rng.randrange(20_000, 300_000)}
 
 
-def _blackout(world: BaseWorld, running: Running) -> Course:
+def _blackout(world: BaseWorld, running: ActiveFault) -> Course:
     """All nodes lose power at the same time, if possible when a disk has unsynced bytes, and restart in random order. `stagger`:
     microseconds between the restarts of two nodes."""
     root = world.power.places()[0]
@@ -140,7 +140,7 @@ def _blackout(world: BaseWorld, running: Running) -> Course:
         _boot(world, names, running.fault.params["stagger"])
 
 
-def victim(world: BaseWorld, running: Running) -> Host:
+def victim(world: BaseWorld, running: ActiveFault) -> Host:
     """Returns the node named by the parameter `node`: `leader`, a number, or a name."""
     node = running.fault.params["node"]
     if node == "leader":
@@ -153,7 +153,7 @@ def draw_node(rng: Random, topology: Topology) -> int | str:
     return rng.choice(("leader", rng.randrange(len(topology.nodes))))
 
 
-def _kill(world: BaseWorld, running: Running) -> Course:
+def _kill(world: BaseWorld, running: ActiveFault) -> Course:
     """A process is repeatedly killed and restarted. `times`: how often. `rest`: microseconds from each kill to the restart, and
     from there to the next kill."""
     params = running.fault.params
@@ -173,7 +173,7 @@ def _draw_kill(rng: Random, topology: Topology) -> Params:
     return {"node": draw_node(rng, topology), "times": rng.randint(1, 4), "rest": rng.randrange(5_000, 400_000)}
 
 
-def _trap(world: BaseWorld, running: Running) -> Course:
+def _trap(world: BaseWorld, running: ActiveFault) -> Course:
     """A process ends exactly at one of the moments in `TRAPS`, such as before a sync. `variant`: the moment. `how`: `power` or
     `kill`. `rest`: microseconds until the process is restarted. `again`: repeat this until the fault ends."""
     params = running.fault.params
@@ -200,7 +200,7 @@ def _trap(world: BaseWorld, running: Running) -> Course:
         host.boot()
 
 
-def _amid_the_start(world: BaseWorld, running: Running, host: Host) -> Course:
+def _amid_the_start(world: BaseWorld, running: ActiveFault, host: Host) -> Course:
     """The machine stops while the node starts, that is, while it reads and repairs its disk. With `again` this is repeated, each
     time one disk operation later."""
     halt = None
@@ -253,7 +253,7 @@ def _draw_trap(rng: Random, topology: Topology) -> Params:
     }
 
 
-def _leave(world: BaseWorld, running: Running) -> Course:
+def _leave(world: BaseWorld, running: ActiveFault) -> Course:
     """A node is shut down in an orderly way: it hands over leadership, finishes its writes and ends. `linger`: microseconds
     between two checks whether it has finished. `rest`: microseconds until it is restarted."""
     params = running.fault.params
@@ -283,7 +283,7 @@ def _draw_leave(rng: Random, topology: Topology) -> Params:
     return {"node": draw_node(rng, topology), "linger": rng.choice((2_000, 20_000)), "rest": rest}
 
 
-def _pause(world: BaseWorld, running: Running) -> Course:
+def _pause(world: BaseWorld, running: ActiveFault) -> Course:
     """A process repeatedly pauses for `on` microseconds (SIGSTOP, garbage collection, live migration) and then runs for `off`."""
     params = running.fault.params
     host = victim(world, running)
@@ -302,7 +302,7 @@ def _draw_pause(rng: Random, topology: Topology) -> Params:
     return {"node": draw_node(rng, topology), "on": on, "off": rng.randrange(20_000, 500_000)}
 
 
-def _slow(world: BaseWorld, running: Running) -> Course:
+def _slow(world: BaseWorld, running: ActiveFault) -> Course:
     """The CPU is slow: a node needs `cost` microseconds for each turn."""
     host = victim(world, running)
     host.turn_cost = world.overrides.begin(("turn cost", host.name), running, running.fault.params["cost"], host.turn_cost)
@@ -317,7 +317,7 @@ def _draw_slow(rng: Random, topology: Topology) -> Params:
     return {"node": draw_node(rng, topology), "cost": rng.choice((1_000, 6_000, 30_000))}
 
 
-def _battery(world: BaseWorld, running: Running) -> Course:
+def _battery(world: BaseWorld, running: ActiveFault) -> Course:
     """A node repeatedly runs on battery power for `on` microseconds, and then on mains power for `off`. A leader on battery power
     hands over leadership."""
     params = running.fault.params
@@ -338,7 +338,7 @@ def _draw_battery(rng: Random, topology: Topology) -> Params:
     return {"node": draw_node(rng, topology), "on": on, "off": rng.randrange(20_000, 500_000)}
 
 
-def _wipe(world: BaseWorld, running: Running) -> Course:
+def _wipe(world: BaseWorld, running: ActiveFault) -> Course:
     """A node loses power, and its disk is erased. When power returns, it must refuse to start, and counts as lost."""
     host = world.hosts[running.fault.params["node"]]
     yield 0
@@ -356,7 +356,7 @@ def _draw_wipe(rng: Random, topology: Topology) -> Params:
     return {"node": rng.choice(topology.damageable)}
 
 
-def _gone(world: BaseWorld, running: Running) -> Course:
+def _gone(world: BaseWorld, running: ActiveFault) -> Course:
     """A node loses power and never returns."""
     host = world.hosts[running.fault.params["node"]]
     yield 0
@@ -367,7 +367,7 @@ def _gone(world: BaseWorld, running: Running) -> Course:
     running.took_effect("gone")
 
 
-def _other_limits(world: BaseWorld, running: Running) -> Course:
+def _other_limits(world: BaseWorld, running: ActiveFault) -> Course:
     """A node is restarted with a configuration that has other limits for the replicated state. The node must ignore these limits:
     all nodes must refuse the same commands, so the limits that apply are part of the replicated state. `sessions`: maximum number
     of client sessions. `bytes`: maximum size of the results that all sessions together remember."""

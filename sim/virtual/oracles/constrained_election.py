@@ -9,7 +9,7 @@ from typing import Final
 from sim.faults.fault import MAX_NUMBER, Fault
 from sim.virtual.oracles.oracle import Oracle
 
-LAG: Final = 60_000
+LAG_US: Final = 60_000
 """Microseconds from the failure of the link between the leader and the hub until the other links fail. In this time the hub
 misses entries. Shorter than an election timeout."""
 
@@ -30,7 +30,7 @@ class ConstrainedElection(Oracle):
             client.load = dataclasses.replace(client.load, sleep=0.0)
             client.act_once()
         faults = [world.inject(_partition(1, "hub-link"))]
-        world.timeline.run(world.timeline.now + LAG)
+        world.timeline.run(world.timeline.now + LAG_US)
         faults.append(world.inject(_partition(2, "hub-without-leader")))
         if not world.timeline.run_until(world.timeline.now + world.plan.patience, lambda: world.leader() == hub):
             self.violated(f"{hub} is the only node that reaches a majority, and is not elected\n{world.explain()}", hub)

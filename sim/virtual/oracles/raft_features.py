@@ -15,7 +15,7 @@ from sim.virtual.observers import Forgotten
 from sim.virtual.oracles.oracle import Oracle
 from sim.virtual.oracles.raft_quorums import KIND, Voters, can_commit, voters_in, voters_of
 
-LEADER_SETTLED: Final = 1_000_000
+LEADER_SETTLED_US: Final = 1_000_000
 """Microseconds. An election counts as a violation only if the old leader has led for at least this long, and a partition was the
 only fault in this time."""
 
@@ -38,7 +38,7 @@ class LeaderStability(Oracle):
             return
         now = self.world.timeline.now
         self._leader = (host.name, view.term, host.life, now)
-        if before is None or now - before[3] < LEADER_SETTLED or not self._only_a_partition(now):
+        if before is None or now - before[3] < LEADER_SETTLED_US or not self._only_a_partition(now):
             return
         name, term, life, since = before
         if any(other.settings.priority > self.world.hosts[name].settings.priority for other in self.world.hosts.values()):
@@ -58,7 +58,9 @@ class LeaderStability(Oracle):
         if world.phase != "faults" or world.plan.weather.loss:
             return False
         near = [
-            running.fault for running in world.running if running.fault.at <= now and running.fault.until >= now - LEADER_SETTLED
+            running.fault
+            for running in world.running
+            if running.fault.at <= now and running.fault.until >= now - LEADER_SETTLED_US
         ]
         return len(near) == 1 and near[0].kind == "partition" and not near[0].params.get("again") and near[0].until >= now
 
@@ -70,7 +72,7 @@ class LeaderStability(Oracle):
         return self.world.hosts[other].running and not links[one, other].cuts and not links[other, one].cuts
 
 
-FAREWELL: Final = 500_000
+FAREWELL_US: Final = 500_000
 """Microseconds for which a leader may continue to lead after it has committed its own removal."""
 
 
@@ -135,7 +137,7 @@ class RemovedServers(Oracle):
             return
         now = self.world.timeline.now
         since = self._removed.setdefault(host.name, now)
-        if now - max(since, host.paused_until) > FAREWELL:
+        if now - max(since, host.paused_until) > FAREWELL_US:
             self.violated(f"{host.name} still leads {(now - since) / 1e6:.1f} s after it was removed", host.name)
 
     def _is_removed(self, host: Host) -> bool:
@@ -146,12 +148,12 @@ class RemovedServers(Oracle):
         return core.state.commit_index >= log.membership_index and host.name not in log.membership.voters
 
 
-LONGEST_READ: Final = 30_000
+LONGEST_READ_US: Final = 30_000
 """Maximum duration of a read in microseconds. A read needs about eight messages one after the other. If it waited for the next
 heartbeat, it could take 50,000 microseconds more."""
 FAST_MESSAGE: Final = 500
 """A run is only checked if most messages take at most this many microseconds, and none is lost."""
-READS_SETTLED: Final = 300_000
+READS_SETTLED_US: Final = 300_000
 """A read is only checked if it begins at least this many microseconds after all faults have ended, and after the last change of a
 leader or a term. Before that, a node may still wait for an answer that was lost."""
 
@@ -178,7 +180,7 @@ class PromptReads(Oracle):
         world = self.world
         if self._fast and world.phase == "healed" and operation.consistency == "linearizable":
             idle = not any(client.active for client in world.clients)
-            if idle and operation.invoke - max(self._changed_at, world.phase_began) >= READS_SETTLED:
+            if idle and operation.invoke - max(self._changed_at, world.phase_began) >= READS_SETTLED_US:
                 self._asked.add(id(operation))
 
     def returned(self, operation: Operation) -> None:
@@ -186,7 +188,7 @@ class PromptReads(Oracle):
             return
         self._asked.remove(id(operation))
         took = operation.returned - operation.invoke
-        if took > LONGEST_READ:
+        if took > LONGEST_READ_US:
             self.violated(f"a read took {took} us, although the cluster is healthy and idle", operation.node or "")
 
 

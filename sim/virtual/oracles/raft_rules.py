@@ -189,9 +189,9 @@ class CandidatesPersist(Oracle):
 
 
 MAX_REPEATS: Final = 40
-"""How often a leader may send the same entries to a peer within `REPEATS_WITHIN`. A correct leader seldom needs more than three
-times. If a link loses nearly all messages, the leader may send them at every heartbeat, that is, 20 times."""
-REPEATS_WITHIN: Final = 1_000_000
+"""How often a leader may send the same entries to a peer within `REPEATS_WITHIN_US`. A correct leader seldom needs more than
+three times. If a link loses nearly all messages, the leader may send them at every heartbeat, that is, 20 times."""
+REPEATS_WITHIN_US: Final = 1_000_000
 """Microseconds in which repeated entries are counted."""
 
 
@@ -212,7 +212,7 @@ class RepeatedEntries(Oracle):
         if not message.entries:
             return
         now = self.world.timeline.now
-        if now - self._since >= REPEATS_WITHIN:
+        if now - self._since >= REPEATS_WITHIN_US:
             self._sent.clear()
             self._since = now
         what = (host.name, dest, message.prev_index)

@@ -14,15 +14,15 @@ import msgpack
 from consensus.core import NEVER, CoreView, Record, entry_position
 from node.protocol import Answer, Code, Consistency, DigestReport, Outcome, Query
 from node.replica.repair import FILE
-from node.requests.queries import MAX_TIMEOUT
+from node.requests.queries import MAX_TIMEOUT_US
 from sim.check.history import Operation
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.host import Host
 from sim.virtual.oracles.oracle import Oracle
 
-MANY_RESULTS: Final = 1 << 20
+MANY_RESULTS_BYTES: Final = 1 << 20
 """No client in a simulated run causes more bytes of results than this."""
-ONE_REQUEST: Final = 64 << 10
+ONE_REQUEST_BYTES: Final = 64 << 10
 """No single request causes more bytes of results than this. A session may exceed its limit by the results of one request."""
 
 
@@ -259,7 +259,7 @@ class ResultsFitIntoMemory(Oracle):
         super().__init__(world)
         limit = world.settings.max_result_bytes
         # 0: not checked, because no client of a run could reach a limit that high.
-        self._most = limit // 4 + ONE_REQUEST if limit <= MANY_RESULTS else 0
+        self._most = limit // 4 + ONE_REQUEST_BYTES if limit <= MANY_RESULTS_BYTES else 0
 
     def applied(self, host: Host, index: int, chain: bytes) -> None:
         if not self._most or index % 32 or host.replica is None or host.name in self.world.diverged:
@@ -314,7 +314,7 @@ class AnswersContainOwnWrites(Oracle):
             self.violated(f"{host.name} answers from index {message.index} a query that demands entry {least}", host.name)
 
 
-REFUSED_WITHIN: Final = 500_000
+REFUSED_WITHIN_US: Final = 500_000
 """Microseconds that a slow and busy node may take to refuse a query after its deadline."""
 
 
@@ -339,7 +339,7 @@ class QueriesInTime(Oracle):
         local = host.clock.read(now)
         asked = (connection, message.request)
         if type(message) is Query:
-            timeout = min(message.patience, MAX_TIMEOUT)
+            timeout = min(message.patience, MAX_TIMEOUT_US)
             kind = message.consistency
             if message.min_index and kind == Consistency.ANY:
                 # The query may have to wait for this entry in the other queue, and is refused as busy if that is full. So treat
@@ -355,7 +355,7 @@ class QueriesInTime(Oracle):
             return
         # The node's clock may have jumped ahead, which gave the node no time to refuse the query. So compare true times.
         late = now - max(true_until, host.paused_until)
-        if late > REFUSED_WITHIN:
+        if late > REFUSED_WITHIN_US:
             self.violated(f"{host.name} refuses a query {late} us after its deadline", host.name)
         if message.code == Code.BUSY and consistency == Consistency.ANY and local <= until:
             others = sum(kind != Consistency.LINEARIZABLE for _, _, kind in self._open[life].values())
@@ -369,11 +369,11 @@ class QueriesInTime(Oracle):
         for host in self.world.hosts.values():
             for (connection, _), (_, until, _) in self._open.get((host.name, host.life), {}).items():
                 connected = not connection.closed and connection.life == host.life
-                if connected and host.running and not host.lied and now > until + REFUSED_WITHIN:
+                if connected and host.running and not host.lied and now > until + REFUSED_WITHIN_US:
                     self.violated(f"{host.name} has not replied to a query {now - until} us after its deadline", host.name)
 
 
-SLOW: Final = 1_000_000
+SLOW_US: Final = 1_000_000
 """Microseconds that committing a proposed entry may take on slow disks."""
 
 
@@ -404,15 +404,15 @@ class IdleSessions(Oracle):
     def applied(self, host: Host, index: int, chain: bytes) -> None:
         now, reached = self.world.timeline.now, self._reached
         while len(reached) <= index:
-            if now - reached[-1] > SLOW:  # nothing could be written, for example because all disks were full
+            if now - reached[-1] > SLOW_US:  # nothing could be written, for example because all disks were full
                 self._leads = dict.fromkeys(self._leads, now)
             reached.append(now)
         if now < self._next_check or host.name not in self._leads or host.replica is None or host.name in self.world.diverged:
             return
         self._next_check = now + self._ttl // 8
         # A leader looks at the sessions at least twice per time to live, and counts idle time from the first look after the last
-        # use. So removal takes at most twice the time to live. `SLOW` allows for slow clocks and disks.
-        until = now - 2 * self._ttl - SLOW
+        # use. So removal takes at most twice the time to live. `SLOW_US` allows for slow clocks and disks.
+        until = now - 2 * self._ttl - SLOW_US
         if self._leads[host.name] > until:
             return
         for session, last_index in host.replica.state.sessions.last_used().items():
@@ -420,7 +420,7 @@ class IdleSessions(Oracle):
                 idle = now - reached[last_index]
                 self.violated(
                     f"session {session} has been idle for {idle / 1e6:.1f} s and was not removed; its time to live is "
-                    f"{self._ttl / 1e6:g} s, and {host.name} has led for more than twice that time plus {SLOW / 1e6:g} s",
+                    f"{self._ttl / 1e6:g} s, and {host.name} has led for more than twice that time plus {SLOW_US / 1e6:g} s",
                     host.name,
                 )
 

@@ -17,7 +17,7 @@ from node.state.signed_requests import RequestCheck
 from sim.faults.bft_themes import BFT_THEMES
 from sim.faults.byzantine.client_lies import STRATEGIES
 from sim.faults.byzantine.committee import CLUSTER, EPOCH, budget, committee, liars, notary, quorum
-from sim.faults.byzantine.strategy import Own, Statement, Strategy
+from sim.faults.byzantine.strategy import ByzantineContext, Statement, Strategy
 from sim.virtual import subjects
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.clients.bft_client import BftClient
@@ -91,7 +91,7 @@ def liar(world: BaseWorld, node: NodeId, name: str, rng: Random) -> Strategy:
         other = replace(here, epoch=EPOCH - 1) if rng.random() < 0.5 else replace(here, cluster="elsewhere")
         return keys.signer(member).sign(statement(other))
 
-    own = Own(node, here, keys.keyring(node), rng, timing(world.plan), elsewhere)
+    own = ByzantineContext(node, here, keys.keyring(node), rng, timing(world.plan), elsewhere)
     return STRATEGIES[name](own)
 
 

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from consensus.bft.block import (
     MAX_BATCHES,
-    MAX_ENCODED,
+    MAX_ENCODED_BYTES,
     Block,
     BlockError,
     batch_digest,
@@ -193,11 +193,11 @@ def block(author: str = "a", batches: int = 0, round: int = 1) -> Block:
 
 
 def test_a_block_of_the_maximum_length_is_decoded_and_a_longer_one_is_not() -> None:
-    room = MAX_ENCODED - (len(block("a" * 1000).encoded) - 1000)
+    room = MAX_ENCODED_BYTES - (len(block("a" * 1000).encoded) - 1000)
     longest = block("a" * room)
-    assert len(longest.encoded) == MAX_ENCODED
+    assert len(longest.encoded) == MAX_ENCODED_BYTES
     assert decode_block(longest.encoded) == longest
-    with pytest.raises(BlockError, match=f"at most {MAX_ENCODED} are allowed"):
+    with pytest.raises(BlockError, match=f"at most {MAX_ENCODED_BYTES} are allowed"):
         decode_block(block("a" * (room + 1)).encoded)
 
 

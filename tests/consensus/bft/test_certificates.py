@@ -17,7 +17,7 @@ from consensus.bft import signing
 from consensus.bft.block import genesis, genesis_qc
 from consensus.bft.certificates import (
     MAX_CERTIFICATES,
-    MAX_ENCODED,
+    MAX_ENCODED_BYTES,
     CertificateError,
     CertificateVerifier,
     Checkpoint,
@@ -295,9 +295,9 @@ def checkpoint_of_size(size: int) -> bytes:
 
 
 def test_a_certificate_may_have_the_maximum_length_but_no_byte_more() -> None:
-    assert decode_checkpoint(checkpoint_of_size(MAX_ENCODED)).checkpoint == CHECKPOINT
-    with pytest.raises(CertificateError, match=f"at most {MAX_ENCODED} are allowed"):
-        decode_checkpoint(checkpoint_of_size(MAX_ENCODED + 1))
+    assert decode_checkpoint(checkpoint_of_size(MAX_ENCODED_BYTES)).checkpoint == CHECKPOINT
+    with pytest.raises(CertificateError, match=f"at most {MAX_ENCODED_BYTES} are allowed"):
+        decode_checkpoint(checkpoint_of_size(MAX_ENCODED_BYTES + 1))
 
 
 def test_the_highest_round_and_the_longest_name_are_accepted() -> None:

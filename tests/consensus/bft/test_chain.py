@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from consensus.bft.block import MAX_BATCHES, Block, decode_block, genesis, make_block
-from consensus.bft.chain import BLOCK_WEIGHT, extend, leader_of, skipped_leaders, why_invalid
+from consensus.bft.chain import BLOCK_OVERHEAD_BYTES, extend, leader_of, skipped_leaders, why_invalid
 from consensus.bft.committee import Committee
 from consensus.bft.timing import Timing
 from consensus.core import EntryKind
@@ -53,7 +53,7 @@ def test_a_block_made_by_extend_is_valid_and_can_be_encoded_and_decoded(plan: li
         assert block.height == parent.height + 1
         assert block.index == parent.index + len(sizes) + bool(block.mark)
         # A mark also counts the weight of the blocks since the last mark.
-        blocks = BLOCK_WEIGHT * (block.height - parent.marked[0]) if block.mark else 0
+        blocks = BLOCK_OVERHEAD_BYTES * (block.height - parent.marked[0]) if block.mark else 0
         assert block.weight == (0 if block.mark == EntryKind.CHECKPOINT else parent.weight + sum(sizes) + blocks)
         assert block.marked == ((block.height, block.index) if block.mark else parent.marked)
         assert set(block.schedule) <= set(range(4))
@@ -144,7 +144,7 @@ def test_a_chain_without_entries_has_checkpoints_but_no_other_marks() -> None:
 
 
 def test_the_size_of_the_blocks_themselves_counts_towards_the_next_checkpoint() -> None:
-    timing = Timing(mark_heights=4, snapshot_bytes=10 * BLOCK_WEIGHT)
+    timing = Timing(mark_heights=4, snapshot_bytes=10 * BLOCK_OVERHEAD_BYTES)
     chain = Growing(FOUR, timing)
     for number in range(12):
         chain.grow([batch(str(number), 1)])
@@ -327,7 +327,7 @@ def test_a_checkpoint_follows_as_soon_as_the_batches_reach_the_snapshot_size(siz
 @pytest.mark.parametrize(("weight", "mark"), [(4999, EntryKind.DIGEST), (5000, EntryKind.CHECKPOINT)])
 def test_a_due_mark_is_a_checkpoint_if_blocks_and_batches_together_reach_the_snapshot_size(weight: int, mark: int) -> None:
     chain = Growing(FOUR, Timing(snapshot_bytes=5000, mark_heights=1))
-    assert chain.grow([batch("x", weight - BLOCK_WEIGHT)]).mark == mark
+    assert chain.grow([batch("x", weight - BLOCK_OVERHEAD_BYTES)]).mark == mark
 
 
 def test_a_skipped_leader_is_missing_from_the_schedules_of_exactly_the_next_exile_blocks() -> None:

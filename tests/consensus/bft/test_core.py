@@ -14,7 +14,7 @@ from bft_solo import BLOCK, NO_MARKS, Solo
 from consensus.bft import records
 from consensus.bft.block import Block, decode_block, make_block
 from consensus.bft.certificates import Checkpoint, CheckpointCertificate, QuorumCertificate, TimeoutCertificate
-from consensus.bft.core import INVALID_AT_ONCE, INVALID_EVERY, BftCore
+from consensus.bft.core import INVALID_AT_ONCE, INVALID_EVERY_US, BftCore
 from consensus.bft.messages import (
     Batch,
     BatchRequest,
@@ -29,7 +29,7 @@ from consensus.bft.messages import (
 )
 from consensus.bft.signing import checkpoint_statement
 from consensus.bft.timing import Timing
-from consensus.bft.votes import WINDOW
+from consensus.bft.votes import WINDOW_ROUNDS
 from consensus.core import SnapshotMeta
 
 RESEND = NO_MARKS.resend
@@ -99,7 +99,7 @@ def test_a_member_that_sends_too_many_invalid_signatures_is_ignored_for_a_while(
     for _ in range(INVALID_AT_ONCE):
         assert is_heard(solo, "n2")
         solo.give("n2", forged)
-    solo.pass_time(INVALID_EVERY - 1)
+    solo.pass_time(INVALID_EVERY_US - 1)
     assert not is_heard(solo, "n2")
     assert is_heard(solo, "n3")
     solo.pass_time(1)
@@ -286,7 +286,7 @@ def test_a_proposal_that_skips_rounds_needs_the_timeout_certificate_of_the_previ
 
 
 @pytest.mark.parametrize(
-    ("age", "kept", "helps"), [(0, True, False), (1, True, True), (WINDOW, True, True), (WINDOW + 1, False, True)]
+    ("age", "kept", "helps"), [(0, True, False), (1, True, True), (WINDOW_ROUNDS, True, True), (WINDOW_ROUNDS + 1, False, True)]
 )
 def test_a_late_leader_is_sent_certificates_and_its_block_is_kept_only_within_the_window(
     age: int, kept: bool, helps: bool
@@ -341,7 +341,7 @@ def test_a_vote_of_another_epoch_or_with_a_field_of_the_wrong_length_is_rejected
     assert_rejected(solo, "n2", replace(vote, **change), reason)
 
 
-@pytest.mark.parametrize(("ahead", "counted"), [(WINDOW, True), (WINDOW + 1, False)])
+@pytest.mark.parametrize(("ahead", "counted"), [(WINDOW_ROUNDS, True), (WINDOW_ROUNDS + 1, False)])
 def test_votes_for_later_rounds_count_up_to_the_end_of_the_window(ahead: int, counted: bool) -> None:
     solo = Solo()
     block = solo.block(solo.genesis, solo.core.round + ahead)
@@ -479,7 +479,7 @@ def test_the_next_leader_gets_no_idle_time_while_a_certified_mark_is_not_committ
     assert (solo.core.round, time_left(solo)) == (2, ROUND)
 
 
-@pytest.mark.parametrize(("rounds_later", "kept"), [(WINDOW, 1), (WINDOW + 1, 0)])
+@pytest.mark.parametrize(("rounds_later", "kept"), [(WINDOW_ROUNDS, 1), (WINDOW_ROUNDS + 1, 0)])
 def test_an_own_vote_that_becomes_durable_late_counts_only_within_the_window(rounds_later: int, kept: int) -> None:
     solo = Solo("n1")
     solo.chain(1)

@@ -12,10 +12,10 @@ from bft_chain import committee_of
 from bft_solo import BLOCK, FOUR, NO_MARKS, Solo
 
 from consensus.bft import records
-from consensus.bft.block import MAX_ENCODED, BlockError, batch_digest, decode_block, genesis
+from consensus.bft.block import MAX_ENCODED_BYTES, BlockError, batch_digest, decode_block, genesis
 from consensus.bft.certificates import QuorumCertificate
 from consensus.bft.committee import MAX_MEMBERS
-from consensus.bft.core import INVALID_AT_ONCE, INVALID_EVERY
+from consensus.bft.core import INVALID_AT_ONCE, INVALID_EVERY_US
 from consensus.bft.messages import Batch, BatchRequest, Certificates, Proposal, Timeout, Vote
 from consensus.core import EntryKind, RefusalCode
 
@@ -138,7 +138,7 @@ def test_a_block_with_a_single_batch_is_limited_only_by_the_batch_size() -> None
 @pytest.mark.parametrize("size", [4, MAX_MEMBERS])
 def test_data_that_is_too_long_for_a_block_is_refused_without_decoding_it(size: int) -> None:
     block = genesis(committee_of(size))
-    assert len(block.encoded) < MAX_ENCODED / 4
+    assert len(block.encoded) < MAX_ENCODED_BYTES / 4
     with pytest.raises(BlockError, match=r"a block of 70,?000 bytes"):
         decode_block(bytes(70_000))
     solo = Solo("n1", timing=TIMING)
@@ -168,9 +168,9 @@ def test_only_a_limited_number_of_invalid_signatures_per_second_is_verified(kind
         }[kind]
         solo.give(liar, message)
         solo.clock += 500
-    assert 0 < solo.keys.verified - before <= 2 * (INVALID_AT_ONCE + 1_000_000 // INVALID_EVERY + 1)
+    assert 0 < solo.keys.verified - before <= 2 * (INVALID_AT_ONCE + 1_000_000 // INVALID_EVERY_US + 1)
     solo.give(honest[0], solo.timeout(honest[0], 1, solo.genesis_qc))
     assert honest[0] in solo.core.timeouts.given, "the other members are not ignored"
-    solo.clock += INVALID_EVERY
+    solo.clock += INVALID_EVERY_US
     solo.give(liar, solo.timeout(liar, 1, solo.genesis_qc))
     assert liar in solo.core.timeouts.given, "after some time, a valid message of the liar counts again"

@@ -17,7 +17,7 @@ from consensus.bft.ledger import Ledger
 from consensus.bft.messages import Certificates
 from consensus.bft.sync import PendingBlock
 from consensus.bft.timing import SafetyViolation, Timing
-from consensus.bft.tree import Placed
+from consensus.bft.tree import TreeBlock
 from consensus.core import EntryKind, Out, SnapshotMeta, entry_position
 from sim.faults.byzantine.keys import Notary
 
@@ -37,14 +37,14 @@ class Bench:
         self.top = self.tree.root
         self.out = Out()
 
-    def grow(self, checkpoint: bool = False) -> Placed:
+    def grow(self, checkpoint: bool = False) -> TreeBlock:
         """Add a block with one batch to the tree. The number of its write to the journal is its height."""
         payload = b"%d" % self.top.block.height + bytes(TIMING.snapshot_bytes if checkpoint else 0)
         block = self.chain.grow([(batch_digest(KIND, payload), len(payload))])
         self.top = self.tree.add(block, self.top, [("b", KIND, payload)], block.height)
         return self.top
 
-    def certify(self, placed: Placed, now: int = 0) -> None:
+    def certify(self, placed: TreeBlock, now: int = 0) -> None:
         self.core._certify(placed, now, self.out)
 
     def deliver(self, durable: int) -> list[int]:

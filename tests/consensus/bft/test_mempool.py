@@ -12,10 +12,10 @@ from bft_solo import BLOCK, NO_MARKS, Solo
 from consensus.bft import records
 from consensus.bft.block import batch_digest
 from consensus.bft.messages import Batch, Timeout, Vote
-from consensus.bft.payload import OVERHEAD
+from consensus.bft.payload import OVERHEAD_BYTES
 from consensus.core import Refusal, RefusalCode
 
-QUEUE = 2 * (OVERHEAD + 100)
+QUEUE = 2 * (OVERHEAD_BYTES + 100)
 LONGEST = 1000
 SMALL = replace(NO_MARKS, author_bytes=QUEUE, batch_bytes=LONGEST)
 
@@ -103,7 +103,7 @@ def test_a_batch_of_a_member_may_have_the_maximum_length(size: int, accepted: bo
     assert solo.core.rejected == ({} if accepted else {"a batch whose kind or size is not allowed": 1})
 
 
-@pytest.mark.parametrize(("author", "charged"), [("n3", 1 + OVERHEAD), ("n2", 0)])
+@pytest.mark.parametrize(("author", "charged"), [("n3", 1 + OVERHEAD_BYTES), ("n2", 0)])
 def test_a_known_batch_is_not_checked_again_and_is_queued_only_for_a_sender_that_is_its_author(author: str, charged: int) -> None:
     solo = Checked()
     send(solo, "n2", b"x")

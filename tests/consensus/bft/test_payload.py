@@ -13,10 +13,10 @@ from hypothesis import strategies as st
 
 from consensus.bft import payload as module
 from consensus.bft.block import batch_digest
-from consensus.bft.payload import OVERHEAD, RESEND_BYTES, Payloads
+from consensus.bft.payload import OVERHEAD_BYTES, RESEND_BYTES, Payloads
 
 FOUR = committee_of(4)
-ROOM = 10 * (OVERHEAD + 100)
+ROOM = 10 * (OVERHEAD_BYTES + 100)
 LIMIT = 1000
 
 
@@ -48,7 +48,7 @@ def test_a_batch_is_stored_once_and_waits_in_a_queue_until_it_is_ordered() -> No
     assert held.get(digest) == ("b", 1, bytes_of("x"))
     assert held.size(digest) == 100
     assert held.missing([digest]) == []
-    assert held.charged("b") == 100 + OVERHEAD
+    assert held.charged("b") == 100 + OVERHEAD_BYTES
     held.ordered([digest], 7)
     assert not held.waiting
     assert held.charged("b") == 0
@@ -139,11 +139,11 @@ def test_a_member_that_sends_too_many_batches_fills_only_its_own_queue() -> None
     assert held.charged("d") <= ROOM
     assert held.full("d", 0)
     assert put(held, "b", "x") is not None
-    assert held.charged("b") == 100 + OVERHEAD
+    assert held.charged("b") == 100 + OVERHEAD_BYTES
 
 
 def test_empty_batches_fill_a_queue_too() -> None:
-    held = payloads(bound=100 * OVERHEAD)
+    held = payloads(bound=100 * OVERHEAD_BYTES)
     taken = [held.add("d", number, b"", 0) for number in range(256)]
     assert sum(digest is not None for digest in taken) == 100
 
@@ -202,7 +202,7 @@ def test_a_fetched_batch_enters_the_queue_of_a_member_that_sends_it() -> None:
     assert digest is not None
     assert put(held, "b", "x") is None, "it is stored already"
     assert held.waiting
-    assert held.charged("b") == 100 + OVERHEAD
+    assert held.charged("b") == 100 + OVERHEAD_BYTES
     assert held.pick(LIMIT, 9, ()) == [(digest, 100)]
     held.keep_fetched(())
     assert held.get(digest) is not None
@@ -214,11 +214,11 @@ def test_a_member_that_copies_anothers_batch_cannot_delay_it_behind_its_own_batc
         put(held, "d", f"junk{number}")
     assert put(held, "d", "x") is not None
     assert put(held, "b", "x") is None
-    assert held.charged("b") == 100 + OVERHEAD
+    assert held.charged("b") == 100 + OVERHEAD_BYTES
     assert held.pick(200, 2, ())[0] == (digest_of("x"), 100)
     held.ordered([digest_of("x")], 1)
     assert held.charged("b") == 0
-    assert held.charged("d") == 8 * (100 + OVERHEAD)
+    assert held.charged("d") == 8 * (100 + OVERHEAD_BYTES)
 
 
 def test_a_batch_in_several_queues_is_picked_only_once() -> None:
@@ -322,7 +322,7 @@ def test_queues_keep_their_limits_and_their_order_after_random_steps(steps: list
         else:
             held.forget(index - 1)
         for name, queue in queues.items():
-            assert held.charged(name) == sum(length + OVERHEAD for _, length in queue)
+            assert held.charged(name) == sum(length + OVERHEAD_BYTES for _, length in queue)
             assert held.charged(name) <= ROOM or len(queue) == 1
         assert held.waiting == any(queues.values())
 
@@ -419,7 +419,7 @@ DIGEST = batch_digest(1, b"x")
 
 def test_the_store_is_crowded_when_queued_and_fetched_batches_reach_the_bound_of_all_queues() -> None:
     held = payloads(bound=BOUND)
-    held.add("b", 1, bytes(BOUND - OVERHEAD), 0)
+    held.add("b", 1, bytes(BOUND - OVERHEAD_BYTES), 0)
     held.add("c", 1, bytes(3 * BOUND - 1), 0, fetched=True)
     assert not held.crowded
     held.add("c", 1, b"x", 0, fetched=True)
@@ -453,7 +453,7 @@ def test_a_batch_that_is_not_stored_is_only_remembered_when_it_is_ordered() -> N
 def test_a_batch_that_is_twice_in_the_journal_counts_against_one_member_only() -> None:
     held = payloads(bound=BOUND)
     assert held.restore("b", 1, b"x", 0) == held.restore("c", 1, b"x", 0) == DIGEST
-    assert held.charged("b") + held.charged("c") == 1 + OVERHEAD
+    assert held.charged("b") + held.charged("c") == 1 + OVERHEAD_BYTES
 
 
 def test_a_restored_batch_that_was_ordered_and_deleted_is_stored_again_but_not_proposed() -> None:

@@ -12,7 +12,7 @@ from consensus.bft.block import Block, genesis
 from consensus.bft.certificates import QuorumCertificate, TimeoutCertificate
 from consensus.bft.committee import Committee
 from consensus.bft.messages import Vote
-from consensus.bft.records import JournalWriter, LastSigned, PersistentState, Replayed
+from consensus.bft.records import JournalContents, JournalWriter, LastSigned, PersistentState
 from consensus.bft.rules import Safety
 from consensus.bft.tree import Tree
 from consensus.core import UNLIMITED_SPACE, Out, Record
@@ -25,7 +25,7 @@ RIVAL = SOLO.block(SOLO.genesis, 1, [b"rival"])
 BATCH = ("n2", BLOCK, b"a")
 
 
-def replay(*journal: Record) -> Replayed:
+def replay(*journal: Record) -> JournalContents:
     return records.replay(journal, SOLO.genesis)
 
 

@@ -8,12 +8,12 @@ from bft_chain import batch, committee_of, seal
 from consensus.bft.block import genesis
 from consensus.bft.chain import extend
 from consensus.bft.timing import SafetyViolation, Timing
-from consensus.bft.tree import Placed, Tree
+from consensus.bft.tree import Tree, TreeBlock
 
 FOUR = committee_of(4)
 
 
-def branch(tree: Tree, parent: Placed, *rounds: int, entries: int = 1) -> list[Placed]:
+def branch(tree: Tree, parent: TreeBlock, *rounds: int, entries: int = 1) -> list[TreeBlock]:
     """Add a chain above `parent`, with one block for each round. Returns the new blocks."""
     made = []
     for round in rounds:

@@ -10,7 +10,7 @@ from bft_solo import BLOCK, FOUR, NO_MARKS, Solo
 from consensus.bft.block import decode_block
 from consensus.bft.certificates import decode_qc
 from consensus.bft.messages import Batch, Blocks, Certificates, Proposal, Vote
-from consensus.bft.votes import WINDOW
+from consensus.bft.votes import WINDOW_ROUNDS
 from consensus.core import entry_payload
 
 
@@ -91,7 +91,7 @@ def test_votes_are_kept_only_for_rounds_near_the_current_one() -> None:
         for name in FOUR[1:]:
             solo.give(name, Vote(1, round, block.digest, bytes([round % 256]) * 64))
             solo.give(name, Vote(1, round, bytes(32), bytes(64)))
-    assert len(solo.core.votes) <= 3 * (2 * WINDOW + 1)
+    assert len(solo.core.votes) <= 3 * (2 * WINDOW_ROUNDS + 1)
 
 
 def test_votes_of_rounds_that_are_over_are_forgotten() -> None:
@@ -109,7 +109,7 @@ def test_votes_of_rounds_that_are_over_are_forgotten() -> None:
         solo.sync()
         parent = block
     assert solo.core.round == 60
-    assert len(solo.core.votes) <= 4 * (WINDOW + 2)
+    assert len(solo.core.votes) <= 4 * (WINDOW_ROUNDS + 2)
 
 
 def test_no_signature_is_verified_twice() -> None:

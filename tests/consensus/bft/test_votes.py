@@ -8,7 +8,7 @@ from bft_solo import FOUR, Counting
 from consensus.bft.certificates import QuorumCertificate
 from consensus.bft.committee import Committee
 from consensus.bft.signing import vote_statement
-from consensus.bft.votes import MAX_EVIDENCE, WINDOW, Evidence, Proposals, Timeouts, Votes
+from consensus.bft.votes import MAX_EVIDENCE, WINDOW_ROUNDS, Evidence, Proposals, Timeouts, Votes
 from sim.faults.byzantine.keys import Notary
 
 A, B = b"a" * 32, b"b" * 32
@@ -143,9 +143,9 @@ def test_only_the_first_block_that_an_author_proposes_in_a_round_is_accepted() -
 
 
 def test_proposals_are_remembered_for_the_rounds_of_the_window_and_no_longer() -> None:
-    proposals, last = Proposals(Evidence()), 3 * WINDOW
+    proposals, last = Proposals(Evidence()), 3 * WINDOW_ROUNDS
     for round in range(1, last + 1):
         proposals.add("n2", round, b"one", b"signed")
     proposals.enter(last)
     remembered = [round for round in range(1, last + 1) if not proposals.add("n2", round, b"other", b"signed")]
-    assert remembered == list(range(last - WINDOW, last + 1))
+    assert remembered == list(range(last - WINDOW_ROUNDS, last + 1))

@@ -154,7 +154,9 @@ def test_each_promise_names_term_vote_and_last_entry() -> None:
     solo.later(200_000)
     solo.give("n3", RequestVote(3, 2, 2))
     assert records.last_promise([solo.core.promise()]) == (solo.core.term, solo.core.state.voted_for, (2, 2))
-    assert records.replay([promise(9, "n2", (9, 9))]) == records.Replayed(confirmed=(9, 9)), "the term and vote have own records"
+    assert records.replay([promise(9, "n2", (9, 9))]) == records.JournalState(confirmed=(9, 9)), (
+        "the term and vote have own records"
+    )
     solo.core.timeout(solo.clock, Out())
 
 

@@ -15,7 +15,7 @@ from consensus.raft import records
 from consensus.raft.handover import Backoff, Handover
 from consensus.raft.log import Log
 from consensus.raft.member_change import FAREWELL, MemberChange
-from consensus.raft.membership import LONGEST_MEMBER, MOST_MEMBERS, Member, Membership, decode, of_names, read_member, read_texts
+from consensus.raft.membership import MAX_MEMBER_CHARS, MAX_MEMBERS, Member, Membership, decode, of_names, read_member, read_texts
 from consensus.raft.messages import AppendEntriesReply, PreVote, Succeed
 from consensus.raft.persistent import PersistentState
 from consensus.raft.progress import REPLICATE, Progress
@@ -86,7 +86,7 @@ def test_a_member_keeps_its_votes_and_cannot_get_others() -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["", " voter", "n1 voter*0", "n1 voter*10", "n1 voter*", "n1 boss", "n1 voter " + "x" * LONGEST_MEMBER]
+    "text", ["", " voter", "n1 voter*0", "n1 voter*10", "n1 voter*", "n1 boss", "n1 voter " + "x" * MAX_MEMBER_CHARS]
 )
 def test_an_invalid_member_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="is not a member"):
@@ -100,7 +100,7 @@ def test_an_invalid_payload_is_refused(payload: bytes) -> None:
 
 
 def test_the_longest_possible_member_gets_through_all_stages() -> None:
-    longest = "n4 voter " + "x" * (LONGEST_MEMBER - 2)
+    longest = "n4 voter " + "x" * (MAX_MEMBER_CHARS - 2)
     first = of_names(["n1"]).towards(read_texts(["n1", longest]))
     assert (second := first.following(["n1", "n4"])) is not None
     assert decode(second.encode()).texts == second.texts
@@ -119,7 +119,7 @@ def test_a_server_returns_to_the_previous_members_if_the_entry_with_the_latest_o
 
 def test_too_many_members_and_changes_without_sense_are_refused() -> None:
     with pytest.raises(ValueError, match="at most"):
-        of_names([f"n{number}" for number in range(MOST_MEMBERS + 1)])
+        of_names([f"n{number}" for number in range(MAX_MEMBERS + 1)])
     for wanted, reason in (
         (["n1 learner"], "at least one voter"),
         (["n1", "n2 learner"], "cannot become a learner"),
@@ -305,9 +305,9 @@ def test_a_leader_is_removed_only_by_a_finished_and_committed_change_without_it(
 
 
 def test_a_membership_may_have_exactly_the_maximum_number_of_members() -> None:
-    names = [f"n{number}" for number in range(MOST_MEMBERS + 1)]
-    assert len(of_names(names[1:]).voters) == MOST_MEMBERS
-    with pytest.raises(ValueError, match=f"at most {MOST_MEMBERS}"):
+    names = [f"n{number}" for number in range(MAX_MEMBERS + 1)]
+    assert len(of_names(names[1:]).voters) == MAX_MEMBERS
+    with pytest.raises(ValueError, match=f"at most {MAX_MEMBERS}"):
         of_names(names)
 
 

@@ -13,9 +13,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from trio.testing import MockClock
 
-from node.admin.importing import PATIENCE_S, QUEUE_S, Importer, ImportStopped
+from node.admin.importing import QUEUE_S, STALL_TIMEOUT_S, Importer, ImportStopped
 from node.io.client.client import Client
-from node.io.client.commands import Pending
+from node.io.client.commands import PendingCommand
 from node.io.client.types import ClientError, NotDone, OutcomeUnknown, QueryFailed, SessionLost
 from node.ranking import RankingMachine, RankingSettings, commands
 
@@ -41,8 +41,10 @@ class Cluster:
         self._fates = fates[::-1]
         self._late: list[bytes] = []
 
-    def begin(self, command: bytes, deadline_s: float = 30, callback: Callable[[Pending], None] | None = None) -> Pending:
-        pending = Pending(command, 0, callback)
+    def begin(
+        self, command: bytes, deadline_s: float = 30, callback: Callable[[PendingCommand], None] | None = None
+    ) -> PendingCommand:
+        pending = PendingCommand(command, 0, callback)
         fate = self._fates.pop() if self._fates else DONE
         errors: dict[str, ClientError] = {
             LOST: NotDone("lost"), UNKNOWN: OutcomeUnknown("?"), LATE: OutcomeUnknown("?"), SESSION_LOST: SessionLost("?"),
@@ -109,7 +111,7 @@ def test_a_new_process_continues_where_the_last_one_stopped() -> None:
 def test_an_import_gives_up_when_there_is_no_progress_for_long() -> None:
     cluster = Cluster([])
     cluster.silent = True
-    with pytest.raises(ImportStopped, match=f"no progress for {PATIENCE_S:g} s: no majority"):
+    with pytest.raises(ImportStopped, match=f"no progress for {STALL_TIMEOUT_S:g} s: no majority"):
         run(cluster)
 
 
@@ -131,15 +133,17 @@ class Queueing(Cluster):
         """How long each command has waited behind others, on the virtual clock."""
         self._nursery, self._distance_s, self._free_at = nursery, distance_s, 0.0
 
-    def begin(self, command: bytes, deadline_s: float = 30, callback: Callable[[Pending], None] | None = None) -> Pending:
-        pending, now = Pending(command, 0, callback), trio.current_time()
+    def begin(
+        self, command: bytes, deadline_s: float = 30, callback: Callable[[PendingCommand], None] | None = None
+    ) -> PendingCommand:
+        pending, now = PendingCommand(command, 0, callback), trio.current_time()
         pending.result, pending.index, pending.place, pending.chain = self._apply(command), self.index, 0, b""
         self.waits.append(max(0.0, self._free_at - now))
         self._free_at = now + self.waits[-1] + self.SERVICE_S
         self._nursery.start_soon(self._answer, pending, self._free_at + self._distance_s)
         return pending
 
-    async def _answer(self, pending: Pending, at: float) -> None:
+    async def _answer(self, pending: PendingCommand, at: float) -> None:
         await trio.sleep_until(at)
         pending.settle()
 

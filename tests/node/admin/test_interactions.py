@@ -23,7 +23,7 @@ from pyarrow import parquet
 
 from node.admin import interactions
 from node.admin.earlier_imports import earlier_rows
-from node.admin.interactions import InteractionFile, Reading, Survey
+from node.admin.interactions import InteractionFile, ReadOptions, Survey
 from node.admin.tables.cells import MISSING
 from node.admin.tables.readers import Format
 from node.admin.tables.source import UnreadableTable, zstd
@@ -43,7 +43,7 @@ def read(tmp_path_factory):
         columns = {role: options.pop(role, None) for role in ("user", "item", "value", "rating", "time", "title")}
         form = Format(**{name: options.pop(name, None) for name in Format.__slots__})
         with ExitStack() as stack:
-            found = Survey(InteractionFile(path, Reading(columns, form, **options), stack), stack)
+            found = Survey(InteractionFile(path, ReadOptions(columns, form, **options), stack), stack)
             rows = [row for chunk in found.rows.chunks() for row in chunk]
         assert len(rows) == found.rows.count
         return found, rows
@@ -354,11 +354,11 @@ def test_an_earlier_releases_reading_has_the_hash_that_it_gave(read, tmp_path):
     (tmp_path / "f").write_text("\ufeffuser;item;count\n401.0; 7;12.000\nNULL;8;1\n1;;1\n1;2\n5;6;0.5\n")
     (tmp_path / "clean").write_text(CLEAN)
     with ExitStack() as stack:
-        assert earlier_rows(tmp_path / "f", Reading(), stack).source == (
+        assert earlier_rows(tmp_path / "f", ReadOptions(), stack).source == (
             "rows/3fa5ce419a73ab9f71d5805c6e7877a7bbbd6e1473332cf8955eef75aaa32050"
         )
-        assert earlier_rows(tmp_path / "clean", Reading(), stack).source == read(CLEAN)[0].rows.source
-        assert earlier_rows(tmp_path / "f", Reading(min_rating=3), stack) is None
+        assert earlier_rows(tmp_path / "clean", ReadOptions(), stack).source == read(CLEAN)[0].rows.source
+        assert earlier_rows(tmp_path / "f", ReadOptions(min_rating=3), stack) is None
 
 
 @pytest.mark.slow
@@ -371,7 +371,7 @@ def test_memory_does_not_grow_with_the_rows(tmp_path, monkeypatch):
         )
         tracemalloc.start()
         with ExitStack() as stack:
-            assert Survey(InteractionFile(tmp_path / "f", Reading({"time": "t"}), stack), stack).rows.count == count
+            assert Survey(InteractionFile(tmp_path / "f", ReadOptions({"time": "t"}), stack), stack).rows.count == count
         peaks.append(tracemalloc.get_traced_memory()[1])
         tracemalloc.stop()
     assert peaks[1] - peaks[0] < 100_000 * 20, "a row in memory needs over 100 bytes"

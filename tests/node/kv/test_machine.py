@@ -8,8 +8,19 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node.kv import KvMachine, append, cas, get, put
-from node.kv.machine import BAD, FULL, LONG_MISMATCH, MAX_KEY, MAX_RETURNED, MAX_VALUE, MISMATCH, OK, PUT, _value_at
-from node.kv.snapshots import CHUNK
+from node.kv.machine import (
+    BAD,
+    FULL,
+    LONG_MISMATCH,
+    MAX_KEY_BYTES,
+    MAX_RETURNED_BYTES,
+    MAX_VALUE_BYTES,
+    MISMATCH,
+    OK,
+    PUT,
+    _value_at,
+)
+from node.kv.snapshots import CHUNK_BYTES
 from node.machine import QueryError
 
 _key = st.sampled_from([b"", b"a", b"b", b"\x00\xff"])
@@ -60,11 +71,11 @@ def test_a_missing_key_differs_from_an_empty_value() -> None:
 
 def test_an_append_that_would_make_a_value_too_long_changes_nothing() -> None:
     machine = KvMachine()
-    machine.apply([put(b"a", bytes(MAX_VALUE - 1)), append(b"a", b"x")])
+    machine.apply([put(b"a", bytes(MAX_VALUE_BYTES - 1)), append(b"a", b"x")])
     before = machine.digest()
     code, reason = msgpack.unpackb(machine.apply([append(b"a", b"y")])[0])
     assert (code, machine.digest()) == (FULL, before)
-    assert str(MAX_VALUE) in reason
+    assert str(MAX_VALUE_BYTES) in reason
 
 
 @pytest.mark.parametrize(
@@ -79,8 +90,8 @@ def test_an_append_that_would_make_a_value_too_long_changes_nothing() -> None:
         (msgpack.packb([1, "a", b"b"]), "key"),
         (msgpack.packb([1, b"a", 7]), "value"),
         (msgpack.packb([3, b"a", 7, b"b"]), "expected value"),
-        (put(bytes(MAX_KEY + 1), b""), "at most 1024"),
-        (put(b"a", bytes(MAX_VALUE + 1)), "at most 1048576"),
+        (put(bytes(MAX_KEY_BYTES + 1), b""), "at most 1024"),
+        (put(b"a", bytes(MAX_VALUE_BYTES + 1)), "at most 1048576"),
         (b"\x91" * 5000, "array"),
     ],
 )
@@ -118,11 +129,11 @@ def test_equal_contents_have_equal_digests_whatever_was_written_before(rows: lis
 
 def test_a_snapshot_with_long_values_has_chunks_of_limited_size() -> None:
     machine = KvMachine()
-    machine.apply([put(b"%d" % n + bytes(MAX_KEY - 1), bytes([n]) * MAX_VALUE) for n in range(3)])
+    machine.apply([put(b"%d" % n + bytes(MAX_KEY_BYTES - 1), bytes([n]) * MAX_VALUE_BYTES) for n in range(3)])
     machine.apply([put(b"s%d" % n, b"") for n in range(3000)])
     chunks = machine.snapshot()
     assert len(chunks) > 3
-    assert max(map(len, chunks)) <= CHUNK
+    assert max(map(len, chunks)) <= CHUNK_BYTES
     other = KvMachine()
     other.restore(chunks)
     assert other.digest() == machine.digest()
@@ -142,8 +153,8 @@ def test_an_invalid_snapshot_is_refused_and_the_old_state_stays(chunk: bytes) ->
 def test_a_failed_compare_and_set_returns_the_value_or_only_its_length_if_it_is_long() -> None:
     machine = KvMachine()
     for length, result in (
-        (MAX_RETURNED, [MISMATCH, bytes(MAX_RETURNED)]),
-        (MAX_RETURNED + 1, [LONG_MISMATCH, MAX_RETURNED + 1]),
+        (MAX_RETURNED_BYTES, [MISMATCH, bytes(MAX_RETURNED_BYTES)]),
+        (MAX_RETURNED_BYTES + 1, [LONG_MISMATCH, MAX_RETURNED_BYTES + 1]),
     ):
         machine.apply([put(b"k", bytes(length))])
         assert msgpack.unpackb(machine.apply([cas(b"k", None, b"x")])[0]) == result

@@ -24,9 +24,9 @@ SHAPE: dict[str, Any] = {"factors": 4, "negatives": 3, "history": 4, "window": 4
 @pytest.fixture(autouse=True)
 def small_portions(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lets a small model take the paths of a large one."""
-    monkeypatch.setattr(store, "PORTION", 64)
-    monkeypatch.setattr("node.ranking.digests.PORTION", 1024)
-    monkeypatch.setattr("node.ranking.snapshots.CHUNK", 1000)
+    monkeypatch.setattr(store, "PORTION_BYTES", 64)
+    monkeypatch.setattr("node.ranking.digests.PORTION_BYTES", 1024)
+    monkeypatch.setattr("node.ranking.snapshots.CHUNK_BYTES", 1000)
     monkeypatch.setattr(slots, "IN_DICTIONARY", 5)
 
 

@@ -18,7 +18,6 @@ from node.protocol import (
     Code,
     Consistency,
     Leader,
-    Missed,
     OpenSession,
     Outcome,
     Pong,
@@ -28,6 +27,7 @@ from node.protocol import (
     SessionOpened,
     StatusRequest,
     Submit,
+    UnreachableMembers,
 )
 from node.replica.clients import MAX_MISSED
 from node.replica.replica import APPLY_BYTES_A_TURN, Settings
@@ -241,9 +241,9 @@ def test_clients_are_told_names_and_addresses_of_members_and_not_how_many_votes_
 def test_a_client_that_invents_members_does_not_displace_a_report_of_an_unreachable_member() -> None:
     bench = Bench()
     bench.core.view.heard = {"n2": bench.now}
-    ask(bench, Missed(["n2"]))
+    ask(bench, UnreachableMembers(["n2"]))
     for number in range(MAX_MISSED + 1):
-        ask(bench, Missed([f"invented{number}"]), "mallory")
+        ask(bench, UnreachableMembers([f"invented{number}"]), "mallory")
     assert bench.replica.status(bench.now)["missed"] == ["n2"]
     assert list(bench.replica.missed) == ["n2"], "invented names use no memory"
 

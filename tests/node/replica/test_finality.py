@@ -21,7 +21,7 @@ from consensus.bft.committee import Committee
 from consensus.bft.signing import vote_statement
 from consensus.bft.timing import Timing
 from consensus.core import EntryKind
-from node.replica.finality import MAX_BLOCKS, NoProof, Proof, Proven, first_index, from_json, prove, to_json, verify
+from node.replica.finality import MAX_BLOCKS, NoProof, Proof, ProofResult, first_index, from_json, prove, to_json, verify
 from sim.faults.byzantine.keys import Notary
 
 NAMES = ("n1", "n2", "n3", "n4")
@@ -266,7 +266,7 @@ def child(parent: Block, round: int, epoch: int = FOUR.epoch) -> Block:
     return block(seal(FOUR, parent, SIGNERS), round, epoch=epoch)
 
 
-def check(path: Sequence[Block], index: int = 1, kind: int = 1, payload: bytes = b"batch") -> Proven:
+def check(path: Sequence[Block], index: int = 1, kind: int = 1, payload: bytes = b"batch") -> ProofResult:
     certificate = seal(FOUR, path[-1], SIGNERS).encode()
     proof = Proof(FOUR.cluster, FOUR.epoch, index, kind, payload, tuple(one.encoded for one in path), certificate)
     return verify(proof, FOUR, Notary(FOUR.members).keyring("a"))

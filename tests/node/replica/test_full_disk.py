@@ -13,7 +13,7 @@ from node.kv import get, put
 from node.protocol import Answer, Code, Consistency, Outcome, Query, Refused
 from node.replica.replica import Settings
 from node.storage.snapshot import snapshot_indexes
-from node.storage.space import PACE
+from node.storage.space import PACE_US
 from sim.virtual.disk.faults import FullDisk
 
 SETTINGS = Settings(snapshot_bytes=1 << 20, snapshot_growth=4096)
@@ -55,7 +55,7 @@ def test_on_a_full_disk_writes_are_refused_until_there_is_space_and_queries_are_
     while not any(type(message) is Outcome for message in alone.said):
         alone.submit(session, seq, put(b"k", b"again"))
         alone.turn()
-        assert alone.now - began < 2 * PACE, "writes are accepted again soon after there is space"
+        assert alone.now - began < 2 * PACE_US, "writes are accepted again soon after there is space"
     assert not alone.replica.status(alone.now)["disk_full"]
 
 
@@ -108,7 +108,7 @@ def test_the_core_is_told_how_much_disk_space_there_is_only_while_it_is_scarce()
     assert bench.core.heard[-2][0] == "disk_space" or ("disk_space", 0) in bench.core.heard
     assert bench.replica.space.full
     bench.disk.lift(full)
-    bench.now += PACE
+    bench.now += PACE_US
     bench.turn()
     assert [job.lane for job in bench.jobs] == [JOURNAL]
     bench.finish_all()

@@ -8,7 +8,7 @@ from replica_bench import Bench
 
 from consensus.core import Refusal, RefusalCode
 from node.kv import KvMachine, cas, get, put
-from node.kv.machine import FAILED, FULL, KEY_COST, OK
+from node.kv.machine import FAILED, FULL, KEY_COST_BYTES, OK
 from node.limits import DEFAULT, Limits
 from node.machine import ApplyFailed
 from node.protocol import Code, OpenSession, Outcome, Refused, SessionOpened, Submit
@@ -122,7 +122,7 @@ def test_a_leader_proposes_its_limits_once_and_those_in_the_log_apply_whatever_t
 
 def test_commands_that_would_exceed_the_limit_of_the_state_are_refused_and_others_are_applied() -> None:
     bench = Bench()
-    room = 2 * (KEY_COST + 1 + 1_000)
+    room = 2 * (KEY_COST_BYTES + 1 + 1_000)
     bench.commit(open_group("n2", 1, ANN), limits_group(Limits(1, 9, 1 << 20, room)))
     session = PLACES
     commands = [put(b"a", bytes(1_000)), put(b"b", bytes(1_000)), put(b"c", b""), put(b"a", b""), put(b"a", bytes(1_000))]

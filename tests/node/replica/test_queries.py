@@ -15,8 +15,8 @@ from consensus.core import NEVER
 from node.kv import append, get
 from node.protocol import Answer, Code, Consistency, Query, QueryRefused
 from node.replica.replica import Settings
-from node.requests.pinned_queries import HOLD
-from node.requests.queries import LONGEST_QUERY, MAX_BLOCKING, OWN, QUERIES_A_TURN
+from node.requests.pinned_queries import HOLD_US
+from node.requests.queries import MAX_BLOCKING, MAX_QUERY_BYTES, OWN, QUERIES_A_TURN
 from node.state.blocks import commands_group
 
 
@@ -67,9 +67,9 @@ def test_a_pinned_query_whose_entry_does_not_come_in_time_is_answered_from_the_n
     bench = leading()
     at = bench.state.applied_index
     assert ask(bench, Query(1, Consistency.ANY, 0, 10_000_000, get(b"k"), at + 3)) == []
-    assert bench.replica.deadline == bench.now + HOLD
+    assert bench.replica.deadline == bench.now + HOLD_US
     bench.commit(commands_group(SESSION, 0, [2], [append(b"k", b"2;")]))
-    bench.now += HOLD - 1
+    bench.now += HOLD_US - 1
     assert said(bench) == []
     bench.now += 1
     (answer,) = said(bench)
@@ -125,7 +125,7 @@ def test_queries_that_any_node_can_answer_are_answered_while_linearizable_ones_w
 
 def test_a_query_that_is_too_long_is_refused() -> None:
     bench = Bench()
-    (refused,) = ask(bench, Query(1, Consistency.ANY, 0, 10_000, bytes(LONGEST_QUERY + 1)))
+    (refused,) = ask(bench, Query(1, Consistency.ANY, 0, 10_000, bytes(MAX_QUERY_BYTES + 1)))
     assert (type(refused), refused.code) == (QueryRefused, Code.BAD_QUERY)
 
 

@@ -11,13 +11,13 @@ from replica_bench import MEMBERS, Bench
 from consensus.core import EntryKind
 from node.effects import Effects
 from node.protocol import Chunk, ChunkRequest, DigestReport, StateOffer, StateWanted
-from node.replica.snapshots import PACE
+from node.replica.snapshots import PACE_US
 from node.state.blocks import open_group
 from node.storage import journal
 from node.storage.journal import segment_numbers
 from node.storage.segment import VERSION, Header
 from node.storage.snapshot import Manifest, make_manifest, snapshot_indexes
-from node.storage.transfer import PIECE_TIMEOUT
+from node.storage.transfer import PIECE_TIMEOUT_US
 
 
 def damaged() -> Bench:
@@ -72,10 +72,10 @@ def test_a_damaged_segment_stays_after_a_snapshot_while_entries_are_missing() ->
 
 def test_a_replica_with_a_new_state_asks_the_leader_for_a_comparison_if_it_knows_one() -> None:
     bench, _ = replaced()
-    bench.now += PACE
+    bench.now += PACE_US
     assert bench.turn().peers == []
     bench.follow("n3")
-    bench.now += PACE
+    bench.now += PACE_US
     assert bench.turn().peers == [("n3", StateWanted(0))]
 
 
@@ -176,10 +176,10 @@ def test_a_fetched_snapshot_replaces_the_state_unless_the_log_reaches_it_while_i
 def test_a_lost_piece_is_requested_again_without_a_search_for_disk_space() -> None:
     bench, (manifest, _) = Bench(), snapshot_of(1)
     leader_offers(bench, manifest)
-    bench.now += PIECE_TIMEOUT
+    bench.now += PIECE_TIMEOUT_US
     effects = bench.turn()
     assert (effects.bulk, effects.jobs) == ([("n2", ChunkRequest(1, 0))], [])
-    assert bench.replica.deadline == bench.now + 2 * PIECE_TIMEOUT
+    assert bench.replica.deadline == bench.now + 2 * PIECE_TIMEOUT_US
 
 
 def test_a_stray_piece_starts_no_repair_of_a_correct_state() -> None:

@@ -19,12 +19,12 @@ from node.kv import KvMachine, get
 from node.protocol import Answer, Consistency, DigestReport, Query, StateWanted
 from node.replica.repair import FILE
 from node.replica.replica import Replica, Settings
-from node.replica.snapshots import PACE
-from node.requests.queries import RETRY
+from node.replica.snapshots import PACE_US
+from node.requests.queries import RETRY_US
 from node.state.blocks import open_group
 from node.state.signed_requests import RequestCheck
 from node.state.state import ReplicatedState
-from node.storage.journal import Journal, Recovered
+from node.storage.journal import Journal, RecoveredJournal
 from sim.virtual.disk.faults import FullDisk
 
 PROMISE = (5, b"promise")
@@ -32,7 +32,7 @@ PROMISE = (5, b"promise")
 
 def test_a_core_is_restored_with_the_promises_after_the_damaged_part_of_its_journal() -> None:
     before = [records.hard_state(1, None), (records.ENTRY, entries(1)[0])]
-    recovered = Recovered(before, after_damage=[records.promise(3, "n2", (3, 4))])
+    recovered = RecoveredJournal(before, after_damage=[records.promise(3, "n2", (3, 4))])
     view = replica_around(RaftCore("n1", THREE, random.Random(1)), recovered).view
     assert (view.term, view.voted_for, view.last_index, view.lost_up_to) == (3, "n2", 1, 4)
 
@@ -40,7 +40,7 @@ def test_a_core_is_restored_with_the_promises_after_the_damaged_part_of_its_jour
 def test_the_lender_that_the_core_names_is_asked_for_its_snapshot_once() -> None:
     bench = Bench()
     assert bench.core_says(lambda out: setattr(out, "lender", "n3")).peers == [("n3", StateWanted(1))]
-    bench.now += PACE  # by now, another request would be sent
+    bench.now += PACE_US  # by now, another request would be sent
     assert bench.core_says(lambda out: None).peers == []
 
 
@@ -188,7 +188,7 @@ def test_a_refused_read_barrier_is_requested_again_and_its_query_is_answered_as_
     assert ask(bench, Query(1, Consistency.LINEARIZABLE, 0, 1_000_000, get(b"k"))) == []
     (first,) = bench.core.asked
     bench.core_says(lambda out: out.refused_reads.append((first, Refusal(RefusalCode.NO_QUORUM, "no quorum"))))
-    bench.now += RETRY
+    bench.now += RETRY_US
     assert bench.turn().clients == []
     _, second = bench.core.asked
     effects = bench.core_says(lambda out: out.reads.append((second, 0)))

@@ -13,7 +13,7 @@ from node.effects import Effects
 from node.kv import KvMachine, get
 from node.protocol import Chunk, ChunkRequest, Code, Consistency, Query, StateOffer, StateWanted
 from node.replica.replica import Settings
-from node.replica.snapshots import PACE, WITNESS_STALL_TIMEOUT
+from node.replica.snapshots import PACE_US, WITNESS_STALL_TIMEOUT_US
 from node.state.state import ReplicatedState, StateCopy
 from node.storage import snapshot, transfer
 from node.storage.compaction import Compaction
@@ -136,7 +136,7 @@ def test_a_snapshot_ahead_of_the_log_is_fetched_only_from_the_lender_that_was_as
 def test_no_other_lender_is_asked_while_the_snapshot_of_the_first_may_still_arrive() -> None:
     bench = Bench()
     borrow(bench, "n2")
-    bench.now += PACE - 1
+    bench.now += PACE_US - 1
     assert borrow(bench, "n3").peers == []
     bench.now += 1
     assert borrow(bench, "n3").peers == [("n3", StateWanted(1))]
@@ -153,7 +153,7 @@ def test_a_replica_takes_a_snapshot_for_a_peer_unless_it_is_shutting_down(stoppi
 
 def test_a_witness_takes_no_snapshot_and_asks_for_one_again_after_a_pause() -> None:
     bench = witness()
-    bench.now += PACE - 1
+    bench.now += PACE_US - 1
     assert not bench.replica._snapshots.is_due(bench.now, "")
     bench.now += 1
     assert bench.turn().peers == [("n2", StateWanted(1))]
@@ -167,7 +167,7 @@ def test_a_witness_fetches_no_snapshot_of_entries_that_it_does_not_know_to_be_co
 def test_a_witness_stores_a_snapshot_of_entries_that_it_has_applied_and_asks_for_no_other_meanwhile() -> None:
     bench = witness()
     hear(bench, "n3", offer_of(2), *snapshot_at(2)[1])
-    bench.now += WITNESS_STALL_TIMEOUT
+    bench.now += WITNESS_STALL_TIMEOUT_US
     assert bench.turn().peers == []
     bench.finish_all()
     assert (bench.replica.snapshot_index, bench.state.applied_index) == (2, 3)

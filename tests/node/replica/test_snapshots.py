@@ -19,7 +19,7 @@ from node.replica.backlog import Backlog
 from node.replica.digests import DigestWatch
 from node.replica.repair import FILE, Repair
 from node.replica.replica import Settings
-from node.replica.snapshots import JOURNAL_A_SNAPSHOT, PACE, STALL_TIMEOUT, SnapshotSchedule, SnapshotSearch
+from node.replica.snapshots import JOURNAL_A_SNAPSHOT, PACE_US, STALL_TIMEOUT_US, SnapshotSchedule, SnapshotSearch
 from node.state.blocks import PLACES, commands_group, open_group
 from node.state.state import ReplicatedState
 from node.storage import snapshot
@@ -499,19 +499,19 @@ def test_the_only_member_asks_nobody_for_a_snapshot() -> None:
 
 def test_the_wait_for_a_first_piece_doubles_after_each_fruitless_round_up_to_a_limit() -> None:
     parts = Parts()
-    assert [tick for tick in range(46) if parts.asks(tick * PACE)] == [0, 1, 3, 5, 9, 13, 21, 29, 37, 45]
+    assert [tick for tick in range(46) if parts.asks(tick * PACE_US)] == [0, 1, 3, 5, 9, 13, 21, 29, 37, 45]
 
 
 def test_the_wait_for_a_first_piece_stays_short_while_the_node_gets_further() -> None:
     parts = Parts()
-    assert all(parts.asks(tick * PACE, above=tick) for tick in range(6))
+    assert all(parts.asks(tick * PACE_US, above=tick) for tick in range(6))
 
 
 def test_the_wait_for_the_next_piece_begins_when_a_piece_is_seen_to_have_arrived() -> None:
     parts = Parts()
     parts.asks(0)
     parts.fetch_manifest(1)
-    assert [parts.asks(PACE + later) for later in (0, STALL_TIMEOUT - 1, STALL_TIMEOUT)] == [False, False, True]
+    assert [parts.asks(PACE_US + later) for later in (0, STALL_TIMEOUT_US - 1, STALL_TIMEOUT_US)] == [False, False, True]
 
 
 def test_when_a_transfer_has_ended_the_next_request_does_not_wait() -> None:

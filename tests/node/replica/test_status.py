@@ -7,7 +7,7 @@ from replica_bench import MEMBERS, Bench
 from replica_requests import ask
 
 from consensus.core import EntryKind
-from node.protocol import Missed
+from node.protocol import UnreachableMembers
 from node.replica.status import MISSED_US, SILENT_US
 
 
@@ -23,7 +23,7 @@ def test_the_status_shows_the_newest_own_digest() -> None:
 def test_a_member_is_silent_only_after_the_limit_and_is_then_not_also_shown_as_missed() -> None:
     bench = Bench()
     bench.core.view.heard = {"n2": bench.now - SILENT_US, "n3": bench.now - SILENT_US - 1}
-    ask(bench, Missed(["n2", "n3"]))
+    ask(bench, UnreachableMembers(["n2", "n3"]))
     status = bench.replica.status(bench.now)
     assert (status["silent"], status["missed"]) == (["n3"], ["n2"])
 
@@ -31,7 +31,7 @@ def test_a_member_is_silent_only_after_the_limit_and_is_then_not_also_shown_as_m
 @pytest.mark.parametrize(("age", "missed"), [(MISSED_US - 1, ["n2"]), (MISSED_US, [])])
 def test_a_member_is_shown_as_missed_until_the_clients_report_expires(age: int, missed: list[str]) -> None:
     bench = Bench()
-    ask(bench, Missed(["n2"]))
+    ask(bench, UnreachableMembers(["n2"]))
     now = bench.now + age
     bench.core.view.heard = {"n2": now, "n3": now}
     assert bench.replica.status(now)["missed"] == missed

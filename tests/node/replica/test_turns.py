@@ -12,8 +12,8 @@ from replica_requests import ask, full_turn
 from consensus.core import ENTRY_HEADER_SIZE, NEVER, EntryKind, Out, encode_entry
 from node.kv import get, put
 from node.protocol import Consistency, OpenSession, Query, StateWanted, StatusRequest
-from node.replica.backlog import LONG_ENTRY
-from node.replica.digests import LONGEST, PART, PORTION_PAUSE
+from node.replica.backlog import LONG_ENTRY_BYTES
+from node.replica.digests import MAX_WAIT_INTERVALS, PART_WAIT_US, PORTION_PAUSE
 from node.replica.replica import APPLY_BYTES_A_TURN, Settings
 from node.state.blocks import PLACES, commands_group, open_group
 
@@ -69,9 +69,9 @@ def test_no_turn_is_due_while_a_later_entry_waits_for_a_query_and_the_query_for_
     assert bench.state.applied_index == 3
 
 
-@pytest.mark.parametrize(("keys", "intervals"), [(1, 1), (2_000, 3), (9_000, LONGEST)])
+@pytest.mark.parametrize(("keys", "intervals"), [(1, 1), (2_000, 3), (9_000, MAX_WAIT_INTERVALS)])
 def test_a_large_state_is_hashed_over_several_turns_and_compared_less_often(keys: int, intervals: int) -> None:
-    interval = 2_000 * PART // 3
+    interval = 2_000 * PART_WAIT_US // 3
     bench = Bench(Settings(barrier=NEVER, digest=interval, digest_parts=1_000))
     bench.commit(open_group("elsewhere", 1))
     bench.commit(commands_group(PLACES, 0, list(range(1, keys + 1)), [put(b"%d" % key, b"") for key in range(keys)]))
@@ -108,7 +108,12 @@ def test_the_portions_of_a_long_digest_grow_and_no_further_mark_is_proposed_mean
 
 @pytest.mark.parametrize(
     ("size", "output", "waits"),
-    [(LONG_ENTRY, "now", True), (LONG_ENTRY, "records", True), (LONG_ENTRY, "", False), (LONG_ENTRY - 1, "now", False)],
+    [
+        (LONG_ENTRY_BYTES, "now", True),
+        (LONG_ENTRY_BYTES, "records", True),
+        (LONG_ENTRY_BYTES, "", False),
+        (LONG_ENTRY_BYTES - 1, "now", False),
+    ],
 )
 def test_each_long_entry_waits_for_one_turn_if_there_is_something_to_send_or_write(size: int, output: str, waits: bool) -> None:
     bench = Bench()

@@ -10,7 +10,7 @@ import pytest
 from consensus import wire
 from consensus.core import EntryKind, encode_entry
 from node.machine import ApplyFailed
-from node.protocol import Agreed, Code, Submit
+from node.protocol import Code, SharedSettings, Submit
 from node.ranking import ModelSettings, RankingMachine, commands, queries, switching
 from node.requests.writes import WriteBatcher
 from node.state import blocks
@@ -149,5 +149,5 @@ def test_settings_alone_never_switch_a_cluster():
 
 @pytest.mark.parametrize("lines", [1, 40])
 def test_what_an_older_bft_member_says_about_itself_is_understood_at_any_length(lines):
-    said = Agreed(["machine.format=2"] * lines, "127.0.0.1:1 A")
+    said = SharedSettings(["machine.format=2"] * lines, "127.0.0.1:1 A")
     assert wire.decode(wire.encode_for(replace(said, newest_format=3), 5), {wire.kind_of(said)}) == said

@@ -9,16 +9,16 @@ from query_scheduler import ANY, BOUNDED, FRESH, LINEARIZABLE, PACE, ask, confir
 
 from consensus.core import NEVER, Refusal, RefusalCode
 from node.protocol import Code
-from node.requests.pinned_queries import HOLD
+from node.requests.pinned_queries import HOLD_US
 from node.requests.queries import (
-    LONGEST_QUERY,
+    MAX_QUERY_BYTES,
     MAX_RETURNED,
-    MAX_TIMEOUT,
+    MAX_TIMEOUT_US,
     QUERIES_A_TURN,
-    RETRY,
+    RETRY_US,
+    PendingQuery,
     PinnedQueries,
     QueryScheduler,
-    Waiting,
     no_barrier,
 )
 
@@ -118,12 +118,12 @@ def test_a_refused_barrier_is_requested_again_after_a_pause_and_its_queries_keep
     one.add("a", query(2, LINEARIZABLE), 1)
     one.refused(token, Refusal(RefusalCode.NO_QUORUM, "nobody answers"), 2)
     assert one.wants_barrier(3) is None
-    assert one.deadline() == 2 + RETRY
-    again = one.wants_barrier(2 + RETRY)
+    assert one.deadline() == 2 + RETRY_US
+    again = one.wants_barrier(2 + RETRY_US)
     assert again is not None
     one.passed(again, 0)
-    one.caught_up(0, 2 + RETRY)
-    assert ready(one, 2 + RETRY) == [1, 2]
+    one.caught_up(0, 2 + RETRY_US)
+    assert ready(one, 2 + RETRY_US) == [1, 2]
 
 
 def test_without_any_query_barriers_are_requested_at_regular_intervals() -> None:
@@ -145,15 +145,15 @@ def test_a_pinned_query_waits_for_its_entry_but_no_longer_than_the_limit() -> No
     assert (one.pinned.entry, len(one), one.deadline()) == (5, 3, 0), "the first barrier is due at time 0"
     token = one.wants_barrier(100)
     assert token is not None
-    assert one.deadline() == 100 + HOLD
-    one.release(4, 99 + HOLD)
-    assert ready(one, 99 + HOLD, applied=4) == []
-    one.release(5, 99 + HOLD)
-    assert ready(one, 99 + HOLD, applied=5) == [2]
-    one.release(8, 99 + HOLD)
-    assert ready(one, 99 + HOLD, applied=8) == [1], "the state has skipped the entry, as with a snapshot from another node"
-    one.release(8, 100 + HOLD)
-    assert ready(one, 100 + HOLD, applied=8) == [4], "the entry has not come in time"
+    assert one.deadline() == 100 + HOLD_US
+    one.release(4, 99 + HOLD_US)
+    assert ready(one, 99 + HOLD_US, applied=4) == []
+    one.release(5, 99 + HOLD_US)
+    assert ready(one, 99 + HOLD_US, applied=5) == [2]
+    one.release(8, 99 + HOLD_US)
+    assert ready(one, 99 + HOLD_US, applied=8) == [1], "the state has skipped the entry, as with a snapshot from another node"
+    one.release(8, 100 + HOLD_US)
+    assert ready(one, 100 + HOLD_US, applied=8) == [4], "the entry has not come in time"
     assert (one.pinned.entry, one.pinned.due, len(one)) == (NEVER, NEVER, 0)
 
 
@@ -223,7 +223,7 @@ def test_the_refusal_of_a_bounded_query_says_how_old_the_state_is() -> None:
 def test_no_query_waits_longer_than_the_maximum() -> None:
     one = scheduler()
     one.add("a", query(1, LINEARIZABLE, patience=1 << 62), 0)
-    assert len(list(one.give_up(MAX_TIMEOUT))) == 1
+    assert len(list(one.give_up(MAX_TIMEOUT_US))) == 1
 
 
 def test_an_unknown_consistency_is_refused() -> None:
@@ -373,7 +373,7 @@ def test_barriers_that_wait_for_a_state_that_never_comes_are_forgotten_unless_a_
 
 def test_a_query_stays_pinned_when_one_for_an_earlier_entry_is_released() -> None:
     pinned = PinnedQueries()
-    first, second = (Waiting("a", query(entry, ANY, entry=entry), 10 * HOLD, "", 0) for entry in (5, 6))
+    first, second = (PendingQuery("a", query(entry, ANY, entry=entry), 10 * HOLD_US, "", 0) for entry in (5, 6))
     assert pinned.pin(first, 4, 0)
     assert pinned.pin(second, 4, 0)
     assert pinned.release(5, 1) == [first]
@@ -385,8 +385,8 @@ def test_a_query_stays_pinned_when_one_for_an_earlier_entry_is_released() -> Non
 
 def test_a_query_of_exactly_the_maximum_length_is_accepted_and_a_longer_one_is_not() -> None:
     one = scheduler()
-    assert one.add("a", replace(query(1, ANY), query=bytes(LONGEST_QUERY)), 0) is None
-    reply = one.add("a", replace(query(2, ANY), query=bytes(LONGEST_QUERY + 1)), 0)
+    assert one.add("a", replace(query(1, ANY), query=bytes(MAX_QUERY_BYTES)), 0) is None
+    reply = one.add("a", replace(query(2, ANY), query=bytes(MAX_QUERY_BYTES + 1)), 0)
     assert reply is not None
     assert (reply[1].request, reply[1].code) == (2, Code.BAD_QUERY)
     assert ready(one, 0) == [1]

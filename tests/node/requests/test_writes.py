@@ -12,7 +12,7 @@ from node.protocol import Code, OpenSession, Outcome, Refused, Submit
 from node.requests.writes import BLOCK_BYTES, WriteBatcher
 from node.state import blocks
 from node.state.blocks import PLACES, decode_block, encode_block, expire_group, open_group
-from node.state.state import Opened, ReplicatedState
+from node.state.state import OpenedSession, ReplicatedState
 
 COMMAND = append(b"k", b"v")
 SESSION = PLACES
@@ -42,7 +42,7 @@ def submit(batcher: WriteBatcher, seqs: list[int], low: int = 0) -> list[int]:
 
 def answered_openings(batcher: WriteBatcher, state: ReplicatedState) -> list[Any]:
     """Apply the unproposed openings. Returns the connections that get an answer."""
-    opened: list[Opened] = apply(state, *batcher.blocks())
+    opened: list[OpenedSession] = apply(state, *batcher.blocks())
     return [connection for item in opened for connection, _ in batcher.opened(item)]
 
 

@@ -15,7 +15,7 @@ from node.hash_tree import MAX_CHANGED
 from node.limits import Limits
 from node.protocol import Code, Outcome, Refused, SessionOpened
 from node.state.blocks import commands_group
-from node.state.sessions import ROW, SLICE, Sessions
+from node.state.sessions import ROW_BYTES, SLICE, Sessions
 
 _use = st.one_of(
     st.tuples(st.just("open"), st.sampled_from([b"", b"a" * 32, b"b" * 32])),
@@ -23,7 +23,7 @@ _use = st.one_of(
     st.tuples(st.just("expire"), st.integers(0, 9)),
     st.tuples(st.just("reload")),
 )
-SMALL = Limits(sessions=8, results=16 * ROW)
+SMALL = Limits(sessions=8, results=16 * ROW_BYTES)
 """Room for 16 results. A session may always have 2, and is full with 4."""
 
 
@@ -107,7 +107,7 @@ def test_commands_whose_results_do_not_fit_into_memory_are_refused_until_earlier
     assert refused.code == Code.FULL
     assert outcome.seqs + refused.seqs == seqs
     assert len(taken) == len(outcome.seqs)
-    assert table.remembered_bytes() <= limits.results + SLICE * (ROW + 1_000)
+    assert table.remembered_bytes() <= limits.results + SLICE * (ROW_BYTES + 1_000)
     rest = commands_group(name, outcome.seqs[-1], refused.seqs[:5], [b"again"] * 5)
     (outcome,) = table.apply(rest, 3, 0, chain(3), long_results)
     assert isinstance(outcome, Outcome)
@@ -117,7 +117,7 @@ def test_commands_whose_results_do_not_fit_into_memory_are_refused_until_earlier
 
 
 def test_a_session_without_memory_still_applies_the_lowest_unsettled_command() -> None:
-    table, tally = Sessions(Limits(sessions=4, results=40 * ROW)), Tally()
+    table, tally = Sessions(Limits(sessions=4, results=40 * ROW_BYTES)), Tally()
     name = table.open(1, 0, chain(1), 5).session
     apply(table, tally, 2, name, range(2, 40))
     (refused,) = apply(table, tally, 3, name, [50])
@@ -130,7 +130,7 @@ def test_a_session_without_memory_still_applies_the_lowest_unsettled_command() -
 
 
 def test_a_new_session_works_although_others_use_up_the_memory_for_results() -> None:
-    table, tally = Sessions(Limits(sessions=8, results=8 * 3 * ROW)), Tally()
+    table, tally = Sessions(Limits(sessions=8, results=8 * 3 * ROW_BYTES)), Tally()
     greedy = [table.open(1, place, chain(1), 5).session for place in range(7)]
     for index in range(2, 30):
         for name in greedy:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from session_table import CHAIN
 
-from node.state.sessions import SHORT, Session
+from node.state.sessions import SHORT_BYTES, Session
 
 
 def remember(session: Session, *seqs: int) -> None:
@@ -59,7 +59,7 @@ def test_a_page_without_results_does_not_change_the_hash_of_a_session() -> None:
     assert session_with([1, 2, 600]).hash(7) == session_with([1, 2], [600]).hash(7)
 
 
-@pytest.mark.parametrize(("length", "excess"), [(0, 0), (SHORT, 0), (SHORT + 1, 1)])
+@pytest.mark.parametrize(("length", "excess"), [(0, 0), (SHORT_BYTES, 0), (SHORT_BYTES + 1, 1)])
 def test_only_the_bytes_of_a_result_above_the_short_length_are_excess(length: int, excess: int) -> None:
     assert session_with([1], result=bytes(length)).excess == excess
 

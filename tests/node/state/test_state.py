@@ -16,7 +16,7 @@ from node.limits import Limits
 from node.machine import ApplyFailed
 from node.protocol import Code, Outcome, Refused
 from node.state.blocks import PLACES, Group, commands_group, encode_block, expire_group, open_group
-from node.state.state import CHUNK, GENESIS, VERSION, DigestDue, Opened, ReplicatedState, WatchedState, extend_chain
+from node.state.state import CHUNK_BYTES, GENESIS, VERSION, DigestDue, OpenedSession, ReplicatedState, WatchedState, extend_chain
 
 OPEN = open_group("a", 1)
 COMMANDS = commands_group(PLACES, 0, [1], [put(b"key", b"value")])
@@ -63,8 +63,8 @@ def test_places_are_numbered_over_all_groups_of_a_block_and_determine_the_names_
         )
     )
     opened, outcome, other, repeated, new = applied
-    assert isinstance(opened, Opened)
-    assert isinstance(other, Opened)
+    assert isinstance(opened, OpenedSession)
+    assert isinstance(other, OpenedSession)
     assert (opened.origin, opened.message.session, opened.message.chain) == ("a", PLACES, state.chain)
     assert (other.origin, other.message.session) == ("b", PLACES + 3)
     assert [one.places for one in (outcome, repeated, new) if isinstance(one, Outcome)] == [[1, 2], [2], [5]]
@@ -165,7 +165,7 @@ _log = st.lists(st.lists(_group, max_size=4), max_size=12)
 
 
 def said(applied: list) -> list:
-    return [one.message if isinstance(one, Opened) else one for one in applied]
+    return [one.message if isinstance(one, OpenedSession) else one for one in applied]
 
 
 @settings(max_examples=120, deadline=None)
@@ -206,8 +206,8 @@ def test_a_large_session_table_is_divided_into_chunks() -> None:
     misses = [cas(b"k", b"something else", b"x")] * 600  # the session table stores 600 answers of 4 kB each
     state.apply(entry(3, commands_group(PLACES, 0, range(2, 602), misses)))
     chunks = state.snapshot()
-    assert len(state.sessions.dump()) > 2 * CHUNK
-    assert all(len(chunk) <= CHUNK for chunk in chunks)
+    assert len(state.sessions.dump()) > 2 * CHUNK_BYTES
+    assert all(len(chunk) <= CHUNK_BYTES for chunk in chunks)
     other = fresh()
     other.restore(chunks)
     assert other.digest() == state.digest()
@@ -296,7 +296,7 @@ def test_there_is_a_cheaper_query_only_if_the_machine_offers_one() -> None:
 def test_a_group_of_an_unknown_kind_is_skipped() -> None:
     state = fresh()
     (opened,) = state.apply(entry(1, (99, 1, 2, 3, 4), open_group("a", 1)))
-    assert isinstance(opened, Opened)
+    assert isinstance(opened, OpenedSession)
     assert (opened.message.session, state.limits) == (PLACES, fresh().limits)
 
 
@@ -349,7 +349,7 @@ def first_entry(*groups: Group) -> bytes:
 
 def test_groups_from_before_sessions_had_owners_belong_to_the_empty_name() -> None:
     opened, outcome = ReplicatedState(KvMachine()).apply(first_entry(OPEN[:-1], COMMANDS[:-1]))
-    assert isinstance(opened, Opened)
+    assert isinstance(opened, OpenedSession)
     assert opened.owner == ""
     assert isinstance(outcome, Outcome)
 

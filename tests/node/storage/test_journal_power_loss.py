@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node.disk import Op
-from node.storage.journal import Journal, Recovered, merge, read_segments
+from node.storage.journal import Journal, RecoveredJournal, merge, read_segments
 from node.storage.segment import Identity
 from sim.virtual.disk.memory_disk import MemoryDisk
 
@@ -60,7 +60,7 @@ class Node:
         self.journal, recovered = Journal.open(Fused(self.disk, fuse), ME, self.archive, 600)
         self.check(recovered)
 
-    def check(self, recovered: Recovered) -> None:
+    def check(self, recovered: RecoveredJournal) -> None:
         found = [data for _, data in recovered.records]
         assert found == self.truth[: len(found)], "records were reordered or invented, or dropped ones are back"
         assert len(found) >= self.promised, "a record that was reported as durable was lost"

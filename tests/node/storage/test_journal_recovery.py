@@ -21,7 +21,7 @@ from node.storage.journal import (
     JournalForeign,
     JournalMissing,
     JournalVersion,
-    Recovered,
+    RecoveredJournal,
     merge,
     read_segments,
 )
@@ -39,7 +39,7 @@ def fresh(reserve: int = 4096) -> MemoryDisk:
     return disk
 
 
-def restart(disk: MemoryDisk, archive: bool = False, reserve: int = 4096) -> tuple[Journal, Recovered]:
+def restart(disk: MemoryDisk, archive: bool = False, reserve: int = 4096) -> tuple[Journal, RecoveredJournal]:
     disk.restart()
     return Journal.open(disk, ME, archive, reserve)
 
@@ -62,7 +62,7 @@ def files_of(disk: MemoryDisk) -> dict[str, bytes]:
     return {name: disk.read(name) for name in disk.names()}
 
 
-def data_of(recovered: Recovered) -> list[bytes]:
+def data_of(recovered: RecoveredJournal) -> list[bytes]:
     return [data for _, data in recovered.records]
 
 
@@ -76,10 +76,10 @@ def test_torn_bytes_are_counted_up_to_the_last_one_that_is_not_zero(head: bytes,
 def test_records_come_back_in_order_with_their_kinds() -> None:
     disk = fresh()
     journal, recovered = restart(disk)
-    assert recovered == Recovered([], [], 0, 1)
+    assert recovered == RecoveredJournal([], [], 0, 1)
     disk.perform(journal.append([(1, b"a"), (255, b""), (0, b"c" * 70000)])[0])
     disk.perform(journal.append([(2, b"d")])[0])
-    assert restart(disk)[1] == Recovered([(1, b"a"), (255, b""), (0, b"c" * 70000), (2, b"d")], [], 0, 2)
+    assert restart(disk)[1] == RecoveredJournal([(1, b"a"), (255, b""), (0, b"c" * 70000), (2, b"d")], [], 0, 2)
 
 
 def test_an_empty_folder_is_refused_as_a_wiped_disk_and_not_used_as_an_empty_journal() -> None:

@@ -17,7 +17,7 @@ from node.storage.segment import (
     BATCH_MAGIC,
     MAGIC,
     MAX_INIT_BYTES,
-    MAX_PAYLOAD,
+    MAX_PAYLOAD_BYTES,
     VERSION,
     Header,
     Identity,
@@ -71,7 +71,7 @@ def test_a_header_with_malformed_names_is_not_intact_although_its_crc_is_correct
 
 
 def test_a_batch_is_refused_if_its_records_together_exceed_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(segment, "MAX_PAYLOAD", 30)
+    monkeypatch.setattr(segment, "MAX_PAYLOAD_BYTES", 30)
     encode_batch([(7, bytes(10)), (7, bytes(10))], 1, 0, 0, 0)
     with pytest.raises(ValueError, match="a batch of 31 bytes does not fit"):
         encode_batch([(7, bytes(10)), (7, bytes(11))], 1, 0, 0, 0)
@@ -198,7 +198,7 @@ def test_the_error_names_the_record_that_has_4_gib() -> None:
         return Long()
 
     with pytest.raises(ValueError, match="a record of kind 2 does not fit"):
-        encode_batch([(1, pretending(MAX_PAYLOAD)), (2, pretending(MAX_PAYLOAD + 1))], 1, 0, 0, 0)
+        encode_batch([(1, pretending(MAX_PAYLOAD_BYTES)), (2, pretending(MAX_PAYLOAD_BYTES + 1))], 1, 0, 0, 0)
 
 
 @pytest.mark.parametrize(("magic", "seed", "count"), [(BATCH_MAGIC, SEED, 1), (b"else", SEED, 0), (BATCH_MAGIC, SEED ^ 1, 0)])

@@ -20,8 +20,8 @@ from node.storage.disk_contents import read_disk
 from node.storage.journal import Journal
 from node.storage.segment import Identity
 from node.storage.snapshot import (
-    MAX_CHUNK,
-    MAX_MANIFEST,
+    MAX_CHUNK_BYTES,
+    MAX_MANIFEST_BYTES,
     SPARE,
     Assembly,
     Manifest,
@@ -135,7 +135,7 @@ def test_decoding_an_invalid_manifest_raises_snapshot_corrupt(data: bytes) -> No
 
 def test_chunks_that_no_reader_would_accept_are_refused_when_written() -> None:
     with pytest.raises(ValueError, match="chunk 1 has"):
-        manifest_at(7, [b"", bytes(MAX_CHUNK + 1)])
+        manifest_at(7, [b"", bytes(MAX_CHUNK_BYTES + 1)])
     with pytest.raises(ValueError, match="not those of the manifest"):
         write_ops(manifest_at(7), CHUNKS[:2])
     with pytest.raises(ValueError, match="32 bytes"):
@@ -201,7 +201,7 @@ def test_a_wrong_piece_is_refused_and_stays_wanted() -> None:
         assembly.add(0, manifest_at(8).encode())
     assert assembly.wanted == 0
     assembly.add(0, source[0])
-    for wrong in (b"", source[1][:-1], source[1][:-1] + b"?", bytes(MAX_CHUNK + 1)):
+    for wrong in (b"", source[1][:-1], source[1][:-1] + b"?", bytes(MAX_CHUNK_BYTES + 1)):
         with pytest.raises(SnapshotCorrupt, match="piece 1"):
             assembly.add(1, wrong)
     assert assembly.wanted == 1
@@ -237,9 +237,9 @@ def test_random_bytes_are_refused_as_a_manifest(data: bytes) -> None:
 
 def test_a_manifest_above_the_limit_is_neither_made_nor_accepted_from_a_peer(monkeypatch: pytest.MonkeyPatch) -> None:
     manifest = manifest_at(7)
-    monkeypatch.setattr("node.storage.snapshot.MAX_MANIFEST", len(manifest.encode()))
+    monkeypatch.setattr("node.storage.snapshot.MAX_MANIFEST_BYTES", len(manifest.encode()))
     assert Assembly(manifest_at(7).meta, ME).add(0, manifest.encode())
-    monkeypatch.setattr("node.storage.snapshot.MAX_MANIFEST", len(manifest.encode()) - 1)
+    monkeypatch.setattr("node.storage.snapshot.MAX_MANIFEST_BYTES", len(manifest.encode()) - 1)
     with pytest.raises(ValueError, match="use longer chunks"):
         manifest_at(7)
     with pytest.raises(SnapshotCorrupt, match="the limit is"):
@@ -257,7 +257,7 @@ def test_a_manifest_above_the_limit_is_neither_made_nor_accepted_from_a_peer(mon
         ("chain", bytes(31)),
         ("members", (1,)),
         ("sizes", (-1, 0, 0)),
-        ("sizes", (MAX_CHUNK + 1, 0, 0)),
+        ("sizes", (MAX_CHUNK_BYTES + 1, 0, 0)),
         ("hashes", (bytes(32),)),
     ],
 )
@@ -274,17 +274,17 @@ def test_the_error_about_a_malformed_manifest_that_matches_its_root_names_the_fi
 
 
 def test_a_chunk_of_exactly_the_maximum_length_is_accepted() -> None:
-    assert manifest_at(7, chunks=[bytes(MAX_CHUNK)]).sizes == (MAX_CHUNK,)
+    assert manifest_at(7, chunks=[bytes(MAX_CHUNK_BYTES)]).sizes == (MAX_CHUNK_BYTES,)
 
 
 def test_a_manifest_of_exactly_the_maximum_length_is_read_and_a_longer_one_is_not() -> None:
     long = replace(manifest_at(7), cluster="c" * (1 << 16))
-    longest = replace(long, cluster=long.cluster + "c" * (MAX_MANIFEST - len(long.encode())))
+    longest = replace(long, cluster=long.cluster + "c" * (MAX_MANIFEST_BYTES - len(long.encode())))
     disk = MemoryDisk()
     disk.perform(snapshot.write_ops(longest, CHUNKS))
-    assert len(snapshot.pieces(disk, 7)[0]) == MAX_MANIFEST
-    overwrite(disk, snapshot_name(7), 10, (MAX_MANIFEST + 1).to_bytes(4, "little"), "test")
-    with pytest.raises(SnapshotCorrupt, match=f"offset 10: a manifest of {MAX_MANIFEST + 1} bytes"):
+    assert len(snapshot.pieces(disk, 7)[0]) == MAX_MANIFEST_BYTES
+    overwrite(disk, snapshot_name(7), 10, (MAX_MANIFEST_BYTES + 1).to_bytes(4, "little"), "test")
+    with pytest.raises(SnapshotCorrupt, match=f"offset 10: a manifest of {MAX_MANIFEST_BYTES + 1} bytes"):
         snapshot.pieces(disk, 7)
 
 

@@ -11,7 +11,7 @@ from node.storage.compaction import Compaction
 from node.storage.durability_gate import SCARCE, Gate
 from node.storage.journal import SPARE, Journal, read_segments, segment_name
 from node.storage.segment import BATCH_HEADER_SIZE, Identity
-from node.storage.space import PACE, Space
+from node.storage.space import PACE_US, Space
 from sim.virtual.disk.memory_disk import MemoryDisk
 
 ME = Identity("feed", "n1")
@@ -208,7 +208,7 @@ def test_space_is_requested_again_one_pace_after_it_became_limited_unless_it_has
     parts = Parts(free=0)
     parts.look(now=5)
     parts.look(now=100)
-    assert parts.compaction.deadline == 5 + PACE
+    assert parts.compaction.deadline == 5 + PACE_US
     parts.disk.left = PLENTY
     parts.gate.reserve(parts.effects)
     parts.finish_jobs()

@@ -9,7 +9,16 @@ from node.disk import Remove, Truncate
 from node.protocol import Chunk, ChunkRequest
 from node.storage.segment import Identity
 from node.storage.snapshot import Manifest, SnapshotCorrupt, make_manifest, snapshot_name, write_ops
-from node.storage.transfer import FETCHING, OPENING, PIECE_TIME, PIECE_TIMEOUT, SERVED_BYTES, SERVED_EVERY, STALLED, Transfer
+from node.storage.transfer import (
+    FETCHING_US,
+    OPENING_BYTES,
+    PIECE_TIME,
+    PIECE_TIMEOUT_US,
+    SERVED_BYTES,
+    SERVED_EVERY_US,
+    STALLED,
+    Transfer,
+)
 from sim.virtual.disk.memory_disk import MemoryDisk
 
 ME = Identity("c", "me")
@@ -70,22 +79,22 @@ def test_a_piece_that_does_not_come_is_asked_for_again_after_a_while() -> None:
     _, meta, _ = source()
     here = receiver()
     first = here.fetch("you", meta, 0)
-    assert here.deadline == PIECE_TIMEOUT
-    assert here.timeout(PIECE_TIMEOUT - 1) == []
-    assert here.timeout(PIECE_TIMEOUT) == first
-    assert here.deadline == 3 * PIECE_TIMEOUT, "the link may be slow, so the next wait is twice as long"
+    assert here.deadline == PIECE_TIMEOUT_US
+    assert here.timeout(PIECE_TIMEOUT_US - 1) == []
+    assert here.timeout(PIECE_TIMEOUT_US) == first
+    assert here.deadline == 3 * PIECE_TIMEOUT_US, "the link may be slow, so the next wait is twice as long"
 
 
 def test_the_wait_for_a_piece_adapts_to_the_speed_of_the_link() -> None:
     far, meta, _ = source()
     here = receiver()
     here.fetch("you", meta, 0)
-    here.timeout(PIECE_TIMEOUT)
-    now = 5 * PIECE_TIMEOUT
+    here.timeout(PIECE_TIMEOUT_US)
+    now = 5 * PIECE_TIMEOUT_US
     here.receive("you", served(far, ChunkRequest(9, 0)), now)
-    assert here.deadline == now + 2 * 5 * PIECE_TIMEOUT
+    assert here.deadline == now + 2 * 5 * PIECE_TIMEOUT_US
     here.receive("you", served(far, ChunkRequest(9, 1)), now + 1)
-    assert here.deadline == now + 1 + PIECE_TIMEOUT
+    assert here.deadline == now + 1 + PIECE_TIMEOUT_US
 
 
 @pytest.mark.parametrize("returns", ["you", "another"])
@@ -95,14 +104,14 @@ def test_after_an_outage_the_next_offer_is_answered_at_once_and_the_waits_are_sh
     here.fetch("you", meta, 0)
     here.receive("you", served(far, ChunkRequest(9, 0)), 1)
     now = 1
-    while now < 60 * PIECE_TIMEOUT:
+    while now < 60 * PIECE_TIMEOUT_US:
         now = here.deadline
         here.timeout(now)
-    now += PIECE_TIMEOUT // 2
+    now += PIECE_TIMEOUT_US // 2
     assert here.fetch(returns, meta, now) == [(returns, ChunkRequest(9, 1))]
-    assert here.deadline == now + PIECE_TIMEOUT
+    assert here.deadline == now + PIECE_TIMEOUT_US
     here.receive(returns, served(far, ChunkRequest(9, 1)), now + 5)
-    assert here.deadline == now + 5 + PIECE_TIMEOUT, "the outage does not count as a slow link"
+    assert here.deadline == now + 5 + PIECE_TIMEOUT_US, "the outage does not count as a slow link"
 
 
 def test_repeated_late_and_foreign_pieces_change_nothing() -> None:
@@ -183,8 +192,8 @@ def test_if_peers_may_be_byzantine_each_of_them_gets_a_limited_number_of_bytes_i
     assert 8 <= sum(given) <= 9
     assert given == sorted(given, reverse=True)
     assert far.serve("modest", request, 5) is not None
-    assert far.serve("greedy", request, 4 + SERVED_EVERY) is None
-    assert far.serve("greedy", request, 5 + SERVED_EVERY) is not None
+    assert far.serve("greedy", request, 4 + SERVED_EVERY_US) is None
+    assert far.serve("greedy", request, 5 + SERVED_EVERY_US) is not None
 
 
 def test_requests_for_snapshots_that_do_not_exist_count_towards_that_limit() -> None:
@@ -273,17 +282,17 @@ def test_a_repeated_offer_renews_the_request_only_after_a_long_gap(gap: int, ask
 def test_repeated_offers_do_not_shorten_the_growing_wait_for_a_piece() -> None:
     here = Transfer(MemoryDisk(), ME)
     here.fetch("you", meta(9), 0)
-    here.timeout(PIECE_TIMEOUT)
-    here.fetch("you", meta(9), 2 * PIECE_TIMEOUT)
-    here.timeout(3 * PIECE_TIMEOUT)
-    assert here.deadline == (3 + 4) * PIECE_TIMEOUT
+    here.timeout(PIECE_TIMEOUT_US)
+    here.fetch("you", meta(9), 2 * PIECE_TIMEOUT_US)
+    here.timeout(3 * PIECE_TIMEOUT_US)
+    assert here.deadline == (3 + 4) * PIECE_TIMEOUT_US
 
 
 def test_each_piece_of_the_first_snapshot_protects_it_from_newer_ones_for_one_more_piece_time() -> None:
     here = Transfer(MemoryDisk(), ME, distrust=True)
     here.fetch("you", meta(9), 0)
-    here.receive("you", Chunk(9, 0, 2, manifest(9).encode()), PIECE_TIMEOUT)
-    assert here.fetch("you", meta(9), PIECE_TIMEOUT) == []
+    here.receive("you", Chunk(9, 0, 2, manifest(9).encode()), PIECE_TIMEOUT_US)
+    assert here.fetch("you", meta(9), PIECE_TIMEOUT_US) == []
     assert here.fetch("you", meta(12), STALLED + PIECE_TIME - 1) == []
     assert here.fetch("you", meta(12), STALLED + PIECE_TIME) == [("you", ChunkRequest(12, 0))]
 
@@ -300,7 +309,7 @@ def test_a_trusted_peer_gets_pieces_without_a_limit() -> None:
     assert all(far.serve("you", ChunkRequest(9, LARGE), 0) is not None for _ in range(SERVED_BYTES // len(EXTREMES[1]) + 1))
 
 
-@pytest.mark.parametrize(("indexes", "answered"), [((8, 9), SERVED_BYTES // OPENING), ((9, 9), 100)])
+@pytest.mark.parametrize(("indexes", "answered"), [((8, 9), SERVED_BYTES // OPENING_BYTES), ((9, 9), 100)])
 def test_opening_another_snapshot_counts_towards_the_limit_of_a_peer(indexes: tuple[int, int], answered: int) -> None:
     far = Transfer(disk_with(8, 9), ME, distrust=True)
     assert sum(far.serve("you", ChunkRequest(index, EMPTY), 0) is not None for index in indexes * 50) == answered
@@ -318,8 +327,8 @@ def test_a_peer_counts_as_fetching_for_a_while_after_it_got_a_piece(bft: bool) -
     far = Transfer(disk_with(9), ME, distrust=bft)
     far.serve("you", ChunkRequest(9, 0), 5)
     far.serve("you", ChunkRequest(7, 0), 6)  # does not exist
-    assert far.fetched_by_peers(4 + FETCHING) == {9}
-    assert far.fetched_by_peers(5 + FETCHING) == set()
+    assert far.fetched_by_peers(4 + FETCHING_US) == {9}
+    assert far.fetched_by_peers(5 + FETCHING_US) == set()
 
 
 def test_a_corrupt_snapshot_is_noted_as_damage_and_a_missing_one_changes_nothing() -> None:

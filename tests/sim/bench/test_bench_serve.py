@@ -17,7 +17,7 @@ from sim.bench import workers
 from sim.bench.loads import Load, LoadRecorder
 from sim.bench.serve import generator, results
 from sim.bench.serve.generator import DEGRADED, Stream
-from sim.bench.serve.results import DARK, NUMPY, OWN, SAME, SINGLE, Limit, Run, Serving
+from sim.bench.serve.results import DARK, NUMPY, OWN, SAME, SINGLE, Limit, Run, ServingResults
 from sim.cli.bench.serve import serve
 
 RUN = Run(OWN, 100, 16, 0, 300.0, 1.0, 2.0, 90, 6, {"status 503": 4}, 1000, 1.0, 0.2, "")
@@ -48,11 +48,11 @@ def test_only_whole_responses_with_the_mark_count_and_waiting_is_latency(monkeyp
 
 def test_the_table_has_ratios_and_names_what_was_not_run() -> None:
     others = [replace(RUN, system=SINGLE, answers_per_s=450.0), replace(RUN, system=SAME, answers_per_s=200.0)]
-    serving = Serving([RUN, *others], [Limit(100, 600.0)])
+    serving = ServingResults([RUN, *others], [Limit(100, 600.0)])
     own, _, same, numpy, limit = serving.closed_rows()
     assert (own[6], same[3:5], numpy[2], limit[3:5]) == ("10.0%", ("1.50", "2.25"), "not run", ("0.50", "0.75"))
     assert not serving.problems()
-    assert len(Serving([replace(RUN, counted=0, learned_per_s=0)]).problems()) == 2
+    assert len(ServingResults([replace(RUN, counted=0, learned_per_s=0)]).problems()) == 2
 
 
 def test_a_file_that_is_no_such_result_is_refused(tmp_path: Path) -> None:
@@ -70,7 +70,7 @@ def test_all_systems_are_measured_and_the_page_is_written(tmp_path: Path, monkey
     small = ["--items", "500", "--rate", "100", "--seconds", "0.2", "--repeat", "1", "--folder", str(tmp_path)]
     done = CliRunner().invoke(serve, [*small, "--page", str(page), "--out", str(out), "--json"], catch_exceptions=False)
     assert "runs" in done.stdout, done.output
-    serving = Serving.read(json.loads(done.stdout))
+    serving = ServingResults.read(json.loads(done.stdout))
     assert {(run.system, run.connections) for run in serving.runs} == {
         *((system, connections) for system in (OWN, SINGLE, SAME, NUMPY) for connections in (1, 16)),
         (OWN, 0), (SAME, 0), (DARK, 0),

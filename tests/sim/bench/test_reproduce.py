@@ -11,8 +11,8 @@ import pytest
 from click.testing import CliRunner
 
 from sim.bench.reproduce import elections, geography, partitions, regions
-from sim.bench.reproduce.comparison import Comparison, Tolerance, near
-from sim.bench.reproduce.elections import Published, Setup, run_trial, run_trials
+from sim.bench.reproduce.comparison import Reproduction, Tolerance, near
+from sim.bench.reproduce.elections import PublishedFigure, Setup, run_trial, run_trials
 from sim.bench.reproduce.regions import Spread
 from sim.cli.bench.reproduce import reproduce
 
@@ -37,7 +37,7 @@ def test_equal_seeds_give_equal_results() -> None:
 
 
 def test_a_result_that_differs_from_the_published_one_is_reported() -> None:
-    rows, _ = elections.reproduce(1, {Setup(150, 200, 20): [Published("median", "20", near(20, 0.2))]})
+    rows, _ = elections.reproduce(1, {Setup(150, 200, 20): [PublishedFigure("median", "20", near(20, 0.2))]})
     assert [row.verdict for row in rows] == ["NO", "NO"]
     wrong = replace(PAIR, published_ms=50)
     rows = regions.reproduce(1, geography.computed(), [wrong], turns=1)
@@ -92,7 +92,7 @@ def test_the_curves_do_not_count_trials_without_a_leader_as_elections() -> None:
 
 
 def test_the_exit_code_is_one_only_if_a_difference_has_no_explanation(monkeypatch: pytest.MonkeyPatch) -> None:
-    row = Comparison("partitions", "chain", "with pre-votes", "1", 5.0, Tolerance(0, 2))
+    row = Reproduction("partitions", "chain", "with pre-votes", "1", 5.0, Tolerance(0, 2))
     for reason, code in (("", 1), ("because", 0)):
         monkeypatch.setattr(partitions, "reproduce", lambda seed, why=reason: [replace(row, reason=why)])
         result = CliRunner().invoke(reproduce, ["partitions", "--json"])
@@ -113,6 +113,6 @@ def test_plot_is_refused_unless_the_elections_are_reproduced(tmp_path: Path) -> 
 def test_slower_elections_with_pre_votes_count_as_explained_only_if_quicker_disks_make_up_for_them(
     with_quick_disks: int, verdict: str
 ) -> None:
-    figure = Published("worst", "100", near(100, 0.2))
+    figure = PublishedFigure("worst", "100", near(100, 0.2))
     rows = elections.compare(Setup(12, 24, 1), figure, [100], [200], lambda setup: [with_quick_disks])
     assert [row.verdict for row in rows] == ["yes", verdict]

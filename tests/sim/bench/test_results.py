@@ -18,7 +18,7 @@ from sim.bench.loads import Load, LoadRecorder, Usage
 from sim.bench.page import plot
 from sim.bench.results import Run, Setting, compare, figures, parse_runs, summarise
 from sim.bench.statistics import mean_interval, paired_ratio, percentile, ratio
-from sim.bench.systems.system import BenchError, Measured
+from sim.bench.systems.system import BenchError, LoadResults
 from sim.bench.targets import ALONE, BUNDLED_DARK, MANY_UPDATES, TARGETS, Target, bft_costs
 from sim.cli.bench import command
 
@@ -31,7 +31,7 @@ def make_run(system: str = "raft", load: Load = MANY_UPDATES, repetition: int = 
     recorder.due(0.0)
     for number in range(100):
         recorder.finish(0.0, (number + 1) / 1000)
-    run = summarise(replace(SETTING, system=system), load, repetition, 1.0, Measured(recorder, USAGE))
+    run = summarise(replace(SETTING, system=system), load, repetition, 1.0, LoadResults(recorder, USAGE))
     return replace(run, per_s=per_s, p99_ms=1e6 / per_s, p50_ms=1e5 / per_s)
 
 
@@ -55,7 +55,7 @@ def test_a_run_without_an_acknowledgement_is_an_error_with_the_reason() -> None:
     recorder = LoadRecorder(Load(1), 0.0, 0.0, 1.0)
     recorder.finish(0.0, 0.5, "no leader")
     with pytest.raises(BenchError, match="within 1 s; 1 times: no leader"):
-        summarise(SETTING, Load(1), 1, 1.0, Measured(recorder, USAGE))
+        summarise(SETTING, Load(1), 1, 1.0, LoadResults(recorder, USAGE))
 
 
 def test_a_summary_contains_percentiles_and_the_processor_time_of_client_servers_and_others() -> None:
@@ -126,7 +126,7 @@ def test_an_outage_that_outlasts_its_load_is_named(last: float, warned: bool) ->
     recorder = LoadRecorder(load, 0.0, 0.0, 1.0)
     for now in (0.1, 0.2, 0.3, 0.4, last):
         recorder.finish(0.0, now)
-    run = summarise(SETTING, load, 1, 1.0, Measured(recorder, USAGE))
+    run = summarise(SETTING, load, 1, 1.0, LoadResults(recorder, USAGE))
     assert any("had not ended" in line for line in page.warnings([run])) is warned
 
 

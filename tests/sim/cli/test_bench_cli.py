@@ -15,7 +15,7 @@ from script_inside import run_inside
 from sim.bench import throughput, workers
 from sim.bench.loads import READ, Load, LoadRecorder, Usage
 from sim.bench.systems import system as systems
-from sim.bench.systems.system import BenchError, Measured, Missing, Servers
+from sim.bench.systems.system import BenchError, LoadResults, Missing, Servers
 from sim.bench.throughput import Contender
 from sim.cli.bench import command, measurement
 from sim.cli.bench import throughput as throughput_command
@@ -114,13 +114,13 @@ def fake_system(fails_at: int) -> throughput.Open:
         def first_write(self) -> None:
             pass
 
-        def measure(self, load: Load, warm_up: float, seconds: float) -> Measured:
+        def measure(self, load: Load, warm_up: float, seconds: float) -> LoadResults:
             recorder = LoadRecorder(load, 0.0, 0.0, seconds)
             recorder.due(0.0)
             if load.in_flight != fails_at:
                 recorder.finish(0.0, 0.01)
             recorder.give_up()
-            return Measured(recorder, Usage(0.1, (0.1,), 1.8))
+            return LoadResults(recorder, Usage(0.1, (0.1,), 1.8))
 
     return lambda folder, nodes, size: nullcontext(FakeSystem())
 
@@ -131,7 +131,7 @@ def missing(folder: Path, nodes: int, size: int) -> NoReturn:
 
 def test_there_are_fewer_large_values_so_that_they_fit_into_memory() -> None:
     assert systems.keys_for(1) == systems.keys_for(256) == systems.KEYS
-    assert systems.keys_for(60_000) * 60_000 <= systems.MAX_READY
+    assert systems.keys_for(60_000) * 60_000 <= systems.MAX_READY_BYTES
     throughput.check_bytes(279, 60_000)
     with pytest.raises(BenchError, match="280 updates of 60000 bytes"):
         throughput.check_bytes(280, 60_000)

@@ -46,7 +46,7 @@ def test_a_run_is_played_back_with_its_cuts_leaders_and_requests(run: Path) -> N
 
 
 def test_a_long_run_has_a_limited_number_of_frames(run: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(recording, "MOST_FRAMES", 20)
+    monkeypatch.setattr(recording, "MAX_FRAMES", 20)
     frames = play_back(run).latest(10_000)
     assert 18 <= len(frames) <= 22
     assert {"n1", "n3", "n5"} <= set(map(leader, frames))

@@ -20,7 +20,7 @@ from sim.drill.judge import check_reads, faults_without_effect, inactive_byzanti
 from sim.drill.live import Live
 from sim.faults.effects import LinkEffects
 from sim.faults.shapes import Pair
-from sim.scenario.scenario import FaultPlan, ScenarioError, deal
+from sim.scenario.scenario import ScenarioError, ScenarioFault, deal
 from sim.scenario.targets import Undrawable, directions
 from sim.virtual.cluster import Machine
 
@@ -115,8 +115,8 @@ def faults(switch: Any, seed: int = 1) -> Faults:
     return Faults(switch, Led(), Live(), seed)  # type: ignore[arg-type]
 
 
-def plan(kind: str, **keys: Any) -> FaultPlan:
-    return FaultPlan(at_s=1, for_s=4, kind=kind, **keys)
+def plan(kind: str, **keys: Any) -> ScenarioFault:
+    return ScenarioFault(at_s=1, for_s=4, kind=kind, **keys)
 
 
 async def test_a_partition_blocks_the_directions_of_its_shape_and_is_healed_after_its_time(
@@ -148,7 +148,7 @@ async def test_a_partition_blocks_the_directions_of_its_shape_and_is_healed_afte
     ],
 )
 async def test_a_fault_counts_as_effective_only_if_data_was_lost_or_delayed(
-    autojump_clock: trio.testing.MockClock, made: FaultPlan, counts: dict[str, int], bit: bool
+    autojump_clock: trio.testing.MockClock, made: ScenarioFault, counts: dict[str, int], bit: bool
 ) -> None:
     made_faults = faults(Switch(counts))
     await made_faults.run(1, made)

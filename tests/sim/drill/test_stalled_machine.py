@@ -22,7 +22,7 @@ from sim.drill.judge import RecordedRun, check_reads, check_record, judge, reaso
 from sim.drill.program import Drill
 from sim.report.html import render
 from sim.scenario import scenario
-from sim.scenario.scenario import Served
+from sim.scenario.scenario import ServiceThreshold
 
 MS = 1000
 S = 1_000_000
@@ -118,7 +118,7 @@ def verdict_of(folder: Path, history: list[Operation], *more: Check, **changed: 
         "writes_unsettled": 0, "writes_begun": 1, "caught_up": True, "behind": [], "surprises": [], "digests": {"n1": []},
     } | changed  # fmt: skip
     required = Requirements(min_cuts=1, min_writes_per_s=10, max_progress_ms=1000, min_in_time=0.99, max_recovery_s=2)
-    plan = replace(scenario.load("bridge"), require=required, stop=Served(0.9, 2))
+    plan = replace(scenario.load("bridge"), require=required, stop=ServiceThreshold(0.9, 2))
     plan = replace(plan, faults=plan.faults[:1] * len(facts["faults"]))
     recorded = RecordedRun(facts, history, {}, {}, {})
     outages, availability = write_outages(history, [S], END_US, [5 * S]), rank_availability(history)

@@ -25,7 +25,7 @@ from sim.explore.exhaust.bft_member import PAYLOADS
 from sim.explore.exhaust.node_table import CHANGE, INSTALL, PROPOSAL, READ, RESTART, SILENCE, SNAPSHOT, SYNC, TIMEOUT, bits
 from sim.explore.exhaust.protocol import LATER, NOW, canonical
 from sim.explore.exhaust.scopes import SCOPES, Disk, Scope
-from sim.explore.exhaust.search import Found, Limits, ScopeError, Search
+from sim.explore.exhaust.search import Exploration, Limits, ScopeError, Search
 
 pytestmark = pytest.mark.simulation
 
@@ -285,9 +285,9 @@ def test_after_an_interruption_searches_end_at_once(monkeypatch: pytest.MonkeyPa
 def test_a_scope_that_cannot_be_searched_does_not_hide_the_others(
     monkeypatch: pytest.MonkeyPatch, dies: bool, code: int, said: str
 ) -> None:
-    def search(self: Search, seconds: float) -> Found:
+    def search(self: Search, seconds: float) -> Exploration:
         if self.scope.name == "elections":
-            return Found("elections", 1, True, 0.0)
+            return Exploration("elections", 1, True, 0.0)
         if dies:
             os.kill(os.getpid(), signal.SIGKILL)
         raise ScopeError("n1 cannot be elected")

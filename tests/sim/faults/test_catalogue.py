@@ -12,7 +12,7 @@ import pytest
 from sim.faults.catalogue import ENTRIES, not_in_plans
 from sim.faults.fault import Fault, FaultError, Topology, decode, encode, label
 from sim.virtual.disk.rot import PARTS
-from sim.virtual.environment import Running
+from sim.virtual.environment import ActiveFault
 from sim.virtual.faults import catalogue, load
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.faults.kind import Kind
@@ -83,7 +83,7 @@ def started(seed: int, plan: Plan = PLAN) -> World:
     return world
 
 
-def play(world: World, fault: Fault) -> Running:
+def play(world: World, fault: Fault) -> ActiveFault:
     """Run a fault from beginning to end, and leave time for restarts."""
     running = world.inject(fault)
     world.timeline.run(world.timeline.now + 1_000_000)

@@ -24,7 +24,7 @@ from node.kv import get, put
 from node.protocol import Consistency
 from sim.cli.cluster.status import evidence
 from sim.faults.byzantine.lie_counts import LIES_FILE, Lies, read_lies
-from sim.faults.byzantine.strategy import Own, Send, Strategy
+from sim.faults.byzantine.strategy import ByzantineContext, Send, Strategy
 from sim.local import LocalCluster, adversary, operate
 from sim.local.adversary import LyingNode, make_strategy
 from sim.local.folder import layout
@@ -155,7 +155,7 @@ def test_a_strategy_has_the_key_the_committee_and_the_time_limits_of_its_node(tm
     try:
         core = node.replica.core
         assert isinstance(core, BftCore)
-        own: Own = make_strategy(loaded, core, "equivocate", 7).own
+        own: ByzantineContext = make_strategy(loaded, core, "equivocate", 7).own
         assert (own.node, own.committee, own.timing) == ("n2", cluster.committee(), core.timing)
         signature = own.sign(b"words")
         assert own.keyring.verify("n2", b"words", signature)

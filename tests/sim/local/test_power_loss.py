@@ -94,7 +94,7 @@ def test_a_power_cut_between_a_write_and_its_fsync_loses_no_record_that_was_repo
 
 
 def test_a_trap_releases_the_process_if_the_power_is_not_cut(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("node.io.disk.durability_marks.TRAP_PATIENCE_MS", 20)
+    monkeypatch.setattr("node.io.disk.durability_marks.TRAP_TIMEOUT_MS", 20)
     disk = FileDisk(tmp_path / "data", tmp_path / "platter")
     disk.perform([Create("a"), SyncDirectory()])
     arm_trap(tmp_path / "platter")

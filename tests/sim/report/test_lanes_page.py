@@ -17,7 +17,7 @@ from work import counting_lines
 from sim.check.history import Operation
 from sim.faults.fault import Fault
 from sim.report.facts import RunFacts, Violation
-from sim.report.lanes import SIZE_LIMIT, opening, page, render
+from sim.report.lanes import MAX_PAGE_BYTES, opening, page, render
 from sim.report.story import build_story
 from sim.virtual.trace import Trace
 
@@ -219,7 +219,7 @@ def test_thirty_thousand_moments_fit_in_five_megabytes_with_little_work_for_each
         text = page_of(made)
     assert lines.count < 200 * len(trace.moments)
     assert len(text.encode()) < FIVE_MB
-    assert ('id="left-out"' in text) == (len(note) > 10 and len(text) > SIZE_LIMIT - 10_000)
+    assert ('id="left-out"' in text) == (len(note) > 10 and len(text) > MAX_PAGE_BYTES - 10_000)
 
 
 @pytest.mark.parametrize("limit", [600_000, 300_000, 160_000])

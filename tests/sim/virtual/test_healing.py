@@ -9,7 +9,7 @@ import pytest
 from node.effects import Effects
 from node.protocol import Answer
 from sim.faults.fault import Fault
-from sim.virtual.clients.connection import Connection
+from sim.virtual.clients.connection import SimulatedConnection
 from sim.virtual.final_checks import committed
 from sim.virtual.healing import Healing
 from sim.virtual.oracles.oracle import Violation
@@ -40,7 +40,7 @@ def test_a_divergence_that_was_noticed_and_repaired_does_not_count_as_the_detect
 def test_a_node_may_reply_in_the_turn_that_ends_its_quarantine_but_not_before() -> None:
     world = begun()
     host = world.hosts["n1"]
-    connection = Connection(world.clients[0].name, host)
+    connection = SimulatedConnection(world.clients[0].name, host)
     reply: list[tuple[Any, Any]] = [(connection, Answer(1, 0, b"", None, "stale", b""))]
     host.replica_event("diverged", {"node": "n1", "index": 5, "forked": False})
     host.sender.to_clients(reply)  # made before the finding, in the same turn

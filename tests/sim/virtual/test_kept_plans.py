@@ -12,12 +12,12 @@ import pytest
 
 from consensus.bft.pacemaker import Pacemaker
 from consensus.bft.payload import Payloads
-from consensus.bft.tree import Placed, Tree
+from consensus.bft.tree import Tree, TreeBlock
 from consensus.raft import reads
 from consensus.raft.leader import LeaderState
 from sim.faults.fault import Fault
 from sim.virtual import plan
-from sim.virtual.environment import Running
+from sim.virtual.environment import ActiveFault
 from sim.virtual.result import LIVENESS, OK, RunResult
 from sim.virtual.world import observed
 
@@ -79,7 +79,7 @@ def test_if_it_did_not_step_down_a_leader_that_commits_nothing_would_prevent_an_
     world.timeline.run(1_000_000)
     leader = world.leader()
     dead, hub, *rest = [name for name in world.names if name != leader]
-    fault = Running(world, Fault(-1, "lasting", 0, 0))
+    fault = ActiveFault(world, Fault(-1, "lasting", 0, 0))
 
     def connect(*groups: set[str | None]) -> None:
         world.network.clear()
@@ -122,7 +122,7 @@ def test_without_three_fixes_a_member_would_wait_forever_for_batches_that_are_al
     still waited for these requests, so it timed out in every round in which the others were idle. Each of the last two fixes that
     are disabled here would prevent this alone."""
 
-    def commit(self: Tree, target: Placed) -> list[Placed]:
+    def commit(self: Tree, target: TreeBlock) -> list[TreeBlock]:
         highest = self.last_index
         path = right(self, target)
         # Entries of blocks that can no longer be committed still count.

@@ -10,7 +10,7 @@ import pytest
 
 from consensus.raft.messages import RequestVoteReply
 from sim.faults.fault import Fault
-from sim.virtual.environment import Running
+from sim.virtual.environment import ActiveFault
 from sim.virtual.network import OUTSIDE, Condition, Link
 from sim.virtual.plan import LinkProperties, Plan
 from sim.virtual.streams import Streams
@@ -35,9 +35,9 @@ def sent(world: World, link: Link, count: int = 200, gap: int = 100) -> list[tup
     return seen
 
 
-def laid(world: World, link: Link, kind: str, **more: Any) -> Running:
+def laid(world: World, link: Link, kind: str, **more: Any) -> ActiveFault:
     """Put a fault on a link. Returns the fault, which counts its effects."""
-    by = Running(world, Fault(9, "loss", 0, 0))
+    by = ActiveFault(world, Fault(9, "loss", 0, 0))
     link.lay(Condition(kind, by, Streams(1).fresh("x"), **more))
     return by
 
@@ -54,7 +54,7 @@ def test_a_cut_link_drops_new_messages_and_those_on_their_way_and_the_other_dire
     world = world_of(low=1_000, spread=1)
     there, back = world.network.links["n1", "n2"], world.network.links["n2", "n1"]
     there.send(RequestVoteReply(99, True))
-    by = Running(world, Fault(9, "loss", 0, 0))
+    by = ActiveFault(world, Fault(9, "loss", 0, 0))
     there.cut(by)
     there.cut(by)
     assert sent(world, there, 10) == []

@@ -8,7 +8,7 @@ import pytest
 from consensus import marks
 from node.protocol import Consistency
 from sim.faults.fault import Fault
-from sim.virtual.environment import Running
+from sim.virtual.environment import ActiveFault
 from sim.virtual.plan import Load, Plan
 from sim.virtual.world import World, observed
 
@@ -49,7 +49,7 @@ def test_a_cluster_survives_the_loss_of_its_leader_when_only_the_witness_has_the
     snapshot_bytes: int, retain_bytes: int, mark: str
 ) -> None:
     world, leader, other = begun(snapshot_bytes, retain_bytes)
-    cut = Running(world, Fault(0, "partition", 0, 0, {"shape": "leader-link"}))
+    cut = ActiveFault(world, Fault(0, "partition", 0, 0, {"shape": "leader-link"}))
     for link in (*world.network.between(leader, other), *world.network.between(other, leader)):
         link.cut(cut)
     world.timeline.run(2_500_000)

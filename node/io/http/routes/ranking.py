@@ -38,7 +38,7 @@ from node.io.http.tensors import (
 from node.io.http.wire import HttpError, Response, bad_request, json_response
 from node.protocol import Answer, Consistency
 from node.ranking import commands, queries, switching
-from node.ranking.commands import MAX_BIAS, MAX_ROWS, MAX_TITLE, MAX_VALUE, SERVING, Status
+from node.ranking.commands import MAX_BIAS, MAX_ROWS, MAX_TITLE_BYTES, MAX_VALUE, SERVING, Status
 from node.ranking.ids import Id
 from node.ranking.queries import MAX_CANDIDATES, MAX_EXCLUDED, MAX_SESSION, MODEL, Ranking
 
@@ -419,9 +419,9 @@ async def _upsert(call: Call) -> Response:
 
 def _check_title(title: Any, where: str) -> None:
     # A JSON string can contain half a surrogate pair, which has no UTF-8 encoding.
-    fits = type(title) is str and len(title.encode("utf-8", "surrogatepass")) <= MAX_TITLE
+    fits = type(title) is str and len(title.encode("utf-8", "surrogatepass")) <= MAX_TITLE_BYTES
     if not fits or "\0" in title or any("\ud800" <= letter <= "\udfff" for letter in title):
-        raise bad_request(f"{where} must be a string of at most {MAX_TITLE} bytes in UTF-8, without NUL characters")
+        raise bad_request(f"{where} must be a string of at most {MAX_TITLE_BYTES} bytes in UTF-8, without NUL characters")
 
 
 async def _publish(call: Call) -> Response:

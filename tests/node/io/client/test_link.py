@@ -10,7 +10,7 @@ from trio.testing import MockClock
 from node.io.client.client import BadCommand, ClientError, Event, NotDone, OutcomeUnknown, open_client
 from node.io.client.commands import LONGEST_COMMAND
 from node.io.net.frames import FrameStream
-from node.protocol import Missed, Outcome, Ping, Query, Submit
+from node.protocol import Outcome, Ping, Query, Submit, UnreachableMembers
 
 
 async def test_a_node_that_falls_silent_is_dropped_and_dialled_again(autojump_clock: MockClock, world: World) -> None:
@@ -51,7 +51,9 @@ async def test_a_connection_stays_open_while_a_long_request_is_on_its_way_althou
         world.peers["n1"].silent = True
         await trio.sleep(2.9)
         assert client.connected == ("n1", "n2", "n3")
-        assert not any(type(message) is Missed for message in world.peers["n2"].heard), "no alarm: the node is reachable"
+        assert not any(type(message) is UnreachableMembers for message in world.peers["n2"].heard), (
+            "no alarm: the node is reachable"
+        )
         await trio.sleep(0.6)
         gone = [(event.node, event.detail) for event in events if event.kind == "disconnected"]
         assert gone == [("n1", "silent for 300 ms")]

@@ -11,7 +11,7 @@ import trio
 from client_peer import CHAIN, Peer, World, client_of, gather
 from trio.testing import MockClock
 
-from node.io.client.client import BadCommand, Event, NotDone, OutcomeUnknown, Overloaded, Pending
+from node.io.client.client import BadCommand, Event, NotDone, OutcomeUnknown, Overloaded, PendingCommand
 from node.io.client.types import Budget, SessionLost
 from node.protocol import Code, OpenSession, Outcome, Refused, Submit
 
@@ -36,7 +36,7 @@ async def test_commands_that_are_started_together_are_sent_in_one_frame(autojump
 
 async def test_many_commands_in_flight_do_not_all_travel_together(autojump_clock: MockClock, world: World) -> None:
     """So the client starts new commands while the nodes work on others."""
-    again: list[Pending] = []
+    again: list[PendingCommand] = []
 
     def answer_together(peer: Peer, message: Submit) -> list[Any]:
         count = len(message.seqs)
@@ -89,7 +89,7 @@ async def test_callbacks_are_called_once_and_may_begin_the_next_command(autojump
     seen: list[bytes] = []
     async with client_of(world) as client:
 
-        def again(pending: Pending) -> None:
+        def again(pending: PendingCommand) -> None:
             seen.append(pending.outcome().result)
             if len(seen) < 50:
                 client.begin(b"%d" % len(seen), callback=again)
@@ -306,7 +306,7 @@ async def test_under_random_faults_every_command_has_one_correct_outcome(
 
     for peer in world.peers.values():
         peer.scripts[Submit] = flaky
-    pendings: list[Pending] = []
+    pendings: list[PendingCommand] = []
     calls: list[int] = []
     async with client_of(world, answer_ms=150) as client, trio.open_nursery() as nursery:
         nursery.start_soon(disturb, world, rng)

@@ -165,7 +165,7 @@ def test_two_threads_write_different_files_at_once(tmp_path: Path) -> None:
 
 
 def test_marks_survive_a_restart_and_their_file_stays_small(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(durability_marks, "COMPACT_AT", 500)
+    monkeypatch.setattr(durability_marks, "COMPACT_AT_BYTES", 500)
     data, platter = tmp_path / "data", tmp_path / "platter"
     disk = FileDisk(data, platter)
     disk.perform([Create("a"), Create("b"), SyncDirectory()])
@@ -252,8 +252,8 @@ def test_the_marks_contain_every_sync_that_finished_before_the_process_was_kille
 def test_a_large_file_is_freed_in_steps_once_its_removal_is_durable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, marks: bool, linked: bool
 ) -> None:
-    monkeypatch.setattr(module, "LARGE_FILE", 100)
-    monkeypatch.setattr(module, "FREED_AT_ONCE", 40)
+    monkeypatch.setattr(module, "LARGE_FILE_BYTES", 100)
+    monkeypatch.setattr(module, "FREED_AT_ONCE_BYTES", 40)
     disk = FileDisk(tmp_path / "data", tmp_path / "platter" if marks else None)
     disk.perform([Create("a"), Append("a", b"x" * 100), Sync("a"), SyncDirectory()])
     if linked:
@@ -284,8 +284,8 @@ def test_only_synced_bytes_of_the_journal_leave_the_page_cache(
 def test_the_journal_waits_until_a_large_segment_is_freed_only_if_space_is_short(
     disk: FileDisk, monkeypatch: pytest.MonkeyPatch, free: int
 ) -> None:
-    monkeypatch.setattr(module, "LARGE_FILE", 100)
-    monkeypatch.setattr(module, "FREED_AT_ONCE", 60)
+    monkeypatch.setattr(module, "LARGE_FILE_BYTES", 100)
+    monkeypatch.setattr(module, "FREED_AT_ONCE_BYTES", 60)
     monkeypatch.setattr(FileDisk, "free", lambda disk: free)
     name = segment_name(1)
     disk.perform([Create(name), Append(name, b"x" * 100), Sync(name), SyncDirectory()])

@@ -17,7 +17,7 @@ from structlog.testing import capture_logs
 
 from node.io.config.config import Address
 from node.io.http.api import Limits
-from node.io.http.connection import LINES_AT_ONCE, MAX_FRAMING, Connection
+from node.io.http.connection import LINES_AT_ONCE, MAX_FRAMING_BYTES, HttpConnection
 from node.io.http.wire import Head, WireError
 from node.io.monitoring.metrics import Metrics
 
@@ -31,9 +31,9 @@ class Client:
     def __init__(self) -> None:
         near, self.socket = socket.socketpair()
         near.setblocking(False)
-        self.connection = Connection(near)
+        self.connection = HttpConnection(near)
 
-    def send(self, data: bytes) -> Connection:
+    def send(self, data: bytes) -> HttpConnection:
         """Send `data` so that it arrives in one piece."""
         self.socket.sendall(data)
         assert self.connection.receive_now()
@@ -70,7 +70,7 @@ async def test_a_body_in_tiny_chunks_leaves_turns_to_other_connections(client: C
     "body", [(b"1;" + b"e" * 900 + b"\r\nx\r\n") * 80, b"0\r\n" + (b"trailer: " + b"t" * 900 + b"\r\n") * 80]
 )
 async def test_chunk_sizes_and_trailers_have_a_limit_of_their_own(client: Client, body: bytes) -> None:
-    with pytest.raises(WireError, match=f"more than {MAX_FRAMING} bytes around its chunks") as caught:
+    with pytest.raises(WireError, match=f"more than {MAX_FRAMING_BYTES} bytes around its chunks") as caught:
         await client.send(body + b"0\r\n\r\n").read_body(CHUNKED, 1 << 20)
     assert caught.value.status == 413
 

@@ -17,7 +17,7 @@ from http_world import FakeNode, ask_for
 from node.io.client.types import BadCommand, Result
 from node.io.http.api import App
 from node.io.http.calls import Request
-from node.io.http.connection import Connection, Disconnected
+from node.io.http.connection import Disconnected, HttpConnection
 from node.io.http.parameters import SCHEMAS
 from node.io.http.tensors import FLOATS, HEADER_LENGTH, INTEGERS
 from node.io.http.wire import JSON, Head, WireError
@@ -132,7 +132,7 @@ def damaged_request(rng: Random, machine: str) -> bytes:
 
 async def read(parts: list[bytes]) -> tuple[Head, bytes] | str:
     """Returns the first request in the data, or why there is none."""
-    connection = Connection(None)
+    connection = HttpConnection(None)
     connection.tls = Stream(parts)
     try:
         head = await connection.read_head()

@@ -23,7 +23,7 @@ from structlog.testing import capture_logs
 from node.io.config.config import Address, ConfigError, TlsFiles
 from node.io.http import listen
 from node.io.http.api import Limits, serve_http
-from node.io.http.connection import Connection
+from node.io.http.connection import HttpConnection
 from node.io.http.listen import Acceptor
 from node.io.monitoring.metrics import Metrics
 from node.io.security import certificates
@@ -79,11 +79,11 @@ async def test_the_server_ends_in_time_despite_idle_clients_and_unfinished_reque
 async def test_responses_are_sent_without_delay(monkeypatch: pytest.MonkeyPatch) -> None:
     options = []
 
-    def connection(accepted: socket.socket) -> Connection:
+    def connection(accepted: socket.socket) -> HttpConnection:
         options.append(accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY))
-        return Connection(accepted)
+        return HttpConnection(accepted)
 
-    monkeypatch.setattr(listen, "Connection", connection)
+    monkeypatch.setattr(listen, "HttpConnection", connection)
     async with serving(FakeNode()) as address:
         await in_thread(lambda: get(address, "/v2/"))
     assert options == [1]
@@ -148,7 +148,7 @@ async def test_a_name_counts_as_loopback_only_if_its_address_is_loopback(monkeyp
     assert listeners[0].socket.fileno() == -1
 
 
-def _files(folder: Path, issued: certificates.Issued) -> TlsFiles:
+def _files(folder: Path, issued: certificates.IssuedCertificate) -> TlsFiles:
     return TlsFiles(folder / "ca.pem", issued.certificate, issued.key)
 
 

@@ -208,11 +208,11 @@ class Pki:
         self.n1 = certificates.issue_node(folder / "ca", folder / "n1", cluster, "n1")
         self.client = certificates.issue_client(folder / "ca", folder / "c", cluster, "drill")
 
-    def server(self, who: certificates.Issued | None = None) -> Any:
+    def server(self, who: certificates.IssuedCertificate | None = None) -> Any:
         who = who or self.n1
         return frames.server_context(self.folder / "ca" / "ca.pem", who.certificate, who.key)
 
-    def connector(self, who: certificates.Issued | None = None) -> Any:
+    def connector(self, who: certificates.IssuedCertificate | None = None) -> Any:
         who = who or self.client
         return frames.client_context(self.folder / "ca" / "ca.pem", who.certificate, who.key)
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from consensus.raft.progress import MAX_APPEND_BYTES
-from node.io.net.memory import CONNECTION_BYTES, MUCH, Account, Memory
+from node.io.net.memory import CONNECTION_BYTES, MUCH_BYTES, Account, Memory
 
-LIMIT = 20 * MUCH
+LIMIT = 20 * MUCH_BYTES
 
 
 class Clients:
@@ -23,29 +23,29 @@ class Clients:
 
 def test_the_client_that_uses_the_most_loses_its_largest_connection() -> None:
     clients = Clients()
-    clients.allocate("one", 6 * MUCH)
+    clients.allocate("one", 6 * MUCH_BYTES)
     for name, size in (("small", 3), ("large", 5)):
-        clients.allocate("many", size * MUCH, name)
-    asking = clients.allocate("modest", 2 * MUCH)
-    assert asking.grow(5 * MUCH)
+        clients.allocate("many", size * MUCH_BYTES, name)
+    asking = clients.allocate("modest", 2 * MUCH_BYTES)
+    assert asking.grow(5 * MUCH_BYTES)
     assert clients.dropped == ["large"]
-    assert clients.memory.used == (6 + 3 + 7) * MUCH
+    assert clients.memory.used == (6 + 3 + 7) * MUCH_BYTES
     assert clients.memory.peak <= LIMIT
 
 
 def test_a_client_can_use_the_most_with_many_connections_that_each_use_little() -> None:
     clients = Clients()
     for _ in range(40):
-        clients.allocate("many", MUCH // 2)
-    asking = clients.allocate("modest", MUCH // 4)
-    assert asking.grow(MUCH // 2)
+        clients.allocate("many", MUCH_BYTES // 2)
+    asking = clients.allocate("modest", MUCH_BYTES // 4)
+    assert asking.grow(MUCH_BYTES // 2)
     assert clients.dropped == ["many"] * 2
 
 
 def test_a_dropped_connection_gets_no_more_memory_and_releases_its_own_only_once() -> None:
     clients = Clients()
-    greedy = clients.allocate("greedy", 15 * MUCH)
-    assert not greedy.grow(6 * MUCH), "this client itself used the most"
+    greedy = clients.allocate("greedy", 15 * MUCH_BYTES)
+    assert not greedy.grow(6 * MUCH_BYTES), "this client itself used the most"
     assert clients.dropped == ["greedy"]
     assert not greedy.grow(1)
     greedy.shrink(5)
@@ -56,17 +56,17 @@ def test_a_dropped_connection_gets_no_more_memory_and_releases_its_own_only_once
 def test_peers_are_never_dropped_and_do_not_displace_clients_that_use_little() -> None:
     clients = Clients()
     peer = clients.memory.open("node/n2")
-    small = [clients.allocate(f"client/{number}", MUCH // 2) for number in range(20)]
-    assert peer.grow(10 * MUCH)
+    small = [clients.allocate(f"client/{number}", MUCH_BYTES // 2) for number in range(20)]
+    assert peer.grow(10 * MUCH_BYTES)
     assert not peer.grow(1), "what is refused is sent again by the protocol"
-    assert (clients.dropped, peer.held) == ([], 10 * MUCH)
+    assert (clients.dropped, peer.held) == ([], 10 * MUCH_BYTES)
     assert not small[0].grow(1)
-    assert clients.memory.open("node/n3").grow(MUCH // 2), "heartbeats to another peer get through"
-    clients.memory.used -= MUCH // 2
+    assert clients.memory.open("node/n3").grow(MUCH_BYTES // 2), "heartbeats to another peer get through"
+    clients.memory.used -= MUCH_BYTES // 2
     greedy = small[1]
     small[2].close()
-    assert greedy.grow(MUCH // 2)
-    assert peer.grow(MUCH // 2)
+    assert greedy.grow(MUCH_BYTES // 2)
+    assert peer.grow(MUCH_BYTES // 2)
     assert clients.dropped == ["client/1"], "a client that uses much is dropped before a peer is refused"
 
 

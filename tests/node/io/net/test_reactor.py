@@ -20,10 +20,10 @@ from consensus import wire
 from node.io.net.frames import FrameError, FrameStream
 from node.io.net.intake import Pace
 from node.io.net.listen import listen
-from node.io.net.outbox import LONG_FLUSH, Outbox
+from node.io.net.outbox import LONG_FLUSH_BYTES, Outbox
 from node.io.net.reactor import NEVER, Reactor, Timers, run_hosted, run_timer
 from node.io.security import certificates
-from node.io.security.direct import PORTION
+from node.io.security.direct import PORTION_BYTES
 from node.io.security.tls import client_context, handshake, server_context
 from node.protocol import Chunk, Ping
 
@@ -266,12 +266,12 @@ async def test_flushed_messages_are_sent_at_once_and_what_the_socket_cannot_take
 
 async def test_long_messages_are_flushed_in_portions_and_arrive_whole_although_the_socket_fills_up(contexts: Contexts) -> None:
     async with pair(contexts) as (near, far), trio.open_nursery() as nursery:
-        outbox = Outbox(near, limit=64 << 20, flush_soon=lambda outbox: None, flush_bytes=LONG_FLUSH)
+        outbox = Outbox(near, limit=64 << 20, flush_soon=lambda outbox: None, flush_bytes=LONG_FLUSH_BYTES)
         nursery.start_soon(outbox.run)
         await trio.testing.wait_all_tasks_blocked()
         sent: list[Chunk] = []
         while outbox.sent == len(sent):
-            sent.append(Chunk(1, len(sent), 1, os.urandom(8 * PORTION + 5)))
+            sent.append(Chunk(1, len(sent), 1, os.urandom(8 * PORTION_BYTES + 5)))
             outbox.put(wire.encode(sent[-1]))
             outbox.flush()
         assert near.direct is not None

@@ -19,7 +19,7 @@ from node.io.durable_file import replace
 from node.io.net import frames
 from node.io.net.frames import HandshakeError
 from node.io.security import certificates, renewal
-from node.io.security.certificates import Identity, Issued
+from node.io.security.certificates import Identity, IssuedCertificate
 from node.io.security.credentials import Credentials, ExpiryWatch, believed_time
 from node.io.security.revocation import REVOKED, read_revoked, write_revoked
 from node.protocol import Ping
@@ -42,7 +42,7 @@ class Folder:
         role, _, name = who.partition("/")
         issue = certificates.issue_node if role == "node" else certificates.issue_client
         home = self.path / role / name
-        issued: Issued = issue(
+        issued: IssuedCertificate = issue(
             self.path / "ca", home, self.cluster, name, days=ends - begins, not_before=NOW + timedelta(days=begins)
         )
         return TlsFiles(self.path / "ca" / "ca.pem", issued.certificate, issued.key)

@@ -13,7 +13,7 @@ from cryptography import x509
 from node.io import durable_file
 from node.io.config.config import TlsFiles
 from node.io.security import certificates, renewal
-from node.io.security.certificates import Issued, inspect
+from node.io.security.certificates import IssuedCertificate, inspect
 from node.io.security.tls import client_context
 from node.io.security.tls_files import check_files
 
@@ -22,7 +22,7 @@ NOW = datetime.now(UTC)
 
 
 @pytest.fixture
-def expired(tmp_path: Path) -> Issued:
+def expired(tmp_path: Path) -> IssuedCertificate:
     """Returns a certificate for node n1. It and the authority's certificate have expired."""
     past = NOW - timedelta(days=50)
     certificates.create_authority(tmp_path / "ca", CLUSTER, days=100, not_before=past)
@@ -40,13 +40,13 @@ def renew_authority_in_the_past(folder: Path) -> None:
     durable_file.replace(folder / "ca.pem", old.public_bytes(certificates.serialization.Encoding.PEM), 0o644)
 
 
-def check(tmp_path: Path, issued: Issued) -> tuple[list[str], list[str]]:
+def check(tmp_path: Path, issued: IssuedCertificate) -> tuple[list[str], list[str]]:
     """Returns (problems, warnings) of a node that uses these files."""
     files = TlsFiles(tmp_path / "ca" / "ca.pem", issued.certificate, issued.key)
     return check_files(files, cluster=CLUSTER, role="node", name="n1")
 
 
-def test_everything_that_has_expired_is_renewed_under_the_same_names_and_keys(tmp_path: Path, expired: Issued) -> None:
+def test_everything_that_has_expired_is_renewed_under_the_same_names_and_keys(tmp_path: Path, expired: IssuedCertificate) -> None:
     assert len(check(tmp_path, expired)[1]) == 2
     before, key = inspect(expired.certificate), expired.key.read_bytes()
     assert renewal.renew_authority(tmp_path / "ca", CLUSTER, NOW + timedelta(days=90))
@@ -58,7 +58,7 @@ def test_everything_that_has_expired_is_renewed_under_the_same_names_and_keys(tm
     assert not renewal.renew_authority(tmp_path / "ca", CLUSTER, NOW + timedelta(days=90)), "the new one is valid for long enough"
 
 
-def test_old_and_new_certificates_verify_under_the_authoritys_old_and_new_one(tmp_path: Path, expired: Issued) -> None:
+def test_old_and_new_certificates_verify_under_the_authoritys_old_and_new_one(tmp_path: Path, expired: IssuedCertificate) -> None:
     def load(path: Path) -> x509.Certificate:
         return x509.load_pem_x509_certificate(path.read_bytes())
 

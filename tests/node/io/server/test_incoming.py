@@ -15,7 +15,7 @@ from consensus.raft.messages import PreVote
 from node.io.security.certificates import Identity
 from node.io.server import incoming as module
 from node.io.server.incoming import PEER_SILENCE_S
-from node.protocol import SPEAKS_FOR, Agreed, ChangeMembers, Chunk, Goodbye, Hello, Leader, Ping, Pong, StatusRequest
+from node.protocol import SPEAKS_FOR, ChangeMembers, Chunk, Goodbye, Hello, Leader, Ping, Pong, SharedSettings, StatusRequest
 
 
 @pytest.mark.parametrize(
@@ -127,9 +127,9 @@ async def test_a_peer_that_is_configured_otherwise_is_refused_and_told_both_valu
 ) -> None:
     alike, other = bench.connect(PEER), bench.connect(Identity("node", CLUSTER, "n3"))
     await alike.greet("peer")
-    await alike.say(Agreed(CONFIG.agreed()), PreVote(1, 1, 1))
+    await alike.say(SharedSettings(CONFIG.agreed()), PreVote(1, 1, 1))
     await other.greet("peer")
-    await other.say(Agreed(["protocol=raft", "machine=kv"]), PreVote(1, 1, 1))
+    await other.say(SharedSettings(["protocol=raft", "machine=kv"]), PreVote(1, 1, 1))
     assert (
         await other.refused() == "all members must be configured alike: machine=ranking, machine.format=2 at n1, machine=kv at n3"
     )

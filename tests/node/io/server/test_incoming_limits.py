@@ -12,7 +12,7 @@ from trio.testing import MockClock
 
 from consensus import wire
 from consensus.raft.messages import PreVote
-from node.io.net.client_connection import CLIENT_FRAME, CLIENT_QUEUE_BYTES, CLIENT_STUCK_S
+from node.io.net.client_connection import CLIENT_FRAME_BYTES, CLIENT_QUEUE_BYTES, CLIENT_STUCK_S
 from node.io.net.frames import FrameStream
 from node.io.net.intake import WAITING_BYTES
 from node.io.security.certificates import Identity
@@ -181,7 +181,7 @@ async def test_a_long_outcome_is_never_encoded_as_a_whole(
     count = 65_536
     bench.connections[0].deliver(Outcome(5, 9, b"", [1] * count, [2] * count, [bytes(60_000)] * count))
     assert bench.connections[0].reason == "does not read what it is sent"
-    assert max(lengths) <= CLIENT_FRAME
+    assert max(lengths) <= CLIENT_FRAME_BYTES
     assert sum(lengths) < 2 * CLIENT_QUEUE_BYTES, "the whole outcome has four gigabytes"
 
 
@@ -235,6 +235,6 @@ async def test_frames_of_clients_are_limited_so_that_they_fit_into_messages_betw
 ) -> None:
     remote = bench.connect(CLIENT)
     await remote.greet()
-    await remote.say(Query(1, 0, 0, 1, bytes(module.CLIENT_FRAME)))
+    await remote.say(Query(1, 0, 0, 1, bytes(module.CLIENT_FRAME_BYTES)))
     assert (await remote.refused()).endswith("bytes is announced; the limit is 4259840")
     assert bench.from_clients == []

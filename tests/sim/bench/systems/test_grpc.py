@@ -25,7 +25,7 @@ from sim.bench.systems.grpc import (
     request_headers,
     varint,
 )
-from sim.bench.systems.peer import Finished
+from sim.bench.systems.peer import FinishedCall
 
 RESPONSE = frame(HEADERS, END_HEADERS, 1, b"\x88") + frame(DATA, 0, 1, message(b"\x0a\x00"))
 TRAILERS = frame(HEADERS, END_HEADERS | END_STREAM, 1, b"\xbf")
@@ -75,7 +75,7 @@ def test_a_call_is_finished_when_the_trailers_have_arrived() -> None:
     assert headers[:3] == (HEADERS, END_HEADERS, 1)
     assert data == (DATA, END_STREAM, 1, b"\0\0\0\0\x04body")
     assert calls.receive(RESPONSE + TRAILERS[:5]) == []
-    assert calls.receive(TRAILERS[5:]) == [Finished(5.0, "")]
+    assert calls.receive(TRAILERS[5:]) == [FinishedCall(5.0, "")]
     assert calls.last_message == b"\x0a\x00"
 
 
@@ -84,7 +84,10 @@ def test_a_call_without_a_message_has_failed() -> None:
     calls.start(b"", 1.0)
     calls.start(b"", 2.0)
     reset = frame(RST_STREAM, 0, 3, bytes(4))
-    assert calls.receive(TRAILERS + reset) == [Finished(1.0, "refused by the server"), Finished(2.0, "reset by the server")]
+    assert calls.receive(TRAILERS + reset) == [
+        FinishedCall(1.0, "refused by the server"),
+        FinishedCall(2.0, "reset by the server"),
+    ]
 
 
 def test_settings_and_pings_are_acknowledged_and_goaway_is_an_error() -> None:

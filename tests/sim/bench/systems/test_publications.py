@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sim.bench.systems.nats import Publications
-from sim.bench.systems.peer import Finished
+from sim.bench.systems.peer import FinishedCall
 
 ACK = b'{"stream":"kv", "seq":7}'
 
@@ -30,7 +30,7 @@ def test_each_publication_ends_once_with_its_own_reply_however_the_bytes_arrive(
     client, (first, second) = published(2)
     data = b"INFO {}\r\n" + reply(second, ACK) + b"PING\r\n" + reply(second, ACK) + reply(first, ACK)
     finished = [one for start in range(0, len(data), step) for one in client.receive(data[start : start + step])]
-    assert finished == [Finished(1.0, ""), Finished(0.0, "")]
+    assert finished == [FinishedCall(1.0, ""), FinishedCall(0.0, "")]
     assert client.take() == b"PONG\r\n"
 
 

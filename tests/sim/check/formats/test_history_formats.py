@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from sim.bench import check as bench
 from sim.bench.check import make_history
-from sim.check.formats import FORMATS, FormatError, Loaded, convert, load
+from sim.check.formats import FORMATS, FormatError, LoadedHistory, convert, load
 from sim.check.general import APPEND, CAS, READ, WRITE, Op, Outcome, check_history
 from sim.check.general.simulate import KV, Shape, simulate
 from sim.check.history import HistoryWriter
@@ -74,7 +74,7 @@ def test_the_log_lines_of_present_versions_of_jepsen_are_read() -> None:
     assert len(register(text.encode()).ops) == 1
 
 
-def register(data: bytes, form: str | None = None) -> Loaded:
+def register(data: bytes, form: str | None = None) -> LoadedHistory:
     return load(data, "cas-register", "h.log", form)
 
 

@@ -22,7 +22,7 @@ import trio
 
 from node.admin import importing
 from node.admin.earlier_imports import earlier_rows
-from node.admin.interactions import CHUNK, Interaction, Reading, Rows
+from node.admin.interactions import CHUNK, Interaction, ReadOptions, Rows
 from node.io.client.feed import Declined, Feed, SyncFeed, open_feed
 from node.ranking import RankingMachine, commands
 from node.ranking.commands import Kind, Status
@@ -169,7 +169,7 @@ def test_an_import_that_an_earlier_release_has_begun_is_finished_with_each_row_o
     path = tmp_path / "plays.csv"
     path.write_text(f"user,item\n9001.0,1\n{second},1\n")
     with contextlib.ExitStack() as stack:
-        source = earlier_rows(path, Reading(), stack).source
+        source = earlier_rows(path, ReadOptions(), stack).source
 
     async def begin():
         async with operate.connected(cluster) as client:

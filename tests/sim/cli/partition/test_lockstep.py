@@ -19,7 +19,7 @@ from consensus.bft import chain
 from sim.cli.partition.lockstep import byzzfuzz, twins
 from sim.explore.lockstep import campaign
 from sim.explore.lockstep.campaign import Tally
-from sim.explore.lockstep.lockstep import CRASH, TERMINATION, Counts, Played
+from sim.explore.lockstep.lockstep import CRASH, TERMINATION, Counts, LockstepResult
 
 pytestmark = pytest.mark.simulation
 
@@ -142,7 +142,7 @@ def test_exit_codes_distinguish_violations_crashes_missing_progress_and_void_cam
     def code(*oracles: str) -> int:
         tally = Tally()
         for number, oracle in enumerate(oracles):
-            tally.add(Played(number, oracle, "", lied=True, counts=Counts(early=1)))
+            tally.add(LockstepResult(number, oracle, "", lied=True, counts=Counts(early=1)))
         return tally.exit_code(liars=True)
 
     assert code("") == 0
@@ -151,7 +151,7 @@ def test_exit_codes_distinguish_violations_crashes_missing_progress_and_void_cam
     assert code(CRASH, "agreement", TERMINATION) == code("blame") == 1
     assert code() == 4
     idle = Tally()
-    idle.add(Played(0))
+    idle.add(LockstepResult(0))
     assert idle.exit_code(liars=True) == 4
     assert idle.void(liars=False) == ["nothing was ever committed before the links were healed"]
 

@@ -16,7 +16,7 @@ from sim.bench.system_table import Row, cells, notes
 from sim.check.general import CAS, READ, WRITE, Op
 from sim.drill.run import run_drill
 from sim.drill.systems import load as loads
-from sim.drill.systems.connection import CallFailed, Connection
+from sim.drill.systems.connection import CallFailed, NodeConnection
 from sim.drill.systems.judge import without_unseen
 from sim.drill.systems.load import SystemLoad, value_of
 from sim.drill.systems.plan import Subject, fit
@@ -67,7 +67,7 @@ def test_the_control_needs_a_system() -> None:
 
 
 async def test_a_call_that_hangs_is_abandoned_and_its_connection_is_not_used_again() -> None:
-    connection, release = Connection(Memory(), NODES[0]), threading.Event()
+    connection, release = NodeConnection(Memory(), NODES[0]), threading.Event()
     first = await connection.call(lambda _: threading.get_ident())
     with pytest.raises(CallFailed, match="no answer") as failure:
         await connection.call(lambda _: release.wait(), 0.01)
@@ -83,14 +83,14 @@ async def test_only_a_refusal_has_certainly_had_no_effect(error: BaseException, 
         raise error
 
     with pytest.raises(CallFailed) as failure:
-        await Connection(Memory(), NODES[0]).call(call)
+        await NodeConnection(Memory(), NODES[0]).call(call)
     assert failure.value.refused == refused
 
 
 async def test_a_client_that_returns_bytes_is_named_instead_of_the_program() -> None:
     system: Any = Memory()
     system.values["k"] = b"v"
-    connection = Connection(system, NODES[0])
+    connection = NodeConnection(system, NODES[0])
     with pytest.raises(ClusterError, match=r"Memory\.read must return a str or None, not b'v'"):
         await connection.read("k")
     connection.close()

@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from sim.faults.byzantine.client_lies import STRATEGIES
-from sim.faults.byzantine.naming import LiarsError, check, parse, strategy_name
+from sim.faults.byzantine.naming import ByzantineSetupError, check, parse, strategy_name
 
 NODES = ["n1", "n2", "n3", "n4"]
 
@@ -36,7 +36,7 @@ def test_every_strategy_can_be_written_without_blanks(name: str) -> None:
     ],
 )
 def test_unknown_nodes_and_strategies_are_refused_with_a_list_of_the_known_ones(text: str, words: str) -> None:
-    with pytest.raises(LiarsError) as caught:
+    with pytest.raises(ByzantineSetupError) as caught:
         parse(text, NODES)
     assert words in str(caught.value)
 
@@ -51,6 +51,6 @@ def test_there_may_be_as_many_byzantine_nodes_as_the_committee_tolerates_and_non
         ({"n7": "silent"}, 1, "no node 'n7'"),
         ({"n2": "fibs"}, 1, "no strategy 'fibs'"),
     ):
-        with pytest.raises(LiarsError) as caught:
+        with pytest.raises(ByzantineSetupError) as caught:
             check(liars, NODES, lie)
         assert words in str(caught.value)

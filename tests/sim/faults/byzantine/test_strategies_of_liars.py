@@ -21,7 +21,7 @@ from sim.faults.byzantine import forging
 from sim.faults.byzantine.client_lies import STRATEGIES
 from sim.faults.byzantine.committee import committee, notary
 from sim.faults.byzantine.strategies import Equivocate, ForgeTimeouts, Silent
-from sim.faults.byzantine.strategy import Knowledge, Own, Strategy
+from sim.faults.byzantine.strategy import ByzantineContext, Knowledge, Strategy
 
 NAMES = ("n1", "n2", "n3", "n4")
 HERE = committee(NAMES)
@@ -29,13 +29,13 @@ KEYS = notary(NAMES, 2)
 TIMING = Timing()
 
 
-def own(seed: int = 0) -> Own:
+def own(seed: int = 0) -> ByzantineContext:
     """Returns what the Byzantine node n1 can use: its key, random choices, and signatures of others for another cluster."""
 
     def elsewhere(member: str, statement: Any) -> bytes:
         return KEYS.signer(member).sign(statement(replace(HERE, cluster="elsewhere")))
 
-    return Own("n1", HERE, KEYS.keyring("n1"), Random(seed), TIMING, elsewhere)
+    return ByzantineContext("n1", HERE, KEYS.keyring("n1"), Random(seed), TIMING, elsewhere)
 
 
 def certificate(round: int, block: bytes, signers: tuple[str, ...] = NAMES) -> QuorumCertificate:

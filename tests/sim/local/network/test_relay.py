@@ -18,7 +18,7 @@ from trio.testing import MockClock
 from sim.local.folder.ports import find_row
 from sim.local.network import relay as relay_module
 from sim.local.network.links import OUTSIDE
-from sim.local.network.relay import DARK_WINDOW
+from sim.local.network.relay import DARK_WINDOW_BYTES
 
 LINGER_RESET = struct.pack("ii", 1, 0)
 
@@ -195,7 +195,7 @@ async def test_rule_5_a_dead_connection_reads_one_window_and_then_the_senders_bu
                 break
         assert scope.cancelled_caught
         dropped = world.relay.counts["n1>n2"].dropped
-        assert DARK_WINDOW <= dropped < DARK_WINDOW + relay_module.CHUNK
+        assert DARK_WINDOW_BYTES <= dropped < DARK_WINDOW_BYTES + relay_module.CHUNK_BYTES
 
 
 async def test_restoring_one_of_two_silent_domains_does_not_open_the_links_between_them(world: World) -> None:

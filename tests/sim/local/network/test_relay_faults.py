@@ -195,8 +195,8 @@ async def test_rule_7_a_slow_direction_buffers_a_window_and_then_stops_reading(v
                 break
         assert scope.cancelled_caught
         held = world.relay.tolls("slow")["n1", "n2"].delayed_bytes
-        window = relay_module.DELAY_WINDOW
-        assert window <= held <= window + relay_module.CHUNK
+        window = relay_module.DELAY_WINDOW_BYTES
+        assert window <= held <= window + relay_module.CHUNK_BYTES
         assert await hears_nothing(accepted, 0.02)
 
 

@@ -24,7 +24,7 @@ from sim.local import system_calls
 from sim.local.recorded_disk import device
 from sim.local.recorded_disk.recording import FLUSH, LOSSES, SUPERBLOCK, Cut, Recording, write_head
 from sim.selfcheck.real_disk.experiment import Experiment, Life
-from sim.selfcheck.real_disk.losses import DiskOperation, Expected, Loss, ObservedDisk, SyncedDataLost
+from sim.selfcheck.real_disk.losses import DiskOperation, ExpectedFiles, Loss, ObservedDisk, SyncedDataLost
 from sim.selfcheck.real_disk.node_files import BrokenPromise, NodeFiles, Promise
 from sim.virtual.disk.memory_disk import MemoryDisk
 
@@ -145,31 +145,31 @@ OLD = {"a": O}
     ],
 )
 def test_each_loss_has_a_name_and_can_happen_to_the_simulated_disk(loss: Loss, ops: list[Op], found: dict[str, bytes]) -> None:
-    expected = Expected(OLD, steps(*ops), len(ops))
+    expected = ExpectedFiles(OLD, steps(*ops), len(ops))
     assert expected.losses(found) == [loss]
     assert any(loss in expected.simulate(Random(seed)) for seed in range(3000))
 
 
 def test_an_unsynced_file_that_replaces_a_complete_one_may_be_empty_also_on_the_simulated_disk() -> None:
     ops = steps(Create("b"), Append("b", N), Rename("b", "a"), SyncDirectory())
-    expected = Expected(OLD, ops, len(ops))
+    expected = ExpectedFiles(OLD, ops, len(ops))
     assert expected.losses({"a": b""}) == [Loss.GONE, Loss.REPLACED_BY_INCOMPLETE]
     assert any(Loss.REPLACED_BY_INCOMPLETE in expected.simulate(Random(seed)) for seed in range(50))
 
 
 def test_an_operation_counts_from_its_beginning_and_a_sync_from_its_end() -> None:
     ops = steps(Append("a", N), Sync("a"))
-    assert Expected(OLD, ops, 0).losses(OLD) == []
-    assert Expected(OLD, ops, 1).losses(OLD) == [Loss.GONE]
-    assert Expected(OLD, ops, 1).losses({"a": O + N}) == []
+    assert ExpectedFiles(OLD, ops, 0).losses(OLD) == []
+    assert ExpectedFiles(OLD, ops, 1).losses(OLD) == [Loss.GONE]
+    assert ExpectedFiles(OLD, ops, 1).losses({"a": O + N}) == []
     with pytest.raises(SyncedDataLost, match="synced bytes of a are missing"):
-        Expected(OLD, ops, 2).losses(OLD)
+        ExpectedFiles(OLD, ops, 2).losses(OLD)
 
 
 def test_a_file_whose_name_was_synced_must_exist() -> None:
     ops = steps(Create("b"), SyncDirectory())
     with pytest.raises(SyncedDataLost, match="the folder contains a, and not a, b"):
-        Expected(OLD, ops, 2).losses(OLD)
+        ExpectedFiles(OLD, ops, 2).losses(OLD)
 
 
 def cut_in_memory(seed: int, syncs: bool) -> None:

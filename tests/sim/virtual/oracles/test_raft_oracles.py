@@ -13,8 +13,8 @@ from consensus.raft.messages import AppendEntries, AppendEntriesReply, PreVoteRe
 from sim.check.history import Operation
 from sim.virtual.oracles.oracle import Violation
 from sim.virtual.oracles.raft import RaftLog
-from sim.virtual.oracles.raft_features import LONGEST_READ, READS_SETTLED, PromptReads
-from sim.virtual.oracles.raft_rules import MAX_REPEATS, REPEATS_WITHIN, CandidatesPersist, LaterTerms, RepeatedEntries
+from sim.virtual.oracles.raft_features import LONGEST_READ_US, READS_SETTLED_US, PromptReads
+from sim.virtual.oracles.raft_rules import MAX_REPEATS, REPEATS_WITHIN_US, CandidatesPersist, LaterTerms, RepeatedEntries
 from sim.virtual.timeline import Timeline
 
 
@@ -94,7 +94,7 @@ def test_a_candidate_may_give_up_for_a_good_reason(where: Any, after: Any) -> No
 # ------------------------------------------------------------------------------------------------- reads
 
 
-def read(took: int, began: int = READS_SETTLED, spread: int = 100, active: bool = False) -> None:
+def read(took: int, began: int = READS_SETTLED_US, spread: int = 100, active: bool = False) -> None:
     """Let a linearizable read take `took` microseconds. It begins `began` microseconds after everything was repaired."""
     weather = SimpleNamespace(low=60, spread=spread, loss=0.0)
     here: Any = SimpleNamespace(plan=SimpleNamespace(weather=weather), phase="healed", phase_began=1_000_000)
@@ -108,14 +108,14 @@ def read(took: int, began: int = READS_SETTLED, spread: int = 100, active: bool 
 
 def test_a_read_that_waits_for_a_heartbeat_is_a_violation() -> None:
     with pytest.raises(Violation, match="a read took 30001 us, although the cluster is healthy and idle"):
-        read(LONGEST_READ + 1)
+        read(LONGEST_READ_US + 1)
 
 
 def test_a_read_may_take_long_in_a_cluster_that_is_busy_slow_or_just_repaired() -> None:
-    read(LONGEST_READ)
-    read(LONGEST_READ + 1, began=READS_SETTLED - 1)
-    read(LONGEST_READ + 1, spread=4_000)
-    read(LONGEST_READ + 1, active=True)
+    read(LONGEST_READ_US)
+    read(LONGEST_READ_US + 1, began=READS_SETTLED_US - 1)
+    read(LONGEST_READ_US + 1, spread=4_000)
+    read(LONGEST_READ_US + 1, active=True)
 
 
 # ------------------------------------------------------------------------------------------------- later terms
@@ -156,5 +156,5 @@ def test_a_leader_may_repeat_heartbeats_and_send_the_same_entries_to_all_peers_a
     send(checks, 2 * MAX_REPEATS, entries=())
     for peer in ("n2", "n3"):
         send(checks, MAX_REPEATS, peer)
-    checks.world.timeline.now += REPEATS_WITHIN
+    checks.world.timeline.now += REPEATS_WITHIN_US
     send(checks, MAX_REPEATS)
