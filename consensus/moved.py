@@ -333,7 +333,7 @@ MOVED: Final = {
     "sim.finite": "sim.cli.command_line",
     "sim.import_export": "node.admin",
     "sim.import_export.table_reader": "node.admin.tables.readers",
-    "sim.import_export.commands": "sim.cli.cluster.import_export",
+    "sim.import_export.commands": "sim.cli.model.import_export",
     "sim.incidents.command": "sim.cli.drill.incidents",
     "sim.incidents.served": "sim.incidents.compare",
     "sim.json_checks": "node.io.schema",

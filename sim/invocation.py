@@ -24,11 +24,13 @@ SCRIPTS: Final = {
     "bench": "bench.py",
     "check-history": "check_history.py",
 }
-"""A *tool* is the first word after `ridethrough`. Tool -> its launcher in `scripts/`."""
+"""Tool -> its launcher in `scripts/`. Not every tool has one: a `model.py` there could hide a user's plugin."""
+TOOLS: Final = (*SCRIPTS, "model", "crash-test")
+"""A *tool* is the first word after `ridethrough`."""
 
 _VALUE: Final = r"""(?<!\w)'(?:[^'\\\n]|\\.)*+'(?!\w)|(?<!\w)"(?:[^"\\\n]|\\.)*+"(?!\w)"""
 """A user's value in a message, as `repr` writes it."""
-_QUOTED: Final = re.compile(rf"{_VALUE}|`(?:{PROGRAM} ({'|'.join(SCRIPTS)}) )?([a-z]+)((?: [^`]*)?)`")
+_QUOTED: Final = re.compile(rf"{_VALUE}|`(?:{PROGRAM} ({'|'.join(TOOLS)}) )?([a-z]+)((?: [^`]*)?)`")
 _HIDDEN: Final = "\udbff"
 """Stands for a user's backquote while a message is searched. No valid text has this character."""
 
@@ -41,15 +43,15 @@ def by_script() -> bool:
 
 def name(tool: str) -> str:
     """Returns the short name of a tool, for `Usage:` lines."""
-    return SCRIPTS[tool] if by_script() else f"{PROGRAM} {tool}"
+    return SCRIPTS[tool] if tool in SCRIPTS and by_script() else f"{PROGRAM} {tool}"
 
 
 def command(tool: str) -> str:
     """Returns the beginning of a shell command that runs a tool."""
     called = Path(sys.argv[0])
-    if by_script():
+    if tool in SCRIPTS and by_script():
         return f"{python()} {shlex.quote(_relative(called.with_name(SCRIPTS[tool])))}"
-    if called.parts[-2:] == (PROGRAM, "__main__.py"):
+    if by_script() or called.parts[-2:] == (PROGRAM, "__main__.py"):
         return f"{python()} -m {PROGRAM} {tool}"
     if called.parts[-3:] == ("sim", "cli", "__main__.py"):
         return f"{python()} -m sim.cli {tool}"
@@ -66,11 +68,14 @@ def python() -> str:
     return _program(Path(sys.executable))
 
 
-def runnable(text: str, cluster_commands: Container[str] = (), options: Sequence[str] = ()) -> str:
+def runnable(
+    text: str, cluster_commands: Container[str] = (), options: Sequence[str] = (), *, model_commands: Container[str] = ()
+) -> str:
     """Returns a message in which each command in backquotes, such as `ridethrough drill list`, begins as `command` says.
 
     `cluster_commands`: commands of the tool `cluster` that may also stand alone, such as `status`. They get `options` at their
-    end, unless they have the first of these already.
+    end, unless they have the first of these already. `model_commands`: the same for the tool `model`. Their old spelling,
+    with `cluster`, is replaced.
 
     Backquotes in quoted values, in the arguments of this process and in `options` are the user's, and stay as they are."""
     for given in (*sys.argv[1:], *options):
@@ -80,9 +85,11 @@ def runnable(text: str, cluster_commands: Container[str] = (), options: Sequence
 
     def completed(found: re.Match[str]) -> str:
         tool, word, rest = found.groups()
+        more = f" {shlex.join(options)}" if options and options[0] not in rest.split() else ""
         if tool in (None, "cluster") and word in cluster_commands:
-            more = f" {shlex.join(options)}" if options and options[0] not in rest.split() else ""
             return f"`{command('cluster')} {word}{rest}{more}`"
+        if tool in (None, "cluster", "model") and word in model_commands:
+            return f"`{command('model')} {word}{rest}{more}`"
         return found[0] if tool is None else f"`{command(tool)} {word}{rest}`"
 
     return _QUOTED.sub(completed, text).replace(_HIDDEN, "`")

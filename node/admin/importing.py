@@ -72,7 +72,7 @@ async def check_room(client: Client, users: set[Id], items: set[Id]) -> None:
         if stats[table] + new > limit:
             raise NoRoom(
                 f"the model has {stats[table]:,} {table}, and the file has {new:,} others; the limit is {limit:,}. "
-                f"Nothing was changed. The setting max_{table} of `ridethrough cluster configure` raises the limit"
+                f"Nothing was changed. The setting max_{table} of `ridethrough model configure` raises the limit"
             )
 
 

@@ -334,7 +334,7 @@ class Survey:
                     role, limit = ("user", limits.max_users) if len(users) > limits.max_users else ("item", limits.max_items)
                     raise UnreadableTable(
                         f"{file.table.name}: {file.column(role)} has more than {limit:,} different {role}s, the model's limit. "
-                        f"Nothing was imported. Check --{role}, or raise max_{role}s with `ridethrough cluster configure`"
+                        f"Nothing was imported. Check --{role}, or raise max_{role}s with `ridethrough model configure`"
                     )
                 if title and row[title]:
                     if item not in titles:

@@ -185,7 +185,7 @@ UNKNOWN_KIND: Final = encode_result(Status.MALFORMED, "a ranking command is [kin
 must stay. `decode_result` turns them into advice."""
 _HOW_TO_SWITCH: Final = (
     "the model does not know this kind of command; nothing was changed. Negative values, hiding, deleting, forgetting, setting"
-    " factors and resetting need model 2: switch to it with `ridethrough cluster configure model=2`"
+    " factors and resetting need model 2: switch to it with `ridethrough model configure model=2`"
 )
 
 

@@ -8,8 +8,9 @@ from dataclasses import asdict, dataclass
 from time import perf_counter_ns
 from typing import Any, Final, TypedDict
 
+from node import ranking  # `RankingMachine` compiles the model, so it is looked up only when it is used
 from node.kv import KvMachine, put
-from node.ranking import ModelSettings, RankingMachine, RankingSettings, commands, queries
+from node.ranking import ModelSettings, RankingSettings, commands, queries
 from sim.bench.machine import Environment, environment
 from sim.bench.systems.system import key, keys_for
 from sim.workload.stream import Stream
@@ -65,7 +66,7 @@ def measure_apply(
         users = max(671, interactions // 500)
         stream = synthetic(users, 9066, interactions, seed=seed)
     stream = stream.head(interactions)
-    machine = RankingMachine(RankingSettings(seed=seed))
+    machine = ranking.RankingMachine(RankingSettings(seed=seed))
     if model == 2:
         machine.apply([commands.configure(ModelSettings(seed=seed))])
     encoded = [commands.observe(pairs) for pairs in stream.batches(batch)]
@@ -82,7 +83,7 @@ def measure_apply(
     every = [_timed(machine, queries.rank(takers[i % len(takers)], 10)) for i in range(_RANKS)]
     some = [_timed(machine, queries.rank(takers[i % len(takers)], 10, catalogue[:100])) for i in range(_RANKS)]
     snapshot_ms, chunks = _snapshot(machine)
-    restored = RankingMachine(machine.settings)
+    restored = ranking.RankingMachine(machine.settings)
     began = perf_counter_ns()
     restored.restore(chunks)
     restore_ms = (perf_counter_ns() - began) / 1e6
@@ -108,20 +109,20 @@ def measure_apply(
     )
 
 
-def _timed(machine: RankingMachine, query: bytes) -> float:
+def _timed(machine: ranking.RankingMachine, query: bytes) -> float:
     """Returns the microseconds that a query takes."""
     began = perf_counter_ns()
     machine.query(query)
     return (perf_counter_ns() - began) / 1e3
 
 
-def _snapshot(machine: RankingMachine) -> tuple[float, list[bytes]]:
+def _snapshot(machine: ranking.RankingMachine) -> tuple[float, list[bytes]]:
     began = perf_counter_ns()
     chunks = machine.snapshot()
     return (perf_counter_ns() - began) / 1e6, chunks
 
 
-def _digest_ms(machine: RankingMachine, encoded: list[bytes], batch: int) -> float:
+def _digest_ms(machine: ranking.RankingMachine, encoded: list[bytes], batch: int) -> float:
     """Returns the median time of `digest` in milliseconds. Before each measurement it applies the last commands again (about
     1,000 interactions); their content does not matter."""
     times = []

@@ -1,8 +1,5 @@
 """Check whether a history of a register or of a key-value store is linearizable.
 
-FILE is a history in EDN (Jepsen, Maelstrom, Knossos, Porcupine) or JSON lines, Jepsen's history.txt or log, this project's
-history.jsonl, or the folder of a test. It may be packed. `-` reads standard input.
-
 Exit codes: 0 linearizable, 1 not linearizable, 2 unreadable or ambiguous input, or no client operation in it, 3 undecided
 within the limits of time and memory, 4 an error in the checker itself.
 """
@@ -31,13 +28,14 @@ from sim.check.formats.files import read_file
 from sim.check.formats.times import outcome_by_time
 from sim.check.general import READ, CellVerdict, Op, Outcome, Verdict, check_history, describe
 from sim.check.general.operations import printable, show
-from sim.cli.command_line import HELP, Finite, outlive_closed_pipes, show_error
+from sim.cli import command_line
+from sim.cli.command_line import Finite, exit_with_error
 from sim.report.linearizability import page, timeline, words
 
+TOOL = "check-history"
 CODES = {Outcome.LINEARIZABLE: 0, Outcome.NOT: 1, Outcome.UNDECIDED: 3}
 UNREADABLE = 2
 CHECKER_FAILED = 4
-INTERRUPTED = 130
 
 
 def read(file: str, model: str, form: str | None, order: str | None) -> LoadedHistory:
@@ -236,25 +234,29 @@ def print_verdict(loaded: LoadedHistory, verdict: Verdict, notes: list[str]) -> 
             console.print(Text(text, style="bold red" if illegal else ""), soft_wrap=True)
 
 
-@click.command(help=__doc__)
-@click.argument("file")
-@click.option("--model", type=click.Choice(list(MODELS)), required=True, help="the data type that the clients used")
-@click.option("--format", "form", type=click.Choice(FORMATS), help="format of FILE (default: detected)")
-@click.option("--initial", metavar="VALUE", help="first value of the register, or of every key, in EDN or JSON (default: nil)")
+@click.command(TOOL, help=__doc__)
+@click.argument(
+    "file",
+    help="A history in EDN (Jepsen, Maelstrom, Knossos, Porcupine) or JSON lines, Jepsen's history.txt or log, this "
+    "project's history.jsonl, or the folder of a test. It may be packed. `-` reads standard input.",
+)
+@click.option("--model", type=click.Choice(list(MODELS)), required=True, help="The data type that the clients used.")
+@click.option("--format", "form", type=click.Choice(FORMATS), help="Format of FILE.  [default: detected]")
+@click.option("--initial", metavar="VALUE", help="First value of the register, or of every key, in EDN or JSON.  [default: nil]")
 @click.option(
     "--order",
     type=click.Choice(ORDERS),
-    help="what gives the order of events (default: the lines, but the times must not change the verdict)",
+    help="What gives the order of events.  [default: the lines, but the times must not change the verdict]",
 )
 @click.option(
     "--budget",
     default=60.0,
     type=Finite(0, min_open=True),
     show_default=True,
-    help="time limit in seconds, after which the result is undecided",
+    help="Time limit in seconds, after which the result is undecided.",
 )
-@click.option("--json", "as_json", is_flag=True, help="print one JSON object on standard output")
-@click.option("--picture", type=click.Path(path_type=Path, dir_okay=False), help="also draw the history, to this HTML file")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object on standard output.")
+@click.option("--picture", type=click.Path(path_type=Path, dir_okay=False), help="Also draw the history, to this HTML file.")
 def main(
     file: str,
     model: str,
@@ -277,10 +279,7 @@ def main(
             except OSError as error:
                 raise FormatError(f"cannot write the picture {picture}: {error.strerror or error}") from None
     except FormatError as error:
-        if as_json:
-            echo(json.dumps({"error": str(error)}))
-        echo(f"check_history: {printable(str(error))}", err=True)
-        sys.exit(UNREADABLE)
+        exit_with_error(TOOL, UNREADABLE, printable(str(error)), as_json)
     if as_json:
         echo(json.dumps(verdict_json(loaded, verdict, notes), allow_nan=False))
     else:
@@ -293,18 +292,8 @@ def main(
 def start() -> None:
     """Run `main` with exit codes that cannot be mistaken for a verdict. Without this, an interrupt and an exception would
     give exit code 1, which means "not linearizable"."""
-    outlive_closed_pipes()
     try:
-        main(prog_name=invocation.name("check-history"), standalone_mode=False, **HELP)
-    except click.ClickException as error:
-        if "--json" in sys.argv[1:]:
-            echo(json.dumps({"error": error.format_message()}))
-        show_error(error)
-        sys.exit(UNREADABLE)
-    except (click.Abort, KeyboardInterrupt):
-        echo("check_history: interrupted", err=True)
-        sys.exit(INTERRUPTED)
+        command_line.start(main, invocation.name(TOOL))
     except Exception:
         traceback.print_exc()
-        echo("check_history: this is an error in the checker, not a result", err=True)
-        sys.exit(CHECKER_FAILED)
+        exit_with_error(TOOL, CHECKER_FAILED, "this is an error in the checker, not a result", command_line.json_requested())

@@ -1,4 +1,4 @@
-"""The command `ridethrough clean`, which is also `ridethrough drill clean`."""
+"""The command `ridethrough clean`."""
 
 from __future__ import annotations
 
@@ -7,10 +7,11 @@ import json
 import click
 
 from node.io.terminal import echo
+from sim.cli.command_line import print_json_error
 
 
-@click.command(short_help="Remove what killed runs have left behind.")
-@click.option("--json", "as_json", is_flag=True, help="print JSON instead of text")
+@click.command()
+@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
 def clean(as_json: bool) -> None:
     """Remove the network namespaces and temporary folders of your runs that were killed.
 
@@ -27,8 +28,10 @@ def clean(as_json: bool) -> None:
     except LinksError as error:
         reason = str(error).removesuffix(namespaces.ALTERNATIVE).removesuffix(", or use --links relay")
         problems.append(f"cannot remove {', '.join(namespaces.leftovers())}: {reason}")
-    if as_json:
-        echo(json.dumps({"removed": removed} | ({"error": "; ".join(problems), "exit_code": 2} if problems else {})))
+    if as_json and problems:
+        print_json_error("; ".join(problems), 2, removed=removed)
+    elif as_json:
+        echo(json.dumps({"removed": removed}))
     elif removed or not problems:
         echo("\n".join(f"removed {name}" for name in removed) or "nothing was left behind")
     for problem in problems:

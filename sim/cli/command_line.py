@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import importlib
 import io
+import itertools
 import json
 import math
 import os
+import signal
 import stat
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any, Final, NoReturn
 
 import click
@@ -42,26 +43,6 @@ class Names(click.ParamType[tuple[str, ...]]):
         return names
 
 
-class LazyGroup(click.Group):
-    """A group whose commands are in several modules. A module is imported when one of its commands is used."""
-
-    def __init__(self, *args: Any, modules: Mapping[str, str], **more: Any) -> None:
-        """`modules`: module -> names of its commands, separated by spaces."""
-        super().__init__(*args, **more)
-        self._modules = {name: module for module, names in modules.items() for name in names.split()}
-        # For a misspelt command, click suggests one of these names.
-        self.commands = dict.fromkeys(self._modules)  # type: ignore[assignment]
-
-    def list_commands(self, ctx: click.Context) -> list[str]:
-        return list(self._modules)
-
-    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        if cmd_name not in self._modules:
-            return None
-        found = vars(importlib.import_module(self._modules[cmd_name])).values()
-        return next(one for one in found if isinstance(one, click.Command) and one.name == cmd_name)
-
-
 class _Pipe(io.FileIO):
     """A pipe that drops what is written to it after its reader has gone."""
 
@@ -88,22 +69,31 @@ def outlive_closed_pipes() -> None:
 
 
 def start(main: click.Command, program: str) -> NoReturn:
-    """Run a script's `main` and exit with the code that it returns. With the option `--json`, a wrong option is also reported as
-    a JSON object on standard output."""
+    """Like `run`, for a command that goes on if the reader of its output leaves."""
     outlive_closed_pipes()
+    run(main, program)
+
+
+def run(main: click.Command, program: str) -> NoReturn:
+    """Run a tool's `main` and exit with the code that it returns. With the option `--json`, a wrong option or Ctrl-C is also
+    reported as a JSON object on standard output."""
     try:
         code = main.main(prog_name=program, standalone_mode=False, **HELP)
     except click.ClickException as error:
-        if "--json" in sys.argv[1:]:
-            echo(json.dumps({"error": " ".join(error.format_message().split())}))
+        if json_requested():
+            print_json_error(" ".join(error.format_message().split()), error.exit_code)
         show_error(error)
         sys.exit(error.exit_code)
     except BaseException as error:
         if not interrupted(error):
             raise
-        echo(f"{program}: interrupted", err=True)
-        sys.exit(INTERRUPTED)
+        exit_with_error(program, INTERRUPTED, "interrupted", json_requested())
     sys.exit(code if isinstance(code, int) else 0)
+
+
+def json_requested() -> bool:
+    """Whether the command line has the option `--json`. For errors that come before, or from outside of, the command."""
+    return "--json" in itertools.takewhile(lambda word: word != "--", sys.argv[1:])
 
 
 def show_error(error: click.ClickException) -> None:
@@ -113,13 +103,27 @@ def show_error(error: click.ClickException) -> None:
     echo(text.getvalue().removesuffix("\n"), err=True)
 
 
-def fail(program: str, code: int, text: str, as_json: bool) -> NoReturn:
-    """Print an error on standard error, with `as_json` also as a JSON object on standard output, and exit with `code`."""
-    text = invocation.runnable(text)
+def print_json_error(text: str, exit_code: int, **more: object) -> None:
+    """Print the object with which every command reports an error under `--json`. `more`: further keys."""
+    echo(json.dumps({"error": text, "exit_code": exit_code, **more}))
+
+
+def exit_with_error(prefix: str, exit_code: int, text: str, as_json: bool, **more: object) -> NoReturn:
+    """Print an error on standard error, with `as_json` also as a JSON object on standard output, and exit."""
     if as_json:
-        echo(json.dumps({"error": text, "exit_code": code}))
-    echo(f"{program}: {text}", err=True)
-    sys.exit(code)
+        print_json_error(text, exit_code, **more)
+    echo(f"{prefix}: {text}", err=True)
+    sys.exit(exit_code)
+
+
+def fail(program: str, code: int, text: str, as_json: bool) -> NoReturn:
+    """Like `exit_with_error`. Commands in backquotes are completed so that they can be run as they are."""
+    exit_with_error(program, code, invocation.runnable(text), as_json)
+
+
+def interrupt_on_sigterm() -> None:
+    """Treat SIGTERM like Ctrl-C: worker processes end, and the results so far are printed."""
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
 
 
 def interrupted(error: BaseException) -> bool:

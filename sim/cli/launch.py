@@ -10,7 +10,7 @@ import signal
 import sys
 from collections.abc import Iterator
 from types import ModuleType
-from typing import Final, NamedTuple
+from typing import Final
 
 import click
 from click.shell_completion import get_completion_class
@@ -19,50 +19,46 @@ from node.io.terminal import echo, tolerate_any_text
 from node.version import VERSION
 from sim import invocation
 from sim.cli import command_line
-from sim.cli.clean import clean
+from sim.cli.groups import Entry, TaskGroup, entries
 
-
-class Tool(NamedTuple):
-    module: str
-    """Has the click command `main`. If it also has `start`, that is called instead, to handle errors in the tool's own way."""
-    summary: str
-
-
-TOOLS: Final = {
-    "cluster": Tool("sim.cli.cluster.command", "Run a cluster on this machine, cut its power, feed and query its model."),
-    "drill": Tool("sim.cli.drill.command", "Cut power and links of a cluster under load, and check the result."),
-    "partition": Tool("sim.cli.partition.command", "Test protocols in thousands of simulated runs with faults."),
-    "bench": Tool("sim.cli.bench.command", "Measure throughput, latency and recovery."),
-    "check-history": Tool("sim.cli.check_history", "Check whether a recorded history is linearizable."),
+SECTIONS: Final = {
+    "Test a program or a protocol": (
+        Entry("crash-test", "sim.cli.crash_test", "Crash-test any program: cut the power under its files."),
+        Entry("drill", "sim.cli.drill.command", "Cut power and links of a cluster under load, and check it."),
+        Entry("partition", "sim.cli.partition.command", "Test protocols in thousands of simulated runs with faults."),
+        Entry("check-history", "sim.cli.check_history", "Check whether a recorded history is linearizable."),
+    ),
+    "Run a cluster": (
+        Entry("cluster", "sim.cli.cluster.command", "Start a local cluster, cut its power, partition it."),
+        Entry("model", "sim.cli.model.command", "Train, query, publish and roll back its ranking model."),
+    ),
+    "Measure": (Entry("bench", "sim.cli.bench.command", "Compare protocols; measure throughput and failover."),),
+    "Housekeeping": (
+        Entry("clean", "sim.cli.clean", "Remove what killed runs have left behind."),
+        Entry("completion", "sim.cli.launch", "Print the script for shell completion."),
+    ),
 }
+TOOLS: Final = {name: entry for name, entry in entries(SECTIONS).items() if name in invocation.TOOLS}
+"""The module of a tool has the click command `main`. If it also has `start`, that is called instead."""
 COMPLETE: Final = "_RIDETHROUGH_COMPLETE"
 """The environment variable through which a shell asks click for completions."""
 
 
-class _Tools(click.Group):
-    """Lists the tools without importing them, which would take seconds. One is imported when a shell completes its words."""
-
-    def list_commands(self, ctx: click.Context) -> list[str]:
-        return list(self.commands)
-
-    def resolve_command(self, ctx: click.Context, args: list[str]) -> tuple[str | None, click.Command | None, list[str]]:
-        name, command, rest = super().resolve_command(ctx, args)
-        return name, importlib.import_module(TOOLS[name].module).main if name in TOOLS else command, rest
-
-
-@click.group(cls=_Tools, commands=[click.Command(name, short_help=tool.summary) for name, tool in TOOLS.items()])
+@click.group(cls=TaskGroup, sections=SECTIONS)
 @click.version_option(VERSION, message="ridethrough %(version)s")
 def ridethrough() -> None:
     """A replicated log of ranking-model state that rides through power cuts, and a harness that tests it.
 
-    To begin: ridethrough drill run quick"""
+    \b
+    A first drill:         ridethrough drill run quick
+    Crash-test a program:  ridethrough crash-test --system sqlite
+    Partition a cluster:   ridethrough cluster partition n1,n2
+    Roll a model back:     ridethrough model rollback VERSION
+    Compare protocols:     ridethrough bench protocols"""
 
 
-ridethrough.add_command(clean)
-
-
-@ridethrough.command(short_help="Print the script for shell completion.")
-@click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
+@click.command()
+@click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]), help="The shell that you use.")
 def completion(shell: str) -> None:
     """Print the script that lets a shell complete commands and options.
 

@@ -10,7 +10,7 @@ from sim.systems.system import System, SystemUnavailable
 system_option = click.option(
     "--system",
     metavar="NAME|MODULE:CLASS",
-    help=f"the program to test as a black box: {', '.join(lookup.SHIPPED)}, or your own subclass of ridethrough.System",
+    help=f"The program to test as a black box: {', '.join(lookup.SHIPPED)}, or your own subclass of ridethrough.System.",
 )
 """Gives the command the name as it was typed, or None."""
 

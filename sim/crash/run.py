@@ -162,7 +162,7 @@ def run_crash_test(
     progress: Callable[[str], None] = lambda words: None,
 ) -> CrashResult:
     """Record one run of a system, or of the shell command `run`, and try power cuts of it. The arguments are the options of
-    `ridethrough partition disk`. Needs root. All work is done in other processes. Raises CrashTestError."""
+    `ridethrough crash-test`. Needs root. All work is done in other processes. Raises CrashTestError."""
     _check_input(losses, cuts=cuts, cut=cut, jobs=jobs, seconds=seconds, timeout=timeout, size=size, seed=seed)
     if cut is not None and recording is None:
         raise CrashTestError("--cut repeats a cut of an earlier test; give its folder with --recording")
@@ -347,7 +347,7 @@ def _failures(
         if (finding := outcome.finding) is None:
             continue
         cut = outcome.cut
-        command = invocation.line("partition", "disk", *words, "--cut", cut.number)
+        command = invocation.line("crash-test", *words, "--cut", cut.number)
         failure = CrashFailure(cut.number, finding.kind.value, finding.text, finding.details, cut.aim, cut.cut.loss, command)
         if finding.kind not in explained:
             explained.add(finding.kind)

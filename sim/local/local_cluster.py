@@ -499,6 +499,8 @@ class LocalCluster:
             raise ClusterError(f"a node can be in one group only; named twice: {', '.join(twice)}")
         if rest := [place.id for place in cluster.nodes if place.id not in named]:
             sides.append(rest)
+        if len(sides) == 1 and named:
+            raise ClusterError("a partition needs two or more groups, but this one has all nodes; name only those of one side")
         if len(sides) < 2 or not all(sides):
             raise ClusterError("a partition needs two or more groups, none of them empty, such as partition(['n1', 'n2'])")
         directed = combinations(sides, 2) if one_way else permutations(sides, 2)

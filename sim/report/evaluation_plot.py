@@ -1,4 +1,4 @@
-"""The plot of `ridethrough cluster evaluate`."""
+"""The plot of `ridethrough model evaluate`."""
 
 from __future__ import annotations
 

@@ -33,7 +33,7 @@ from sim.workload.synthetic import synthetic as make_synthetic
 def main(ratings: Path | None, synthetic: bool, batches: tuple[int, ...], last: int, number: int) -> None:
     """The model learns from each interaction of a stream. In the last part of the stream (--last), it first ranks the item among
     99 sampled others, and for some interactions among all items. Prints HR@10 and NDCG@10 as drills measure them.
-    `ridethrough cluster evaluate` compares the model with other recommenders."""
+    `ridethrough model evaluate` compares the model with other recommenders."""
     try:
         stream = make_synthetic() if synthetic else movielens.load(ratings)
         questions = quality.Questions(stream, last=last)

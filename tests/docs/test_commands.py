@@ -54,7 +54,7 @@ SMALLER: Final = {
     r"partition mutants --protocol local$": r"\g<0> --only strangers-keep-their-places",
     r"partition mutants --random 20": "partition mutants --random 1 --seeds 4",
     r"(partition disk --cuts) 1000": r"\1 100",
-    r"(partition disk --system \S+ --cuts) 100": r"\1 10 --seconds 1",
+    r"(crash-test --system \S+ --cuts) 100": r"\1 10 --seconds 1",
     r"bench (throughput|failover|targets).*": r"\g<0> --seconds 1 --repeat 1",
     r"bench protocols.*": r"\g<0> --seconds 1.5 --repeat 1",
     r"bench wan.*": r"\g<0> --seconds 2 --repeat 1",
@@ -85,7 +85,7 @@ GIVEN: Final = {
     r"before\.json after\.json$": (
         "for name in before after; do ridethrough bench throughput --in-flight 10 --seconds 1 --repeat 1 --out $name.json; done"
     ),
-    r"bounded\(500\)": "ridethrough cluster observe 42:10 1:20 1:30; sleep 1",
+    r"bounded\(500\)": "ridethrough model observe 42:10 1:20 1:30; sleep 1",
     r"hasty_leader:": "sed 's/out.wait.append((peer, Append(/out.now.append((peer, Append(/' sim/examples/fixed_leader.py"
     " > hasty_leader.py",
     r"toy:Toy.*runs/second": "sed -i 's/file.write(value)/&; file.flush(); os.fsync(file.fileno())/' store.py",
@@ -123,7 +123,7 @@ def _cannot_mount() -> str:
 
 NEEDS: Final[dict[str, Callable[[], str]]] = {
     r"mount -t tmpfs": _cannot_mount,
-    r"partition disk|test_toy": lambda: _refusal(mke2fs, Unsupported),
+    r"partition disk|crash-test|test_toy": lambda: _refusal(mke2fs, Unsupported),
     r"--links namespaces": lambda: _refusal(namespaces.check, LinksError),
     r"--peer \S*etcd": lambda: "" if shutil.which("etcd") else "etcd is not installed; on Debian: apt-get install etcd-server",
     r"--peer \S*pysyncobj": lambda: "" if importlib.util.find_spec("pysyncobj") else "the package pysyncobj is not installed",
@@ -132,7 +132,8 @@ NEEDS: Final[dict[str, Callable[[], str]]] = {
 """Commands that not every machine can run -> a function that returns what this machine lacks. Their whole step is left out."""
 
 EXPERIMENT: Final = re.compile(
-    r"^make (drill|bench)|ridethrough (bench|drill (run|incidents|map)|partition (explore|shrink|mutants|sweep|disk|byzzfuzz))"
+    r"^make (drill|bench)|ridethrough (bench|crash-test|drill (run|incidents|map))"
+    r"|ridethrough partition (explore|shrink|mutants|sweep|disk|byzzfuzz)"
 )
 
 

@@ -41,7 +41,7 @@ SECONDS: Final = 900
 _FENCE: Final = re.compile(r"^```(\w*)\n(.*?)^```$", re.M | re.S)
 _SAVED: Final = re.compile(r"[Ss]ave [^`]*`([\w.-]+)`[^`]*:\s+```\w*\n(.*?)^```$", re.M | re.S)
 _PORT: Final = re.compile(r"(?<=http://127\.0\.0\.1:)\d+")
-_USES_CLUSTER: Final = re.compile(r"ridethrough cluster|clusters/default|http://127\.0\.0\.1:")
+_USES_CLUSTER: Final = re.compile(r"ridethrough (cluster|model (?!evaluate))|clusters/default|http://127\.0\.0\.1:")
 _ENDLESS: Final = re.compile(r"ridethrough cluster dashboard\b")
 
 

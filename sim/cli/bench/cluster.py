@@ -26,11 +26,13 @@ from sim.local.folder.ports import NoPorts
 
 
 @click.command()
-@click.option("--protocol", default=RAFT, type=click.Choice(PROTOCOLS), show_default=True)
-@click.option("--nodes", type=click.IntRange(1, 10), help="default: 3, with bft 4")
-@click.option("--size", default=256, type=click.IntRange(1, 60_000), show_default=True, help="bytes of a value")
-@click.option("--seconds", default=8.0, type=Finite(0.5, 120), show_default=True, help="length of each load")
-@click.option("--in-flight", multiple=True, type=click.IntRange(1, 4096), help="default: 1 and 1000; repeatable")
+@click.option("--protocol", default=RAFT, type=click.Choice(PROTOCOLS), show_default=True, help="The protocol.")
+@click.option("--nodes", type=click.IntRange(1, 10), help="Number of nodes.  [default: 3; with bft 4]")
+@click.option("--size", default=256, type=click.IntRange(1, 60_000), show_default=True, help="Bytes of a value.")
+@click.option("--seconds", default=8.0, type=Finite(0.5, 120), show_default=True, help="Length of each load.")
+@click.option(
+    "--in-flight", multiple=True, type=click.IntRange(1, 4096), help="Updates in flight. May be repeated.  [default: 1 and 1000]"
+)
 @folder_option
 @json_option
 def cluster(

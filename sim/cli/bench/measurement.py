@@ -32,21 +32,21 @@ TABLES: Final = tuple(f".{kind}" for kind in FORMATS)
 PLOTS: Final = (".svg", ".pdf")
 
 engine_option = click.option(
-    "--engine", metavar="ADDRESS", help="run the repetitions on the dask.distributed cluster with this scheduler"
+    "--engine", metavar="ADDRESS", help="Run the repetitions on the dask.distributed cluster with this scheduler."
 )
 out_option = click.option(
     "--out", "files", multiple=True, type=click.Path(path_type=Path),
-    help="also write the results here, by the ending: .json, .csv, .parquet, .svg or .pdf; repeatable",
+    help="Also write the results here, by the ending: .json, .csv, .parquet, .svg or .pdf. May be repeated.",
 )  # fmt: skip
 folder_option = click.option(
     "--folder",
     type=click.Path(path_type=Path, exists=True, file_okay=False, writable=True),
-    help="folder for the nodes' data (default: the temp folder)",
+    help="Folder for the nodes' data.  [default: the temp folder]",
 )
 from_option = click.option(
-    "--from", "source", type=click.Path(path_type=Path), help="measure nothing, but take the results from this file of --out"
+    "--from", "source", type=click.Path(path_type=Path), help="Measure nothing, but take the results from this file of --out."
 )
-json_option = click.option("--json", "as_json", is_flag=True, help="print JSON instead of text")
+json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
 
 
 def check_files(files: Sequence[Path], as_json: bool) -> None:
@@ -168,8 +168,8 @@ def measurement_options(command: Callable[..., None]) -> Callable[..., None]:
         command(Measurement(seconds, repeat, folder, files, as_json, engine), **rest)
 
     options = (
-        click.option("--seconds", default=8.0, type=Finite(0.5, 600), show_default=True, help="length of each load"),
-        click.option("--repeat", default=3, type=click.IntRange(1, 100), show_default=True, help="repetitions"),
+        click.option("--seconds", default=8.0, type=Finite(0.5, 600), show_default=True, help="Length of each load."),
+        click.option("--repeat", default=3, type=click.IntRange(1, 100), show_default=True, help="Number of repetitions."),
         folder_option,
         engine_option,
         out_option,

@@ -32,16 +32,18 @@ PEERS = ("etcd", "nats")
 """Competitors that these commands can measure. PySyncObj is not one of them: its load runs inside the leader's process, which the
 commands kill."""
 
-peer_option = click.option("--peer", "peers", default="", type=Names(PEERS), help="competitors: etcd,nats")
-plot_option = click.option("--plot", "image", type=click.Path(path_type=Path), help="draw the result into this .svg or .pdf file")
-nodes_option = click.option("--nodes", type=click.IntRange(3, 10), help="default: 3, with bft 4")
+peer_option = click.option("--peer", "peers", default="", type=Names(PEERS), help="Competitors: etcd,nats.")
+plot_option = click.option(
+    "--plot", "image", type=click.Path(path_type=Path), help="Draw the result into this .svg or .pdf file."
+)
+nodes_option = click.option("--nodes", type=click.IntRange(3, 10), help="Number of nodes.  [default: 3; with bft 4]")
 
 
 @click.command()
 @protocol_option
 @peer_option
 @nodes_option
-@click.option("--rate", default=200.0, type=Finite(1, 100_000), show_default=True, help="updates a second")
+@click.option("--rate", default=200.0, type=Finite(1, 100_000), show_default=True, help="Updates a second.")
 @measurement_options
 def failover(
     measurement: Measurement, protocols: tuple[str, ...], peers: tuple[str, ...], nodes: int | None, rate: float
@@ -61,9 +63,9 @@ def _check_image(image: Path | None, as_json: bool) -> None:
 
 
 @click.command("timeouts")
-@click.option("--election", "elections", multiple=True, type=click.IntRange(3, 10_000), help="time-out in ms; repeatable")
-@click.option("--seconds", default=8.0, type=Finite(0.5, 3600), show_default=True, help="full load before each leader is killed")
-@click.option("--repeat", default=5, type=click.IntRange(1, 1000), show_default=True, help="leaders to kill for each time-out")
+@click.option("--election", "elections", multiple=True, type=click.IntRange(3, 10_000), help="Time-out in ms. May be repeated.")
+@click.option("--seconds", default=8.0, type=Finite(0.5, 3600), show_default=True, help="Full load before each leader is killed.")
+@click.option("--repeat", default=5, type=click.IntRange(1, 1000), show_default=True, help="Leaders to kill for each time-out.")
 @plot_option
 @folder_option
 @json_option
@@ -92,9 +94,9 @@ def timeouts_(
 
 
 @click.command("soak")
-@click.option("--minutes", default=60.0, type=Finite(0.2, 10_080), show_default=True, help="length of the test")
+@click.option("--minutes", default=60.0, type=Finite(0.2, 10_080), show_default=True, help="Length of the test.")
 @click.option(
-    "--cut-every", "every_s", default=20.0, type=Finite(3, 3600), show_default=True, help="seconds with power between two cuts"
+    "--cut-every", "every_s", default=20.0, type=Finite(3, 3600), show_default=True, help="Seconds with power between two cuts."
 )
 @plot_option
 @folder_option
@@ -135,7 +137,7 @@ def soak_(minutes: float, every_s: float, image: Path | None, folder: Path | Non
 @protocol_option
 @peer_option
 @nodes_option
-@click.option("--repeat", default=3, type=click.IntRange(1, 100), show_default=True, help="repetitions")
+@click.option("--repeat", default=3, type=click.IntRange(1, 100), show_default=True, help="Number of repetitions.")
 @folder_option
 @json_option
 def recovery(
@@ -158,8 +160,8 @@ def recovery(
 
 
 @click.command()
-@click.option("--nodes", default=3, type=click.IntRange(1, 10), show_default=True)
-@click.option("--seconds", default=8.0, type=Finite(0.5, 600), show_default=True, help="length of the measurement")
+@click.option("--nodes", default=3, type=click.IntRange(1, 10), show_default=True, help="Number of nodes.")
+@click.option("--seconds", default=8.0, type=Finite(0.5, 600), show_default=True, help="Length of the measurement.")
 @folder_option
 @json_option
 def staleness(nodes: int, seconds: float, folder: Path | None, as_json: bool) -> None:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import json
 import os
-import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, NoReturn
@@ -13,7 +11,7 @@ from node.admin.console import Console
 from node.formats import NewerFormat, check_version
 from node.io.documents import read_json
 from node.io.terminal import echo
-from sim.cli import tables
+from sim.cli import command_line, tables
 
 console: Final = Console()
 WIDE: Final = 200
@@ -22,10 +20,7 @@ WIDE: Final = 200
 
 def fail(code: int, text: str, as_json: bool) -> NoReturn:
     """Print an error on standard error, with `as_json` also as a JSON object on standard output, and exit with `code`."""
-    if as_json:
-        echo(json.dumps({"error": text}))
-    echo(f"bench: {text}", err=True)
-    sys.exit(code)
+    command_line.fail("bench", code, text, as_json)
 
 
 def check_output(path: Path, as_json: bool) -> None:

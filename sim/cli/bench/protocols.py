@@ -34,11 +34,11 @@ IMAGE: Final = "benchmarks-protocols.svg"
 
 @click.command("protocols")
 @protocols_option(RAFT, PAXOS, BFT)
-@click.option("--seconds", default=3.0, type=Finite(1, 600), show_default=True, help="length of each load")
-@click.option("--repeat", default=3, type=click.IntRange(1, 100), show_default=True, help="repetitions")
+@click.option("--seconds", default=3.0, type=Finite(1, 600), show_default=True, help="Length of each load.")
+@click.option("--repeat", default=3, type=click.IntRange(1, 100), show_default=True, help="Number of repetitions.")
 @click.option(
     "--page", "to", type=click.Path(path_type=Path),
-    help="write the table as a marked section of this Markdown page, whose other text stays, and the plot to ../images",
+    help="Write the table as a marked section of this Markdown page, whose other text stays, and the plot to ../images.",
 )  # fmt: skip
 @folder_option
 @from_option

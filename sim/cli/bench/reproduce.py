@@ -20,17 +20,22 @@ UNITS: Final = {elections.NAME: "ms without a leader", partitions.NAME: "s witho
 
 
 @click.command()
-@click.argument("experiments", nargs=-1, type=click.Choice(EXPERIMENTS))
-@click.option("--seed", default=1, type=click.IntRange(0), show_default=True)
+@click.argument("experiments", nargs=-1, type=click.Choice(EXPERIMENTS), help="The experiments to run.  [default: all]")
 @click.option(
-    "--plot", "picture", type=click.Path(path_type=Path, dir_okay=False), help="elections: draw the times into this .svg file"
+    "--seed", default=1, type=click.IntRange(0), show_default=True, help="Decides all random choices of the simulations."
+)
+@click.option(
+    "--plot",
+    "picture",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="For `elections`: draw the times into this .svg file.",
 )
 @click.option(
     "--latencies",
     type=click.Path(path_type=Path, exists=True, dir_okay=False),
-    help="regions: measured round trips, as JSON (default: computed from cable routes)",
+    help="For `regions`: measured round trips, as JSON.  [default: computed from cable routes]",
 )
-@click.option("--json", "as_json", is_flag=True, help="print JSON instead of text")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
 def reproduce(experiments: Sequence[str], seed: int, picture: Path | None, latencies: Path | None, as_json: bool) -> None:
     """Measure published results again, on virtual time: elections (Raft), partitions (Omni-Paxos), regions (HotStuff).
 
@@ -43,9 +48,6 @@ def reproduce(experiments: Sequence[str], seed: int, picture: Path | None, laten
         rows = run(chosen, seed, latency, picture)
     except (OSError, geography.LatencyError) as error:
         fail(2, str(error), as_json)
-    except KeyboardInterrupt:
-        echo("bench: interrupted", err=True)
-        sys.exit(130)
     if as_json:
         echo(json.dumps({"seed": seed, "units": UNITS, "results": [row.as_json() for row in rows]}, indent=2))
     else:

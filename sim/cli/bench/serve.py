@@ -31,15 +31,17 @@ IMAGE: Final = "images/benchmarks-serve.svg"
 @click.command()
 @click.option(
     "--items", "sizes", multiple=True, default=(10_000, 200_000), type=click.IntRange(100, 1_000_000), show_default=True,
-    help="items of the model; repeatable",
+    help="Items of the model. May be repeated.",
 )  # fmt: skip
 @click.option(
     "--rate", "rates", multiple=True, type=Finite(10, 100_000),
-    help="offered requests a second; repeatable (default: five, up to the rate of the scoring loop alone)",
+    help="Offered requests a second. May be repeated.  [default: five, up to the rate of the scoring loop alone]",
 )  # fmt: skip
-@click.option("--seconds", default=2.0, type=Finite(0.1, 60), show_default=True, help="length of each load")
-@click.option("--repeat", default=3, type=click.IntRange(1, 100), show_default=True, help="repetitions of the closed loops")
-@click.option("--page", "to", type=click.Path(path_type=Path), help="write a marked section of this Markdown page, and ../images")
+@click.option("--seconds", default=2.0, type=Finite(0.1, 60), show_default=True, help="Length of each load.")
+@click.option("--repeat", default=3, type=click.IntRange(1, 100), show_default=True, help="Repetitions of the closed loops.")
+@click.option(
+    "--page", "to", type=click.Path(path_type=Path), help="Write a marked section of this Markdown page, and ../images."
+)
 @folder_option
 @out_option
 @from_option

@@ -20,9 +20,9 @@ _ROWS = click.IntRange(1000, 1 << 24)
 
 
 @click.command()
-@click.option("--users", default=1_000_000, type=_ROWS, show_default=True, help="users of the large model")
-@click.option("--items", default=200_000, type=_ROWS, show_default=True, help="items of the large model")
-@click.option("--seconds", default=8.0, type=Finite(0.5, 600), show_default=True, help="time for writes after each step")
+@click.option("--users", default=1_000_000, type=_ROWS, show_default=True, help="Users of the large model.")
+@click.option("--items", default=200_000, type=_ROWS, show_default=True, help="Items of the large model.")
+@click.option("--seconds", default=8.0, type=Finite(0.5, 600), show_default=True, help="Time for writes after each step.")
 @folder_option
 @json_option
 def size(users: int, items: int, seconds: float, folder: Path | None, as_json: bool) -> None:

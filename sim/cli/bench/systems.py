@@ -26,16 +26,17 @@ SECTION: Final = "ridethrough bench systems"
 
 
 @click.command("systems")
-@click.argument("names", nargs=-1)
-@click.option("--seed", default=1, type=click.IntRange(0, MAX_SEED), show_default=True)
-@click.option("--out", type=click.Path(path_type=Path), help="folder for the drills (default: runs/<time>-systems)")
-@click.option("--page", "to", type=click.Path(path_type=Path), help="write the table as a marked section of this Markdown page")
-@click.option("--json", "as_json", is_flag=True, help="print JSON instead of text")
+@click.argument(
+    "names", nargs=-1, help="Systems, as for `ridethrough drill run --system`.  [default: all shipped ones that are installed]"
+)
+@click.option("--seed", default=1, type=click.IntRange(0, MAX_SEED), show_default=True, help="The seed of the drills.")
+@click.option("--out", type=click.Path(path_type=Path), help="Folder for the drills.  [default: runs/<time>-systems]")
+@click.option("--page", "to", type=click.Path(path_type=Path), help="Write the table as a marked section of this Markdown page.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
 def systems_(names: tuple[str, ...], seed: int, out: Path | None, to: Path | None, as_json: bool) -> None:
     """Cut the power and the network of other programs, and compare them in a table.
 
-    NAMES are as for `drill run --system`; without them, all shipped systems that are installed. Exit code 1 if a system has
-    broken its promise, 3 if nothing was measured."""
+    Exit code 1 if a system has broken its promise, 3 if nothing was measured."""
     for name in names:
         if name not in lookup.SHIPPED:
             try:

@@ -38,23 +38,30 @@ SECTION: Final = "ridethrough bench targets"
 """The name in the markers around the part of a page that `targets` writes."""
 
 protocol_option = protocols_option(RAFT)
-peer_option = click.option("--peer", "peers", default="", type=Names(tuple(PEERS)), help="competitors: " + ",".join(PEERS))
+peer_option = click.option(
+    "--peer", "peers", default="", type=Names(tuple(PEERS)), help=f"Competitors, with commas: {', '.join(PEERS)}."
+)
 
 
 @click.command()
 @protocol_option
 @peer_option
-@click.option("--nodes", multiple=True, type=click.IntRange(1, 10), help="default: 3, with bft 4; repeatable")
 @click.option(
-    "--size", "sizes", multiple=True, type=click.IntRange(1, 60_000), help="bytes of a value (default: 256); repeatable"
+    "--nodes", multiple=True, type=click.IntRange(1, 10), help="Number of nodes. May be repeated.  [default: 3; with bft 4]"
 )
-@click.option("--in-flight", multiple=True, type=click.IntRange(1, 4096), help="updates in flight; repeatable")
-@click.option("--reads", multiple=True, type=click.IntRange(1, 4096), help="linearizable reads in flight; repeatable")
-@click.option("--rate", multiple=True, type=Finite(1, 1_000_000), help="updates a second at fixed times; repeatable")
 @click.option(
-    "--per-signature", multiple=True, type=click.IntRange(1, MANY), help="bft: most updates under one signature; repeatable"
+    "--size", "sizes", multiple=True, type=click.IntRange(1, 60_000), help="Bytes of a value. May be repeated.  [default: 256]"
 )
-@click.option("--dark", is_flag=True, help="repeat the loads with one node stopped, in our clusters of four or more nodes")
+@click.option("--in-flight", multiple=True, type=click.IntRange(1, 4096), help="Updates in flight. May be repeated.")
+@click.option("--reads", multiple=True, type=click.IntRange(1, 4096), help="Linearizable reads in flight. May be repeated.")
+@click.option("--rate", multiple=True, type=Finite(1, 1_000_000), help="Updates a second at fixed times. May be repeated.")
+@click.option(
+    "--per-signature",
+    multiple=True,
+    type=click.IntRange(1, MANY),
+    help="With bft: most updates under one signature. May be repeated.",
+)
+@click.option("--dark", is_flag=True, help="Repeat the loads with one node stopped, in our clusters of four or more nodes.")
 @measurement_options
 def throughput(
     measurement: Measurement,
@@ -164,12 +171,12 @@ def _simulate(protocols: Sequence[str], problems: list[str]) -> list[Scale]:
 
 
 @click.command()
-@click.option("--long", is_flag=True, help="also 5 and 7 nodes and other sizes; needs hours with --seconds 60 --repeat 5")
+@click.option("--long", is_flag=True, help="Also 5 and 7 nodes and other sizes; needs hours with --seconds 60 --repeat 5.")
 @click.option(
     "--page",
     "to",
     type=click.Path(path_type=Path),
-    help="write the results as a marked section of this Markdown page, whose other text stays, and the plots to ../images",
+    help="Write the results as a marked section of this Markdown page, whose other text stays, and the plots to ../images.",
 )
 @from_option
 @measurement_options
@@ -245,10 +252,10 @@ def write_page(path: Path, result: BenchResult, runs: Sequence[Run]) -> None:
 
 
 @click.command("compare")
-@click.argument("old", type=click.Path(path_type=Path))
-@click.argument("new", type=click.Path(path_type=Path))
-@click.option("--threshold", default=5.0, type=Finite(0, 1000), show_default=True, help="percent that may be lost")
-@click.option("--json", "as_json", is_flag=True, help="print JSON instead of text")
+@click.argument("old", type=click.Path(path_type=Path), help="The earlier result, a JSON file of --out.")
+@click.argument("new", type=click.Path(path_type=Path), help="The later result.")
+@click.option("--threshold", default=5.0, type=Finite(0, 1000), show_default=True, help="Percent that may be lost.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
 def compare_(old: Path, new: Path, threshold: float, as_json: bool) -> None:
     """Compare two JSON results of `throughput` or `targets`.
 

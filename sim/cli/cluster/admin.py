@@ -28,24 +28,24 @@ NODES: Final = 3
 
 
 @click.command()
-@click.argument("target", type=click.Path(path_type=Path), metavar="NEW_FOLDER")
+@click.argument("target", type=click.Path(path_type=Path), metavar="NEW_FOLDER", help="The folder to create.")
 @click.option("--to", "platform", type=click.Choice((SYSTEMD, KUBERNETES)), required=True, help="What runs the nodes.")
 @click.option(
     "--host",
     "hosts",
     multiple=True,
     metavar="ADDRESS=DOMAIN",
-    help="systemd: a host, and its power domain (hosts that lose power together). Once for each host.",
+    help="With systemd: a host, and its power domain (hosts that lose power together). Once for each host.",
 )
-@click.option("--nodes", type=click.IntRange(1, MAX_NODES), help=f"kubernetes: number of nodes  [default: {NODES}]")
-@click.option("--image", help="kubernetes: name of the container image, which you build from the folder `image`.")
-@click.option("--namespace", help=f"kubernetes: the pods' namespace, for certificates  [default: {kubernetes.NAMESPACE}]")
-@click.option("--cluster-domain", help=f"kubernetes: its DNS domain, for certificates  [default: {kubernetes.CLUSTER_DOMAIN}]")
+@click.option("--nodes", type=click.IntRange(1, MAX_NODES), help=f"Kubernetes: number of nodes.  [default: {NODES}]")
+@click.option("--image", help="Kubernetes: name of the container image, which you build from the folder `image`.")
+@click.option("--namespace", help=f"Kubernetes: the pods' namespace, for certificates.  [default: {kubernetes.NAMESPACE}]")
+@click.option("--cluster-domain", help=f"Kubernetes: its DNS domain, for certificates.  [default: {kubernetes.CLUSTER_DOMAIN}]")
 @click.option("--machine", type=click.Choice(MACHINES), default=MACHINES[0], show_default=True, help="State machine.")
 @set_option
 @click.option("--port", type=click.IntRange(1, 65535), default=7101, show_default=True, help="Port for nodes and clients.")
 @click.option("--http-port", type=click.IntRange(1, 65535), default=8101, show_default=True, help="Port for HTTP.")
-@click.option("--protocol", default=RAFT, hidden=True)
+@click.option("--protocol", default=RAFT, hidden=True, help="Only raft is accepted.")
 @common
 def deploy(
     target: Path, platform: str, hosts: tuple[str, ...], nodes: int | None, image: str | None, machine: str, port: int,
@@ -107,7 +107,7 @@ def certificates(folder: Path) -> dict[str, Any] | None:
 
 
 @certificates.command()
-@click.argument("names", nargs=-1, metavar="[NODE|CLIENT]...")
+@click.argument("names", nargs=-1, metavar="[NODE|CLIENT]...", help="Whose certificates to renew.  [default: all]")
 @click.option("--namespace", help="Kubernetes: add the names that the pods have in this namespace.")
 @click.option("--cluster-domain", help="Kubernetes: add the names that the pods have in this DNS domain.")
 @common
@@ -125,10 +125,10 @@ def renew(names: tuple[str, ...], namespace: str | None, cluster_domain: str | N
 
 
 @certificates.command()
-@click.argument("name", metavar="NODE|CLIENT")
+@click.argument("name", metavar="NODE|CLIENT", help="Whose certificates to revoke.")
 @common
 def revoke(name: str, folder: Path) -> renewing.Revocation:
-    """Revoke all certificates of a node or client, and close its connections."""
+    """Revoke all certificates of a node or client. Its connections are closed."""
     result = renewing.revoke(folder, name)
     hint(f"{result['name']} is revoked; `certificates renew {result['name']}` gives it a new key and certificate")
     _remind(result)
@@ -158,7 +158,7 @@ def _remind(result: renewing.Renewal | renewing.Revocation) -> None:
 
 
 @click.command()
-@click.argument("target", type=click.Path(path_type=Path), metavar="NEW_FOLDER")
+@click.argument("target", type=click.Path(path_type=Path), metavar="NEW_FOLDER", help="The folder to create.")
 @common
 def backup(target: Path, folder: Path) -> dict[str, Any]:
     """Write the cluster's state to a new folder. The cluster may be running.
@@ -171,10 +171,10 @@ def backup(target: Path, folder: Path) -> dict[str, Any]:
 
 
 @click.command()
-@click.argument("source", type=click.Path(path_type=Path))
-@click.argument("place", type=click.Path(path_type=Path), metavar="NEW_FOLDER")
-@click.option("--nodes", type=int, help="Number of nodes of the new cluster  [default: 5]")
-@click.option("--domains", type=int, help="Number of its power domains  [default: 3]")
+@click.argument("source", type=click.Path(path_type=Path), help="A backup, or the folder of a stopped cluster.")
+@click.argument("place", type=click.Path(path_type=Path), metavar="NEW_FOLDER", help="The folder of the new cluster.")
+@click.option("--nodes", type=int, help="Number of nodes of the new cluster.  [default: 5]")
+@click.option("--domains", type=int, help="Number of its power domains.  [default: 3]")
 @click.option("--unsafe", is_flag=True, help="Go on although acknowledged writes may be lost.")
 @click.option("--yes", is_flag=True, help="Do not ask for consent.")
 @common

@@ -1,65 +1,71 @@
-"""`ridethrough cluster`: the list of its commands, and how it reports errors."""
+"""`ridethrough cluster`: the list of its commands."""
 
 from __future__ import annotations
 
-import json
-import sys
 from typing import Final
 
 import click
 
-from node.admin.errors import FAILED, ClusterError
-from node.io.terminal import echo
 from sim import invocation
-from sim.cli import command_line
+from sim.cli import model_commands
+from sim.cli.cluster import errors
+from sim.cli.groups import Entry, TaskGroup, entries
 
-COMMANDS: Final = {
-    "sim.cli.cluster.start_stop": "init up down",
-    "sim.cli.cluster.status": "status",
-    "sim.cli.cluster.dashboard": "dashboard top",
-    "sim.cli.cluster.faults": "cut restore battery silence unsilence kill stop start",
-    "sim.cli.cluster.model": "rank observe",
-    "sim.cli.cluster.manage": "configure publish rollback hide unhide delete forget load",
-    "sim.cli.cluster.members": "members add remove replace promote",
-    "sim.cli.cluster.import_export": "import export",
-    "sim.cli.cluster.evaluate": "evaluate",
-    "sim.cli.cluster.logs": "logs verify",
-    "sim.cli.cluster.admin": "certificates backup recover deploy",
+SECTIONS: Final = {
+    "Start and stop": (
+        Entry("up", "sim.cli.cluster.start_stop", "Start a cluster; create it first if there is none."),
+        Entry("down", "sim.cli.cluster.start_stop", "Stop the whole cluster."),
+        Entry("init", "sim.cli.cluster.start_stop", "Create a cluster's folder without starting it."),
+    ),
+    "Watch and check": (
+        Entry("status", "sim.cli.cluster.status", "Show each node's power, role and progress, and partitions."),
+        Entry("top", "sim.cli.cluster.dashboard", "Show the cluster live in the terminal."),
+        Entry("dashboard", "sim.cli.cluster.dashboard", "Show the cluster live on a web page, with switches."),
+        Entry("logs", "sim.cli.cluster.logs", "Show what the nodes have printed."),
+        Entry("verify", "sim.cli.cluster.logs", "Check the logs on the nodes' disks, or a finality proof."),
+    ),
+    "Cut the power": (
+        Entry("cut", "sim.cli.cluster.faults", "Cut the power of a domain; unsynced data can be lost."),
+        Entry("restore", "sim.cli.cluster.faults", "Restore the power of a domain, and start its nodes."),
+        Entry("battery", "sim.cli.cluster.faults", "Tell a domain that it runs on battery power."),
+    ),
+    "Cut the network": (
+        Entry("partition", "sim.cli.cluster.network", "Partition the cluster: cut the links between its nodes."),
+        Entry("heal", "sim.cli.cluster.network", "End all partitions."),
+        Entry("silence", "sim.cli.cluster.network", "Cut a domain off from all other nodes and all clients."),
+        Entry("unsilence", "sim.cli.cluster.network", "Reconnect a domain after `silence`."),
+    ),
+    "Crash or stop one node": (
+        Entry("kill", "sim.cli.cluster.faults", "Kill a node's process: a crash, not a power cut."),
+        Entry("stop", "sim.cli.cluster.faults", "Shut a node down in an orderly way."),
+        Entry("start", "sim.cli.cluster.faults", "Start a node that was stopped or killed."),
+    ),
+    "Change the members": (
+        Entry("members", "sim.cli.cluster.members", "Show the members, and how many of them may fail."),
+        Entry("add", "sim.cli.cluster.members", "Add a node to the running cluster."),
+        Entry("remove", "sim.cli.cluster.members", "Remove a node from the running cluster."),
+        Entry("replace", "sim.cli.cluster.members", "Replace a node whose disk or machine is lost."),
+        Entry("promote", "sim.cli.cluster.members", "Let a learner vote."),
+    ),
+    "Deploy and maintain": (
+        Entry("deploy", "sim.cli.cluster.admin", "Create the files of a cluster for systemd or Kubernetes."),
+        Entry("certificates", "sim.cli.cluster.admin", "List, renew or revoke certificates."),
+        Entry("backup", "sim.cli.cluster.admin", "Write the cluster's state to a new folder."),
+        Entry("recover", "sim.cli.cluster.admin", "Create a cluster from a backup, or from the disks left."),
+    ),
 }
-"""Module -> its commands. A module is imported when one of its commands is used, because all together take a second."""
 
 
-@click.group(cls=command_line.LazyGroup, modules=COMMANDS, context_settings={"max_content_width": 110})
+@click.group("cluster", cls=TaskGroup, sections=SECTIONS, aliases=entries(model_commands.SECTIONS).values())
 def main() -> None:
-    """Run a cluster of real nodes on this machine, cut the power of its domains, and check its data.
+    """Run a cluster of real nodes on this machine, cut its power or its network, and check its data.
+
+    `ridethrough model` trains and queries the cluster's ranking model.
 
     Exit codes: 0 done, 1 a check or an operation failed, 2 bad input, 3 the cluster is not running or does not answer.
     """
 
 
 def start() -> None:
-    """Run the command line. Every error is printed as one line on stderr, and with --json also as an object on stdout."""
-    try:
-        code = main.main(prog_name=invocation.name("cluster"), standalone_mode=False, **command_line.HELP)
-        sys.exit(code if isinstance(code, int) else 0)
-    except ClusterError as error:
-        _fail(str(error), error.code)
-    except click.exceptions.NoArgsIsHelpError as error:
-        error.show()  # prints the help text instead of an error
-        sys.exit(error.exit_code)
-    except click.ClickException as error:
-        _fail(error.format_message(), error.exit_code)
-    except OSError as error:
-        _fail(f"{type(error).__name__}: {error}", FAILED)
-    except BaseException as error:
-        if not command_line.interrupted(error):
-            raise
-        sys.exit(command_line.INTERRUPTED)
-
-
-def _fail(text: str, code: int) -> None:
-    line = " ".join(part.strip() for part in text.strip().split("\n"))
-    echo(f"error: {line}", err=True)
-    if "--json" in sys.argv[1:]:
-        echo(json.dumps({"error": line, "code": code}))
-    sys.exit(code)
+    """Run the command line."""
+    errors.run(main, invocation.name("cluster"))

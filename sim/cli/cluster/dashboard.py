@@ -45,8 +45,14 @@ _STYLES: Final = {"bad": "bold red", "good": "green", "leader": "bold"}
 
 
 @click.command()
-@click.argument("run", required=False, type=click.Path(path_type=Path), metavar="[RUN-FOLDER]")
-@click.option("--port", type=click.IntRange(1024, 65535), help=f"Port on {HOST}  [default: {PORT}, or the next free one]")
+@click.argument(
+    "run",
+    required=False,
+    type=click.Path(path_type=Path),
+    metavar="[RUN-FOLDER]",
+    help="A finished drill to play back, instead of showing the cluster.",
+)
+@click.option("--port", type=click.IntRange(1024, 65535), help=f"Port on {HOST}.  [default: {PORT}, or the next free one]")
 @common
 def dashboard(run: Path | None, port: int | None, folder: Path) -> None:
     """Serve a web page that shows the cluster live and can cut and restore its power and links.

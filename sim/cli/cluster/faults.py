@@ -1,4 +1,4 @@
-"""Commands that cause and end faults: power cuts, network outages, and crashes of single nodes."""
+"""Commands that cause and end faults: power cuts, and crashes of single nodes."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ def _named(domain: str) -> str:
 
 
 @click.command()
-@click.argument("domain")
+@click.argument("domain", help="A power domain, such as A, or `all`.")
 @click.option("--trap", is_flag=True, help="Cut when a node is between a write and its fsync; wait up to 300 ms for that.")
-@click.option("--seed", type=int, help="Seed that decides which unsynced bytes are lost  [default: random]")
+@click.option("--seed", type=int, help="Seed that decides which unsynced bytes are lost.  [default: random]")
 @common
 def cut(domain: str, trap: bool, seed: int | None, folder: Path) -> results.PowerCut:
     """Cut the power of a domain, or of `all` at once. Its links go silent, its processes are killed, and unsynced bytes can be
@@ -38,7 +38,7 @@ def cut(domain: str, trap: bool, seed: int | None, folder: Path) -> results.Powe
 
 
 @click.command()
-@click.argument("domain")
+@click.argument("domain", help="A power domain, such as A, or `all`.")
 @click.option("--wait", type=Finite(0), default=START_SECONDS, show_default=True, help="Seconds to wait until its nodes serve.")
 @common
 def restore(domain: str, wait: float, folder: Path) -> results.PowerRestored:
@@ -56,8 +56,8 @@ def restore(domain: str, wait: float, folder: Path) -> results.PowerRestored:
 
 
 @click.command()
-@click.argument("domain")
-@click.option("--off", is_flag=True, help="the normal power is back")
+@click.argument("domain", help="A power domain, such as A, or `all`.")
+@click.option("--off", is_flag=True, help="Tell it that the normal power is back.")
 @common
 def battery(domain: str, off: bool, folder: Path) -> results.BatterySwitched:
     """Tell a domain, or `all`, that it runs on battery power.
@@ -72,27 +72,7 @@ def battery(domain: str, off: bool, folder: Path) -> results.BatterySwitched:
 
 
 @click.command()
-@click.argument("domain")
-@common
-def silence(domain: str, folder: Path) -> results.SilenceResult:
-    """Cut a domain off from the network. Its power stays on."""
-    result = LocalCluster(folder).silence(domain)
-    hint(f"domain {domain} is cut off from the network; `unsilence {domain}` reconnects it")
-    return result
-
-
-@click.command()
-@click.argument("domain")
-@common
-def unsilence(domain: str, folder: Path) -> results.UnsilenceResult:
-    """Reconnect a domain that `silence` has cut off."""
-    result = LocalCluster(folder).unsilence(domain)
-    say(f"domain {domain} is connected again")
-    return result
-
-
-@click.command()
-@click.argument("node")
+@click.argument("node", help="The name of a node, such as n1.")
 @common
 def kill(node: str, folder: Path) -> results.NodeKilled:
     """Kill a node's process with SIGKILL: a crash, not a power cut."""
@@ -102,7 +82,7 @@ def kill(node: str, folder: Path) -> results.NodeKilled:
 
 
 @click.command()
-@click.argument("node")
+@click.argument("node", help="The name of a node, such as n1.")
 @common
 def stop(node: str, folder: Path) -> results.NodeStopped:
     """Stop a node with SIGTERM."""
@@ -112,7 +92,7 @@ def stop(node: str, folder: Path) -> results.NodeStopped:
 
 
 @click.command()
-@click.argument("node")
+@click.argument("node", help="The name of a node, such as n1.")
 @click.option("--wait", type=Finite(0), default=START_SECONDS, show_default=True, help="Seconds to wait until it serves.")
 @common
 def start(node: str, wait: float, folder: Path) -> results.NodeStarted:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 @click.command()
-@click.argument("node", required=False)
+@click.argument("node", required=False, help="The name of a node, such as n1.  [default: all nodes]")
 @click.option("-f", "--follow", is_flag=True, help="Show new lines until interrupted.")
 @click.option(
     "-n",
@@ -56,7 +56,13 @@ def logs(node: str | None, follow: bool, lines: int, folder: Path) -> None:
 
 
 @click.command()
-@click.argument("proof", required=False, type=click.Path(path_type=Path), metavar="[PROOF]")
+@click.argument(
+    "proof",
+    required=False,
+    type=click.Path(path_type=Path),
+    metavar="[PROOF]",
+    help="A finality proof of a BFT cluster, to check instead of the disks.",
+)
 @click.option("--live", is_flag=True, help="Check a copy, while the cluster is running.")
 @common
 def verify(proof: Path | None, live: bool, folder: Path) -> dict[str, Any] | None:

@@ -19,7 +19,7 @@ from sim.local.local_cluster import LocalCluster
 _WAIT = click.option(
     "--wait", type=Finite(0), default=changes.WAIT_SECONDS, show_default=True, help="Maximum number of seconds for each step."
 )
-_DOMAIN = click.option("--domain", help="Power domain of the new node  [default: the one with the fewest nodes]")
+_DOMAIN = click.option("--domain", help="Power domain of the new node.  [default: the one with the fewest nodes]")
 _HOST = click.option(
     "--host", metavar="ADDRESS=DOMAIN", help="The new node's host and power domain, for a cluster that `deploy` has made."
 )
@@ -62,7 +62,7 @@ def add(
 
 
 @click.command()
-@click.argument("node")
+@click.argument("node", help="The name of a node, such as n1.")
 @_WAIT
 @common
 def remove(folder: Path, node: str, wait: float) -> results.MemberRemoved:
@@ -73,8 +73,8 @@ def remove(folder: Path, node: str, wait: float) -> results.MemberRemoved:
 
 
 @click.command()
-@click.argument("node")
-@click.option("--domain", help="Power domain of the new node  [default: that of NODE]")
+@click.argument("node", help="The name of a node, such as n1.")
+@click.option("--domain", help="Power domain of the new node.  [default: that of NODE]")
 @_HOST
 @_WAIT
 @common
@@ -91,7 +91,7 @@ def replace(
 
 
 @click.command()
-@click.argument("node")
+@click.argument("node", help="The name of a node, such as n1.")
 @_WAIT
 @common
 def promote(folder: Path, node: str, wait: float) -> results.Members:

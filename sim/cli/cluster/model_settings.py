@@ -18,7 +18,7 @@ set_option: Final = click.option(
     "assignments",
     multiple=True,
     metavar="NAME=VALUE",
-    help="A setting of a new ranking model, such as max_users=5000000. May be given several times.",
+    help="A setting of a new ranking model, such as max_users=5000000. May be repeated.",
 )
 
 

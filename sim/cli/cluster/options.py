@@ -1,4 +1,4 @@
-"""What all commands of `ridethrough cluster` share: the options --folder and --json, and how they print."""
+"""What the commands of `ridethrough cluster` and `model` share: the options --folder and --json, and how they print."""
 
 from __future__ import annotations
 
@@ -14,7 +14,9 @@ import click
 from node.admin.errors import ClusterError
 from node.io.terminal import echo
 from sim import invocation
-from sim.cli import tables
+from sim.cli import model_commands, tables
+from sim.cli.cluster import command as cluster
+from sim.cli.groups import entries
 from sim.local.results import JsonResult
 
 DEFAULT_FOLDER: Final = "clusters/default"
@@ -83,8 +85,7 @@ def show(grid: tables.Grid) -> None:
 def runnable(text: str) -> str:
     """Complete commands in backquotes with the name of the program and, unless it is the default, the folder."""
     context = click.get_current_context()
-    group = context.find_root().command
-    assert isinstance(group, click.Group)
     folder = context.params.get("place") or context.params.get("folder")
     usual = folder is None or folder == Path(os.environ.get(FOLDER_VARIABLE) or DEFAULT_FOLDER)
-    return invocation.runnable(text, group.list_commands(context), () if usual else ("--folder", str(folder)))
+    options = () if usual else ("--folder", str(folder))
+    return invocation.runnable(text, entries(cluster.SECTIONS), options, model_commands=entries(model_commands.SECTIONS))

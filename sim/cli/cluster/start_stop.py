@@ -32,10 +32,13 @@ def with_protocol(command: Callable[..., Any]) -> Callable[..., Any]:
             "--protocol", default=config.RAFT, show_default=True,
             help="Protocol that replicates the log: raft, bft (tolerates Byzantine nodes), or your own as module:Class.",
         ),
-        click.option("--stop", type=click.IntRange(0), help="bft: how many nodes may fail in total  [default: (nodes - 1) / 3]"),
+        click.option(
+            "--stop", type=click.IntRange(0),
+            help="With bft: how many nodes may fail in total.  [default: (nodes - 1) / 3]",
+        ),
         click.option(
             "--lie", type=click.IntRange(0),
-            help="bft: how many of those may be Byzantine  [default: all, but at most (nodes - 1) / 3]",
+            help="With bft: how many of those may be Byzantine.  [default: all, but at most (nodes - 1) / 3]",
         ),
     )  # fmt: skip
     for option in reversed(options):
@@ -44,19 +47,25 @@ def with_protocol(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 @click.command()
-@click.argument("place", required=False, type=click.Path(path_type=Path), metavar="[FOLDER]")
-@click.option("--nodes", type=int, help="Number of nodes  [default: 5; with bft 4]")
-@click.option("--domains", type=int, help="Number of power domains  [default: 3; with bft one per node]")
+@click.argument(
+    "place",
+    required=False,
+    type=click.Path(path_type=Path),
+    metavar="[FOLDER]",
+    help="The cluster's folder, instead of --folder.",
+)
+@click.option("--nodes", type=int, help="Number of nodes.  [default: 5; with bft 4]")
+@click.option("--domains", type=int, help="Number of power domains.  [default: 3; with bft one per node]")
 @click.option(
     "--machine",
     default="ranking",
     show_default=True,
     help="State machine: ranking (the model), kv (a key-value store), or your own as module:Class.",
 )
-@click.option("--witnesses", type=int, default=0, help="Raft: how many nodes only vote and store the log  [default: 0]")
+@click.option("--witnesses", type=int, default=0, help="Raft: how many nodes only vote and store the log.  [default: 0]")
 @with_protocol
 @set_option
-@click.option("--base-port", type=int, help="First of the consecutive ports to use  [default: free ports]")
+@click.option("--base-port", type=int, help="First of the consecutive ports to use.  [default: free ports]")
 @click.option("--move", is_flag=True, help="Give an existing, stopped cluster other ports.")
 @common
 def init(
@@ -111,9 +120,15 @@ def _caller() -> int:
 
 
 @click.command()
-@click.argument("place", required=False, type=click.Path(path_type=Path), metavar="[FOLDER]")
-@click.option("--nodes", type=int, help="New cluster: number of nodes  [default: 5; with bft 4]")
-@click.option("--domains", type=int, help="New cluster: number of power domains  [default: 3; with bft one per node]")
+@click.argument(
+    "place",
+    required=False,
+    type=click.Path(path_type=Path),
+    metavar="[FOLDER]",
+    help="The cluster's folder, instead of --folder.",
+)
+@click.option("--nodes", type=int, help="New cluster: number of nodes.  [default: 5; with bft 4]")
+@click.option("--domains", type=int, help="New cluster: number of power domains.  [default: 3; with bft one per node]")
 @click.option(
     "--machine", default="ranking", show_default=True, help="New cluster: state machine, ranking, kv or your own as module:Class."
 )
@@ -121,10 +136,10 @@ def _caller() -> int:
 @click.option(
     "--byzantine",
     metavar="NODE:STRATEGY[,...]",
-    help="bft: Byzantine nodes and what they do, such as 2:equivocate; `none`: all honest  [default: as before]",
+    help="With bft: Byzantine nodes and what they do, such as 2:equivocate; `none`: all honest.  [default: as before]",
 )
 @set_option
-@click.option("--base-port", type=int, help="New cluster: first port  [default: free ports]")
+@click.option("--base-port", type=int, help="New cluster: first port.  [default: free ports]")
 @click.option(
     "--wait", type=Finite(0), default=operate.UP_SECONDS, show_default=True,
     help="Seconds to wait for a leader. 0: do not wait.",

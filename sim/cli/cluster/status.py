@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from node.io.monitoring.alarms import Watch
+from sim.cli.cluster.network import describe_partition
 from sim.cli.cluster.options import common, hint, show, wants_json
 from sim.cli.tables import Grid
 from sim.local.folder import renewing
@@ -18,11 +19,11 @@ from sim.local.local_cluster import LocalCluster
 @click.option("--links", is_flag=True, help="Also show the traffic and the losses of each link.")
 @common
 def status(links: bool, folder: Path) -> dict[str, Any]:
-    """Show power, role and progress of each node, and whether the states agree."""
+    """Show power, role and progress of each node, partitions, and whether the states agree."""
     result = LocalCluster(folder).status(links=links).as_json()
     if not wants_json():
         show(status_table(result))
-        notes = (*unanswered(result), *evidence(result), *alarms(result))
+        notes = (*partitions(result), *unanswered(result), *evidence(result), *alarms(result))
         for words in (*notes, renewing.first_end(folder)):
             hint(words)
         if links:
@@ -88,6 +89,12 @@ def status_table(result: dict[str, Any]) -> Grid:
         f"cluster {result['cluster']}", names, rows, right=frozenset(("pid", "term", "commit", "applied", "lag", "age")),
         spare=("pid", "commit", "digest", "tier", "term"), dim=frozenset(dim),
     )  # fmt: skip
+
+
+def partitions(result: dict[str, Any]) -> list[str]:
+    """Return one line for each partition that is in force."""
+    active = [fault for fault in result["faults"].values() if fault["kind"] == "partition"]
+    return [f"partition: {describe_partition(fault['pairs'])}. `heal` ends it" for fault in active]
 
 
 def unanswered(result: dict[str, Any]) -> list[str]:

@@ -6,6 +6,8 @@ import inspect
 import sys
 from collections.abc import Sequence
 
+import click
+
 from sim.cli.partition import command, options
 from sim.explore.request import check
 
@@ -13,7 +15,9 @@ from sim.explore.request import check
 def check_arguments(words: Sequence[str]) -> None:
     """Check a command line: the name of a command that runs seeds, and its arguments. Raises the exceptions that the command
     itself would raise for them."""
-    context = command.main.commands[words[0]].make_context(words[0], list(words[1:]))
+    chosen = command.main.get_command(click.Context(command.main), words[0])
+    assert chosen is not None
+    context = chosen.make_context(words[0], list(words[1:]))
     names = inspect.signature(options.request).parameters
     check(options.request(**{name: context.params[name] for name in names}))
 

@@ -1,5 +1,7 @@
 """Test protocols in simulated clusters. A seed determines a whole run with all its faults.
 
+To partition a running cluster of real nodes, use `ridethrough cluster partition`.
+
 Exit codes: 0 all checks passed, 1 a check failed, 2 bad input, 3 the cluster made no progress, 4 void (the runs prove nothing,
 for example because no fault had an effect), 5 a crash, 130 interrupted, 141 standard output was closed.
 """
@@ -7,60 +9,47 @@ for example because no fault had an effect), 5 a crash, 130 interrupted, 141 sta
 from __future__ import annotations
 
 import contextlib
-import json
 import os
-import signal
 import sys
-import time
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any, Final, NoReturn
 
 import click
 
-from node.admin.console import Console
-from node.admin.table_files import CSV, FORMATS, TableError, check_formats
 from node.io.config import plugins
-from node.io.terminal import echo
-from sim import invocation, native
-from sim.cli.command_line import HELP, Finite, Names
-from sim.cli.partition import native_choice, output
-from sim.cli.partition import options as shared
-from sim.cli.partition.conform import conform
-from sim.cli.partition.disk import disk
-from sim.cli.partition.exhaust import exhaust
-from sim.cli.partition.listing import list_
-from sim.cli.partition.lockstep import byzzfuzz, twins
-from sim.cli.partition.mutants import add_mutant_option, exit_as_mutant, mutants
-from sim.cli.partition.output import fail, say
-from sim.cli.partition.single_run import debug, replay_, shrink
-from sim.cli.partition.sweep import sweep
-from sim.engine import EngineError
-from sim.engine.sources import OtherSources, fingerprint
-from sim.explore import campaign as campaigns
-from sim.explore import worker
-from sim.explore.guided.corpus import load, save
-from sim.explore.replay import plan_line, replay, replay_line, write
-from sim.explore.request import Request, check
-from sim.explore.seed_table import seed_table
-from sim.explore.summary import EXIT_BAD_INPUT, EXIT_CLOSED, EXIT_INTERRUPTED, Summary
-from sim.faults.fault import FaultError, ScheduleError
-from sim.virtual import plan as plans
-from sim.virtual.plan import Plan
-from sim.virtual.subjects import SubjectError
+from sim import invocation
+from sim.cli import command_line
+from sim.cli.groups import SELF_CHECKS, Entry, TaskGroup
 
-REPORTED: Final = 3
-"""How many failing seeds of a campaign get a report."""
-BAD_INPUT: Final = (ScheduleError, FaultError, SubjectError, TableError, EngineError, OtherSources)
-"""Exceptions that invalid options or an unsuitable environment cause. Their text is shown to the user."""
+EXIT_BAD_INPUT: Final = 2
+EXIT_CLOSED: Final = 141
+"""Two codes of `sim.explore.summary`. Importing that would make --help load the simulator."""
+
+SECTIONS: Final = {
+    "Find a bug": (
+        Entry("explore", "sim.cli.partition.explore", "Run many seeds, and check each run with all oracles."),
+        Entry("exhaust", "sim.cli.partition.exhaust", "Visit every state that a small cluster can reach."),
+        Entry("conform", "sim.cli.partition.conform", "Test your protocol, machine or disk against its contract."),
+        Entry("list", "sim.cli.partition.listing", "List the known faults, oracles, scenarios and so on."),
+    ),
+    "Understand a failure": (
+        Entry("replay", "sim.cli.partition.single_run", "Run one seed or a saved plan, and show it in detail."),
+        Entry("shrink", "sim.cli.partition.single_run", "Find a smaller plan that fails in the same way."),
+        Entry("debug", "sim.cli.partition.single_run", "Stop a run at any moment, look at it, and step on or back."),
+    ),
+    "Test with Byzantine nodes": (
+        Entry("twins", "sim.cli.partition.lockstep", "Test BFT with nodes that run twice under the same key."),
+        Entry("byzzfuzz", "sim.cli.partition.lockstep", "Test BFT with a node that sends changed messages."),
+    ),
+    SELF_CHECKS: (
+        Entry("mutants", "sim.cli.partition.mutants", "Remove one safeguard at a time; the checks must notice."),
+        Entry("sweep", "sim.cli.partition.sweep", "List the changed conditions that no unit test notices."),
+        Entry("disk", "sim.cli.partition.disk", "Test our storage and simulated disk against a real ext4."),
+    ),
+}
 
 
-def interrupt(_number: int, _frame: Any) -> NoReturn:
-    """Treat SIGTERM like Ctrl-C: worker processes end, and the results so far are printed."""
-    raise KeyboardInterrupt
-
-
-class Interruptible(click.Group):
+class Interruptible(TaskGroup):
     """A command group that exits with the right code after Ctrl-C, or if its output cannot be written."""
 
     def make_context(self, *args: Any, **more: Any) -> click.Context:
@@ -72,7 +61,7 @@ class Interruptible(click.Group):
             with _exit_on_write_error():
                 return super().invoke(ctx)
         except KeyboardInterrupt:
-            fail("interrupted", False, EXIT_INTERRUPTED)
+            _fail("interrupted", command_line.INTERRUPTED)
 
 
 @contextlib.contextmanager
@@ -84,8 +73,14 @@ def _exit_on_write_error() -> Iterator[None]:
         _discard_output()
         sys.exit(EXIT_CLOSED)
     except OSError as error:
+        if error.filename:
+            _fail(str(error), EXIT_BAD_INPUT)
         _discard_output()
-        fail(str(error) if error.filename else f"cannot write: {error}", False)
+        _fail(f"cannot write: {error}", EXIT_BAD_INPUT)
+
+
+def _fail(text: str, code: int) -> NoReturn:
+    command_line.fail("partition", code, text, command_line.json_requested())
 
 
 def _discard_output() -> None:
@@ -94,171 +89,12 @@ def _discard_output() -> None:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-@click.group(cls=Interruptible, help=__doc__)
+@click.group("partition", cls=Interruptible, sections=SECTIONS, help=__doc__)
 def main() -> None:
     plugins.search_current_folder()
-    signal.signal(signal.SIGTERM, interrupt)
-
-
-@main.command()
-@click.option("--seeds", type=click.IntRange(min=1), help="number of seeds (default: 100, or as many as --minutes allows)")
-@click.option("--first", type=click.IntRange(0, 1 << 63), default=0, show_default=True, help="the first seed")
-@click.option("--jobs", type=click.IntRange(1, 1024), help="worker processes (default: one per core)")
-@click.option("--minutes", type=Finite(min=0, min_open=True), help="start no more seeds after this time")
-@click.option(
-    "--stop-after",
-    type=click.IntRange(min=0),
-    default=0,
-    show_default=True,
-    help="stop after this many failures; 0: run all seeds",
-)
-@click.option(
-    "--complete/--no-complete",
-    default=None,
-    help="void unless every kind of fault had an effect and every mark (rare branch) was reached (default: only for raft, with "
-    f"all kinds of faults and at least {campaigns.COMPLETE_FROM:,} seeds)",
-)
-@click.option("--guided", is_flag=True, help="make new plans from earlier ones that reached rare branches of the code")
-@click.option(
-    "--corpus",
-    type=click.Path(path_type=Path, file_okay=False),
-    metavar="FOLDER",
-    help="like --guided, but begin with the plans in this folder, and add those that reach something new",
-)
-@click.option(
-    "--engine", metavar="ADDRESS", help="use the dask.distributed cluster with this scheduler, instead of local processes"
-)
-@click.option("--out", type=click.Path(path_type=Path), help="folder for trace hashes, a table of the seeds, summary and reports")
-@click.option(
-    "--format",
-    "formats",
-    type=Names(FORMATS),
-    default=CSV,
-    show_default=True,
-    help="of the table of the seeds: " + ",".join(FORMATS),
-)
-@click.option("--json", "as_json", is_flag=True, help="print only one JSON object on standard output")
-@click.option(
-    "--mutant",
-    "as_mutants",
-    multiple=True,
-    metavar="NAME|FILE",
-    help="test the code with this change: a mutant of the catalogue, or FILE.toml with your own; may be repeated",
-)
-@shared.plan_options
-def explore(
-    seeds: int | None, first: int, jobs: int | None, minutes: float | None, stop_after: int, complete: bool | None,
-    guided: bool, corpus: Path | None, engine: str | None, out: Path | None, formats: tuple[str, ...], as_json: bool,
-    as_mutants: tuple[str, ...], **asked: Any,
-) -> None:  # fmt: skip
-    """Run many seeds and check each run with all oracles."""
-    if as_mutants:
-        if engine:
-            fail("--engine cannot be used with --mutant, because its workers run the unchanged code", as_json)
-        exit_as_mutant(as_mutants, as_json)
-    request = shared.request(**asked)
-    if seeds is None:
-        seeds = campaigns.FOR_EVER if minutes else 100
-    if complete is None:
-        complete = campaigns.usually_complete(request, seeds)
-    known: list[Plan] = []
-    console = Console(stderr=True)
-    try:
-        if out is not None and out.exists() and (not out.is_dir() or any(out.iterdir())):
-            fail(f"{out} is not an empty folder; give another --out", as_json)
-        check(request)
-        check_formats(formats)
-        if corpus is not None:
-            known = load(corpus, request)
-        if out is not None:
-            out.mkdir(parents=True, exist_ok=True)
-    except BAD_INPUT as error:
-        fail(str(error), as_json)
-    except OSError as error:
-        fail(f"--out {out}: {error}", as_json)
-    guided = guided or corpus is not None
-    campaign = campaigns.Campaign(request, seeds, first, minutes or 0.0, stop_after, complete, guided, tuple(known))
-    try:
-        with worker.start(request, seeds, jobs, engine) as running:
-            lines = output.beginning(campaign, running.words, fingerprint(request.modules()), native_choice.chosen())
-            say(lines, as_json)
-            with seed_table(out, formats, lambda words: say([words], True)) as record, output.progress(console) as watch:
-                summary = campaigns.run(campaign, running, watch, record)
-    except BAD_INPUT as error:
-        fail(str(error), as_json)
-    if corpus is not None:
-        try:
-            say([f"{save(corpus, summary.kept)} new plans in {corpus}"], as_json)
-        except OSError as error:
-            echo(f"partition: cannot write to --corpus {corpus}: {error}", err=True)
-    finish(summary, out, as_json)
-
-
-def finish(summary: Summary, out: Path | None, as_json: bool) -> NoReturn:
-    """Print the results of a campaign, write its reports, and exit."""
-    request = summary.request
-    if summary.failures and out is None:
-        out = Path("runs") / f"{time.strftime('%Y%m%d-%H%M%S')}-explore-{summary.failures[0].plan.seed}"
-    replays = {result.plan.seed: replay_line(request, result.plan.seed) for result in summary.failures}
-    if summary.guided and out is not None:
-        # A plan of a guided campaign cannot be drawn again from its seed.
-        replays = {result.plan.seed: _saved(request, out, result.plan) for result in summary.failures}
-    # Print the results first, in case the reports cannot be written.
-    say(output.ending(summary, replays), as_json)
-    code = summary.exit_code()
-    folders: dict[int, str] = {}
-    try:
-        found = write_results(summary, replays, folders, out, as_json)
-    except OSError as error:
-        if isinstance(error, BrokenPipeError):
-            raise
-        echo(f"partition: cannot write the results: {error}", err=True)
-        found = {**summary.as_json(replays, folders), "native": native.active()}
-        code = code or EXIT_BAD_INPUT
-    if as_json:
-        echo(json.dumps({**found, "exit_code": code}))
-    sys.exit(code)
-
-
-def _saved(request: Request, out: Path, plan: Plan) -> str:
-    """Save a failing plan. Returns the command that replays it. If the plan cannot be written, a message is printed."""
-    path = out / "plans" / f"{plan.seed}.json"
-    try:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(plans.dumps(plan) + "\n", encoding="utf-8")
-    except OSError as error:
-        echo(f"partition: cannot write the plan of seed {plan.seed}: {error}", err=True)
-    return plan_line(request, path)
-
-
-def write_results(
-    summary: Summary, replays: dict[int, str], folders: dict[int, str], folder: Path | None, as_json: bool
-) -> dict[str, Any]:
-    """Write the hash of each run, the summary and the reports to `folder`, and add the path of each report to `folders` (seed ->
-    path). Returns the summary for JSON output. Raises OSError."""
-    request = summary.request
-    for result in summary.failures[:REPORTED]:
-        assert folder is not None
-        seed = result.plan.seed
-        report = write(folder / f"seed-{seed}", replay(request, result.plan, replays[seed]))
-        folders[seed] = str(report)
-        say([f"report of seed {seed}: {report}"], as_json)
-    found = {**summary.as_json(replays, folders), "native": native.active()}
-    if folder is not None:
-        folder.mkdir(parents=True, exist_ok=True)
-        rows = "".join(f"{seed} {trace_hash}\n" for seed, trace_hash in summary.hashes)
-        (folder / "hashes.txt").write_text(rows, encoding="utf-8")
-        (folder / "summary.json").write_text(json.dumps({"format": 1, **found}, indent=1) + "\n", encoding="utf-8")
-        say([f"all results are in {folder}"], as_json)
-    return found
+    command_line.interrupt_on_sigterm()
 
 
 def start() -> None:
-    """Run the command line. `Interruptible` handles what click does not."""
-    main(prog_name=invocation.name("partition"), **HELP)
-
-
-for command in (list_, replay_, shrink, debug, mutants, sweep, exhaust, conform, disk, twins, byzzfuzz):
-    main.add_command(command)
-for command in (twins, byzzfuzz):
-    add_mutant_option(command)
+    """Run the command line. Unlike the other tools, it ends when the reader of its output leaves."""
+    command_line.run(main, invocation.name("partition"))

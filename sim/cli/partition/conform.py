@@ -21,11 +21,11 @@ from sim.virtual import subjects
 
 
 @click.command()
-@click.option("--protocol", metavar="MODULE:CLASS", help="a consensus.core.Core")
-@click.option("--machine", metavar="MODULE:CLASS", help="a node.machine.Machine")
-@click.option("--disk", metavar="MODULE:CLASS", help="a node.disk.Disk")
-@click.option("--json", "as_json", is_flag=True, help="print one JSON object on standard output")
-@click.argument("arguments", nargs=-1, metavar="[-- OPTIONS OF PYTEST]")
+@click.option("--protocol", metavar="MODULE:CLASS", help="Your protocol, a consensus.core.Core.")
+@click.option("--machine", metavar="MODULE:CLASS", help="Your state machine, a node.machine.Machine.")
+@click.option("--disk", metavar="MODULE:CLASS", help="Your disk, a node.disk.Disk.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object on standard output.")
+@click.argument("arguments", nargs=-1, metavar="[-- OPTIONS OF PYTEST]", help="Passed on to pytest.")
 def conform(arguments: tuple[str, ...], as_json: bool, **given: str | None) -> None:
     """Test whether your own protocol, state machine or disk keeps its contract. Needs pytest.
 

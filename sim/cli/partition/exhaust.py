@@ -32,13 +32,17 @@ INCOMPLETE: Final = 4
 
 
 @click.command()
-@click.argument("names", nargs=-1, metavar="[SCOPE|MODULE:NAME]...")
-@click.option("--protocol", metavar="MODULE:CLASS", help="search your own protocol, in scopes that begin with empty disks")
-@click.option("--seconds", type=Finite(min=0, min_open=True), default=600.0, show_default=True, help="time limit for each scope")
-@click.option("--jobs", type=click.IntRange(1, 64), default=None, help="scopes searched at the same time (default: one per core)")
-@click.option("--list", "listed", is_flag=True, help="only list the built-in scopes")
-@click.option("--mutant", "mutants", multiple=True, metavar="NAME", help="search the code without one safeguard; may be repeated")
-@click.option("--json", "as_json", is_flag=True, help="print one JSON object on standard output")
+@click.argument("names", nargs=-1, metavar="[SCOPE|MODULE:NAME]...", help="Scopes from --list, or your own.  [default: all]")
+@click.option("--protocol", metavar="MODULE:CLASS", help="Search your own protocol, in scopes that begin with empty disks.")
+@click.option("--seconds", type=Finite(min=0, min_open=True), default=600.0, show_default=True, help="Time limit for each scope.")
+@click.option(
+    "--jobs", type=click.IntRange(1, 64), default=None, help="Scopes searched at the same time.  [default: one per core]"
+)
+@click.option("--list", "listed", is_flag=True, help="Only list the built-in scopes.")
+@click.option(
+    "--mutant", "mutants", multiple=True, metavar="NAME", help="Search the code without one safeguard. May be repeated."
+)
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object on standard output.")
 def exhaust(
     names: tuple[str, ...], protocol: str | None, seconds: float, jobs: int | None, listed: bool, mutants: tuple[str, ...],
     as_json: bool,

@@ -69,8 +69,8 @@ TOPICS: Final[dict[str, Callable[[], dict[str, str]]]] = {
 
 
 @click.command("list")
-@click.argument("topic", type=click.Choice(list(TOPICS)), required=False)
-@click.option("--json", "as_json", is_flag=True, help="print JSON instead of text")
+@click.argument("topic", type=click.Choice(list(TOPICS)), required=False, help="What to list.  [default: all]")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
 def list_(topic: str | None, as_json: bool) -> None:
     """List the known faults, oracles, scenarios and so on.
 

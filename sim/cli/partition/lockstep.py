@@ -16,6 +16,7 @@ from consensus.bft.committee import Committee, CommitteeError
 from node.io.terminal import echo
 from sim import invocation
 from sim.cli.command_line import Finite
+from sim.cli.partition.mutants import add_mutant_option
 from sim.cli.partition.output import fail, say
 from sim.engine import cores
 from sim.explore.lockstep import byzzfuzz as fuzzing
@@ -55,18 +56,18 @@ def campaign_options(command: Command) -> Command:
     """Add the options that both commands share: how many tests to run, and how to print the results."""
     for option in reversed(
         (
-            click.option("--minutes", type=Finite(min=0, min_open=True), help="start no more runs after this time"),
-            click.option("--jobs", type=click.IntRange(1, 1024), help="worker processes (default: one per core)"),
+            click.option("--minutes", type=Finite(min=0, min_open=True), help="Start no more runs after this time."),
+            click.option("--jobs", type=click.IntRange(1, 1024), help="Worker processes.  [default: one per core]"),
             click.option(
-                "--stop-after", type=click.IntRange(min=0), default=0, help="stop after this many failures (0: never)"
+                "--stop-after", type=click.IntRange(min=0), default=0, help="Stop after this many failures (0: never)."
             ),
-            click.option("--stop", type=click.IntRange(min=0), help="nodes that may fail in total (default: (nodes - 1) / 3)"),
+            click.option("--stop", type=click.IntRange(min=0), help="Nodes that may fail in total.  [default: (nodes - 1) / 3]"),
             click.option(
                 "--lie",
                 type=click.IntRange(min=0),
-                help="how many of those may be Byzantine (default: all, but at most (nodes - 1) / 3)",
+                help="How many of those may be Byzantine.  [default: all, but at most (nodes - 1) / 3]",
             ),
-            click.option("--json", "as_json", is_flag=True, help="print only one JSON object on standard output"),
+            click.option("--json", "as_json", is_flag=True, help="Print only one JSON object on standard output."),
         )
     ):  # fmt: skip
         command = option(command)
@@ -74,22 +75,25 @@ def campaign_options(command: Command) -> Command:
 
 
 @click.command("twins")
-@click.option("--nodes", type=click.IntRange(2, 31), default=4, show_default=True)
-@click.option("--rounds", type=click.IntRange(1, 64), default=6, show_default=True, help="rounds with partitions")
+@click.option("--nodes", type=click.IntRange(2, 31), default=4, show_default=True, help="Number of nodes.")
+@click.option("--rounds", type=click.IntRange(1, 64), default=6, show_default=True, help="Rounds with partitions.")
 @click.option(
-    "--twins", "twins_", type=click.IntRange(min=0), help="number of nodes that run twice (default: as many as may be Byzantine)"
+    "--twins",
+    "twins_",
+    type=click.IntRange(min=0),
+    help="Number of nodes that run twice.  [default: as many as may be Byzantine]",
 )
-@click.option("--sides", type=click.IntRange(1, 8), default=2, show_default=True, help="maximum number of sides of a partition")
-@click.option("--plain", is_flag=True, help="never drop votes within a side of the partition")
+@click.option("--sides", type=click.IntRange(1, 8), default=2, show_default=True, help="Maximum number of sides of a partition.")
+@click.option("--plain", is_flag=True, help="Never drop votes within a side of the partition.")
 @click.option(
-    "--scenarios", "--seeds", "count", type=click.IntRange(min=1), metavar="N", help="number of scenarios; none is run twice"
+    "--scenarios", "--seeds", "count", type=click.IntRange(min=1), metavar="N", help="Number of scenarios; none is run twice."
 )
-@click.option("--seed", type=int, default=0, show_default=True, help="determines the order of the scenarios")
-@click.option("--first", type=click.IntRange(min=0), default=0, show_default=True, help="first position in that order")
+@click.option("--seed", type=int, default=0, show_default=True, help="Determines the order of the scenarios.")
+@click.option("--first", type=click.IntRange(min=0), default=0, show_default=True, help="First position in that order.")
 @click.option(
-    "--scenario", "number", type=click.IntRange(min=0), metavar="NUMBER", help="run only this one, and show it in detail"
+    "--scenario", "number", type=click.IntRange(min=0), metavar="NUMBER", help="Run only this one, and show it in detail."
 )
-@click.option("--over-budget", is_flag=True, help="allow more twins than nodes may be Byzantine")
+@click.option("--over-budget", is_flag=True, help="Allow more twins than nodes may be Byzantine.")
 @campaign_options
 def twins(
     nodes: int, rounds: int, twins_: int | None, sides: int, plain: bool, count: int | None, seed: int, first: int,
@@ -137,18 +141,18 @@ def twins(
 
 
 @click.command("byzzfuzz")
-@click.option("--nodes", type=click.IntRange(2, 31), default=4, show_default=True)
-@click.option("--rounds", type=click.IntRange(1, 64), default=8, show_default=True, help="number of rounds with faults")
+@click.option("--nodes", type=click.IntRange(2, 31), default=4, show_default=True, help="Number of nodes.")
+@click.option("--rounds", type=click.IntRange(1, 64), default=8, show_default=True, help="Number of rounds with faults.")
 @click.option(
     "--scope",
     type=click.Choice(SCOPES),
     default=SCOPES[0],
     show_default=True,
-    help="how messages are changed: small, to values close to the original; any, to any value",
+    help="How messages are changed: small, to values close to the original; any, to any value.",
 )
-@click.option("--seeds", "count", type=click.IntRange(min=1), metavar="N", help="number of seeds")
-@click.option("--first", type=click.IntRange(min=0), default=0, show_default=True, help="the first seed")
-@click.option("--seed", "number", type=click.IntRange(min=0), metavar="SEED", help="run only this one, and show it in detail")
+@click.option("--seeds", "count", type=click.IntRange(min=1), metavar="N", help="Number of seeds.")
+@click.option("--first", type=click.IntRange(min=0), default=0, show_default=True, help="The first seed.")
+@click.option("--seed", "number", type=click.IntRange(min=0), metavar="SEED", help="Run only this one, and show it in detail.")
 @campaign_options
 def byzzfuzz(
     nodes: int, rounds: int, scope: str, count: int | None, first: int, number: int | None, minutes: float | None,
@@ -304,3 +308,7 @@ def run_one(asked: Asked, number: int, as_json: bool) -> NoReturn:
             f"{played.evidence} pieces of evidence"
         )
     sys.exit(code)
+
+
+add_mutant_option(twins)
+add_mutant_option(byzzfuzz)

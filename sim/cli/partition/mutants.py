@@ -49,16 +49,16 @@ EXIT_OK, EXIT_UNCAUGHT = 0, 1
     type=click.Choice(TABLES),
     default="raft",
     show_default=True,
-    help="mutants of this protocol; `local`: mutants that run as real processes and are attacked by probes",
+    help="Mutants of this protocol; `local`: mutants that run as real processes and are attacked by probes.",
 )
-@click.option("--only", "names", multiple=True, metavar="NAME", help="run only this mutant; may be repeated")
-@click.option("--random", "count", type=click.IntRange(1, 1000), help="change this many randomly chosen conditions instead")
+@click.option("--only", "names", multiple=True, metavar="NAME", help="Run only this mutant. May be repeated.")
+@click.option("--random", "count", type=click.IntRange(1, 1000), help="Change this many randomly chosen conditions instead.")
 @click.option(
     "--draw",
     type=click.IntRange(min=0),
     default=0,
     show_default=True,
-    help="with --random: determines which conditions are chosen",
+    help="With --random: determines which conditions are chosen.",
 )
 @click.option(
     "--exhaust",
@@ -66,43 +66,48 @@ EXIT_OK, EXIT_UNCAUGHT = 0, 1
     type=Finite(min=0),
     default=SCOPE_S,
     show_default=True,
-    help="with --random: seconds for each scope of the command `exhaust`, if no seed catches a mutant of Raft; 0: none",
+    help="With --random: seconds for each scope of the command `exhaust`, if no seed catches a mutant of Raft; 0: none.",
 )
-@click.option("--list", "list_only", is_flag=True, help="only list the mutants and what each removes")
-@click.option("--show", "shown", multiple=True, metavar="NAME", help="only print this mutant as a unified diff")
-@click.option("--first", type=click.IntRange(min=0), default=0, show_default=True, help="the first seed")
+@click.option("--list", "list_only", is_flag=True, help="Only list the mutants and what each removes.")
+@click.option("--show", "shown", multiple=True, metavar="NAME", help="Only print this mutant as a unified diff.")
+@click.option("--first", type=click.IntRange(min=0), default=0, show_default=True, help="The first seed.")
 @click.option(
-    "--seeds", type=click.IntRange(min=1), default=USUAL.seeds, show_default=True, help="maximum number of seeds per mutant"
+    "--seeds", type=click.IntRange(min=1), default=USUAL.seeds, show_default=True, help="Maximum number of seeds per mutant."
 )
 @click.option(
     "--stop",
     type=click.IntRange(min=0),
     default=USUAL.stop,
     show_default=True,
-    help="stop a mutant after this many detections; 0: never",
+    help="Stop a mutant after this many detections; 0: never.",
 )
 @click.option(
-    "--budget", type=Finite(min=1), default=USUAL.budget, show_default=True, help="maximum number of seconds per mutant"
+    "--budget", type=Finite(min=1), default=USUAL.budget, show_default=True, help="Maximum number of seconds per mutant."
 )
 @click.option(
     "--guided",
     is_flag=True,
-    help="compare random with guided exploration: search with both, until --stop detections or for --budget seconds of processor "
-    "time each",
+    help="Compare random with guided exploration: search with both, until --stop detections or for --budget seconds of"
+    " processor time each.",
 )
 @click.option(
     "--corpus",
     type=click.Path(path_type=Path, file_okay=False, exists=True),
     metavar="FOLDER",
-    help="with --guided: guided searches begin with the plans in this folder",
+    help="With --guided: guided searches begin with the plans in this folder.",
 )
-@click.option("--jobs", type=click.IntRange(1, 256), help="mutants to run in parallel (default: one per core)")
-@click.option("--markdown", is_flag=True, help="print the table in Markdown")
-@click.option("--out", type=click.Path(path_type=Path), metavar="DIR", help="also write the results as a table to this folder")
+@click.option("--jobs", type=click.IntRange(1, 256), help="Mutants to run in parallel.  [default: one per core]")
+@click.option("--markdown", is_flag=True, help="Print the table in Markdown.")
+@click.option("--out", type=click.Path(path_type=Path), metavar="DIR", help="Also write the results as a table to this folder.")
 @click.option(
-    "--format", "formats", type=Names(FORMATS), default=CSV, show_default=True, help="of that table: " + ",".join(FORMATS)
+    "--format",
+    "formats",
+    type=Names(FORMATS),
+    default=CSV,
+    show_default=True,
+    help=f"Formats of the table of --out, with commas: {', '.join(FORMATS)}.",
 )
-@click.option("--json", "as_json", is_flag=True, help="print only one JSON object on standard output")
+@click.option("--json", "as_json", is_flag=True, help="Print only one JSON object on standard output.")
 def mutants(
     protocol: str, names: tuple[str, ...], count: int | None, draw: int, scope_s: float, list_only: bool,
     shown: tuple[str, ...], first: int, seeds: int, stop: int, budget: float, guided: bool, corpus: Path | None,
@@ -261,7 +266,7 @@ def add_mutant_option(command: click.Command) -> None:
             exit_as_mutant(as_mutants, bool(asked.get("as_json")))
         return run(**asked)
 
-    text = "test the code without one safeguard; may be repeated"
+    text = "Test the code without one safeguard. May be repeated."
     command.params.append(click.Option(["--mutant", "as_mutants"], multiple=True, metavar="NAME", help=text))
     command.callback = run_as_mutant
 
@@ -277,8 +282,8 @@ def with_mutant_option(command: Callable[..., Any]) -> Callable[..., Any]:
         "as_mutants",
         multiple=True,
         metavar="NAME|FILE",
-        help="run this mutant (the code without one safeguard), on the plan that `mutants` uses for the seed, or on the one that "
-        "`explore` uses if you give an option such as --protocol",
+        help="Run this mutant (the code without one safeguard), on the plan that `mutants` uses for the seed, or on the "
+        "one that `explore` uses if you give an option such as --protocol.",
     )
     @functools.wraps(command)
     def wrapped(*arguments: Any, as_mutants: tuple[str, ...], what: str, **asked: Any) -> Any:

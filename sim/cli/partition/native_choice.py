@@ -23,7 +23,7 @@ from typing import Final
 
 from node.io.documents import read_json
 from sim import native
-from sim.cli.command_line import INTERRUPTED
+from sim.cli.command_line import INTERRUPTED, exit_with_error, json_requested
 from sim.installation import module_command
 from sim.native import build
 from sim.native.build import CannotCompile, CompileError
@@ -122,8 +122,7 @@ def _compiled() -> str:
         print(error, file=sys.stderr)
         return "interpreted: compiling failed"
     except KeyboardInterrupt:
-        print("partition: interrupted", file=sys.stderr)
-        sys.exit(INTERRUPTED)
+        exit_with_error("partition", INTERRUPTED, "interrupted", json_requested())
 
 
 def chosen() -> str:

@@ -49,35 +49,35 @@ class OwnFolder(click.ParamType[OwnCode]):
 
 
 _PLUGIN_OPTIONS = (
-    click.option("--plugin", "plugins", multiple=True, metavar="MODULE", help="import this module first; may be repeated"),
-    click.option("--plugin-fault", "plugin_faults", multiple=True, metavar="MODULE:NAME", help="an additional kind of fault"),
+    click.option("--plugin", "plugins", multiple=True, metavar="MODULE", help="Import this module first. May be repeated."),
+    click.option("--plugin-fault", "plugin_faults", multiple=True, metavar="MODULE:NAME", help="An additional kind of fault."),
     click.option(
         "--on-crash", type=click.Choice(["stop", "go-on"]), default="stop", show_default=True,
-        help="if a node raises an exception, end the run, or only that node's process",
+        help="If a node raises an exception, end the run, or only that node's process.",
     ),
-    click.option("--project-client", is_flag=True, help="use the real client instead of a lightweight one; several times slower"),
+    click.option("--project-client", is_flag=True, help="Use the real client, not a lightweight one; several times slower."),
     # `sim.cli.partition.native_choice` reads this option before anything else is imported. It is declared here so that click
     # accepts it.
-    click.option(SWITCH, is_flag=True, expose_value=False, help="do not use compiled modules (the native build)"),
+    click.option(SWITCH, is_flag=True, expose_value=False, help="Do not use compiled modules (the native build)."),
 )  # fmt: skip
 
 _PLAN_OPTIONS = (
-    click.option("--protocol", default=USUAL.protocol, show_default=True, metavar="raft|bft|MODULE:CLASS", help="the protocol"),
-    click.option("--machine", default=USUAL.machine, show_default=True, metavar="kv|MODULE:CLASS", help="the state machine"),
-    click.option("--nodes", type=click.IntRange(1, 31), help="default: 5; with bft 4, sometimes 6 or 7"),
-    click.option("--clients", default=USUAL.clients, show_default=True, type=click.IntRange(1, 64)),
-    click.option("--fault", "kinds", multiple=True, metavar="KIND", help="use only this kind of fault; may be repeated"),
-    click.option("--without", multiple=True, metavar="KIND", help="leave out this kind of fault; may be repeated"),
-    click.option("--over-budget", is_flag=True, help="allow more damage than the protocol tolerates"),
-    click.option("--members", is_flag=True, help="change the members of the cluster in every run, not only in some (Raft only)"),
-    click.option("--oracle", "oracles", multiple=True, metavar="MODULE:CLASS", help="an additional oracle (invariant checker)"),
+    click.option("--protocol", default=USUAL.protocol, show_default=True, metavar="raft|bft|MODULE:CLASS", help="The protocol."),
+    click.option("--machine", default=USUAL.machine, show_default=True, metavar="kv|MODULE:CLASS", help="The state machine."),
+    click.option("--nodes", type=click.IntRange(1, 31), help="Number of nodes.  [default: 5; with bft 4, sometimes 6 or 7]"),
+    click.option("--clients", default=USUAL.clients, show_default=True, type=click.IntRange(1, 64), help="Number of clients."),
+    click.option("--fault", "kinds", multiple=True, metavar="KIND", help="Use only this kind of fault. May be repeated."),
+    click.option("--without", multiple=True, metavar="KIND", help="Leave out this kind of fault. May be repeated."),
+    click.option("--over-budget", is_flag=True, help="Allow more damage than the protocol tolerates."),
+    click.option("--members", is_flag=True, help="Change the members of the cluster in every run, not only in some (Raft only)."),
+    click.option("--oracle", "oracles", multiple=True, metavar="MODULE:CLASS", help="An additional oracle (invariant checker)."),
     click.option(
         "--theme", "themes", multiple=True, metavar="MODULE:NAME",
-        help="draw all faults with this function, which returns a sim.faults.themes.Theme; several: one for each seed",
+        help="Draw all faults with this function, which returns a sim.faults.themes.Theme; several: one for each seed.",
     ),
     click.option(
         "--own", type=OwnFolder(), default=OwnCode(), metavar="FOLDER",
-        help="use every oracle, kind of fault and theme that the modules of this folder define",
+        help="Use every oracle, kind of fault and theme that the modules of this folder define.",
     ),
 )  # fmt: skip
 

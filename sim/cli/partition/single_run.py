@@ -78,25 +78,25 @@ def load_plan(what: str, request: Request) -> tuple[Plan, str]:
 
 
 @click.command("replay")
-@click.argument("what", metavar="SEED|PLAN.json")
-@click.option("--trace", "show_trace", is_flag=True, help="print every event, with a column for each node")
+@click.argument("what", metavar="SEED|PLAN.json", help="A seed, or a file with a saved plan.")
+@click.option("--trace", "show_trace", is_flag=True, help="Print every event, with a column for each node.")
 @click.option(
-    "--around", type=Finite(min=0), metavar="MS", help="with --trace: only events at most this long before or after the failure"
+    "--around", type=Finite(min=0), metavar="MS", help="With --trace: only events at most this long before or after the failure."
 )
-@click.option("--at", type=Finite(min=0), metavar="S", help="with --around: events near this time, instead of the failure")
-@click.option("--kind", "moments", multiple=True, help="with --trace: only events of this kind; may be repeated")
-@click.option("--node", "at_nodes", multiple=True, help="with --trace: only events of this node; may be repeated")
+@click.option("--at", type=Finite(min=0), metavar="S", help="With --around: events near this time, instead of the failure.")
+@click.option("--kind", "moments", multiple=True, help="With --trace: only events of this kind. May be repeated.")
+@click.option("--node", "at_nodes", multiple=True, help="With --trace: only events of this node. May be repeated.")
 @click.option(
-    "--report", type=click.Path(path_type=Path), metavar="DIR", help="write plan, history, trace and report.html to this folder"
+    "--report", type=click.Path(path_type=Path), metavar="DIR", help="Write plan, history, trace and report.html to this folder."
 )
 @click.option(
     "--save",
     type=click.Path(path_type=Path),
     metavar="PLAN.json",
-    help="write the plan to a file that can be edited and replayed",
+    help="Write the plan to a file that can be edited and replayed.",
 )
-@click.option("--hash-only", is_flag=True, help="print only the trace hash")
-@click.option("--json", "as_json", is_flag=True, help="print one JSON object on standard output")
+@click.option("--hash-only", is_flag=True, help="Print only the trace hash.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object on standard output.")
 @shared.plan_options
 @with_mutant_option
 def replay_(
@@ -153,10 +153,10 @@ def _print_result(run: TracedRun, report: Path | None, as_json: bool) -> None:
 
 
 @click.command()
-@click.argument("what", metavar="SEED|PLAN.json")
-@click.option("--out", type=click.Path(path_type=Path), help="folder for the results (default: runs/<time>-shrunk-<seed>)")
-@click.option("--budget", type=Finite(min=0), default=120.0, show_default=True, help="seconds to spend")
-@click.option("--json", "as_json", is_flag=True, help="print one JSON object on standard output")
+@click.argument("what", metavar="SEED|PLAN.json", help="A seed, or a file with a saved plan.")
+@click.option("--out", type=click.Path(path_type=Path), help="Folder for the results.  [default: runs/<time>-shrunk-<seed>]")
+@click.option("--budget", type=Finite(min=0), default=120.0, show_default=True, help="Seconds to spend.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object on standard output.")
 @shared.plan_options
 @with_mutant_option
 def shrink(what: str, out: Path | None, budget: float, as_json: bool, **asked: Any) -> None:
@@ -237,15 +237,15 @@ REPEATED: Final = ("step", "next")
 
 
 @click.command()
-@click.argument("what", metavar="SEED|PLAN.json")
+@click.argument("what", metavar="SEED|PLAN.json", help="A seed, or a file with a saved plan.")
 @click.option(
     "--command",
     "commands",
     multiple=True,
     metavar="TEXT",
-    help="run these commands, separated by semicolons, and exit; may be repeated",
+    help="Run these commands, separated by semicolons, and exit. May be repeated.",
 )
-@click.option("--json", "as_json", is_flag=True, help="print one JSON object for each command, each on a line of its own")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object for each command, each on a line of its own.")
 @shared.plan_options
 @with_mutant_option
 def debug(what: str, commands: tuple[str, ...], as_json: bool, **asked: Any) -> None:

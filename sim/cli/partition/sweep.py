@@ -84,13 +84,15 @@ def _line(verdict: Verdict) -> str:
 
 
 @click.command("sweep")
-@click.argument("files", nargs=-1, metavar="[FILE]...")
-@click.option("--protocol", type=click.Choice(sorted(conditions.SOURCES)), default="raft", show_default=True, help="its code")
-@click.option("--tests", multiple=True, metavar="PATH", help="run only these tests; may be repeated")
-@click.option("--budget", type=Finite(min=0), default=3.0, show_default=True, help="seconds of tests for each change")
-@click.option("--again", type=click.Path(path_type=Path), metavar="JSON", help="only the survivors in this output of --json")
-@click.option("--jobs", type=click.IntRange(1, 256), help="changes to try in parallel (default: one per core)")
-@click.option("--json", "as_json", is_flag=True, help="print only one JSON object on standard output")
+@click.argument(
+    "files", nargs=-1, metavar="[FILE]...", help="Source files whose conditions are changed.  [default: all of the protocol]"
+)
+@click.option("--protocol", type=click.Choice(sorted(conditions.SOURCES)), default="raft", show_default=True, help="Its code.")
+@click.option("--tests", multiple=True, metavar="PATH", help="Run only these tests. May be repeated.")
+@click.option("--budget", type=Finite(min=0), default=3.0, show_default=True, help="Seconds of tests for each change.")
+@click.option("--again", type=click.Path(path_type=Path), metavar="JSON", help="Only the survivors in this output of --json.")
+@click.option("--jobs", type=click.IntRange(1, 256), help="Changes to try in parallel.  [default: one per core]")
+@click.option("--json", "as_json", is_flag=True, help="Print only one JSON object on standard output.")
 def sweep(
     files: tuple[str, ...], protocol: str, tests: tuple[str, ...], budget: float, again: Path | None, jobs: int | None,
     as_json: bool,

@@ -89,7 +89,7 @@ def test_model_1_answers_a_later_command_like_a_released_node_and_clients_read_h
     (result,) = machine.apply([command])
     assert msgpack.unpackb(result) == [1, "a ranking command is [kind, ...] with kind from 1 (OBSERVE) to 8 (IMPORT)"]
     assert decode_result(result).needs_switch
-    assert "cluster configure" in decode_result(result).text
+    assert "ridethrough model configure" in decode_result(result).text
     assert machine.digest() == before
     assert (machine.check(command) is None) == (command in NEW_COMMANDS)
 

@@ -146,7 +146,7 @@ def test_with_json_an_invalid_option_is_reported_as_an_object_too() -> None:
     for arguments in (("--budget", "nan"), ("--model", "none"), ("--no-such-option",)):
         done = run("-", "--model", "cas-register", "--json", *arguments, text=GOOD)
         assert done.returncode == 2
-        assert list(json.loads(done.stdout)) == ["error"]
+        assert list(json.loads(done.stdout)) == ["error", "exit_code"]
         assert done.stderr
         assert run("-", "--model", "cas-register", *arguments, text=GOOD).stdout == ""
 
@@ -215,4 +215,4 @@ def test_an_interrupted_check_ends_without_a_verdict_and_without_a_traceback() -
         process.send_signal(signal.SIGINT)  # it may be reading or searching; the result must be the same
         assert process.wait(30) == 130
         assert process.stderr is not None
-        assert process.stderr.read().strip() == "check_history: interrupted"
+        assert process.stderr.read().strip() == "check_history.py: interrupted"

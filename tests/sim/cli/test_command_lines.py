@@ -1,4 +1,4 @@
-"""Tests of what all five scripts have in common: help and interruption. Also tests `make clean`."""
+"""Tests of what the scripts have in common: help and interruption. Also tests `make clean`."""
 
 from __future__ import annotations
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shlex
 import subprocess
 import sys
@@ -27,10 +28,10 @@ def run(*words: str, cwd: Path = ROOT, code: int = 0, **variables: str) -> subpr
     return done
 
 
-def test_the_help_lists_every_tool_and_each_has_a_launcher() -> None:
-    listed = [line.split()[0] for line in run(PROGRAM, "-h").stdout.partition("Commands:\n")[2].splitlines() if line[2] != " "]
+def test_the_help_lists_every_tool_and_each_script_launches_its_own() -> None:
+    listed = re.findall(r"^  ([a-z][a-z-]+)  ", run(PROGRAM, "-h").stdout, re.M)
     assert listed == [*TOOLS, "clean", "completion"]
-    assert list(invocation.SCRIPTS) == list(TOOLS)
+    assert set(invocation.TOOLS) == set(TOOLS)
     for tool, script in invocation.SCRIPTS.items():
         assert f'launch("{tool}")' in (ROOT / "scripts" / script).read_text()
 

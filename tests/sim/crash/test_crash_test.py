@@ -17,7 +17,7 @@ from sim.local.recorded_disk.device import Unsupported, mke2fs
 from sim.systems.sqlite import Sqlite
 
 pytestmark = pytest.mark.slow
-COMMAND = [sys.executable, str(Path(__file__).parents[3] / "scripts" / "partition.py"), "disk"]
+COMMAND = [sys.executable, "-m", "ridethrough", "crash-test"]
 CHECK = "while read n; do grep -qax $n log || exit 10; done"
 
 
@@ -59,7 +59,7 @@ def test_a_sync_after_the_acknowledgement_is_found_and_the_printed_command_repea
     result = run_crash_test(run=late, check=CHECK, cuts=8)
     first = result.failures[0]
     assert first.kind == "lost"
-    done = subprocess.run([*COMMAND, *shlex.split(first.command.partition(" disk ")[2]), "--json"], capture_output=True)
+    done = subprocess.run([*COMMAND, *shlex.split(first.command.partition(" crash-test ")[2]), "--json"], capture_output=True)
     (again,) = json.loads(done.stdout)["failures"]
     assert (done.returncode, again["surroundings"]) == (1, list(first.surroundings))
     assert first.image.stat().st_blocks * 512 < first.image.stat().st_size / 10

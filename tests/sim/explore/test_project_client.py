@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from node.io.client.client import Client
 from node.protocol import Consistency
-from sim.cli.partition import command
+from sim.cli.partition import command, explore
 from sim.cli.partition.single_run import load_plan
 from sim.explore.campaign import COMPLETE_FROM, Campaign
 from sim.explore.request import Request, play, prepare
@@ -84,7 +84,7 @@ def test_a_long_campaign_with_the_project_client_need_not_reach_everything(monke
         asked.append(campaign)
         return Summary(campaign.request)
 
-    monkeypatch.setattr(command.campaigns, "run", run)
+    monkeypatch.setattr(explore.campaigns, "run", run)
     for more in ([], ["--project-client"]):
         CliRunner().invoke(command.main, ["explore", "--seeds", str(COMPLETE_FROM), "--jobs", "1", *more])
     assert [campaign.complete for campaign in asked] == [True, False]

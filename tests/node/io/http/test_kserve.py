@@ -55,7 +55,7 @@ def test_the_program_in_the_documentation_and_all_other_calls_of_the_client_work
     program, output = re.findall(r"^```\w*\n(.*?)^```$", page.partition("## KServe")[2], re.M | re.S)[:2]
     programs = install(sys.executable, tmp_path, "kserve==0.21.0")
     with LocalCluster(nodes=1) as cluster, cluster.feed() as feed:
-        for user, item in re.findall(r"(\d+):(\d+)", re.findall(r"cluster observe (.*)", page)[0]):
+        for user, item in re.findall(r"(\d+):(\d+)", re.findall(r"model observe (.*)", page)[0]):
             feed.observe(int(user), int(item))
         best = feed.rank(42, k=3).items
         program = re.sub(r"http://127\.0\.0\.1:\d+", cluster.http_url("n1"), program)

@@ -192,7 +192,7 @@ async def test_the_program_in_the_documentation_prints_what_the_documentation_sa
     blocks = dict(reversed(re.findall(r"^```(\w*)\n(.*?)^```$", page, re.M | re.S)))  # the first block of each kind
     program, output = blocks["python"], blocks[""]
     assert len(program.splitlines()) <= 15
-    pairs = re.findall(r"(\d+):(\d+)", re.findall(r"cluster observe (.*)", page)[0])
+    pairs = re.findall(r"(\d+):(\d+)", re.findall(r"model observe (.*)", page)[0])
     interactions = [{"user": int(user), "item": int(item)} for user, item in pairs]
     node = Node(RealCluster(tmp_path, 1, machine="ranking", ranking={"model": 2}).load("n1"))  # as `cluster up` makes it
 

@@ -116,6 +116,22 @@ def test_a_node_that_dies_at_once_is_not_reported_as_started(cli: Cli) -> None:
         cli.inside("start", "n1")
 
 
+def test_status_shows_partitions_until_they_are_healed(cli: Cli) -> None:
+    both_ways = "partition: n1, n2 cannot reach n3; n3 cannot reach n1, n2."
+    try:
+        assert both_ways in cli.inside("partition", "n1,B").stdout
+        one_way = json.loads(cli.inside("partition", "n2", "--one-way", "--json").stdout)
+        assert one_way["pairs"] == [["n2", "n1"], ["n2", "n3"]]
+        shown = cli.inside("status").stdout
+        assert both_ways in shown
+        assert "partition: n2 cannot reach n1, n3. " in shown
+    finally:
+        healed = json.loads(cli.inside("heal", "--json").stdout)["healed"]
+    assert len(healed) == 2
+    assert "cannot reach" not in cli.inside("status").stdout
+    assert cli.inside("heal").stdout == "there is no partition\n"
+
+
 def test_without_a_command_the_help_is_shown_with_its_line_breaks(cli: Cli) -> None:
     done = cli.inside(code=2)
     assert done.stderr.startswith("Usage: ")
@@ -160,6 +176,11 @@ def test_without_json_the_output_says_in_words_what_happened(cli: Cli) -> None:
             "is not an id; write an integer from 0, or a text of 1 to 256 bytes",
         ),
         (["rank", "--user", ""], 2, "'' is not an id"),
+        (["partition"], 2, "Missing argument 'GROUP...'"),
+        (["partition", "n9"], 2, "there is no node or domain 'n9'; there are: n1, n2, n3, A, B, C"),
+        (["partition", "n1,", "n2"], 2, "the group 'n1,' has an empty name"),
+        (["partition", "n1", "A"], 2, "named twice: n1"),
+        (["partition", "A,B,C"], 2, "this one has all nodes"),
         (["dance"], 2, "No such command 'dance'"),
         (["stauts"], 2, "Did you mean one of: 'start', 'status'?"),
         (["status", "--folder", "/nonexistent/x"], 2, "no such folder"),
@@ -171,7 +192,7 @@ def test_invalid_input_is_reported_in_one_line_with_its_exit_code(cli: Cli, args
     assert done.stderr.count("\n") == 1
     answer = json.loads(done.stdout)
     assert text in answer["error"]
-    assert answer["code"] == code
+    assert answer["code"] == answer["exit_code"] == code
 
 
 def test_a_rank_request_that_no_node_answers_has_its_own_exit_code_and_says_why(cli: Cli) -> None:

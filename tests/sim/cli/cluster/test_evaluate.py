@@ -1,4 +1,4 @@
-"""Tests of `ridethrough cluster evaluate`."""
+"""Tests of `ridethrough model evaluate`."""
 
 from __future__ import annotations
 

@@ -51,7 +51,7 @@ def ranked(cluster, parameters=None, **inputs):
 
 
 def test_the_commands_of_the_page_do_what_it_says(cluster):
-    lines = re.findall(r"^ridethrough cluster (.*)$", PAGE.read_text(encoding="utf-8"), re.M)
+    lines = re.findall(r"^ridethrough model (.*)$", PAGE.read_text(encoding="utf-8"), re.M)
     got = {line: run(cluster, *shlex.split(line)) for line in lines}
     assert (got["configure"]["model"], got["configure"]["settings"]["max_users"]) == (2, 50)
     assert got["rank --user 2 --exclude-seen --exclude 14"]["items"] == [12]

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-from sim.cli.partition import command
+from sim.cli.partition import explore
 from sim.cli.partition.command import main
 from sim.cli.partition.native_choice import reason
 from sim.explore import worker
@@ -126,7 +126,7 @@ def test_an_output_folder_that_cannot_be_made_is_reported_before_anything_runs(
     words: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(World, "run", must_not_run)
-    monkeypatch.setattr(command.campaigns, "run", must_not_run)
+    monkeypatch.setattr(explore.campaigns, "run", must_not_run)
     Path("file").write_text("")
     result = run(*words, "file/below")
     assert result.exit_code == 2
@@ -137,7 +137,7 @@ def test_a_campaign_whose_reports_cannot_be_written_still_prints_its_result(monk
     def full(*_: Any) -> Any:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr(command, "write", full)
+    monkeypatch.setattr(explore, "write", full)
     asked = ("--oracle", "picky_oracle:NobodyDies", "--fault", "kill")
     result = run("explore", "--seeds", "2", "--jobs", "1", "--json", *asked, *SMALL)
     assert result.exit_code == 1

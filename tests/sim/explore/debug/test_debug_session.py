@@ -191,7 +191,7 @@ def test_a_second_ctrl_c_ends_an_event_that_never_ends() -> None:
 @pytest.mark.process
 def test_other_commands_do_not_import_the_timeline_that_stops() -> None:
     """It inherits from a class that these commands may use compiled, which Python refuses."""
-    code = "import sys, sim.cli.partition.command; sys.exit('sim.explore.debug.paused_run' in sys.modules)"
+    code = "import sys, sim.cli.partition.single_run; sys.exit('sim.explore.debug.paused_run' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0
 
 

@@ -1,4 +1,4 @@
-"""The command `evaluate` of `ridethrough cluster`."""
+"""The command `evaluate` of `ridethrough model`."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from node.ranking import ModelSettings
 from sim.cli import tables
 from sim.cli.cluster import model_settings
 from sim.cli.cluster.options import say, show, without_cluster
-from sim.cli.cluster.reading import read, reading_of, reading_options, step
+from sim.cli.model.reading import read, reading_of, reading_options, step
 from sim.workload.stream import DataError
 
 if TYPE_CHECKING:
@@ -55,7 +55,9 @@ def _picture(ctx: click.Context, param: click.Parameter, path: Path) -> Path:
 
 
 @click.command()
-@click.argument("file", type=click.Path(path_type=Path, allow_dash=True))
+@click.argument(
+    "file", type=click.Path(path_type=Path, allow_dash=True), help="A table of interactions; `-` reads standard input."
+)
 @click.option(
     "--compare", "models", metavar="SETTINGS", multiple=True, callback=_models,
     help="Also evaluate model=1, or the default model with other settings, such as factors=32,rate=6000. May be repeated.",

@@ -1,4 +1,4 @@
-"""The commands `import` and `export` of `ridethrough cluster`."""
+"""The commands `import` and `export` of `ridethrough model`."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from node.ranking.settings import ModelSettings
 from node.ranking.switching import NEEDS_MODEL_2
 from sim.cli import command_line
 from sim.cli.cluster.options import common, say
-from sim.cli.cluster.reading import read, reading_of, reading_options
+from sim.cli.model.reading import read, reading_of, reading_options
 from sim.local import operate
 from sim.local.folder.layout import Cluster
 
@@ -34,7 +34,9 @@ SHOWN_ROWS: Final = 10
 
 
 @click.command("import")
-@click.argument("file", type=click.Path(path_type=Path, allow_dash=True))
+@click.argument(
+    "file", type=click.Path(path_type=Path, allow_dash=True), help="A table of interactions; `-` reads standard input."
+)
 @click.option("--dry-run", is_flag=True, help="Check the file and show its first rows as understood; needs no cluster.")
 @click.option("--skip-invalid", is_flag=True, help="Import the other rows if some cannot be imported.")
 @reading_options
@@ -189,14 +191,21 @@ async def _send(importer: Importer, rows: Rows, began: float) -> dict[str, Any]:
 
 
 @click.command()
-@click.argument("to", type=click.Path(path_type=Path), metavar="DIR")
+@click.argument("to", type=click.Path(path_type=Path), metavar="DIR", help="The folder for the files.")
 @click.option(
     "--version",
     default=SERVING,
     show_default=True,
-    help="a published version, `serving` (the one in use), or `live` (the newest state)",
+    help="A published version, `serving` (the one in use), or `live` (the newest state).",
 )
-@click.option("--format", "formats", type=command_line.Names(FORMATS), default=CSV, show_default=True, help=",".join(FORMATS))
+@click.option(
+    "--format",
+    "formats",
+    type=command_line.Names(FORMATS),
+    default=CSV,
+    show_default=True,
+    help=f"Formats of the tables, with commas: {', '.join(FORMATS)}.",
+)
 @click.option("--exact", is_flag=True, help=EXACT_HELP)
 @common
 def export(to: Path, version: str, formats: tuple[str, ...], exact: bool, folder: Path) -> dict[str, Any]:

@@ -46,7 +46,11 @@ _OPTIONS: Final = (
     click.option("--min-rating", type=Finite(-1e9), help="Leave out rows with a lower rating."),
     click.option("--rating", metavar="COLUMN", help="Column for --min-rating."),
     click.option("--time", metavar="COLUMN", help="Learn in the order of the times in this column."),
-    click.option("--time-format", metavar="FORM", help=f"{DAY_FIRST}, {MONTH_FIRST}, or a pattern such as '%d/%m/%Y %H:%M'."),
+    click.option(
+        "--time-format",
+        metavar="FORM",
+        help=f"How times are written: {DAY_FIRST}, {MONTH_FIRST}, or a pattern such as '%d/%m/%Y %H:%M'.",
+    ),
     click.option("--exact-ids", is_flag=True, help="Take ids as they are, also NULL, 401.0 and those with spaces around them."),
     click.option("--header/--no-header", default=None, help="Whether the first row has the names of the columns."),
     click.option("--separator", callback=_separator, help="What is between the fields, such as ';', tab or space."),

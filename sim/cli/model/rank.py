@@ -32,12 +32,12 @@ ID: Final = IdType()
 
 
 @click.command()
-@click.option("--user", type=ID)
+@click.option("--user", type=ID, help="The user to rank items for.")
 @click.option(
     "--session", type=ID, multiple=True, metavar="ITEM", help="An item just taken, not recorded. Repeat it, the latest last."
 )
 @click.option("--similar-to", type=ID, metavar="ITEM", help="Rank the items that are most like this one instead.")
-@click.option("--exclude", type=ID, multiple=True, metavar="ITEM", help="An item to leave out. May be given several times.")
+@click.option("--exclude", type=ID, multiple=True, metavar="ITEM", help="An item to leave out. May be repeated.")
 @click.option("--exclude-seen", is_flag=True, help="Leave out what the user has taken.")
 @click.option("--version", default=SERVING, show_default=True, help="A published version, `serving` or `live`.")
 @click.option("--k", type=click.IntRange(1, 1000), default=10, show_default=True, help="Number of items.")
@@ -45,7 +45,7 @@ ID: Final = IdType()
     "--consistency",
     default="any",
     show_default=True,
-    help="any, linearizable, or bounded:MILLISECONDS (the largest allowed age).",
+    help="How fresh the answer must be: any, linearizable, or bounded:MILLISECONDS (the largest allowed age).",
 )
 @common
 def rank(user: Id | None, k: int, consistency: str, folder: Path, **options: Any) -> dict[str, Any]:
@@ -65,10 +65,12 @@ def rank(user: Id | None, k: int, consistency: str, folder: Path, **options: Any
 
 
 @click.command()
-@click.argument("interactions", nargs=-1, metavar="[USER:ITEM[:VALUE]]...")
+@click.argument(
+    "interactions", nargs=-1, metavar="[USER:ITEM[:VALUE]]...", help="Interactions, such as 42:7 if user 42 took item 7."
+)
 @click.option("--user", type=ID, help="The user who took the items in --item.")
-@click.option("--item", "items", type=ID, multiple=True, help="An item that the user took. May be given several times.")
-@click.option("--value", type=click.IntRange(-MAX_VALUE, MAX_VALUE), help="The weight of the items in --item  [default: 1]")
+@click.option("--item", "items", type=ID, multiple=True, help="An item that the user took. May be repeated.")
+@click.option("--value", type=click.IntRange(-MAX_VALUE, MAX_VALUE), help="The weight of the items in --item.  [default: 1]")
 @common
 def observe(
     interactions: tuple[str, ...], user: Id | None, items: tuple[Id, ...], value: int | None, folder: Path

@@ -15,9 +15,9 @@ from node.admin.errors import FAILED, ClusterError
 from node.io.client.feed import Changed, Declined, Feed
 from node.ranking.ids import Id
 from node.ranking.switching import NEEDS_MODEL_2
-from sim.cli.cluster.model import ID
 from sim.cli.cluster.model_settings import parse
 from sim.cli.cluster.options import common, say, show
+from sim.cli.model.rank import ID
 from sim.cli.tables import Grid
 from sim.local import blocking, operate
 
@@ -38,7 +38,7 @@ def _with_feed(folder: Path, use: Callable[[Feed], Awaitable[T]]) -> T:
 
 
 @click.command()
-@click.argument("assignments", nargs=-1, metavar="[NAME=VALUE]...")
+@click.argument("assignments", nargs=-1, metavar="[NAME=VALUE]...", help="Settings to change. Without any, all are shown.")
 @common
 def configure(assignments: tuple[str, ...], folder: Path) -> dict[str, Any]:
     """Show the model's settings and limits, or change some, such as max_users=5000000.
@@ -64,7 +64,7 @@ _expected = click.option("--expected", metavar="VERSION", help="Do nothing unles
 
 
 @click.command()
-@click.argument("version")
+@click.argument("version", help="The name of the version, such as monday.")
 @_expected
 @common
 def publish(version: str, expected: str | None, folder: Path) -> dict[str, Any]:
@@ -75,7 +75,7 @@ def publish(version: str, expected: str | None, folder: Path) -> dict[str, Any]:
 
 
 @click.command()
-@click.argument("version")
+@click.argument("version", help="The name of the version, such as monday.")
 @_expected
 @click.option("--reset", is_flag=True, help="Also set the model that learns, and popularity, back to VERSION.")
 @common
@@ -95,7 +95,7 @@ def _change(folder: Path, use: Callable[[Feed], Awaitable[Changed]], what: str, 
     return asdict(result)
 
 
-_items = click.argument("items", nargs=-1, required=True, type=ID, metavar="ITEM...")
+_items = click.argument("items", nargs=-1, required=True, type=ID, metavar="ITEM...", help="Ids of items.")
 
 
 @click.command()
@@ -123,7 +123,7 @@ def delete(items: tuple[Id, ...], folder: Path) -> dict[str, Any]:
 
 
 @click.command()
-@click.argument("users", nargs=-1, required=True, type=ID, metavar="USER...")
+@click.argument("users", nargs=-1, required=True, type=ID, metavar="USER...", help="Ids of users.")
 @common
 def forget(users: tuple[Id, ...], folder: Path) -> dict[str, Any]:
     """Remove users from all versions of the model."""
@@ -133,7 +133,9 @@ def forget(users: tuple[Id, ...], folder: Path) -> dict[str, Any]:
 
 
 @click.command()
-@click.argument("source", required=False, type=click.Path(path_type=Path), metavar="[DIR]")
+@click.argument(
+    "source", required=False, type=click.Path(path_type=Path), metavar="[DIR]", help="A folder that `export` has written."
+)
 @click.option("--users", type=click.Path(path_type=Path), metavar="FILE", help="Table with the columns id, u0, u1, ...")
 @click.option(
     "--items", type=click.Path(path_type=Path), metavar="FILE",
@@ -148,7 +150,7 @@ def load(source: Path | None, users: Path | None, items: Path | None, folder: Pa
     from node.admin import factors
     from node.admin.importing import NoRoom, check_room
     from node.admin.tables.source import UnreadableTable
-    from sim.cli.cluster.reading import step
+    from sim.cli.model.reading import step
 
     named = {table: path for table, path in ((factors.USERS, users), (factors.ITEMS, items)) if path is not None}
     if (source is None) == (not named):

@@ -1,0 +1,40 @@
+"""The command `ridethrough bench apply`."""
+
+from __future__ import annotations
+
+import json
+
+import click
+
+from node.io.terminal import echo
+from sim.bench import apply as apply_bench
+from sim.cli.bench.output import show_environment, show_table
+
+
+@click.command("apply")
+@click.option(
+    "--interactions", default=100_000, type=click.IntRange(1000, 10_000_000), show_default=True, help="How many to apply."
+)
+@click.option("--batch", "batches", multiple=True, type=click.IntRange(1, 256), help="Interactions per command. May be repeated.")
+@click.option("--seed", default=1, type=click.IntRange(0, 2**31 - 2), show_default=True, help="Decides the interactions.")
+@click.option("--model", default=2, type=click.IntRange(1, 2), show_default=True, help="The number of the ranking model.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
+def apply_(interactions: int, batches: tuple[int, ...], seed: int, model: int, as_json: bool) -> None:
+    """Measure how many interactions (a user took an item) per second the ranking model applies on one core."""
+    result = apply_bench.run(interactions, batches or (1, 4, 16, 64, 256), seed, model)
+    if as_json:
+        echo(json.dumps(result, indent=2))
+        return
+    show_environment(result["environment"])
+    columns = (
+        "batch", "interactions/s", "commands/s", "bytes/interaction", "rank all us", "digest ms", "snapshot ms", "restore ms",
+    )  # fmt: skip
+    rows = [
+        (
+            str(row["batch"]), f"{row['interactions_per_second']:,.0f}", f"{row['commands_per_second']:,.0f}",
+            f"{row['bytes_per_interaction']:.1f}", f"{row['rank_all_us']:.0f}", f"{row['digest_ms']:.1f}",
+            f"{row['snapshot_ms']:.1f}", f"{row['restore_ms']:.1f}",
+        )
+        for row in result["apply"]
+    ]  # fmt: skip
+    show_table(columns, rows, spare=("commands/s", "restore ms", "snapshot ms", "digest ms"))

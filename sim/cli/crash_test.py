@@ -1,0 +1,88 @@
+"""The command `ridethrough crash-test`. `ridethrough partition disk` accepts its options, too."""
+
+from __future__ import annotations
+
+import math
+import sys
+import time
+from pathlib import Path
+from typing import Any, Final, NoReturn
+
+import click
+
+from node.io.config import plugins
+from node.io.terminal import echo
+from sim.cli import command_line
+from sim.cli.command_line import Finite, Names
+from sim.cli.system_option import system_option
+from sim.crash import run as crash
+from sim.crash.subject import CrashTestError
+from sim.local.recorded_disk.recording import LOSSES
+
+TOOL: Final = "crash-test"
+BAD_INPUT: Final = 2
+EVERY_S: Final = 5.0
+"""Seconds between two lines of progress."""
+
+
+@click.command(TOOL)
+@system_option
+@click.option(
+    "--run", metavar="CMD", help="Instead of --system: a command that writes, and prints a line for each acknowledged write."
+)
+@click.option(
+    "--check", metavar="CMD", help="With --run: judges the folder after a cut; gets the lines so far on standard input."
+)
+@click.option("--cuts", type=click.IntRange(1), default=crash.CUTS, show_default=True, help="How often the power is cut.")
+@click.option("--seed", type=click.IntRange(0), default=0, show_default=True, help="Decides what is written, and when to cut.")
+@click.option("--jobs", type=click.IntRange(1, 64), help="Disks at the same time.  [default: by the cores; with --run: 1]")
+@click.option("--seconds", type=Finite(), help=f"How long a program writes at most.  [default: {crash.SECONDS:g}]")
+@click.option("--timeout", type=Finite(), help=f"Seconds for a program's start, and for --check.  [default: {crash.TIMEOUT_S:g}]")
+@click.option("--losses", type=Names(tuple(LOSSES)), help=f"What cuts take of unflushed writes.  [default: {','.join(LOSSES)}]")
+@click.option("--size", type=int, metavar="MIB", help=f"Size of a program's disk.  [default: {crash.SIZE_MIB}]")
+@click.option("--out", type=click.Path(path_type=Path), help="Folder for a program's results.  [default: runs/<time>-crash-...]")
+@click.option("--recording", type=click.Path(path_type=Path), help="Cut the run that a failed test has kept in this folder.")
+@click.option("--cut", type=int, metavar="NUMBER", help="With --recording: only this cut.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object on standard output.")
+def main(as_json: bool, **options: Any) -> None:
+    """Crash-test a program: cut the power of a real ext4 file system under it. Needs root, FUSE and loop devices.
+
+    With --system, one run of that program is recorded. After each cut it must start again, and have all that it had acknowledged.
+
+    --run and --check are shell commands. Both start in the data folder, $RIDETHROUGH_DATA, so name your own files with their full
+    path. --check gets the lines that --run had printed before the cut, also in the file $RIDETHROUGH_ACKNOWLEDGED. Any exit code
+    but 0 is a failure; 10 means a lost write, 11 that the program does not start, 12 wrong data.
+
+    Exit codes: 0 no promise was broken, 1 a promise was broken, 2 bad input, no write was acknowledged, or this machine lacks
+    something."""
+    if all(options[name] is None for name in ("system", "run", "check")):
+        command_line.fail(TOOL, BAD_INPUT, "name the program: --system, such as --system sqlite, or --run and --check", as_json)
+    plugins.search_current_folder()
+    command_line.interrupt_on_sigterm()
+    try:
+        crash_test_and_exit(TOOL, as_json, **options)
+    except OSError as error:
+        # A traceback would end with 1, which means that the program has failed.
+        command_line.fail(TOOL, BAD_INPUT, str(error), as_json)
+
+
+def crash_test_and_exit(tool: str, as_json: bool, system: str | None, **options: Any) -> NoReturn:
+    """Run a crash test and print its result. `tool` begins error messages. `options`: those of `main`, None if not given."""
+    began, last = time.perf_counter(), -math.inf
+
+    def progress(words: str) -> None:
+        nonlocal last
+        if (now := time.perf_counter()) - last >= EVERY_S:
+            last = now
+            echo(f"{now - began:6.0f} s: {words}", err=True)
+
+    given = {name: value for name, value in options.items() if value is not None}
+    try:
+        result = crash.run_crash_test(system, progress=progress, **given)
+    except CrashTestError as error:
+        command_line.fail(tool, BAD_INPUT, str(error), as_json)
+    for line in str(result).splitlines():
+        echo(line, err=as_json)
+    if as_json:
+        echo(result.as_json())
+    sys.exit(result.exit_code)

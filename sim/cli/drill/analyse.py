@@ -1,0 +1,84 @@
+"""The commands that analyse a design instead of running one drill: `map` and `placement`."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import os
+import sys
+from pathlib import Path
+
+import click
+
+from node.io.terminal import echo
+from sim.cli.drill.output import console, fail
+from sim.scenario import scenario as scenarios
+
+
+@click.command("map")
+@click.option("--jobs", type=click.IntRange(1, 64), help="Parallel simulations.  [default: one per core]")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
+def map_(jobs: int | None, as_json: bool) -> None:
+    """Show the loads at which a cluster does not recover by itself.
+
+    Simulates three nodes, of which one is without power for a while."""
+    from rich.progress import Progress
+
+    from sim.incidents.overload import sweep
+
+    with Progress(console=console, transient=True) as progress:
+        task = progress.add_task("simulating", total=None)
+        points = sweep.sweep(jobs or os.cpu_count() or 1, lambda done, of: progress.update(task, completed=done, total=of))
+    if as_json:
+        echo(json.dumps([dataclasses.asdict(point) for point in points]))
+        return
+    echo(
+        f"share of requests answered in time, {sweep.AFTER_S} s after the power is back; columns: load in percent of the capacity"
+    )
+    for protected in (False, True):
+        echo(f"\n{'with protections' if protected else 'without protections (common defaults)'}")
+        echo("\n".join(sweep.table(points, protected)))
+    echo("\nwithout protections, if all nodes become slower instead of one losing power:")
+    echo("\n".join(sweep.pattern()))
+    echo(
+        f"\nexpected without protections: collapse above {100 * (sweep.NODES - 1) // sweep.NODES} % (two of three nodes), "
+        f"never below {sweep.stable_below():g} % (where the capacity is enough for each request and its three retries)"
+    )
+
+
+@click.command()
+@click.argument("site", type=click.Path(path_type=Path), help="A TOML file that describes the power supply and the nodes.")
+@click.option("--trials/--no-trials", default=True, help="Also check the analysis by simulation.  [default: yes]")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
+def placement(site: Path, trials: bool, as_json: bool) -> None:
+    """Analyse the power supply of a site, described in the TOML file SITE.
+
+    Prints which failures stop writes or ranking, which dependencies the power domains (nodes with a common power supply) share,
+    and a better placement of the nodes. Exit code 1 if a single failure stops writes."""
+    from rich.progress import Progress
+
+    from sim.incidents import confirm
+    from sim.incidents.power import site as sites
+    from sim.incidents.power.placement import advice, study
+
+    try:
+        grid, nodes = sites.load(site)
+    except scenarios.ScenarioError as error:
+        fail(2, str(error), as_json)
+    found = study(grid, nodes)
+    wrong: list[str] | None = None
+    if trials:
+        with Progress(console=console, transient=True) as progress:
+            task = progress.add_task("cutting", total=None)
+            wrong = confirm.refuted(
+                grid, nodes, found, os.cpu_count() or 1, lambda done, of: progress.update(task, completed=done, total=of)
+            )
+    if as_json:
+        echo(json.dumps({**dataclasses.asdict(found), "refuted": wrong}))
+    else:
+        echo("\n".join(advice(grid, nodes, found)))
+        if wrong == []:
+            echo("confirmed by simulation: each set of failures has the effect described above, and no smaller set has it")
+        for words in wrong or ():
+            echo(f"REFUTED by simulation: {words}")
+    sys.exit(int(found.survives == 0))

@@ -1,0 +1,245 @@
+"""The commands that run drills: `list`, `run` and `incidents`."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import sys
+from pathlib import Path
+from typing import NoReturn
+
+import click
+from rich.live import Live as RichLive
+
+from node.admin.errors import ClusterError
+from node.io.terminal import echo
+from sim.check.history import HistoryError
+from sim.check.verdict import exit_code
+from sim.cli.drill.output import console, fail
+from sim.cli.drill.progress import figures_table, panel
+from sim.cli.drill.summary import changes, summary, wrapped
+from sim.cli.system_option import system_option
+from sim.drill import run as drills
+from sim.drill.live import Live
+from sim.drill.run import LANES, MAX_SEED, DrillOptions, DrillResult, PreparedDrill, event_lines, make_folder, prepare
+from sim.incidents.incident import load as load_incident
+from sim.incidents.incident import names as incident_names
+from sim.local.folder.layout import NETWORKS, RELAY
+from sim.local.network.links import LinksError
+from sim.report import difference
+from sim.report.run_folder import read_verdict
+from sim.scenario import scenario as scenarios
+from sim.systems.system import SystemUnavailable
+from sim.workload.stream import DataError
+
+
+@click.command("list")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
+def list_(as_json: bool) -> None:
+    """List the scenarios and incidents that ship with the project."""
+    known = {name: scenarios.load(name).title for name in scenarios.names()}
+    known |= {name: load_incident(name).title for name in incident_names()}
+    echo(json.dumps(known) if as_json else "\n".join(f"{name:16} {title}" for name, title in known.items()))
+
+
+@click.command()
+@click.argument(
+    "scenario", required=False, help="A name from `list`, or a TOML file.  [default: `default`; with --system `durability`]"
+)
+@click.option(
+    "--protocol",
+    help="Protocol, instead of the scenario's: raft, bft or your own as module:Class; without SCENARIO, bft runs the "
+    "scenario `bft`.",
+)
+@click.option("--machine", help="State machine, instead of the scenario's: kv, or your own as module:Class.")
+@system_option
+@click.option("--kill-only", is_flag=True, help="A control for --system: cuts kill the nodes, but drop no unsynced data.")
+@click.option(
+    "--seed",
+    type=click.IntRange(0, MAX_SEED),
+    help="Decides the load, what happens to unsynced bytes, and which links a partition cuts.  [default: random]",
+)
+@click.option(
+    "--world",
+    type=click.Choice(drills.WORLDS),
+    default=drills.LOCAL,
+    show_default=True,
+    help="Where it runs; local: real processes with TLS; virtual: the same nodes with simulated time, network and disks.",
+)
+@click.option(
+    "--links",
+    type=click.Choice(NETWORKS),
+    default=RELAY,
+    show_default=True,
+    help="Network of --world local: a relay, or network namespaces (needs root on Linux).",
+)
+@click.option(
+    "--against",
+    type=click.Path(path_type=Path),
+    metavar="FOLDER",
+    help="Use the running cluster in this folder (see `ridethrough cluster up`); its model keeps what it learns from the load.",
+)
+@click.option(
+    "--before",
+    type=click.Path(path_type=Path),
+    metavar="FOLDER",
+    help="A checkout of another version, which the nodes run until the scenario upgrades them; only with --world local.",
+)
+@click.option("--out", type=click.Path(path_type=Path), help="Folder for the results.  [default: runs/<time>-<scenario>-<seed>]")
+@click.option("--ratings", type=click.Path(path_type=Path), help="Train with this table of ratings or other interactions.")
+@click.option("--synthetic", "use_synthetic", is_flag=True, help="Train with random data instead of MovieLens.")
+@click.option("--checks", "all_checks", is_flag=True, help="List every check, and the figures that differ from the previous run.")
+@click.option("--json", "as_json", is_flag=True, help="Print the verdict as JSON on standard output.")
+def run(
+    scenario: str | None,
+    protocol: str | None,
+    machine: str | None,
+    system: str | None,
+    kill_only: bool,
+    seed: int | None,
+    world: str,
+    links: str,
+    against: Path | None,
+    before: Path | None,
+    out: Path | None,
+    ratings: Path | None,
+    use_synthetic: bool,
+    all_checks: bool,
+    as_json: bool,
+) -> None:
+    """Run a scenario and check the result."""
+    if scenario in incident_names():
+        if (
+            protocol
+            or machine
+            or system
+            or kill_only
+            or against
+            or ratings
+            or use_synthetic
+            or before
+            or all_checks
+            or links != RELAY
+        ):
+            fail(2, f"{scenario} is an incident; only --seed, --world, --out and --json can be used with it", as_json)
+        replay((scenario,), 1 if seed is None else seed, world, None, out, as_json)
+    options = DrillOptions(protocol, machine, world, links, against, before, ratings, use_synthetic, system, kill_only)
+    try:
+        with contextlib.redirect_stdout(sys.stderr):  # what a user's class prints must not end up in the JSON
+            drill = prepare(scenario, options, seed, out)
+    except (scenarios.ScenarioError, DataError, LinksError, ClusterError, SystemUnavailable) as error:
+        fail(2, str(error), as_json)
+    about = f"links: {links if world == drills.LOCAL else 'virtual'}" + (f"; {drill.stream.report}" if drill.stream else "")
+    if drill.subject is not None:
+        about = f"system: {system}"
+    console.print(drill.command, style="bold", soft_wrap=True)
+    console.print(f"{drill.scenario.title}; {about}; results go to {drill.folder}", soft_wrap=True)
+    for warning in drill.warnings:
+        console.print(warning, style="yellow", soft_wrap=True)
+    try:
+        with contextlib.redirect_stdout(sys.stderr):
+            result = carry_out(drill)
+    except scenarios.ScenarioError as error:
+        fail(2, str(error), as_json)
+    except (ClusterError, LinksError) as error:
+        fail(3, str(error), as_json)
+    except OSError as error:
+        fail(3, f"{error.filename or drill.folder}: {(error.strerror or str(error)).lower()}", as_json)
+    except KeyboardInterrupt:
+        fail(3, "interrupted; a cluster that the run started was taken down", as_json)
+    except HistoryError as error:
+        fail(1, str(error), as_json)
+    show_result(result, as_json, all_checks)
+    sys.exit(exit_code(result.verdict))
+
+
+def carry_out(drill: PreparedDrill) -> DrillResult:
+    """Run a drill and show its progress."""
+    with RichLive(console=console, refresh_per_second=4, transient=True) as live:
+
+        def print_event(line: str) -> None:
+            time, unit, text = line.partition(" s  ")
+            live.console.print(wrapped(text, console.width, f"  {time}{unit}"), soft_wrap=True)
+
+        print_events = event_lines(print_event)
+
+        def watch(state: Live) -> None:
+            print_events(state)
+            live.update(panel(state))
+
+        return drill.run(watch, lambda words: live.update(f"checking the run: {words}"))
+
+
+def show_result(result: DrillResult, as_json: bool, all_checks: bool = False) -> None:
+    """Print the verdict of a run and where its report is."""
+    verdict, folder, report = result.verdict, result.folder, result.report
+    lanes = folder / LANES
+    if as_json:
+        paths = {"folder": str(folder), "report": str(report), **({"lanes": str(lanes)} if lanes.exists() else {})}
+        echo(json.dumps({**verdict, **paths}))
+        console.print(result.summary, soft_wrap=True)
+    else:
+        console.print()
+        for paragraph in summary(verdict, console.width, all_checks):
+            console.print(paragraph, soft_wrap=True)
+        show_changes(result, all_checks)
+    console.print(f"report: {report}", soft_wrap=True)
+    if lanes.exists():
+        console.print(f"all messages, in a diagram: {lanes}", soft_wrap=True)
+
+
+def show_changes(result: DrillResult, as_table: bool) -> None:
+    """Print how a run differs from the previous run of its scenario, if there is one."""
+    earlier = difference.earlier_run(result.folder, result.verdict)
+    if earlier is None:
+        return
+    figures = difference.compare_figures([read_verdict(earlier), result.verdict])
+    if as_table:
+        console.print(figures_table([earlier.name, "this run"], [row for row in figures if len(set(row.values)) > 1]))
+    else:
+        console.print(wrapped(changes(earlier.name, figures), console.width), soft_wrap=True)
+
+
+@click.command()
+@click.argument("names", nargs=-1, help="Incidents from `list`.  [default: all]")
+@click.option(
+    "--seed",
+    type=click.IntRange(0, MAX_SEED),
+    default=1,
+    show_default=True,
+    help="Decides the load and all other random choices.",
+)
+@click.option(
+    "--world",
+    type=click.Choice(drills.WORLDS),
+    default=drills.VIRTUAL,
+    show_default=True,
+    help="Where it runs; virtual: simulated time; local: real processes (only one incident at a time; takes 4 minutes).",
+)
+@click.option("--jobs", type=click.IntRange(1, 64), help="Parallel simulations.  [default: one per core]")
+@click.option("--out", type=click.Path(path_type=Path), help="Folder for the results.  [default: runs/<time>-incidents-<seed>]")
+@click.option("--json", "as_json", is_flag=True, help="Print the comparison as JSON on standard output.")
+def incidents(names: tuple[str, ...], seed: int, world: str, jobs: int | None, out: Path | None, as_json: bool) -> None:
+    """Run models of real outages: NAMES from `list`, or all.
+
+    Each is run four times with the same load: with all nodes on one power feed or on separate feeds, and with or without
+    protection against overload. Exit code 1 if a check fails with separate feeds and protection."""
+    replay(names, seed, world, jobs, out, as_json)
+
+
+def replay(names: tuple[str, ...], seed: int, world: str, jobs: int | None, out: Path | None, as_json: bool) -> NoReturn:
+    """Run incidents and exit. See the command `incidents`."""
+    from sim.cli.drill import incidents as command
+
+    try:
+        folder = make_folder(out, f"incidents-{seed}", {})
+        code = command.replay(names, seed, world, jobs, folder, as_json, console)
+    except scenarios.ScenarioError as error:
+        fail(2, str(error), as_json)
+    except OSError as error:
+        fail(2, f"{folder}: {(error.strerror or str(error)).lower()}; give another --out", as_json)
+    except (ClusterError, LinksError) as error:
+        fail(3, str(error), as_json)
+    except KeyboardInterrupt:
+        fail(3, "interrupted; the cluster was taken down", as_json)
+    sys.exit(code)

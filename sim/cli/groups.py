@@ -1,0 +1,65 @@
+"""Groups of commands. The help of a group lists its commands by task, and imports none of them."""
+
+from __future__ import annotations
+
+import importlib
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+import click
+from click.shell_completion import CompletionItem
+
+SELF_CHECKS: Final = "Check Ridethrough itself"
+"""The title of the section with the project's self-checks. It comes last."""
+
+
+class Entry(NamedTuple):
+    """A command of a group."""
+
+    name: str
+    module: str
+    """Defines a click command with this name. It is imported when the command is used, because that may take a second."""
+    summary: str
+    """One sentence, which fits on the command's line in a terminal of 80 columns."""
+
+
+Sections = Mapping[str, Sequence[Entry]]
+"""Title -> the commands under it, in the order of the help."""
+
+
+def entries(sections: Sections) -> dict[str, Entry]:
+    """Return the commands of all sections by name."""
+    return {entry.name: entry for section in sections.values() for entry in section}
+
+
+class TaskGroup(click.Group):
+    """A group whose commands are given by a table."""
+
+    def __init__(self, *args: Any, sections: Sections, aliases: Iterable[Entry] = (), **more: Any) -> None:
+        """`aliases`: commands that a release had in this group. They work, but help and completion do not offer them."""
+        super().__init__(*args, **more)
+        self.sections = sections
+        self._listed = entries(sections)
+        self._accepted = self._listed | {entry.name: entry for entry in aliases}
+        # For a misspelt command, click suggests one of these names.
+        self.commands = dict.fromkeys(self._listed)  # type: ignore[assignment]
+
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        return list(self._accepted)
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        if cmd_name not in self._accepted:
+            return None
+        found = vars(importlib.import_module(self._accepted[cmd_name].module)).values()
+        return next(one for one in found if isinstance(one, click.Command) and one.name == cmd_name)
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        width = max(map(len, self._listed))
+        for title, section in self.sections.items():
+            with formatter.section(title):
+                formatter.write_dl([(entry.name.ljust(width), entry.summary) for entry in section])
+
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
+        commands = [CompletionItem(name, help=one.summary) for name, one in self._listed.items() if name.startswith(incomplete)]
+        options = click.Command.shell_complete(self, ctx, incomplete)
+        return [*commands, *options]

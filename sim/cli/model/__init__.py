@@ -1,0 +1,1 @@
+"""`ridethrough model`. `sim.cli.model_commands` lists its commands. They share options and errors with `ridethrough cluster`."""

@@ -1,0 +1,23 @@
+"""`ridethrough model`."""
+
+from __future__ import annotations
+
+import click
+
+from sim import invocation
+from sim.cli.cluster import errors
+from sim.cli.groups import TaskGroup
+from sim.cli.model_commands import SECTIONS
+
+
+@click.group("model", cls=TaskGroup, sections=SECTIONS)
+def main() -> None:
+    """Train, query and manage the ranking model of a cluster that `ridethrough cluster up` has started.
+
+    Exit codes: 0 done, 1 an operation failed, 2 bad input, 3 the cluster is not running or does not answer.
+    """
+
+
+def start() -> None:
+    """Run the command line."""
+    errors.run(main, invocation.name("model"))

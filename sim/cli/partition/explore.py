@@ -1,0 +1,194 @@
+"""The command `ridethrough partition explore`."""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+from pathlib import Path
+from typing import Any, Final, NoReturn
+
+import click
+
+from node.admin.console import Console
+from node.admin.table_files import CSV, FORMATS, TableError, check_formats
+from node.io.terminal import echo
+from sim import native
+from sim.cli.command_line import Finite, Names
+from sim.cli.partition import native_choice, output
+from sim.cli.partition import options as shared
+from sim.cli.partition.mutants import exit_as_mutant
+from sim.cli.partition.output import fail, say
+from sim.engine import EngineError
+from sim.engine.sources import OtherSources, fingerprint
+from sim.explore import campaign as campaigns
+from sim.explore import worker
+from sim.explore.guided.corpus import load, save
+from sim.explore.replay import plan_line, replay, replay_line, write
+from sim.explore.request import Request, check
+from sim.explore.seed_table import seed_table
+from sim.explore.summary import EXIT_BAD_INPUT, Summary
+from sim.faults.fault import FaultError, ScheduleError
+from sim.virtual import plan as plans
+from sim.virtual.plan import Plan
+from sim.virtual.subjects import SubjectError
+
+REPORTED: Final = 3
+"""How many failing seeds of a campaign get a report."""
+BAD_INPUT: Final = (ScheduleError, FaultError, SubjectError, TableError, EngineError, OtherSources)
+"""Exceptions that invalid options or an unsuitable environment cause. Their text is shown to the user."""
+
+
+@click.command()
+@click.option("--seeds", type=click.IntRange(min=1), help="Number of seeds.  [default: 100, or as many as --minutes allows]")
+@click.option("--first", type=click.IntRange(0, 1 << 63), default=0, show_default=True, help="The first seed.")
+@click.option("--jobs", type=click.IntRange(1, 1024), help="Worker processes.  [default: one per core]")
+@click.option("--minutes", type=Finite(min=0, min_open=True), help="Start no more seeds after this time.")
+@click.option(
+    "--stop-after",
+    type=click.IntRange(min=0),
+    default=0,
+    show_default=True,
+    help="Stop after this many failures; 0: run all seeds.",
+)
+@click.option(
+    "--complete/--no-complete",
+    default=None,
+    help="Void unless every kind of fault had an effect and every mark (rare branch) was reached.  [default: only for "
+    f"raft, with all kinds of faults and at least {campaigns.COMPLETE_FROM:,} seeds]",
+)
+@click.option("--guided", is_flag=True, help="Make new plans from earlier ones that reached rare branches of the code.")
+@click.option(
+    "--corpus",
+    type=click.Path(path_type=Path, file_okay=False),
+    metavar="FOLDER",
+    help="Like --guided, but begin with the plans in this folder, and add those that reach something new.",
+)
+@click.option(
+    "--engine", metavar="ADDRESS", help="Use the dask.distributed cluster with this scheduler, instead of local processes."
+)
+@click.option(
+    "--out", type=click.Path(path_type=Path), help="Folder for trace hashes, a table of the seeds, summary and reports."
+)
+@click.option(
+    "--format",
+    "formats",
+    type=Names(FORMATS),
+    default=CSV,
+    show_default=True,
+    help=f"Formats of the table of the seeds, with commas: {', '.join(FORMATS)}.",
+)
+@click.option("--json", "as_json", is_flag=True, help="Print only one JSON object on standard output.")
+@click.option(
+    "--mutant",
+    "as_mutants",
+    multiple=True,
+    metavar="NAME|FILE",
+    help="Test the code with this change: a mutant of the catalogue, or FILE.toml with your own. May be repeated.",
+)
+@shared.plan_options
+def explore(
+    seeds: int | None, first: int, jobs: int | None, minutes: float | None, stop_after: int, complete: bool | None,
+    guided: bool, corpus: Path | None, engine: str | None, out: Path | None, formats: tuple[str, ...], as_json: bool,
+    as_mutants: tuple[str, ...], **asked: Any,
+) -> None:  # fmt: skip
+    """Run many seeds and check each run with all oracles."""
+    if as_mutants:
+        if engine:
+            fail("--engine cannot be used with --mutant, because its workers run the unchanged code", as_json)
+        exit_as_mutant(as_mutants, as_json)
+    request = shared.request(**asked)
+    if seeds is None:
+        seeds = campaigns.FOR_EVER if minutes else 100
+    if complete is None:
+        complete = campaigns.usually_complete(request, seeds)
+    known: list[Plan] = []
+    console = Console(stderr=True)
+    try:
+        if out is not None and out.exists() and (not out.is_dir() or any(out.iterdir())):
+            fail(f"{out} is not an empty folder; give another --out", as_json)
+        check(request)
+        check_formats(formats)
+        if corpus is not None:
+            known = load(corpus, request)
+        if out is not None:
+            out.mkdir(parents=True, exist_ok=True)
+    except BAD_INPUT as error:
+        fail(str(error), as_json)
+    except OSError as error:
+        fail(f"--out {out}: {error}", as_json)
+    guided = guided or corpus is not None
+    campaign = campaigns.Campaign(request, seeds, first, minutes or 0.0, stop_after, complete, guided, tuple(known))
+    try:
+        with worker.start(request, seeds, jobs, engine) as running:
+            lines = output.beginning(campaign, running.words, fingerprint(request.modules()), native_choice.chosen())
+            say(lines, as_json)
+            with seed_table(out, formats, lambda words: say([words], True)) as record, output.progress(console) as watch:
+                summary = campaigns.run(campaign, running, watch, record)
+    except BAD_INPUT as error:
+        fail(str(error), as_json)
+    if corpus is not None:
+        try:
+            say([f"{save(corpus, summary.kept)} new plans in {corpus}"], as_json)
+        except OSError as error:
+            echo(f"partition: cannot write to --corpus {corpus}: {error}", err=True)
+    finish(summary, out, as_json)
+
+
+def finish(summary: Summary, out: Path | None, as_json: bool) -> NoReturn:
+    """Print the results of a campaign, write its reports, and exit."""
+    request = summary.request
+    if summary.failures and out is None:
+        out = Path("runs") / f"{time.strftime('%Y%m%d-%H%M%S')}-explore-{summary.failures[0].plan.seed}"
+    replays = {result.plan.seed: replay_line(request, result.plan.seed) for result in summary.failures}
+    if summary.guided and out is not None:
+        # A plan of a guided campaign cannot be drawn again from its seed.
+        replays = {result.plan.seed: _saved(request, out, result.plan) for result in summary.failures}
+    # Print the results first, in case the reports cannot be written.
+    say(output.ending(summary, replays), as_json)
+    code = summary.exit_code()
+    folders: dict[int, str] = {}
+    try:
+        found = write_results(summary, replays, folders, out, as_json)
+    except OSError as error:
+        if isinstance(error, BrokenPipeError):
+            raise
+        echo(f"partition: cannot write the results: {error}", err=True)
+        found = {**summary.as_json(replays, folders), "native": native.active()}
+        code = code or EXIT_BAD_INPUT
+    if as_json:
+        echo(json.dumps({**found, "exit_code": code}))
+    sys.exit(code)
+
+
+def _saved(request: Request, out: Path, plan: Plan) -> str:
+    """Save a failing plan. Returns the command that replays it. If the plan cannot be written, a message is printed."""
+    path = out / "plans" / f"{plan.seed}.json"
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(plans.dumps(plan) + "\n", encoding="utf-8")
+    except OSError as error:
+        echo(f"partition: cannot write the plan of seed {plan.seed}: {error}", err=True)
+    return plan_line(request, path)
+
+
+def write_results(
+    summary: Summary, replays: dict[int, str], folders: dict[int, str], folder: Path | None, as_json: bool
+) -> dict[str, Any]:
+    """Write the hash of each run, the summary and the reports to `folder`, and add the path of each report to `folders` (seed ->
+    path). Returns the summary for JSON output. Raises OSError."""
+    request = summary.request
+    for result in summary.failures[:REPORTED]:
+        assert folder is not None
+        seed = result.plan.seed
+        report = write(folder / f"seed-{seed}", replay(request, result.plan, replays[seed]))
+        folders[seed] = str(report)
+        say([f"report of seed {seed}: {report}"], as_json)
+    found = {**summary.as_json(replays, folders), "native": native.active()}
+    if folder is not None:
+        folder.mkdir(parents=True, exist_ok=True)
+        rows = "".join(f"{seed} {trace_hash}\n" for seed, trace_hash in summary.hashes)
+        (folder / "hashes.txt").write_text(rows, encoding="utf-8")
+        (folder / "summary.json").write_text(json.dumps({"format": 1, **found}, indent=1) + "\n", encoding="utf-8")
+        say([f"all results are in {folder}"], as_json)
+    return found
