@@ -210,14 +210,14 @@ class Submit:
 @dataclass(slots=True)
 class Query:
     """A read-only query. `max_age` (microseconds) is only used with `Consistency.BOUNDED`. The node answers or refuses within
-    `patience` microseconds. If `entry` is not 0, the node waits a moment and answers from the state right after that log entry
+    `timeout_us` microseconds. If `entry` is not 0, the node waits a moment and answers from the state right after that log entry
     (`node.requests.pinned_queries`). If its state is already past the entry, or does not reach it in time, it answers from the
     current state. The answer comes from a state that contains log entry `min_index`, or the query is refused."""
 
     request: int
     consistency: int
     max_age: int
-    patience: int
+    timeout_us: int
     query: bytes
     entry: int = 0
     min_index: int = 0

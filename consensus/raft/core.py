@@ -222,8 +222,8 @@ class RaftCore:
             out.refused_reads.append((token, self._not_leader()))
         else:
             # The leader may delay a lazy barrier, for which no client waits, until its next heartbeat.
-            patience = self.timing.election + (self.timing.heartbeat if lazy else 0)
-            self._requested_barriers.ask(token, now + patience)
+            timeout_us = self.timing.election + (self.timing.heartbeat if lazy else 0)
+            self._requested_barriers.ask(token, now + timeout_us)
             out.now.append((leader, ReadRequest(self.state.term, token, lazy)))
         self._set_deadline(now)
 

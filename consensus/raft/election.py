@@ -214,8 +214,8 @@ class Election:
             return True  # a leader that loses contact with the majority steps down by itself (`LeaderState.tick`)
         # One heartbeat interval less than the shortest election timeout. Otherwise the first server to time out could be
         # refused by a peer that received the last heartbeat a moment later.
-        patience = self._timing.election - self._timing.heartbeat
-        return self.leader is not None and now - self.heard_leader_at < patience
+        timeout_us = self._timing.election - self._timing.heartbeat
+        return self.leader is not None and now - self.heard_leader_at < timeout_us
 
     def _log_is_current(self, last_index: int, last_term: int) -> bool:
         return (last_term, last_index) >= self._state.position

@@ -162,14 +162,14 @@ class Progress:
 
 
 def keep_for_fetchers(
-    peers: Iterable[Progress], log: Log, keep: int, meta: SnapshotMeta, previous: SnapshotMeta | None, most_bytes: int,
+    peers: Iterable[Progress], log: Log, keep: int, meta: SnapshotMeta, previous: SnapshotMeta | None, max_bytes: int,
     in_transfer: Collection[int] = (),
 ) -> int:  # fmt: skip
     """Return the index up to which a leader may drop entries after it has taken snapshot `meta`. This is `keep`, or a lower index
     if a peer is fetching a snapshot or has just fetched one: the peer needs the entries after it. Without them it would have to
     fetch another one, again and again.
 
-    The entries are dropped nevertheless if they have more than `most_bytes` plus twice the size of the snapshot. A link that can
+    The entries are dropped nevertheless if they have more than `max_bytes` plus twice the size of the snapshot. A link that can
     carry the log at all carries a snapshot before the log has grown by the same size.
 
     The files of `meta`, of `previous` (the snapshot before it) and of the snapshots `in_transfer` stay. A peer that was told to
@@ -189,7 +189,7 @@ def keep_for_fetchers(
         else:
             progress.fetched = None
             continue
-        if log.bytes_between(needed_after, log.last_index) > most_bytes + 2 * size:
+        if log.bytes_between(needed_after, log.last_index) > max_bytes + 2 * size:
             sometimes("a peer fetches a snapshot for so long that the entries after it are dropped")
         elif needed_after < keep:
             sometimes("the log keeps the entries that a peer needs after its snapshot")

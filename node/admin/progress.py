@@ -36,7 +36,8 @@ def shown(what: str, total: int, done: int = 0, unit: str = "rows") -> Iterator[
         now = time.monotonic()
         if now < next_at:
             return
-        text = f"{what}: {words(now_done, total, unit, now_done - done, now - began)}{f'; waiting: {problem}' if problem else ''}"
+        figures = progress_line(now_done, total, unit, now_done - done, now - began)
+        text = f"{what}: {figures}{f'; waiting: {problem}' if problem else ''}"
         if console.is_terminal:
             next_at = now + REDRAW_S
             bar.update(task, completed=now_done, description=text)
@@ -52,7 +53,7 @@ def shown(what: str, total: int, done: int = 0, unit: str = "rows") -> Iterator[
         yield watch
 
 
-def words(done: int, total: int, unit: str, new: int, seconds: float) -> str:
+def progress_line(done: int, total: int, unit: str, new: int, seconds: float) -> str:
     """Describe the progress. `new`: how much of `done` was done since this operation began. `seconds`: how long ago that was."""
     rate = new / max(seconds, 1e-3)
     left = f", {_duration(max(0, total - done) / rate)} left" if new else ""

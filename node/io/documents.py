@@ -184,7 +184,7 @@ def _cause(text: str, number: int, column: int, slips: Mapping[str, str]) -> str
     elif _TYPOGRAPHIC.search(near):
         advice = 'typographic quotation marks do not enclose a text; type straight ones (")'
     else:
-        advice = next((words for pattern, words in slips.items() if re.search(pattern, near)), "")
+        advice = next((message for pattern, message in slips.items() if re.search(pattern, near)), "")
     return (f", near {shown(near.strip())}" if near.strip() else "") + (f": {advice}" if advice else "")
 
 

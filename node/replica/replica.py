@@ -175,7 +175,7 @@ class Replica:
             self._out.records.append(self.abilities.promises.promise())  # so that the first turn writes a batch with it
         self._carry_out(now)
         if self.abilities.member_changes is None:
-            self.writes.found()  # every member may propose
+            self.writes.propose_first_command()  # every member may propose
         self._compaction.start(self.view.certified_snapshot, self._effects)
         self._update_space(now)
 
@@ -553,7 +553,7 @@ class Replica:
         self.writes.term = new.term
         self._tell_writes(new)
         if self._leads and old.role != "leader":
-            self.writes.found()
+            self.writes.propose_first_command()
         if (old.leader, old.term, old.membership) != (new.leader, new.term, new.membership):
             self._clients.set_leader(new, self._effects)
         if old.membership != new.membership:

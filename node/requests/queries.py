@@ -226,7 +226,7 @@ class QueryScheduler:
         if len(query.query) > MAX_QUERY_BYTES:
             reason = f"a query of {len(query.query)} bytes; the limit is {MAX_QUERY_BYTES}, so ask for fewer candidates at a time"
             return connection, QueryRefused(query.request, Code.BAD_QUERY, reason, None)
-        timeout = min(query.patience, MAX_TIMEOUT_US)
+        timeout = min(query.timeout_us, MAX_TIMEOUT_US)
         item = PendingQuery(connection, query, now + timeout, owner, now)
         immediate = query.consistency == Consistency.ANY or (
             query.consistency == Consistency.BOUNDED and self._young_enough(item, now)
@@ -612,7 +612,7 @@ def queue_full(query: Query, capacity: int) -> QueryRefused:
 
 def too_late(query: Query) -> QueryRefused:
     """Return the refusal of a query that could have been answered, but was not in time."""
-    reason = f"not answered within {query.patience // 1000} ms: too many queries are waiting"
+    reason = f"not answered within {query.timeout_us // 1000} ms: too many queries are waiting"
     return QueryRefused(query.request, Code.BUSY, reason, None)
 
 
@@ -622,11 +622,11 @@ def no_barrier(query: Query, age: int | None, last: Refusal) -> QueryRefused:
     if query.consistency == Consistency.BOUNDED and age is not None:
         reason = f"the state here is {age // 1000} ms old; the query allows {query.max_age // 1000} ms"
         return QueryRefused(query.request, Code.TOO_OLD, reason, last.leader)
-    reason = f"no read barrier within {query.patience // 1000} ms: {last.reason}"
+    reason = f"no read barrier within {query.timeout_us // 1000} ms: {last.reason}"
     return QueryRefused(query.request, Code.NO_QUORUM, reason, last.leader)
 
 
 def no_entry(query: Query, leader: NodeId | None) -> QueryRefused:
     """Return the refusal of a query for an entry that the state has not reached in time."""
-    reason = f"the state here has not reached log entry {query.min_index} within {query.patience // 1000} ms"
+    reason = f"the state here has not reached log entry {query.min_index} within {query.timeout_us // 1000} ms"
     return QueryRefused(query.request, Code.TOO_OLD, reason, leader)

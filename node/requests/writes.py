@@ -140,7 +140,7 @@ class WriteBatcher:
         """Propose new limits of the replicated state."""
         self._add(_PendingGroup(blocks.limits_group(limits), _GROUP_BYTES, None, 0, 0, []))
 
-    def found(self) -> None:
+    def propose_first_command(self) -> None:
         """In a new cluster, propose a block without waiting for a request, so that the log gets its first command."""
         if self.formats.founding:
             self._add(_PendingGroup(blocks.needs_group(self.formats.needed()), _GROUP_BYTES, None, 0, 0, []))

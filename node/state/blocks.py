@@ -106,12 +106,12 @@ def encode_block(groups: Sequence[Group]) -> bytes:
     return packed
 
 
-def decode_block(payload: bytes, most_arrays: int = 0) -> list[list[Any]]:
+def decode_block(payload: bytes, max_arrays: int = 0) -> list[list[Any]]:
     """Decode a block into its groups. Checks only that each group is a non-empty array, not the fields of the groups. Raises
-    ValueError if the block is malformed. `most_arrays`: the maximum number of arrays, for a block that may come from a Byzantine
+    ValueError if the block is malformed. `max_arrays`: the maximum number of arrays, for a block that may come from a Byzantine
     node; 0 means no limit."""
     try:
-        groups = unpack_arrays(payload, most_arrays) if most_arrays else msgpack.unpackb(payload)
+        groups = unpack_arrays(payload, max_arrays) if max_arrays else msgpack.unpackb(payload)
     except Exception as error:
         raise ValueError(f"the block is not valid msgpack: {error}") from None
     if type(groups) is not list:

@@ -480,7 +480,7 @@ class SegmentView:
     batches: list[Batch]
     end: str
     """`clean`, `torn` (a crash interrupted the last write) or `corrupt` (data that had been durable is damaged)."""
-    words: str
+    message: str
     """What is wrong and where. Empty if `end` is `clean`."""
 
 
@@ -498,19 +498,19 @@ def read_segments(disk: Disk) -> Iterator[SegmentView]:
         except SegmentVersionError as error:
             raise JournalVersion(f"{name}: {error}") from None
         header = segment.header
-        end, words = "clean", ""
+        end, message = "clean", ""
         following = headers.get(number + 1)
         short = following is not None and segment.end < following.previous_end
         if segment.damage or not segment.batches or short:
             what = segment.damage or ("it ends early" if segment.batches else "no state batch")
-            words = f"{name}, offset {segment.end}: {what}"
+            message = f"{name}, offset {segment.end}: {what}"
             reason = segment.proof
             if not reason and number < last:
                 reason = "it was complete before the next segment was made"
             if reason:
-                end, words = "corrupt", f"{words}, although {reason}"
+                end, message = "corrupt", f"{message}, although {reason}"
             else:
-                end, words = "torn", f"{words} ({segment.torn_bytes} bytes)"
+                end, message = "torn", f"{message} ({segment.torn_bytes} bytes)"
         yield SegmentView(
             name,
             number,
@@ -519,7 +519,7 @@ def read_segments(disk: Disk) -> Iterator[SegmentView]:
             segment.batches[-1].incarnation if segment.batches else (header.incarnation if header else 0),
             segment.batches,
             end,
-            words,
+            message,
         )
 
 

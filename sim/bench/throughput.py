@@ -106,7 +106,7 @@ def measure_repetition(contenders: Sequence[Contender], seconds: float, folder: 
     machine = machine_name()
     results = Results(machines={machine: describe_machine(folder)})
     for contender in _in_order(contenders, repetition):
-        _measure_one(contender, repetition, seconds, folder, lambda words: None, results)
+        _measure_one(contender, repetition, seconds, folder, lambda message: None, results)
     results.problems = [f"on {machine}: {problem}" for problem in results.problems]
     results.missing = {f"{name} on {machine}": f"on {machine}: {text}" for name, text in results.missing.items()}
     return results

@@ -91,7 +91,7 @@ def _run_task(measure: Callable[[int], T], number: int, lock: Path | None) -> tu
     """Run one repetition on a worker. Returns the machine's name and the result."""
     if lock is None:
         return machine_name(), measure(number)
-    with machine_reserved(lock, lambda words: None):
+    with machine_reserved(lock, lambda message: None):
         return machine_name(), _in_new_process(measure, number, engine.LOADED)
 
 

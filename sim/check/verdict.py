@@ -254,11 +254,11 @@ def write_verdict(verdict: RunVerdict, folder: Path) -> Path:
 def sentence(verdict: RunVerdict) -> str:
     """Describe the verdict in one sentence. A second sentence says whether the scenario's hypothesis was confirmed, if it has
     one."""
-    words = _sentence_of_system(verdict) if "system" in verdict else _sentence_of_result(verdict)
+    message = _sentence_of_system(verdict) if "system" in verdict else _sentence_of_result(verdict)
     if not verdict.get("hypothesis"):
-        return words
+        return message
     outcome = {PASSED: "held", FAILED: "is refuted", VOID: "was not tested"}[exit_code(verdict)]
-    return f"{words} The hypothesis {outcome}: {verdict['hypothesis']}"
+    return f"{message} The hypothesis {outcome}: {verdict['hypothesis']}"
 
 
 def title_of(system: SystemJson) -> str:
@@ -272,18 +272,18 @@ def _sentence_of_system(verdict: RunVerdict) -> str:
     if exit_code(verdict) == PASSED:
         counts = ((len(verdict["cuts"]), "kill" if system["no_loss"] else "power cut"), (len(verdict["faults"]), "fault"))
         events = " and ".join(f"{count} {name}{'s' * (count > 1)}" for count, name in counts if count)
-        words = f"{title_of(system)} kept all {writes:,} acknowledged writes{f' through {events}' if events else ''}"
-        words += ", and its history is linearizable." if verdict["linearizable"] else "."
+        message = f"{title_of(system)} kept all {writes:,} acknowledged writes{f' through {events}' if events else ''}"
+        message += ", and its history is linearizable." if verdict["linearizable"] else "."
     else:
         failed = {check["name"] for check in verdict["checks"] if not check["passed"]}
         found = "is not linearizable" if "general_linearizable" in failed else "has not passed"
         found = f"lost {lost:,} of {writes:,} acknowledged writes" if lost else found
-        words = f"{title_of(system)} {found}. {_sentence_of_result(verdict)}"
+        message = f"{title_of(system)} {found}. {_sentence_of_result(verdict)}"
         if (lost and not system["durable"]) or (failed == {"general_linearizable"} and not system["linearizable"]):
-            words += " This is a documented trade-off."
+            message += " This is a documented trade-off."
     if verdict["cuts"] and system["no_loss"]:
-        words += f" No unsynced data was dropped: {system['no_loss']}."
-    return words
+        message += f" No unsynced data was dropped: {system['no_loss']}."
+    return message
 
 
 def _sentence_of_result(verdict: RunVerdict) -> str:
@@ -299,8 +299,8 @@ def _sentence_of_result(verdict: RunVerdict) -> str:
     ranked = "every one" if not unanswered else f"all but {unanswered:,}"
     power = f"the power went out {cuts} time{'s' if cuts != 1 else ''}"
     lies = [
-        f"Byzantine node {liar['node']} lied {sum(liar['lies'].values()):,} times ({liar['strategy']})"
-        for liar in verdict.get("liars", ())
+        f"Byzantine node {member['node']} lied {sum(member['lies'].values()):,} times ({member['strategy']})"
+        for member in verdict.get("liars", ())
     ]
     happened = f"Although {' and '.join([*lies, *([power] if cuts else [])])}," if lies else f"{power.capitalize()};"
     ranking = verdict.get("workload", "ranking") == "ranking"

@@ -30,7 +30,7 @@ from sim.check.general import READ, CellVerdict, Op, Outcome, Verdict, check_his
 from sim.check.general.operations import printable, show
 from sim.cli import command_line
 from sim.cli.command_line import Finite, exit_with_error
-from sim.report.linearizability import page, timeline, words
+from sim.report.linearizability import describe_cell, page, timeline
 
 TOOL = "check-history"
 CODES = {Outcome.LINEARIZABLE: 0, Outcome.NOT: 1, Outcome.UNDECIDED: 3}
@@ -221,7 +221,7 @@ def print_verdict(loaded: LoadedHistory, verdict: Verdict, notes: list[str]) -> 
         cells = [cell for cell in verdict.cells if cell.outcome is verdict.outcome][:1]
     for cell in cells:
         name = "the register" if cell.key is None else f"key {show(cell.key)}"
-        for line in words(loaded.ops, cell):
+        for line in describe_cell(loaded.ops, cell):
             console.print(Text(f"{name}: {line}" if verdict.outcome is not Outcome.LINEARIZABLE else line), soft_wrap=True)
             name = " " * len(name)
         lines = timeline(loaded.ops, cell, max(console.width, 80)) if cell.outcome is not Outcome.UNDECIDED else []

@@ -34,12 +34,12 @@ class Bench:
     def __init__(self, kind: str, home: Path, made_by: Any = None) -> None:
         self.kind, self.home = kind, home
         self.made_by = made_by or BUILT_IN[kind]
-        self.platter = home / "platter" if kind == "platter" else None
+        self.marks_folder = home / "platter" if kind == "platter" else None
         self.disk: Any = self.open()
 
     def open(self) -> Disk:
-        if self.platter is not None:
-            return FileDisk(self.home / "data", self.platter)
+        if self.marks_folder is not None:
+            return FileDisk(self.home / "data", self.marks_folder)
         takes = inspect.signature(self.made_by).parameters.values()
         wants = any(parameter.default is parameter.empty for parameter in takes)
         made: Disk = self.made_by(self.home / "data") if wants else self.made_by()
@@ -48,7 +48,7 @@ class Bench:
     @property
     def has_power(self) -> bool:
         """Whether the power of this disk can be cut."""
-        return self.platter is not None or hasattr(self.disk, "cut")
+        return self.marks_folder is not None or hasattr(self.disk, "cut")
 
     def restart(self) -> Disk:
         self.disk.close()
@@ -60,11 +60,11 @@ class Bench:
         return disk
 
     def cut(self, rng: Random) -> PowerLoss:
-        if self.platter is None:
+        if self.marks_folder is None:
             loss: PowerLoss = self.disk.cut(rng)
             return loss
         self.disk.close()
-        loss = cut_power(self.home / "data", self.platter, rng)
+        loss = cut_power(self.home / "data", self.marks_folder, rng)
         self.disk = self.open()
         return loss
 

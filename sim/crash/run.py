@@ -159,7 +159,7 @@ def run_crash_test(
     out: str | Path | None = None,
     recording: str | Path | None = None,
     cut: int | None = None,
-    progress: Callable[[str], None] = lambda words: None,
+    progress: Callable[[str], None] = lambda message: None,
 ) -> CrashResult:
     """Record one run of a system, or of the shell command `run`, and try power cuts of it. The arguments are the options of
     `ridethrough crash-test`. Needs root. All work is done in other processes. Raises CrashTestError."""

@@ -89,7 +89,7 @@ def _short(value: object) -> str:
     return text if len(text) <= 28 else f"{text[:16]}...{text[-9:]}"
 
 
-def _words(error: BaseException) -> str:
+def _describe_error(error: BaseException) -> str:
     return f"{type(error).__name__}: {error}"[:500]
 
 
@@ -118,7 +118,7 @@ class SystemSubject:
             yield
         except (Exception, SystemExit) as error:
             traceback.print_exc()
-            raise CrashTestError(f"{self.name}: {method}() failed: {_words(error)}") from None
+            raise CrashTestError(f"{self.name}: {method}() failed: {_describe_error(error)}") from None
 
     def _command(self, words: Any) -> list[Any]:
         if isinstance(words, str | bytes):
@@ -225,7 +225,7 @@ class SystemSubject:
                     return result
                 why = f"{method}() says no"
             except Exception as error:
-                why = f"{method}() raises {_words(error)}"
+                why = f"{method}() raises {_describe_error(error)}"
             finally:
                 self._close(connection)
             if time.monotonic() > deadline:
@@ -303,7 +303,7 @@ class SystemSubject:
                 write.acknowledged = session.position()
             except Exception as error:
                 write.refused = isinstance(error, Refused)
-                errors.append(_words(error))
+                errors.append(_describe_error(error))
                 self._close(connection)
                 connection = None
             time.sleep(rng.uniform(0, _MAX_PAUSE_S))

@@ -18,13 +18,13 @@ FRAMES_AT_ONCE: Final = 300
 class Feed:
     """Numbers the frames, so that each display can ask for those that it has not got yet."""
 
-    def __init__(self, most_frames: int = MAX_FRAMES, most_events: int = MAX_EVENTS) -> None:
+    def __init__(self, max_frames: int = MAX_FRAMES, max_events: int = MAX_EVENTS) -> None:
         self.id = secrets.token_hex(8)
         """Changes when the program is started again."""
         self.info: dict[str, Any] = {}
         """Facts that are not part of a frame: title, nodes, notices and so on."""
-        self._frames: deque[tuple[int, Mapping[str, Any]]] = deque(maxlen=most_frames)
-        self._events: deque[tuple[int, Mapping[str, Any]]] = deque(maxlen=most_events)
+        self._frames: deque[tuple[int, Mapping[str, Any]]] = deque(maxlen=max_frames)
+        self._events: deque[tuple[int, Mapping[str, Any]]] = deque(maxlen=max_events)
         self._last = 0
 
     def add(self, frame: Mapping[str, Any], events: Iterable[Mapping[str, Any]] = ()) -> None:

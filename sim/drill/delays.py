@@ -161,13 +161,13 @@ class _Run:
 
     def _failed_reads(self) -> Lateness:
         failed = [query for query in self._queries if query.consistency == "any" and query.outcome != "ok"]
-        return Lateness(_late_queries(failed, self._scenario.patience_us), self._required.rank_requests_may_fail)
+        return Lateness(_late_queries(failed, self._scenario.answer_timeout_us), self._required.rank_requests_may_fail)
 
     def _requests_not_in_time(self, served: Goodput) -> Lateness:
         begin_us = self._facts["load_begin_us"]
         counted = [query for query in self._queries if begin_us <= query.invoke < begin_us + len(served.seconds) * MILLION]
         tolerated = _allowed_misses(len(counted), self._required.min_in_time)
-        return Lateness(_late_queries(counted, self._scenario.patience_us), tolerated)
+        return Lateness(_late_queries(counted, self._scenario.answer_timeout_us), tolerated)
 
     def _stale_seconds(self, served: Goodput) -> Lateness:
         """A delay for each row of seconds with too few fresh answers, if it lasts beyond the time allowed for the recovery."""
@@ -194,7 +194,7 @@ class _Run:
             return Lateness([])
         window_us = int(wanted.seconds * MILLION)
         seen = [query for query in self._queries if at_us - window_us <= (query.returned or 0) <= at_us]
-        late = Lateness(_late_queries(seen, self._scenario.patience_us), _allowed_misses(len(seen), wanted.in_time))
+        late = Lateness(_late_queries(seen, self._scenario.answer_timeout_us), _allowed_misses(len(seen), wanted.in_time))
         if len(late.delays) > late.tolerated:
             return late
         # The drill was stopped because hardly any request ended.

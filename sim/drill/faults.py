@@ -90,8 +90,8 @@ class Faults:
         rng = targets.stream(self._seed, number)
         record = targets.new_record(number, plan, leader, self._quorum(plan) if self._quorum else None)
         label = record["label"]
-        words = f"{plan.kind} {plan.what}"
-        self._live.faults[label] = words
+        message = f"{plan.kind} {plan.what}"
+        self._live.faults[label] = message
         self.records.append(record)
         try:
             if plan.kind in ON_LINKS:
@@ -108,7 +108,7 @@ class Faults:
                 await self._on_node(plan, record, rng)
         finally:
             self._live.faults.pop(label, None)
-        self._note(f"healed {words}: {self._describe_counts(record)}")
+        self._note(f"healed {message}: {self._describe_counts(record)}")
 
     def _note(self, text: str) -> None:
         """A fault is noted before it begins, so that it stands before the alarms that it causes."""
@@ -199,7 +199,7 @@ class Faults:
             await trio.sleep(plan.for_s)
         finally:
             with trio.CancelScope(shield=True):
-                done = await attacks.relent()
+                done = await attacks.end_attack()
                 record["until_us"] = world.now()
         record["elections"] = await self._term() - before
         record["counts"] = done.counts

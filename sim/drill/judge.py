@@ -111,7 +111,7 @@ def judge(
     folder: Path,
     scenario: Scenario,
     stream: Stream | None,
-    say: Callable[[str], None] = lambda words: None,
+    say: Callable[[str], None] = lambda message: None,
     signatures: Signatures | None = None,
 ) -> RunVerdict:
     """Check a finished run. Writes the verdict to `folder`, the folder of the run, and returns it.
@@ -270,7 +270,7 @@ def goodput_of(run: RecordedRun, scenario: Scenario) -> Goodput:
     until_end = sum(cut.at_s + cut.dark_s > scenario.seconds - ROUNDING_S for cut in scenario.cuts)
     cuts = sorted((cut.restored_at_us, cut.at_us) for cut in run.cuts if cut.restored_at_us)
     dark = [(at, until) for place, (until, at) in enumerate(cuts) if until < end_us or place < len(cuts) - until_end]
-    return goodput(run.operations, scenario.patience_us, begin_us, load_end_us, dark)
+    return goodput(run.operations, scenario.answer_timeout_us, begin_us, load_end_us, dark)
 
 
 def _alarms(folder: Path, scenario: Scenario, run: RecordedRun) -> alarms.Warnings:
@@ -284,7 +284,7 @@ def _alarms(folder: Path, scenario: Scenario, run: RecordedRun) -> alarms.Warnin
     disturbed.sort(key=lambda one: one[1])
     with (folder / "metrics.jsonl").open(encoding="utf-8") as rows:
         read = map(json.loads, rows)
-        return alarms.warnings(read, run.operations, disturbed, scenario.patience_us, begin_us, end_us)
+        return alarms.warnings(read, run.operations, disturbed, scenario.answer_timeout_us, begin_us, end_us)
 
 
 def _signatures_of(folder: Path) -> Signatures:

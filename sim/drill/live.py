@@ -11,7 +11,7 @@ from typing import Protocol
 class LoadCounts(Protocol):
     """What a progress display needs from a load."""
 
-    def words(self) -> str:
+    def progress_text(self) -> str:
         """Return the numbers of operations so far, in one line."""
 
 

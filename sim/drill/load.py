@@ -76,7 +76,7 @@ class Load(Protocol):
     async def settle(self) -> None:
         """Wait for open operations, up to a time limit."""
 
-    def words(self) -> str:
+    def progress_text(self) -> str:
         """Return the numbers of operations so far, in one line."""
 
     def facts(self) -> dict[str, Any]:
@@ -300,7 +300,7 @@ class RankingLoad:
         """Wait until every update has its outcome, but not longer than the deadline of an update."""
         await self.writer.settle(self._deadline_s)
 
-    def words(self) -> str:
+    def progress_text(self) -> str:
         """Return the numbers of updates and rank requests so far, in one line."""
         writes, ranks = self.writer, self.ranker
         tiers = ", ".join(f"{tier} {count:,}" for tier, count in ranks.by_tier.items())
@@ -379,7 +379,7 @@ class KvLoad:
     async def settle(self) -> None:
         """Do nothing: no operation is open when `run` returns."""
 
-    def words(self) -> str:
+    def progress_text(self) -> str:
         """Return the numbers of operations so far, in one line."""
         return (
             f"writes {self.acked:,} acknowledged, {self.unknown} unknown, {self.refused} refused   "

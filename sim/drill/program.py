@@ -74,7 +74,7 @@ class Guard:
         self.ended_us: int | None = None
         """When the drill was ended for one of these reasons."""
         self._steady, self._stop = scenario.steady, scenario.stop
-        self._patience_us = scenario.patience_us
+        self._answer_timeout_us = scenario.answer_timeout_us
         begins = [cut.at_s - cut.battery_s for cut in scenario.cuts] + [fault.at_s for fault in scenario.faults]
         self._first_s = min(begins, default=0.0)
         self._longest_us = int(max(self._steady.seconds, self._stop.seconds) * 1e6)
@@ -92,7 +92,7 @@ class Guard:
         if self._first_us is None:
             self._first_us = operation.returned
         took = operation.returned - operation.invoke
-        self._seen.append((operation.returned, operation.outcome == "ok" and took <= self._patience_us))
+        self._seen.append((operation.returned, operation.outcome == "ok" and took <= self._answer_timeout_us))
         while self._seen[0][0] < operation.returned - self._longest_us:
             self._seen.popleft()
 

@@ -70,7 +70,7 @@ def run(
     subject: Subject | None = None,
     command: str = "",
     watcher: Watcher = lambda live: None,
-    say: Callable[[str], None] = lambda words: None,
+    say: Callable[[str], None] = lambda message: None,
 ) -> RunVerdict:
     """Run a scenario, check the run and return the verdict. `folder` must exist; all files are written there.
 
@@ -128,8 +128,8 @@ def _carry_out(
         if len(known) < len(found):
             raise
         hints = [*drill.surprises, *stalls_before_abort(folder, drill.cluster.begin_us)] if drill else []
-        words = "; ".join([str(known[0]), *hints])
-        raise ClusterError(f"the run was not possible: {words}") from None
+        message = "; ".join([str(known[0]), *hints])
+        raise ClusterError(f"the run was not possible: {message}") from None
 
 
 def draw(cluster: VirtualCluster, scenario: Scenario, seed: int, command: str, folder: Path) -> None:
@@ -211,14 +211,14 @@ class DrillOptions:
     system: str | System | type[System] | None = None
     kill_only: bool = False
 
-    def words(self) -> list[str]:
+    def arguments(self) -> list[str]:
         """Returns them for a command line, without those that have their default."""
-        words = []
+        arguments = []
         for option in fields(self):
             value, flag = getattr(self, option.name), f"--{option.name.replace('_', '-')}"
             if value != option.default:
-                words += [flag] if value is True else [flag, str(value)]
-        return words
+                arguments += [flag] if value is True else [flag, str(value)]
+        return arguments
 
 
 @dataclass(slots=True, frozen=True)
@@ -234,7 +234,7 @@ class PreparedDrill:
     warnings: tuple[str, ...]
     subject: Subject | None = None
 
-    def run(self, watcher: Watcher = lambda live: None, say: Callable[[str], None] = lambda words: None) -> DrillResult:
+    def run(self, watcher: Watcher = lambda live: None, say: Callable[[str], None] = lambda message: None) -> DrillResult:
         """Run it, check it and write the report. For arguments and exceptions, see the function `run`."""
         options = self.options
         verdict = run(
@@ -345,7 +345,7 @@ def prepare(name: str | None, options: DrillOptions, seed: int | None, out: Path
         warnings.append(f"this run cannot pass: {impossible}")
     label = scenario.name if subject is None else scenarios.name_of(f"{scenario.name}-{subject.name}")
     folder = make_folder(out, f"{label}-{seed}", {"scenario.toml": text})
-    command = f"{invocation.command('drill')} {shlex.join(['run', name, '--seed', str(seed), *options.words()])}"
+    command = f"{invocation.command('drill')} {shlex.join(['run', name, '--seed', str(seed), *options.arguments()])}"
     return PreparedDrill(scenario, options, seed, stream, folder, command, tuple(warnings), subject)
 
 
@@ -371,7 +371,9 @@ def _load_scenario(name: str, options: DrillOptions) -> Scenario:
             raise ScenarioError(f"{option} is {' or '.join(known)}, not {value!r}")
     if options.system is not None:
         links = RELAY if options.links == NAMESPACES else options.links  # a system gets namespaces without asking
-        if others := [word for word in replace(options, system=None, kill_only=False, links=links).words() if word[:2] == "--"]:
+        if others := [
+            word for word in replace(options, system=None, kill_only=False, links=links).arguments() if word[:2] == "--"
+        ]:
             raise ScenarioError(f"--system runs another program as real processes; leave out {', '.join(others)}")
         return scenarios.load(name)
     if options.kill_only:

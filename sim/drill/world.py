@@ -180,7 +180,7 @@ class Attacks(Protocol):
     async def burn(self, share: float) -> None:
         """Start a program that only uses this share of a CPU core, for comparison with an attack."""
 
-    async def relent(self) -> AttackEffects:
+    async def end_attack(self) -> AttackEffects:
         """End `attack` or `burn`."""
 
     def memory(self) -> Mapping[str, MemoryUse]:

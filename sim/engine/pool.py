@@ -35,7 +35,7 @@ class Engine:
     """The `fingerprint` that the workers' sources must have; empty if they cannot differ from the caller's."""
     stop: Callable[[], None]
     """Makes `stopping` true in the workers, if the engine can."""
-    words: str
+    description: str
     """Describes the engine."""
 
 

@@ -87,10 +87,12 @@ def ineffective(had: Mapping[str, int], effective: Mapping[str, int]) -> list[st
     for name in sorted(catalogue.SHIPPED):
         labels = _labels(name)
         if not any(effective.get(label, 0) for label in labels) and _chance(labels, had) < CHANCE:
-            found.append(_words(name, labels, had))
+            found.append(_describe_coverage(name, labels, had))
             continue
         found += [
-            _words(label, [label], had) for label in labels if not effective.get(label, 0) and _chance([label], had) < CHANCE
+            _describe_coverage(label, [label], had)
+            for label in labels
+            if not effective.get(label, 0) and _chance([label], had) < CHANCE
         ]
     return found
 
@@ -100,7 +102,7 @@ def _chance(labels: list[str], had: Mapping[str, int]) -> float:
     return prod((1 - SELDOM.get(one, OFTEN)) ** had.get(one, 0) for one in labels)
 
 
-def _words(name: str, labels: list[str], had: Mapping[str, int]) -> str:
+def _describe_coverage(name: str, labels: list[str], had: Mapping[str, int]) -> str:
     seeds = sum(had.get(label, 0) for label in labels)
     expected = sum(had.get(label, 0) * SELDOM.get(label, OFTEN) for label in labels)
     return (

@@ -111,7 +111,7 @@ def write(folder: Path, run: TracedRun, more: Sequence[str] = ()) -> Path:
     plan = run.result.plan
     (folder / "plan.json").write_text(plans.dumps(plan) + "\n", encoding="utf-8")
     (folder / "result.json").write_text(json.dumps(run.as_json(), indent=1) + "\n", encoding="utf-8")
-    text = [*more, *plan_in_words(plan), *verdict_lines(run.result), run.command]
+    text = [*more, *describe_plan(plan), *verdict_lines(run.result), run.command]
     (folder / "plan.txt").write_text("\n".join(text) + "\n", encoding="utf-8")
     if run.world is None:
         return folder / "plan.json"
@@ -140,7 +140,7 @@ def seconds(us: int) -> str:
     return f"{us / 1e6:.3f} s"
 
 
-def fault_in_words(fault: Fault) -> str:
+def describe_fault(fault: Fault) -> str:
     """Returns one line with a fault's time, kind and parameters."""
     kind = catalogue.KINDS.get(fault.kind)
     title = kind.title if kind else "unknown kind of fault"
@@ -155,7 +155,7 @@ def _value(key: str, value: Any) -> str:
     return f"{value:,}" if type(value) is int else str(value)
 
 
-def plan_in_words(plan: Plan) -> list[str]:
+def describe_plan(plan: Plan) -> list[str]:
     """Returns a description of a plan, one line per topic. Settings with default values are left out."""
     lines = [
         f"seed {plan.seed}, {plan.protocol} with {plan.machine}: {plan.nodes} nodes, {plan.clients} clients, faults for "
@@ -176,5 +176,5 @@ def plan_in_words(plan: Plan) -> list[str]:
             lines.append(f"{name.replace('_', ' ')}: {getattr(plan, name)}")
     if not plan.schedule:
         lines.append("no faults")
-    lines += [fault_in_words(fault) for fault in plan.schedule]
+    lines += [describe_fault(fault) for fault in plan.schedule]
     return lines

@@ -61,7 +61,7 @@ def signature(result: RunResult) -> Signature:
 class Reduction:
     """A reduction that was kept. `tried`: how many candidates had been run by then."""
 
-    words: str
+    description: str
     plan: Plan
     tried: int
 
@@ -70,7 +70,7 @@ class Reduction:
 class Neighbour:
     """A passing plan that differs from the shrunk plan in one respect."""
 
-    words: str
+    description: str
     plan: Plan
     divergence: Divergence
 
@@ -160,7 +160,7 @@ class Shrinker:
         while self._plan.schedule:
             count = len(self._plan.schedule)
             parts = min(parts, count)
-            if any(self._reduce(words, plan, self._other_seeds) for words, plan in without_chunks(self._plan, parts)):
+            if any(self._reduce(description, plan, self._other_seeds) for description, plan in without_chunks(self._plan, parts)):
                 parts = max(parts - 1, 1)
             elif parts >= count:
                 return
@@ -170,20 +170,20 @@ class Shrinker:
     def _repeat(self, candidates: Callable[[Plan], Iterator[tuple[str, Plan]]], other_seeds: int) -> None:
         """Keep the first candidate that still fails, and start again from it, until none fails. `other_seeds`: how many other
         seeds are tried with each candidate."""
-        while any(self._reduce(words, plan, other_seeds) for words, plan in candidates(self._plan)):
+        while any(self._reduce(description, plan, other_seeds) for description, plan in candidates(self._plan)):
             pass
 
-    def _reduce(self, words: str, plan: Plan, other_seeds: int) -> bool:
+    def _reduce(self, description: str, plan: Plan, other_seeds: int) -> bool:
         """Run a candidate with its own seed, then with `other_seeds` others. Keep the first that fails in the same way as the
-        original plan. Returns whether one was kept. `words`: describes the reduction."""
+        original plan. Returns whether one was kept. `description`: describes the reduction."""
         seeds = [plan.seed, *(seed for seed in range(other_seeds + 1) if seed != plan.seed)][: other_seeds + 1]
         for seed in seeds:
             result = self._try(replace(plan, seed=seed))
             if result is not None:
                 if seed != plan.seed:
-                    words = f"{words}, with the random numbers of seed {seed}"
+                    description = f"{description}, with the random numbers of seed {seed}"
                 self._found.result = result
-                step = Reduction(words, result.plan, self._found.tried)
+                step = Reduction(description, result.plan, self._found.tried)
                 self._found.steps.append(step)
                 self._watch(step)
                 return True
@@ -224,14 +224,14 @@ def nearest_passing(request: Request, failing: RunResult) -> Neighbour | None:
     if _run(request, plan, trace) is None:
         return None
     best: Neighbour | None = None
-    for words, other in _neighbours(plan):
+    for description, other in _neighbours(plan):
         theirs = Trace()
         result = _run(request, other, theirs)
         if result is None or result.outcome != OK:
             continue
         found = divergence(trace, theirs)
         if found is not None and (best is None or found.common > best.divergence.common):
-            best = Neighbour(words, other, found)
+            best = Neighbour(description, other, found)
     return best
 
 
@@ -248,8 +248,8 @@ def _neighbours(plan: Plan) -> list[tuple[str, Plan]]:
         fewer(roomy),
         plainer(roomy),
     ):
-        for words, other in candidates:
-            found.setdefault(repr(other), (words, other))
+        for description, other in candidates:
+            found.setdefault(repr(other), (description, other))
     return list(found.values())[:NEIGHBOURS]
 
 
@@ -275,8 +275,8 @@ def without_chunks(plan: Plan, parts: int) -> Iterator[tuple[str, Plan]]:
         low, high = count * part // parts, count * (part + 1) // parts
         if low < high:
             gone = plan.schedule[low:high]
-            words = f"without {', '.join(f'#{fault.number} {fault.kind}' for fault in gone)}"
-            yield words, replace(plan, schedule=plan.schedule[:low] + plan.schedule[high:])
+            description = f"without {', '.join(f'#{fault.number} {fault.kind}' for fault in gone)}"
+            yield description, replace(plan, schedule=plan.schedule[:low] + plan.schedule[high:])
 
 
 def tails(plan: Plan) -> Iterator[tuple[str, Plan]]:
@@ -344,13 +344,13 @@ def fewer(plan: Plan) -> Iterator[tuple[str, Plan]]:
 def _tolerable(plan: Plan) -> bool:
     """Whether the protocol tolerates as many damaged and as many Byzantine nodes as the faults name."""
     subject = subjects.protocol(plan.protocol)
-    liars, damaged = set[str](), set[str]()
+    byzantine, damaged = set[str](), set[str]()
     for fault in plan.schedule:
         kind = KINDS[fault.kind]
         named = set(plan.node_names).intersection(map(str, fault.params.values()))
-        liars |= named if kind.lies else set()
+        byzantine |= named if kind.lies else set()
         damaged |= named if kind.lies or kind.damages else set()
-    return len(damaged) <= subject.budget(plan.nodes) and len(liars) <= subject.liars(plan.nodes)
+    return len(damaged) <= subject.budget(plan.nodes) and len(byzantine) <= subject.liars(plan.nodes)
 
 
 def plainer(plan: Plan) -> Iterator[tuple[str, Plan]]:
@@ -389,8 +389,8 @@ def briefer(plan: Plan) -> Iterator[tuple[str, Plan]]:
 def simpler_faults(plan: Plan) -> Iterator[tuple[str, Plan]]:
     """Yields plans in which one parameter of a fault is missing or simpler."""
     for place, fault in enumerate(plan.schedule):
-        for words, params in simpler_params(fault.params):
-            yield f"#{fault.number} {words}", _with_fault(plan, place, replace(fault, params=params))
+        for description, params in simpler_params(fault.params):
+            yield f"#{fault.number} {description}", _with_fault(plan, place, replace(fault, params=params))
 
 
 def simpler_params(params: Mapping[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:

@@ -171,10 +171,10 @@ def _topology(rng: Random, plan: Plan, options: Options) -> Topology:
     """Returns the cluster of a plan. The nodes that faults may damage are drawn."""
     subject = subjects.protocol(options.protocol)
     names, places = plan.node_names, PowerTree(plan.power_paths).places()
-    most_damaged = plan.nodes if options.over_budget else subject.budget(plan.nodes)
+    max_damaged = plan.nodes if options.over_budget else subject.budget(plan.nodes)
     # The protocol needs the first `subject.vital` nodes for progress, so these must stay undamaged, also with `over_budget`.
     expendable = names[subject.vital :]
-    damageable = rng.sample(expendable, min(most_damaged, len(expendable)))
+    damageable = rng.sample(expendable, min(max_damaged, len(expendable)))
     # Byzantine nodes are chosen among the damageable nodes, so both count towards the same budget.
     return Topology(names, places, damageable, damageable[: subject.liars(plan.nodes)])
 

@@ -51,8 +51,8 @@ class Fault:
     params: Params = field(default_factory=dict)
 
     def __str__(self) -> str:
-        words = " ".join(f"{key}={_as_text(value)}" for key, value in self.params.items())
-        return f"#{self.number} {self.kind} {self.at / 1e6:.3f}-{self.until / 1e6:.3f} s {words}".rstrip()
+        text = " ".join(f"{key}={_as_text(value)}" for key, value in self.params.items())
+        return f"#{self.number} {self.kind} {self.at / 1e6:.3f}-{self.until / 1e6:.3f} s {text}".rstrip()
 
 
 def label(fault: Fault) -> str:

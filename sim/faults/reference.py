@@ -12,11 +12,11 @@ PAGE: Final = Path(__file__).parents[2] / "docs/reference/faults.md"
 
 
 def _parameters(entry: Entry) -> str:
-    words = "; ".join(
+    text = "; ".join(
         f"{'' if rule.needed else 'optional '}`{name}`" + (f": {rule.meaning}" if rule.meaning else "")
         for name, rule in (entry.params or {}).items()
     )
-    return f"{words}. {entry.note}" if entry.note else words
+    return f"{text}. {entry.note}" if entry.note else text
 
 
 def _tables() -> dict[tuple[str, ...], list[tuple[str, ...]]]:

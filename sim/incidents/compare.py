@@ -258,7 +258,7 @@ def served_ndcg(
     for place, user in enumerate(stream.users):
         places.setdefault(user, []).append(place)
     written = sorted(o.invoke for o in operations if o.op == "write" and o.invoke >= begin_us)
-    timeout_us = scenario.patience_us
+    timeout_us = scenario.answer_timeout_us
 
     def items_from(own: list[int], first: int) -> set[int]:
         return {stream.items[place] for place in own[first : first + NEXT]}

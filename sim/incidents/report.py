@@ -94,9 +94,9 @@ Grey: nodes without power.</p>
 def staleness(outcomes: Sequence[Outcome]) -> str:
     """Returns a sentence on how good each kind of answer was in the configuration that must pass."""
     tiers = next((one.ndcg_by_tier for one in outcomes if one.judged), {})
-    words = {"fresh": "fresh ones", "old": f"the same {OLD_S} s later", "stale": "stale ones"}
-    words |= {"popularity": "popular items", "random": "random items"}
-    figures = ", ".join(f"{text} {tiers[tier]:.3f}" for tier, text in words.items() if tier in tiers)
+    labels = {"fresh": "fresh ones", "old": f"the same {OLD_S} s later", "stale": "stale ones"}
+    labels |= {"popularity": "popular items", "random": "random items"}
+    figures = ", ".join(f"{text} {tiers[tier]:.3f}" for tier, text in labels.items() if tier in tiers)
     return figures and f"NDCG@10 of the answers with separate feeds and protections: {figures}."
 
 

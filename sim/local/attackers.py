@@ -51,7 +51,7 @@ class Attackers:
         line = [*module_command("sim.local.attackers"), str(self._cluster.folder), str(os.getpid()), *words]
         self._process = await trio.lowlevel.open_process(line, stdout=subprocess.PIPE)
 
-    async def relent(self) -> AttackEffects:
+    async def end_attack(self) -> AttackEffects:
         """Stop the process, and return what it has done."""
         process, self._process = self._process, None
         assert process is not None

@@ -48,7 +48,7 @@ class DrillCluster:
         self.now = now_us
         self.control = Control(cluster.folder)
         self.attackers = Attackers(cluster)
-        self.attack, self.burn, self.relent = self.attackers.attack, self.attackers.burn, self.attackers.relent
+        self.attack, self.burn, self.end_attack = self.attackers.attack, self.attackers.burn, self.attackers.end_attack
         self._cluster = cluster
         self._run = run
         self._attached = attached
@@ -198,7 +198,7 @@ def started(scenario: Scenario, folder: Path, links: str, before: Path | None = 
         folder / "cluster", shape.nodes, shape.domains, scenario.workload.machine,
         settings=settings, network=links,
         protocol=shape.protocol, stop=shape.stop, lie=shape.lie, founders=shape.founders,
-        witnesses=shape.witnesses, liars={liar.node: strategy_name(liar.strategy) for liar in scenario.liars},
+        witnesses=shape.witnesses, byzantine={member.node: strategy_name(member.strategy) for member in scenario.liars},
     )  # fmt: skip
     if before is not None:
         create_journals(before, made)
@@ -255,8 +255,8 @@ import sys
 from pathlib import Path
 from node.io.disk import FileDisk
 from node.journal import Identity, Journal
-data, platter, cluster, node = sys.argv[1:]
-disk = FileDisk(Path(data), Path(platter))
+data, marks_folder, cluster, node = sys.argv[1:]
+disk = FileDisk(Path(data), Path(marks_folder))
 disk.perform(Journal.create_ops(Identity(cluster, node), disk.journal_reserve(8 << 20)))
 disk.close()
 """

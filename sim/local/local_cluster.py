@@ -107,16 +107,16 @@ class ClusterOptions:
                 raise ClusterError(f"{name}={value!r}: give its name as a text; for your own class, 'module:Class'")
             if value is not None and value.startswith("__main__:"):
                 raise ClusterError(f"{name}={value!r}: the nodes are other processes and must import it; move it to a module")
-        liars: object = self.byzantine
-        if not isinstance(liars, Mapping | str | None):
-            raise ClusterError(f"byzantine={liars!r}: give node -> strategy, such as {{'n2': 'equivocate'}}")
+        byzantine: object = self.byzantine
+        if not isinstance(byzantine, Mapping | str | None):
+            raise ClusterError(f"byzantine={byzantine!r}: give node -> strategy, such as {{'n2': 'equivocate'}}")
         tables: object = self.settings or {}
         if not isinstance(tables, Mapping) or not all(
             key in SETTINGS and isinstance(one, Mapping) for key, one in tables.items()
         ):
             raise ClusterError(f"settings={tables!r}: give table -> key -> value; the tables are: {', '.join(SETTINGS)}")
 
-    def liars(self, nodes: list[str]) -> dict[str, str]:
+    def strategies(self, nodes: list[str]) -> dict[str, str]:
         """Return Byzantine node -> its strategy. Raises ClusterError."""
         text = self.byzantine
         if isinstance(text, Mapping):
@@ -130,13 +130,15 @@ class ClusterOptions:
         protocol = RAFT if self.protocol is None else self.protocol
         return *shape_of(self.nodes, self.domains, protocol), "ranking" if self.machine is None else self.machine, protocol
 
-    def _new_liars(self, nodes: int) -> dict[str, str]:
-        return self.liars([f"n{number}" for number in range(1, min(nodes, MAX_NODES) + 1)])
+    def _new_strategies(self, nodes: int) -> dict[str, str]:
+        return self.strategies([f"n{number}" for number in range(1, min(nodes, MAX_NODES) + 1)])
 
     def check_new(self) -> None:
         """Raises ClusterError if there can be no such cluster. Writes nothing."""
         nodes, domains, machine, protocol = self._new()
-        layout.check_options(nodes, domains, machine, protocol, self.stop, self.lie, self._new_liars(nodes), self.witnesses or 0)
+        layout.check_options(
+            nodes, domains, machine, protocol, self.stop, self.lie, self._new_strategies(nodes), self.witnesses or 0
+        )
         with_model(self.settings or {}, machine)
 
     def create(self, folder: Path) -> Cluster:
@@ -144,7 +146,7 @@ class ClusterOptions:
         nodes, domains, machine, protocol = self._new()
         return layout.create(
             folder, nodes, domains, machine, base_port=self.base_port, settings=self.settings, protocol=protocol, stop=self.stop,
-            lie=self.lie, liars=self._new_liars(nodes), witnesses=self.witnesses or 0,
+            lie=self.lie, byzantine=self._new_strategies(nodes), witnesses=self.witnesses or 0,
         )  # fmt: skip
 
     def check_existing(self, cluster: Cluster) -> None:
@@ -326,7 +328,7 @@ class LocalCluster:
             return cluster
         if self.running:
             raise ClusterError(f"{self.folder}: the cluster is running; `down` first, then `up --byzantine ...`")
-        return layout.set_liars(cluster.folder, self._options.liars([place.id for place in cluster.nodes]))
+        return layout.set_byzantine(cluster.folder, self._options.strategies([place.id for place in cluster.nodes]))
 
     def down(self) -> results.ClusterStopped:
         """Stop all nodes and the supervisor, and check that no process is left. The files stay, so `verify` and `up` work."""

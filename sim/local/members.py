@@ -419,7 +419,7 @@ async def _finished(client: Client, names: set[str], progress: Progress) -> dict
         text = ", ".join(map(str, status["members"]))
         if text != reported:
             reported = text
-            progress(f"members: {', '.join(_words(member) for member in membership.members)}")
+            progress(f"members: {', '.join(_describe_member(member) for member in membership.members)}")
         if status["members_settled"] and set(membership.names) == names:
             return _described(status)
 
@@ -453,5 +453,5 @@ async def _catch_up(folder: Path, name: str, wait: float, progress: Progress) ->
     raise ClusterError(f"{name} has not caught up after {wait:g} s: it {state}; `status` shows how far it is", FAILED)
 
 
-def _words(member: Member) -> str:
+def _describe_member(member: Member) -> str:
     return f"{member.name} ({member.stage.name.lower()})" if member.stage else member.name

@@ -158,12 +158,12 @@ def _may_elect(cluster: Cluster, gone: Collection[str]) -> bool:
 def _missing(ended: Mapping[str, str], late: Sequence[str], wait: float) -> list[str]:
     """Return a warning for each node that does not serve."""
     return [
-        *(f"node {name} is not running: it {words}" for name, words in ended.items()),
+        *(f"node {name} is not running: it {text}" for name, text in ended.items()),
         *(f"node {name} is still starting after {wait:g} s; `status` shows when it serves" for name in late),
     ]
 
 
-def _in_words(gone: Mapping[str, str]) -> list[str]:
+def _describe_gone(gone: Mapping[str, str]) -> list[str]:
     return [f"node {name} {how}" for name, how in gone.items()]
 
 
@@ -179,7 +179,7 @@ async def _await_leader(cluster: Cluster, seconds: float) -> tuple[dict[str, str
                 nodes = (await supervisor.acall("status"))["nodes"]
                 gone = {name: process.ended(node["last_exit"]) for name, node in nodes.items() if node["phase"] == "exited"}
                 if not _may_elect(cluster, gone):
-                    raise ClusterError("; ".join(_in_words(gone)), FAILED)
+                    raise ClusterError("; ".join(_describe_gone(gone)), FAILED)
                 try:
                     # Wait only for the members that the leader names. Other nodes may run, too, if a change of the members was
                     # interrupted.
@@ -195,7 +195,7 @@ async def _await_leader(cluster: Cluster, seconds: float) -> tuple[dict[str, str
         # With BFT, every node that answers counts as a leader for the client.
         if client.leader in client.connected and _may_elect(cluster, [*gone, *late]):
             return gone, late
-    raise ClusterError("; ".join([f"no leader served within {seconds:g} s: {problem}", *_in_words(gone)]), NOT_RUNNING)
+    raise ClusterError("; ".join([f"no leader served within {seconds:g} s: {problem}", *_describe_gone(gone)]), NOT_RUNNING)
 
 
 async def _await_first_command(client: Client) -> None:
@@ -448,7 +448,7 @@ def verify(folder: Path, live: bool = False) -> AuditReport:
             f"{cluster.folder}: the cluster is running (supervisor's pid: {supervisor.pid}); `down` first, or --live to check a "
             "copy"
         )
-    folders = {name: path for name, path in cluster.data_folders().items() if name not in cluster.liars}
+    folders = {name: path for name, path in cluster.data_folders().items() if name not in cluster.byzantine}
     missing = [name for name, path in folders.items() if not path.is_dir()]
     if missing:
         raise ClusterError(f"{cluster.folder}: no data folder for {', '.join(missing)}", FAILED)

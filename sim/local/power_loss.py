@@ -1,6 +1,6 @@
 """Simulates a power loss on a real folder: removes data that was not covered by an fsync.
 
-Runs after the processes that wrote the folder have ended. A node records in its platter folder which data is synced; these
+Runs after the processes that wrote the folder have ended. A node records in its marks folder which data is synced; these
 records are called marks (`node.io.disk.durability_marks`). `sim.virtual.disk.unsynced_bytes` defines what can happen to unsynced
 data. The trap makes a node wait between a write and its fsync, so that the power can be cut exactly there.
 """
@@ -37,19 +37,19 @@ __all__ = ["FATES", "LOST", "Disks", "PowerLoss", "arm_trap", "cut_power", "dama
 
 
 class Disks(Protocol):
-    """The effects of a power cut on the nodes' disks. `platter` is the folder in which a node records which of its data is
+    """The effects of a power cut on the nodes' disks. `marks_folder` is the folder in which a node records which of its data is
     durable."""
 
-    def arm_trap(self, platter: Path) -> None:
+    def arm_trap(self, marks_folder: Path) -> None:
         """Make the node wait between its next write and the following fsync. Has no effect on later processes of the node."""
 
-    def hang(self, platter: Path, on: bool) -> None:
+    def hang(self, marks_folder: Path, on: bool) -> None:
         """With `on`, make every fsync of the node hang. Without, let them return again."""
 
-    def is_held(self, platter: Path) -> bool:
+    def is_held(self, marks_folder: Path) -> bool:
         """Return whether the node is waiting between a write and its fsync, or was when it died."""
 
-    def cut_power(self, data: Path, platter: Path, rng: Random, sure: bool) -> dict[str, Any]:
+    def cut_power(self, data: Path, marks_folder: Path, rng: Random, sure: bool) -> dict[str, Any]:
         """Drop or corrupt what is not durable in the folder `data`. With `sure`, some of it is certainly lost. Returns counts of
         what was lost."""
 
@@ -84,7 +84,7 @@ def cut_power(data: Path, platter: Path, rng: Random, fates: Sequence[str] = FAT
     return loss
 
 
-def _undo(data: Path, platter: Path, op: UnsyncedNameOp) -> None:
+def _undo(data: Path, marks_folder: Path, op: UnsyncedNameOp) -> None:
     """Undo the creation (`c`), renaming (`r`) or removal (`u`) of a file."""
     if op.kind == "c":
         (data / op.name).unlink()
@@ -92,10 +92,10 @@ def _undo(data: Path, platter: Path, op: UnsyncedNameOp) -> None:
     if op.kind == "r":
         os.rename(data / op.new, data / op.name)
     if op.kept != "-":
-        os.rename(platter / op.kept, data / (op.new if op.kind == "r" else op.name))
+        os.rename(marks_folder / op.kept, data / (op.new if op.kind == "r" else op.name))
 
 
-def _lose_bytes(path: Path, platter: Path, extent: Extent, rng: Random, loss: PowerLoss, fates: Sequence[str]) -> None:
+def _lose_bytes(path: Path, marks_folder: Path, extent: Extent, rng: Random, loss: PowerLoss, fates: Sequence[str]) -> None:
     with open(path, "r+b") as file:
         length = size = file.seek(0, os.SEEK_END)
         # Nothing can be lost after the last non-zero byte: this is reserved space, or zeros that look the same.
@@ -108,7 +108,7 @@ def _lose_bytes(path: Path, platter: Path, extent: Extent, rng: Random, loss: Po
         for cut in reversed(extent.cuts):
             if rng.random() >= 0.5:
                 break
-            tail = overlay(rng, cut.size, (platter / cut.kept).read_bytes(), written[cut.size :], size, loss)
+            tail = overlay(rng, cut.size, (marks_folder / cut.kept).read_bytes(), written[cut.size :], size, loss)
             written = written[: cut.size].ljust(cut.size, b"\0") + tail
             synced, durable = cut.synced, cut.durable
             size = max(durable, len(written))
@@ -139,20 +139,20 @@ def _last_written(file: BinaryIO, synced: int, size: int) -> int:
     return end
 
 
-def arm_trap(platter: Path) -> None:
+def arm_trap(marks_folder: Path) -> None:
     """Make the next sync of unsynced bytes stop between the write and the fsync.
 
     The node continues after two seconds if the power is not cut. Raises FileNotFoundError if no node has ever used this
-    platter folder.
+    marks folder.
     """
-    with open(platter / TRAP, "r+b") as file:
+    with open(marks_folder / TRAP, "r+b") as file:
         file.write(bytes([TRAP_ARMED]))
 
 
-def hang(platter: Path, on: bool) -> None:
+def hang(marks_folder: Path, on: bool) -> None:
     """With `on`, make every sync of unsynced bytes hang. Without, let them return again. Raises FileNotFoundError if no node has
-    ever used this platter folder."""
-    with open(platter / TRAP, "r+b") as file:
+    ever used this marks folder."""
+    with open(marks_folder / TRAP, "r+b") as file:
         file.write(bytes([TRAP_HANGING if on else TRAP_OFF]))
 
 
@@ -170,18 +170,18 @@ def damage_journal(data: Path, rng: Random) -> tuple[str, int]:
     return place
 
 
-def erase_disk(data: Path, platter: Path) -> None:
-    """Delete all files in the folder `data` of a stopped node, and what the platter folder records about them."""
-    for path in (*data.iterdir(), *platter.iterdir()):
-        if path.is_file() and path != platter / TRAP:  # `arm_trap` needs this file
+def erase_disk(data: Path, marks_folder: Path) -> None:
+    """Delete all files in the folder `data` of a stopped node, and what the marks folder records about them."""
+    for path in (*data.iterdir(), *marks_folder.iterdir()):
+        if path.is_file() and path != marks_folder / TRAP:  # `arm_trap` needs this file
             path.unlink()
 
 
-def trap_state(platter: Path) -> str:
+def trap_state(marks_folder: Path) -> str:
     """Return `off`, `armed` or `holding`. `holding`: the process is, or was when it died, between a write and its fsync. While
     `hang` is in effect, the result is `off`."""
     try:
-        state = (platter / TRAP).read_bytes()[:1]
+        state = (marks_folder / TRAP).read_bytes()[:1]
     except FileNotFoundError:
         return "off"
     return {bytes([TRAP_ARMED]): "armed", bytes([TRAP_HOLDING]): "holding"}.get(state, "off")

@@ -40,9 +40,9 @@ def build_() -> None:
 @main.command()
 def status() -> None:
     """Show whether simulations use the native build, and if not, why."""
-    words = use()
-    echo(words)
-    sys.exit(0 if words == NATIVE else FAILED)
+    message = use()
+    echo(message)
+    sys.exit(0 if message == NATIVE else FAILED)
 
 
 if __name__ == "__main__":

@@ -136,8 +136,8 @@ def make(advice: str = "") -> Path:
         if not terminal and seconds < last_report + QUIET_S:
             return
         last_report = seconds
-        words = f"{done} of {files} C files compiled" if done else "translating to C"
-        say(f"\r  {seconds:4.0f} s  {words}  " if terminal else f"  {seconds:4.0f} s  {words}", "" if terminal else "\n")
+        message = f"{done} of {files} C files compiled" if done else "translating to C"
+        say(f"\r  {seconds:4.0f} s  {message}  " if terminal else f"  {seconds:4.0f} s  {message}", "" if terminal else "\n")
 
     say(
         f"compiling {len(MODULES)} modules of the simulator, once for these sources: 2 to 5 minutes on two cores"

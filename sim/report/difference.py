@@ -175,9 +175,9 @@ def _obstacles(
     """Returns the reasons why the figures of these runs cannot be compared."""
     found = []
 
-    def differ(values: Sequence[str], words: str) -> None:
+    def differ(values: Sequence[str], message: str) -> None:
         if len(set(values)) > 1:
-            found.append(f"{words}: {', '.join(dict.fromkeys(values))}")
+            found.append(f"{message}: {', '.join(dict.fromkeys(values))}")
 
     worlds = ["virtual time" if fact.get("links") == "virtual" else "real processes" for fact in facts]
     differ(worlds, "they ran in different worlds")

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from sim.report.facts import seconds, words
+from sim.report.facts import describe_moment, seconds
 from sim.virtual.trace import Moment, Trace
 
 SCHEDULE_KINDS: Final = ("fault", "calm", "bite", "phase", "mark")
@@ -108,7 +108,7 @@ def _line(found: Divergence, sign: str, one: Moment | None, two: Moment | None, 
         if moment is None:
             cells.append("(no more events)" if sign == "!" else "")
             continue
-        text = words(moment, sent.get(moment.data.get("id")) if moment.kind in ("deliver", "drop") else None)
+        text = describe_moment(moment, sent.get(moment.data.get("id")) if moment.kind in ("deliver", "drop") else None)
         # The first column shows one time. If the time of the other moment differs, it is shown with that moment.
         cells.append(text if moment.at == first else f"[{seconds(moment.at)}] {text}")
     left, right = (cell if len(cell) < half else cell[: half - 2] + "…" for cell in cells)

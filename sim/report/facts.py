@@ -45,7 +45,7 @@ class RunFacts:
     violation: Violation | None = None
     marks: Mapping[str, int] = field(default_factory=dict)
     """Coverage mark (the name of a rarely taken branch, see `consensus.marks`) -> how often the run took the branch."""
-    bites: Mapping[int, int] = field(default_factory=dict)
+    effects: Mapping[int, int] = field(default_factory=dict)
     """Number of a fault -> how often it had an effect."""
     trace_hash: str = ""
 
@@ -99,7 +99,7 @@ def details(data: Mapping[str, Any], without: Sequence[str] = ()) -> str:
     )
 
 
-def words(moment: Moment, message: Mapping[str, Any] | None = None) -> str:
+def describe_moment(moment: Moment, message: Mapping[str, Any] | None = None) -> str:
     """Describe a moment without its time. `message`: for `deliver` or `drop`, the data of the matching `send`."""
     data = moment.data
     at = clean(moment.node)

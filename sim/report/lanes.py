@@ -169,8 +169,8 @@ class _Data:
             over = sum(need.values()) - room
             if over <= 0:
                 break
-            parts[name], words = _nearest(rows, need[name] - over, focus, name)
-            left_out.append(words)
+            parts[name], message = _nearest(rows, need[name] - over, focus, name)
+            left_out.append(message)
             need[name] = sum(len(row) + 1 for _, row in parts[name])
         body = "".join(f',"{name}":[{",".join(row for _, row in rows)}]' for name, rows in parts.items())
         return head[:-1] + body + "}", left_out
@@ -196,7 +196,7 @@ class _Data:
             "power": [[self._domains[name], begin, end, int(whole)] for name, begin, end, whole in story.power],
             "phases": [[span.begin, span.end, span.name, span.text] for span in story.phases],
             "faults": [
-                [band.number, band.name, band.text, band.begin, band.end, band.bites, int(band.happened), row]
+                [band.number, band.name, band.text, band.begin, band.end, band.effects, int(band.happened), row]
                 for band, row in zip(story.faults, bands, strict=True)
             ],
             "clients": [
@@ -390,8 +390,8 @@ def _nearest(rows: list[tuple[int, str]], room: int, focus: int, name: str) -> t
         "ops": "operations",
         "roles": "roles, downtimes and pauses",
     }
-    words = (
+    message = (
         f"{len(rows) - len(kept):,} of {len(rows):,} {what.get(name, name)}: those {edge / 1e6:.3f} s and more from "
         f"{focus / 1e6:.3f} s"
     )
-    return [row for place, row in enumerate(rows) if place in kept], words
+    return [row for place, row in enumerate(rows) if place in kept], message

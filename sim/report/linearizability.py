@@ -184,13 +184,13 @@ def page(ops: Sequence[Op], verdict: Verdict, title: str) -> str:
     failure = verdict.failure
     for cell in verdict.cells[:10] if failure is None else [failure]:
         parts.append(f"<h2>{escape.html('the register' if cell.key is None else 'key ' + show(cell.key))}</h2>")
-        parts += [f"<p>{escape.html(line)}</p>" for line in words(ops, cell)]
+        parts += [f"<p>{escape.html(line)}</p>" for line in describe_cell(ops, cell)]
         parts.append(f'<div class="scroll">{drawing(ops, cell)}</div>')
     parts.append(_SCROLL if failure is not None else "")
     return "".join(parts) + "</html>\n"
 
 
-def words(ops: Sequence[Op], cell: CellVerdict) -> list[str]:
+def describe_cell(ops: Sequence[Op], cell: CellVerdict) -> list[str]:
     """Describe the result for one cell."""
     if cell.outcome is Outcome.UNDECIDED:
         return [f"undecided: {cell.reason}"]

@@ -83,7 +83,7 @@ def _faults(story: Story, history: Sequence[Operation], facts: RunFacts, x: Scal
         y = top + row * 16
         left, right = x(band.begin), x(band.end)
         style = "fault" if band.happened else "fault planned"
-        parts.append(rect(left, y, right - left, 12, style, f"{band.text} (took effect {band.bites} times)"))
+        parts.append(rect(left, y, right - left, 12, style, f"{band.text} (took effect {band.effects} times)"))
         name = f"#{band.number} {band.name}"
         fits = left < x.stop - 90
         parts.append(text(left + 3 if fits else x.stop, y + 10, name[:40], "tick", "start" if fits else "end"))

@@ -133,7 +133,7 @@ class _Writer:
         for band, row in zip(story.faults, rows, strict=True):
             where = _WORLD, self._thread(_WORLD, 10 + row, "faults" if not row else f"faults {row + 1}")
             name = f"#{band.number} {band.name}{'' if band.happened else ' (never began)'}"
-            self._slice(where, band.begin, max(band.end, band.begin + 1), name, text=band.text, bites=band.bites)
+            self._slice(where, band.begin, max(band.end, band.begin + 1), name, text=band.text, bites=band.effects)
         for place, domain in enumerate(dict.fromkeys(self._facts.domains.values())):
             for name, begin, end, whole in story.power:
                 if name == domain:

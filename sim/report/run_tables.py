@@ -201,7 +201,7 @@ TABLES: Final[Mapping[str, tuple[type[Any], Callable[[_Files], Iterable[Any]]]]]
 
 
 def export(
-    folder: Path, to: Path, formats: Sequence[str], say: Callable[[str], None] = lambda words: None, *, exact: bool = False
+    folder: Path, to: Path, formats: Sequence[str], say: Callable[[str], None] = lambda message: None, *, exact: bool = False
 ) -> dict[str, int]:
     """Write all tables of a finished run to the folder `to`, which is created if necessary. Older tables there are replaced.
 

@@ -94,7 +94,7 @@ class Point:
 
 @dataclass(slots=True)
 class FaultBand:
-    """A fault, the time it was active, and how often it had an effect (`bites`). `happened` is False if it was planned but
+    """A fault, the time it was active, and how often it had an effect (`effects`). `happened` is False if it was planned but
     never began."""
 
     number: int
@@ -102,7 +102,7 @@ class FaultBand:
     text: str
     begin: int
     end: int
-    bites: int
+    effects: int
     happened: bool
 
 
@@ -160,7 +160,7 @@ class _StoryBuilder:
         self._downs: dict[str, Span] = {}
         self._sent: dict[Any, Message] = {}
         self._faults: dict[int, FaultBand] = {}
-        self._bites: dict[int, int] = {}
+        self._effects: dict[int, int] = {}
         self._commit = 0
         self._violation_nodes: tuple[str, ...] = ()
 
@@ -188,7 +188,7 @@ class _StoryBuilder:
             else:
                 band.text = clean(fault)
         for band in self._faults.values():
-            band.bites = self._facts.bites.get(band.number, self._bites.get(band.number, 0))
+            band.effects = self._facts.effects.get(band.number, self._effects.get(band.number, 0))
             if band.end < band.begin:
                 band.end = self._story.end
         self._story.faults = sorted(self._faults.values(), key=lambda band: (band.begin, band.number))
@@ -306,7 +306,7 @@ class _StoryBuilder:
 
     def on_bite(self, moment: Moment) -> None:
         number = int(moment.data.get("number") or 0)
-        self._bites[number] = self._bites.get(number, 0) + 1
+        self._effects[number] = self._effects.get(number, 0) + 1
         text = details(moment.data, ("number",))
         self._point(moment, f"fault #{number} takes effect", text, number)
 

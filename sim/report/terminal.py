@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import Any, Final
 
-from sim.report.facts import RunFacts, clean, seconds, words
+from sim.report.facts import RunFacts, clean, describe_moment, seconds
 from sim.virtual.trace import KINDS, Moment, Trace
 
 GLYPHS: Final = {
@@ -80,7 +80,7 @@ def lines(
         if nodes is not None and moment.node and moment.node not in nodes and moment.peer not in nodes:
             continue
         shown += 1
-        yield f"{seconds(moment.at):>12}  {columns.row(moment)}  {words(moment, columns.sent(moment))}"
+        yield f"{seconds(moment.at):>12}  {columns.row(moment)}  {describe_moment(moment, columns.sent(moment))}"
     yield f"{shown:,} of {len(trace.moments):,} events shown"
 
 

@@ -43,7 +43,7 @@ LINE_HEIGHT: Final = 13
 PANELS: Final = ("power", "faults", "nodes", "log", "writes", "ranking", "age")
 CLOSE_PANELS: Final = ("power", "faults", "nodes", "acks", "ranking")
 TIERS: Final = ("fresh", "stale")
-ROLE_WORDS: Final = {"leader": "leader", "follower": "follower", "candidate": "candidate", "precandidate": "pre-candidate"}
+ROLE_LABELS: Final = {"leader": "leader", "follower": "follower", "candidate": "candidate", "precandidate": "pre-candidate"}
 
 
 @dataclass(slots=True)
@@ -116,8 +116,8 @@ def _axis(x: Scale, origin: int, bottom: float) -> str:
     for value in ticks(low, high, 10 if x.stop > 800 else 6):
         at = x(value * 1e6 + origin)
         parts.append(line(at, bottom - 8, at, bottom - 3, "axis"))
-        words = f"{value * 1000:g} ms" if narrow else f"{value:g} s"
-        parts.append(labels.label(at, words, "tick"))
+        label = f"{value * 1000:g} ms" if narrow else f"{value:g} s"
+        parts.append(labels.label(at, label, "tick"))
     return "".join(parts)
 
 
@@ -130,9 +130,9 @@ def _cut_lines(run: Run, x: Scale, bottom: float) -> str:
     return "".join(parts)
 
 
-def _title(frame: Frame, words: str, unit: str) -> str:
+def _title(frame: Frame, label: str, unit: str) -> str:
     y = frame.top + 12
-    return text(8, y, words, "label") + text(8, y + 14, unit, "tick")
+    return text(8, y, label, "label") + text(8, y + 14, unit, "tick")
 
 
 def _power(frame: Frame) -> tuple[str, float]:
@@ -147,8 +147,8 @@ def _power(frame: Frame) -> tuple[str, float]:
             left, right = frame.x(begin), frame.x(end)
             title = f"{domain}: dark from {frame.when(begin)} to {frame.when(end)} ({duration(end - begin)})"
             parts.append(rect(left, y + 2, right - left, 12, "power-off", title))
-            if words := fitting(right - left - 4, f"dark {duration(end - begin)}", duration(end - begin)):
-                parts.append(text((left + right) / 2, y + 11.5, words, "on-dark", "middle"))
+            if label := fitting(right - left - 4, f"dark {duration(end - begin)}", duration(end - begin)):
+                parts.append(text((left + right) / 2, y + 11.5, label, "on-dark", "middle"))
         y += 18
     return "".join(parts), y - frame.top + 10
 
@@ -198,12 +198,12 @@ def _nodes(frame: Frame) -> tuple[str, float]:
             if stretch.end < frame.x.low or stretch.begin > frame.x.high:
                 continue
             left, right = frame.x(stretch.begin), frame.x(stretch.end)
-            words = ROLE_WORDS.get(stretch.role, stretch.role)
+            label = ROLE_LABELS.get(stretch.role, stretch.role)
             term = "" if "system" in frame.run.verdict else f" in term {stretch.term}"
-            title = f"{samples.node}: {words}{term}, {frame.when(stretch.begin)} to {frame.when(stretch.end)}"
+            title = f"{samples.node}: {label}{term}, {frame.when(stretch.begin)} to {frame.when(stretch.end)}"
             parts.append(rect(left, y + 1, right - left, 16, f"role {stretch.role.replace('serving', 'follower')}", title))
             named = stretch.role == "leader"
-            choices = [f"term {stretch.term}" if term else words]
+            choices = [f"term {stretch.term}" if term else label]
             if named and term:
                 choices.insert(0, f"leader, term {stretch.term}")
             if content := fitting(right - left - 6, *choices):
@@ -212,14 +212,14 @@ def _nodes(frame: Frame) -> tuple[str, float]:
     return "".join(parts), y - frame.top + 10
 
 
-def _grid(frame: Frame, y: Scale, values: Sequence[float], words: Callable[[float], str]) -> str:
+def _grid(frame: Frame, y: Scale, values: Sequence[float], format_value: Callable[[float], str]) -> str:
     parts = []
     labelled_at = math.inf
     for value in values:
         at = y(value)
         parts.append(line(frame.x.start, at, frame.x.stop, at, "grid"))
         if labelled_at - at >= LINE_HEIGHT:
-            parts.append(text(frame.x.start - 8, at + 4, words(value), "tick", "end"))
+            parts.append(text(frame.x.start - 8, at + 4, format_value(value), "tick", "end"))
             labelled_at = at
     return "".join(parts)
 
@@ -278,10 +278,10 @@ def _write_outages(frame: Frame, height: float) -> str:
         if end <= begin or end < frame.x.low or begin > frame.x.high:
             continue
         left, right = frame.x(begin), frame.x(end)
-        words = f"{outage['gap_us'] / 1000:.0f} ms"
-        title = f"{cause}: no write acknowledged for {words}, from {frame.when(begin)} to {frame.when(end)}"
+        label = f"{outage['gap_us'] / 1000:.0f} ms"
+        title = f"{cause}: no write acknowledged for {label}, from {frame.when(begin)} to {frame.when(end)}"
         parts.append(rect(left, frame.top, max(right - left, 1.5), height, classes, title))
-        parts.append(labels.label((left + right) / 2, words, classes.replace("gap", "gap-text")))
+        parts.append(labels.label((left + right) / 2, label, classes.replace("gap", "gap-text")))
     return "".join(parts)
 
 

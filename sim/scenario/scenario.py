@@ -284,8 +284,8 @@ class ScenarioFault:
         changes = [fault.members for fault in scenario.faults if fault.kind == MEMBERS and fault.at_s < self.at_s]
         members = changes[-1] if changes else nodes[: scenario.cluster.founders or None]
         quorum = majority(members) if committee is None else committee.quorum
-        liars = [liar.node for liar in scenario.liars]
-        honest = [name for name in members if name not in liars]
+        byzantine = [member.node for member in scenario.liars]
+        honest = [name for name in members if name not in byzantine]
         if self.kind in ON_NODES:
             return len(honest) - 1 >= quorum
         cut = self.shape if self.kind == "partition" else ""
@@ -356,7 +356,7 @@ class Scenario:
     model ends with the recorded stream, and any other load with the last cut or fault."""
 
     @property
-    def patience_us(self) -> int:
+    def answer_timeout_us(self) -> int:
         """How long a user of this scenario's workload waits for an answer, in microseconds."""
         table = self.rank if self.workload.machine == "ranking" else self.workload
         return table.patience_ms * 1000
@@ -491,7 +491,7 @@ def _check(scenario: Scenario, where: str) -> None:
         if not 0.999 < shares < 1.001:
             raise ScenarioError(f"{where}: [{name}] any + bounded + linearizable must add up to 1, not {shares:g}")
     _check_committee(scenario.cluster, where)
-    _check_liars(scenario, where)
+    _check_byzantine(scenario, where)
     _check_workload(scenario, where)
     _check_faults(scenario, where)
 
@@ -557,9 +557,9 @@ def _check_committee(shape: ClusterShape, where: str) -> None:
         raise ScenarioError(f"{where}: [cluster] {error}") from None
 
 
-def _check_liars(scenario: Scenario, where: str) -> None:
+def _check_byzantine(scenario: Scenario, where: str) -> None:
     committee = scenario.cluster.committee
-    strategies = {liar.node: liar.strategy for liar in scenario.liars}
+    strategies = {member.node: member.strategy for member in scenario.liars}
     try:
         if len(strategies) < len(scenario.liars):
             raise ByzantineSetupError("a node can have only one strategy; `whimsical` alternates between several")
@@ -687,7 +687,7 @@ def why_unsatisfiable(scenario: Scenario) -> str:
     members, domains = scenario.cluster.node_names, scenario.cluster.domain_of
     committee = scenario.cluster.committee
     quorum = len(members) // 2 + 1 if committee is None else committee.quorum
-    liars = [liar.node for liar in scenario.liars]
+    byzantine = [member.node for member in scenario.liars]
     bound = scenario.require.max_outage_ms
     for cut in scenario.cuts:
         if cut.dark_s * 1000 <= bound or not scenario.require.min_writes_per_s:
@@ -699,9 +699,9 @@ def why_unsatisfiable(scenario: Scenario) -> str:
         elif cut.domain == "all":
             dark = members
         else:
-            spared = {domains[name] for name in liars}
+            spared = {domains[name] for name in byzantine}
             dark = max((of[domain] for domain in of if domain not in spared), key=len, default=[])
-        left = [name for name in members if name not in dark and name not in liars]
+        left = [name for name in members if name not in dark and name not in byzantine]
         if len(left) < quorum:
             return (
                 f"a cut of {cut.domain!r} may leave {len(left)} honest nodes of {len(members)} with power, and a quorum is "
@@ -721,7 +721,7 @@ def with_protocol(scenario: Scenario, protocol: str) -> Scenario:
     shape = dataclasses.replace(scenario.cluster, protocol=protocol, stop=None, lie=None)
     _check_committee(shape, scenario.name)
     changed = dataclasses.replace(scenario, cluster=shape)
-    _check_liars(changed, scenario.name)
+    _check_byzantine(changed, scenario.name)
     _check_faults(changed, scenario.name)
     return changed
 

@@ -55,10 +55,10 @@ def directions(fault: ScenarioFault, domains: Mapping[str, str], leader: str | N
     if not fault.pairs:
         return [(a, b) for a in nodes for b in nodes if a != b]
     found = []
-    for words in fault.pairs:
-        if leader is None and "leader" in words:
-            raise Undrawable(f"there is no leader, so the fault {words} cannot be injected")
-        sender, receiver = (leader or "" if end == "leader" else end for end in words.split(">"))
+    for pair in fault.pairs:
+        if leader is None and "leader" in pair:
+            raise Undrawable(f"there is no leader, so the fault {pair} cannot be injected")
+        sender, receiver = (leader or "" if end == "leader" else end for end in pair.split(">"))
         if sender != receiver:
             found.append((sender, receiver))
     return found

@@ -108,8 +108,8 @@ class VirtualCluster:
         self._seed, self._folder = seed, folder
         shape = scenario.cluster
         domains = self._domains = deal(shape.nodes, shape.domains)
-        liars = {liar.node: strategy_name(liar.strategy) for liar in scenario.liars}
-        self.nodes = [Machine(name, domain, liars.get(name, "")) for name, domain in domains.items()]
+        byzantine = {member.node: strategy_name(member.strategy) for member in scenario.liars}
+        self.nodes = [Machine(name, domain, byzantine.get(name, "")) for name, domain in domains.items()]
         self.trace = Trace() if trace_messages and seconds_of(scenario) <= SHORT_S else None
         try:
             plan = plan_of(scenario, seed, domains)
@@ -233,8 +233,8 @@ class VirtualCluster:
         fault = Fault(len(self.schedule) + 1, kind, now, NEVER, params)
         self.schedule.append(fault)
         if self.world.trace is not None:
-            words = " ".join(f"{key}={value}" for key, value in params.items())
-            self.world.trace.tell(now, "fault", number=fault.number, name=kind, text=f"{kind} {words}")
+            text = " ".join(f"{key}={value}" for key, value in params.items())
+            self.world.trace.tell(now, "fault", number=fault.number, name=kind, text=f"{kind} {text}")
         return fault
 
     def _end(self, fault: Fault, effects: int) -> None:
@@ -423,7 +423,7 @@ class VirtualCluster:
         self._attacker = None
         self._under_way[ATTACK] = self._begin("busy program", {})
 
-    async def relent(self) -> AttackEffects:
+    async def end_attack(self) -> AttackEffects:
         """End the attack or the busy program. Returns how often each kind of attack reached a node."""
         self._attack_scope.cancel()
         counts = dict(self._attacker.counts) if self._attacker is not None else {}

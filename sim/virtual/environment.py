@@ -92,7 +92,7 @@ class Environment:
         """Whether the nodes have found states to differ since `diverged` was last empty."""
         self.snapshots: dict[str, int] = {}
         """Node -> index of its last log entry when its newest snapshot became durable."""
-        self.liars: dict[str, str] = {}
+        self.byzantine: dict[str, str] = {}
         """Nodes that have ever been Byzantine -> the strategy. Oracles accept whatever they send."""
         self.signed: dict[bytes, Any] = {}
         """Signature -> the data that a client signed. Empty if the protocol does not sign requests."""

@@ -151,7 +151,7 @@ class Healing:
             )
         # Progress is only promised for a majority of correct nodes. A node that has noticed its wrong state still votes, but
         # never leads.
-        correct = [name for name in remaining if name not in world.diverged and name not in world.liars]
+        correct = [name for name in remaining if name not in world.diverged and name not in world.byzantine]
         if len(correct) < need:
             return 0
         vital = world.names[: world.protocol.vital]
@@ -163,7 +163,7 @@ class Healing:
         for name in world.names:
             if name in healthy or world.hosts[name].lost:
                 continue
-            stays_byzantine = name in world.liars and rng.random() < 0.6
+            stays_byzantine = name in world.byzantine and rng.random() < 0.6
             what = stay_byzantine(world, name, rng) if stays_byzantine else add_permanent_fault(world, name, healthy, rng)
             troubles.append(f"{name} {what}")
         world.tell_phase("quorum", f"healthy: {', '.join(healthy)}; {', '.join(troubles)}")
@@ -428,7 +428,13 @@ class LastingAttack:
                 del self._silent[name]
                 continue
             replica = host.replica
-            if replica is None or replica.quarantined or host.paused_until > now or name in world.liars or name in world.diverged:
+            if (
+                replica is None
+                or replica.quarantined
+                or host.paused_until > now
+                or name in world.byzantine
+                or name in world.diverged
+            ):
                 continue
             found.append(name)
             if now >= self._asks_from and (asked is None or now - asked.invoke > QUERY_WAIT_US):

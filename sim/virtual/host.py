@@ -307,7 +307,7 @@ class Host(Receiver):
         for hook in self.world.observers.restored:
             hook(self, forgotten)
 
-    def spring_trap(self, moment: str) -> bool:
+    def die_if_trapped(self, moment: str) -> bool:
         """End the process if a fault has set a trap for `moment` (one of `TRAPS`). Returns whether the process has ended."""
         if self.trap is None or self.trap[0] != moment:
             return False
@@ -452,7 +452,7 @@ class Host(Receiver):
         if world.trace is not None:
             self._tell_turn(world.trace, replica)
         if effects.jobs or effects.peers:
-            if self.trap is not None and self.spring_trap("before the messages"):
+            if self.trap is not None and self.die_if_trapped("before the messages"):
                 return
             if effects.jobs:
                 self.lanes.take(effects.jobs)
@@ -514,7 +514,7 @@ class Host(Receiver):
     def lie(self, strategy: Any, by: ActiveFault) -> None:
         """Make the node Byzantine: from now on `strategy` decides what it sends."""
         self.lies, self.lied = Lies(self, strategy, by), True
-        self.world.liars[self.name] = strategy.name
+        self.world.byzantine[self.name] = strategy.name
 
     def stop_lying(self) -> None:
         if self.lies is not None:
@@ -647,7 +647,7 @@ class WatchedSender:
             for hook in said.get(type(message), ()):
                 hook(host, dest, message)
             links[dest].send(message)
-            if host.spring_trap("amid the messages"):
+            if host.die_if_trapped("amid the messages"):
                 return
         asserted = self.asserted
         for dest, message in messages:
@@ -839,7 +839,7 @@ class DiskLanes:
                 op = ops[place]
                 place += 1
                 if type(op) is Sync or type(op) is SyncDirectory:
-                    if host.trap is not None and lane == JOURNAL and host.spring_trap("before the sync"):
+                    if host.trap is not None and lane == JOURNAL and host.die_if_trapped("before the sync"):
                         return
                     after = (life, lane, ops, place, number, world.timeline.now)
                     if host.stall is not None and (lane == JOURNAL or not host.stall_journal_only):
@@ -864,7 +864,7 @@ class DiskLanes:
         if lane == JOURNAL:
             for hook in world.observers.synced:
                 hook(host, number)
-            if host.trap is not None and host.spring_trap("after the sync"):
+            if host.trap is not None and host.die_if_trapped("after the sync"):
                 return
         host.schedule.queue_or_handle((_DONE, lane, number))
         if host.life == life and self._queues[lane] and not self._working[lane]:

@@ -50,7 +50,7 @@ class Workload(Protocol):
         ones. A workload that has no commands of a variant may ignore the call."""
 
 
-def _no_liars(nodes: int) -> int:
+def _no_byzantine(nodes: int) -> int:
     return 0
 
 
@@ -73,7 +73,7 @@ class ProtocolSubject(ProtocolDescription):
     """Creates a core with the settings of a plan. If this is None, `make` creates the core, without these settings."""
     least: int = 1
     """Minimum number of nodes of a useful run."""
-    liars: Callable[[int], int] = _no_liars
+    liars: Callable[[int], int] = _no_byzantine
     """Number of nodes -> how many may be Byzantine."""
     nodes: Callable[[Random], int] = _five
     """Draws the number of nodes if the caller does not set it."""

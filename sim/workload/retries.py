@@ -19,7 +19,7 @@ class Users:
 
     per_s: float
     """New requests per second, without retries."""
-    patience: int = 300_000
+    timeout_us: int = 300_000
     """Timeout in microseconds after which a user retries."""
     retries: int = 3
     """Maximum number of retries per request."""

@@ -15,8 +15,10 @@ def scheduler(capacity: int = 8, first: int = 0) -> QueryScheduler:
     return QueryScheduler(capacity, PACE, FRESH, first)
 
 
-def query(request: int, consistency: int, max_age: int = 0, patience: int = 500_000, entry: int = 0, min_index: int = 0) -> Query:
-    return Query(request, int(consistency), max_age, patience, b"", entry, min_index)
+def query(
+    request: int, consistency: int, max_age: int = 0, timeout_us: int = 500_000, entry: int = 0, min_index: int = 0
+) -> Query:
+    return Query(request, int(consistency), max_age, timeout_us, b"", entry, min_index)
 
 
 def ready(one: QueryScheduler, now: int, applied: int = 0) -> list[int]:

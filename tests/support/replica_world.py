@@ -318,7 +318,7 @@ class World:
                 for record in batch.records:
                     yield view.name, record
             if view.end != "clean":
-                yield Damage(view.name, view.end, view.words)
+                yield Damage(view.name, view.end, view.message)
 
 
 def main(first: int, last: int) -> None:

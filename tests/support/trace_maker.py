@@ -47,7 +47,7 @@ class Maker:
             Fault(3, "pause", s * 65 // 100, s * 69 // 100, {"node": "n4"}),
             Fault(5, "fsync-error", s * 80 // 100, s * 90 // 100, {"node": "n5"}),
         ]
-        self.bites = {0: 0, 1: 0, 2: 0, 3: 0, 5: 0}
+        self.effects = {0: 0, 1: 0, 2: 0, 3: 0, 5: 0}
 
     def tell(self, at: int, kind: str, node: str = "", peer: str = "", **data: object) -> None:
         self.recorded.append((at, kind, node, peer, data))
@@ -93,9 +93,9 @@ class Maker:
 
     def bite(self, number: int, at: int) -> None:
         """Count an effect of a fault. The first effect and a few others are also recorded in the trace."""
-        if not self.bites[number] or self.rng.random() < 0.02:
+        if not self.effects[number] or self.rng.random() < 0.02:
             self.tell(at, "bite", number=number)
-        self.bites[number] += 1
+        self.effects[number] += 1
 
     def elect(self, at: int, node: str, term: int) -> int:
         """Record an election with pre-vote, votes and role changes. Returns when the node becomes leader."""
@@ -230,7 +230,7 @@ class Maker:
             outcome="correctness" if violation else "passed",
             violation=violation,
             marks={"raft.elected_after_timeout": 2, "journal.torn_tail_dropped": 1, "raft.conflict_truncated": 4},
-            bites=self.bites,
+            effects=self.effects,
             trace_hash="5e1f" * 16,
         )
         return Made(trace, self.history, self.schedule, facts)

@@ -4,7 +4,7 @@ from random import Random
 
 from ridethrough import CoreView, Host, Oracle, Theme, Topology, World
 
-MOST_TERMS = 5
+MAX_TERMS = 5
 
 
 class ShortElections(Oracle):
@@ -19,7 +19,7 @@ class ShortElections(Oracle):
     def changed(self, host: Host, view: CoreView) -> None:
         if view.role == "leader":
             self.last = max(self.last, view.term)
-        elif view.term > self.last + MOST_TERMS:
+        elif view.term > self.last + MAX_TERMS:
             self.violated(f"no leader since term {self.last}, and {host.name} is already in term {view.term}", host.name)
 
 

@@ -5,7 +5,7 @@ that was not synced. The marks say for each file how many bytes an fsync has cov
 (creations, renames, removals) that no fsync of the folder has covered yet. After the process was killed, `sim.local.power_loss`
 reads the marks and removes unsynced data.
 
-The marks are lines in a file in a second folder, the platter folder. They need no fsync, because the kernel keeps them when the
+The marks are lines in a file in a second folder, the marks folder. They need no fsync, because the kernel keeps them when the
 process is killed. An incomplete last line counts as not written.
 
 Order: a name operation is announced before it is done, and only one at a time. Whether the latest one was done can be seen in the
@@ -15,7 +15,7 @@ is, and they include everything that the caller was told is durable.
 Disk space: space for marks is reserved in advance, so that files can still be synced on a full disk. The file of marks has zeros
 after its last line, and a second file is ready to replace the first one when that has become long.
 
-The platter folder also keeps what is needed to undo an operation (files `kept-*`), until the operation is durable: a removed or
+The marks folder also keeps what is needed to undo an operation (files `kept-*`), until the operation is durable: a removed or
 replaced file, or the bytes that a truncation has removed.
 """
 
@@ -62,7 +62,7 @@ COMPACT_AT_BYTES: Final = 1 << 17
 
 @dataclass(slots=True)
 class Cut:
-    """A truncation to `size` bytes that is not synced yet. The file `kept` in the platter folder has the removed bytes. `synced`
+    """A truncation to `size` bytes that is not synced yet. The file `kept` in the marks folder has the removed bytes. `synced`
     and `durable`: the values in the file's `Extent` before the truncation."""
 
     size: int
@@ -86,7 +86,7 @@ class UnsyncedNameOp:
     """A name operation that no fsync of the folder has covered yet.
 
     `kind`: `c` (create), `r` (rename to `new`) or `u` (remove). `kept`: name under which the removed or replaced file is kept in
-    the platter folder; `-` if there is none."""
+    the marks folder; `-` if there is none."""
 
     number: int
     kind: str
@@ -106,7 +106,7 @@ class MarkState:
 
     files: dict[str, Extent] = field(default_factory=dict)
     kept: dict[str, Extent] = field(default_factory=dict)
-    """The removed and replaced files that are kept in the platter folder."""
+    """The removed and replaced files that are kept in the marks folder."""
     pending: list[UnsyncedNameOp] = field(default_factory=list)
     number: int = 0
     """Number of the latest name operation or truncation."""
@@ -199,12 +199,12 @@ def _extent(fields: dict[str, Any]) -> Extent:
     return Extent(fields["synced"], fields["durable"], [Cut(**cut) for cut in fields["cuts"]])
 
 
-def read_marks(folder: Path, platter: Path) -> MarkState:
+def read_marks(folder: Path, marks_folder: Path) -> MarkState:
     """Read the marks of the data `folder`, and return the state. Raises ValueError if a line is invalid or of a later version.
 
     The latest name operation was announced, but perhaps not done; this is checked in the folder. Files without marks are older
     than the marks, and count as durable."""
-    path = platter / MARKS
+    path = marks_folder / MARKS
     text = path.read_bytes().replace(b"\0", b"").decode("ascii", "replace") if path.exists() else ""
     lines = text.split("\n")[:-1]  # an incomplete last line counts as not written
     state = MarkState()
@@ -223,7 +223,7 @@ def read_marks(folder: Path, platter: Path) -> MarkState:
         happened = {
             "c": lambda: (folder / last.name).exists(),
             "r": lambda: not (folder / last.name).exists(),
-            "u": lambda: (platter / last.kept).exists(),
+            "u": lambda: (marks_folder / last.kept).exists(),
         }
         if not happened[last.kind]():
             state.take_back(last)
@@ -234,21 +234,21 @@ def read_marks(folder: Path, platter: Path) -> MarkState:
     return state
 
 
-def write_marks(platter: Path, state: MarkState) -> int:
+def write_marks(marks_folder: Path, state: MarkState) -> int:
     """Replace the file of marks by a new one that begins with `state` and has room for COMPACT_AT_BYTES more bytes. Returns the
     offset for the next mark. If this raises OSError or the process is killed, the old marks are unchanged."""
-    aside = platter / (MARKS + ".new")
+    aside = marks_folder / (MARKS + ".new")
     line = state.dump().encode() + b"\n"
     overwrite(aside, line.ljust(len(line) + COMPACT_AT_BYTES, b"\0"))
-    os.replace(aside, platter / MARKS)
+    os.replace(aside, marks_folder / MARKS)
     with contextlib.suppress(OSError):  # on a full disk, the next call creates this file
         overwrite(aside, bytes(len(line) + 2 * COMPACT_AT_BYTES))
     return len(line)
 
 
-def set_trap(platter: Path, state: int) -> None:
+def set_trap(marks_folder: Path, state: int) -> None:
     """Set the state of the trap: TRAP_OFF, TRAP_ARMED, TRAP_HOLDING or TRAP_HANGING."""
-    overwrite(platter / TRAP, bytes([state]))
+    overwrite(marks_folder / TRAP, bytes([state]))
 
 
 def overwrite(path: Path, data: bytes) -> None:
@@ -260,12 +260,12 @@ def overwrite(path: Path, data: bytes) -> None:
         file.truncate()
 
 
-def remove_unneeded(platter: Path, state: MarkState) -> None:
+def remove_unneeded(marks_folder: Path, state: MarkState) -> None:
     """Remove `kept-*` files that no operation in `state` needs. An earlier process that was killed may have left some."""
     needed = {op.kept for op in state.pending}
     for extent in (*state.files.values(), *state.kept.values()):
         needed.update(cut.kept for cut in extent.cuts)
-    for entry in sorted(platter.glob("kept-*")):
+    for entry in sorted(marks_folder.glob("kept-*")):
         if entry.name not in needed:
             entry.unlink()
 
@@ -273,26 +273,26 @@ def remove_unneeded(platter: Path, state: MarkState) -> None:
 class Marks:
     """Writes the marks for `FileDisk`. Several threads may call its methods. They raise OSError if a mark cannot be written."""
 
-    def __init__(self, folder: Path, platter: Path) -> None:
+    def __init__(self, folder: Path, marks_folder: Path) -> None:
         """Continue the marks of an earlier process, if there are any. Raises ValueError if they are invalid."""
-        platter.mkdir(parents=True, exist_ok=True)
-        self.platter = platter
-        self.state = read_marks(folder, platter)
-        remove_unneeded(platter, self.state)
+        marks_folder.mkdir(parents=True, exist_ok=True)
+        self.marks_folder = marks_folder
+        self.state = read_marks(folder, marks_folder)
+        remove_unneeded(marks_folder, self.state)
         self._lock = threading.Lock()
         self._file = -1
         self._size = self._room = 0
         self._compact()
-        set_trap(platter, TRAP_OFF)  # the trap may still be armed from an earlier process
-        with open(platter / TRAP, "r+b") as file:
+        set_trap(marks_folder, TRAP_OFF)  # the trap may still be armed from an earlier process
+        with open(marks_folder / TRAP, "r+b") as file:
             self._trap = mmap.mmap(file.fileno(), 1)
 
     def _compact(self) -> None:
         """Replace the file of marks by a short one with the same state."""
-        begin = write_marks(self.platter, self.state)
+        begin = write_marks(self.marks_folder, self.state)
         if self._file >= 0:
             os.close(self._file)
-        self._file = os.open(self.platter / MARKS, os.O_WRONLY | os.O_CLOEXEC)
+        self._file = os.open(self.marks_folder / MARKS, os.O_WRONLY | os.O_CLOEXEC)
         self._size = begin
         self._room = begin + COMPACT_AT_BYTES
 
@@ -309,7 +309,7 @@ class Marks:
 
     def _drop(self, kept: list[str]) -> None:
         for name in kept:
-            (self.platter / name).unlink(missing_ok=True)
+            (self.marks_folder / name).unlink(missing_ok=True)
 
     def synced(self, name: str, synced: int, durable: int) -> None:
         """Record that a file was synced: its first `synced` bytes, and a length of `durable` bytes."""
@@ -325,7 +325,7 @@ class Marks:
             number = self.state.number + 1
             kept = f"kept-{number}" if replaces else "-"
             self._write(f"{kind} {number} {name} {new} {kept}")
-            return self.platter / kept if replaces else None
+            return self.marks_folder / kept if replaces else None
 
     def cancel(self) -> None:
         """Record that the latest announced name operation was not done, because there was no space for it."""
@@ -342,10 +342,10 @@ class Marks:
             number = self.state.number + 1
             kept = f"kept-{number}"
             try:
-                (self.platter / kept).write_bytes(tail)
+                (self.marks_folder / kept).write_bytes(tail)
                 self._write(f"t {number} {name} {size} {kept} {durable}")
             except OSError:
-                (self.platter / kept).unlink(missing_ok=True)
+                (self.marks_folder / kept).unlink(missing_ok=True)
                 raise
 
     def directory_synced(self, upto: int) -> None:

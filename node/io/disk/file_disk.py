@@ -150,8 +150,8 @@ class FileDisk:
         """Mark the disk as failed. Returns the error to raise."""
         if self._failed is None:
             code = errno.errorcode.get(error.errno or 0, "error")
-            words = "no space left on the disk" if error.errno in _FULL else error.strerror or error
-            self._failed = DiskError(f"{self._folder / name}: {what} failed: {code} ({words})")
+            message = "no space left on the disk" if error.errno in _FULL else error.strerror or error
+            self._failed = DiskError(f"{self._folder / name}: {what} failed: {code} ({message})")
         return self._failed
 
     def _no_space(self, name: str) -> NoSpace:

@@ -43,17 +43,17 @@ def read_revoked(path: Path) -> tuple[dict[str, int], list[str]]:
     revoked: dict[str, int] = {}
     problems: list[str] = []
     for number, line in enumerate(text.splitlines(), 1):
-        words = line.partition("#")[0].strip()
-        if not words:
+        content = line.partition("#")[0].strip()
+        if not content:
             continue
-        match = _LINE.fullmatch(words)
+        match = _LINE.fullmatch(content)
         try:
             if match is None:
                 raise ValueError
             until = int(datetime.strptime(match[2], "%Y-%m-%dT%H:%M:%SZ").replace(tzinfo=UTC).timestamp())
         except ValueError:
             problems.append(
-                f"{path}, line {number}: {words!r:.100} is invalid and was skipped; write ROLE/NAME and a time, such as"
+                f"{path}, line {number}: {content!r:.100} is invalid and was skipped; write ROLE/NAME and a time, such as"
                 " client/alice 2027-03-01T12:00:00Z"
             )
         else:

@@ -153,8 +153,8 @@ class _Log:
                 index += 1
                 batch = self._batches.get(digest)
                 if batch is None:
-                    words = f"entry {index}, a batch of the block of height {block.height}, is missing"
-                    self.emitted.append(Damage(self.segment, "corrupt", words))
+                    message = f"entry {index}, a batch of the block of height {block.height}, is missing"
+                    self.emitted.append(Damage(self.segment, "corrupt", message))
                     continue
                 self.emitted.append((raft.ENTRY, encode_entry(index, block.round, *batch)))
                 if digest in self._ordered:

@@ -167,18 +167,20 @@ def collect(journals: Mapping[str, Iterable[Item]]) -> CollectedMessages:
     return collected
 
 
-def check_signed_messages(folders: Mapping[str, Path], signatures: Signatures, liars: Collection[str] = ()) -> list[Check]:
+def check_signed_messages(folders: Mapping[str, Path], signatures: Signatures, byzantine: Collection[str] = ()) -> list[Check]:
     """Check the signed messages in the data folders of honest nodes. The nodes must be stopped.
 
-    `liars` are Byzantine nodes; their messages are not checked. Raises OSError.
+    `byzantine` are Byzantine nodes; their messages are not checked. Raises OSError.
     """
-    return judge(collect({node: read_folder(folder) for node, folder in folders.items()}), signatures, liars)
+    return judge(collect({node: read_folder(folder) for node, folder in folders.items()}), signatures, byzantine)
 
 
-def judge(collected: CollectedMessages, signatures: Signatures, liars: Collection[str] = ()) -> list[Check]:
+def judge(collected: CollectedMessages, signatures: Signatures, byzantine: Collection[str] = ()) -> list[Check]:
     """Check messages that `collect` has read; see `check_signed_messages`."""
     honest = {
-        node: (own, collected.received.get(node, SignedMessages())) for node, own in collected.own.items() if node not in liars
+        node: (own, collected.received.get(node, SignedMessages()))
+        for node, own in collected.own.items()
+        if node not in byzantine
     }
     return [_check_contradictions(honest, collected.problems), _check_signatures(honest, signatures), _check_recorded(honest)]
 
@@ -261,23 +263,25 @@ def _messages(*collections: SignedMessages) -> Iterable[tuple[int, bytes, bytes,
                 yield _PROPOSAL, _u64(round) + block, signature, f"the proposal of round {round}"
 
 
-def check_evidence(held: Mapping[str, Sequence[Mapping[str, Any]]], signatures: Signatures, liars: Mapping[str, str]) -> Check:
+def check_evidence(
+    held: Mapping[str, Sequence[Mapping[str, Any]]], signatures: Signatures, byzantine: Mapping[str, str]
+) -> Check:
     """Check the evidence that nodes have collected. Each piece is a pair of contradicting messages that the same node has signed.
 
     Evidence may accuse only Byzantine nodes, and both messages must carry valid signatures. `held`: node -> its evidence, as
-    in its status (`CoreView.facts`). `liars`: Byzantine node -> strategy. If one of them has the strategy `equivocate`, there
+    in its status (`CoreView.facts`). `byzantine`: Byzantine node -> strategy. If one of them has the strategy `equivocate`, there
     must be at least one piece of evidence.
     """
     problems: list[str] = []
     pieces: dict[str, int] = {}
     for holder, evidence in held.items():
-        if holder in liars:
+        if holder in byzantine:
             continue
         for piece in evidence:
             node = piece["node"]
             pieces[node] = pieces.get(node, 0) + 1
             claim = f"{holder} holds two {piece['kind']}s of {node} in round {piece['round']}"
-            if node not in liars:
+            if node not in byzantine:
                 problems.append(f"{claim}, but {node} is honest")
             try:
                 halves = [_half(piece, name) for name in ("first", "second")]
@@ -296,7 +300,7 @@ def check_evidence(held: Mapping[str, Sequence[Mapping[str, Any]]], signatures: 
         _examples(problems)
         or (f"pairs of contradicting signed messages: {found}" if found else "there is no evidence against any node"),
         sum(pieces.values()),
-        needs_count="equivocate" in liars.values(),
+        needs_count="equivocate" in byzantine.values(),
     )
 
 

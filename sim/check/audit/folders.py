@@ -77,6 +77,6 @@ def read_folder(folder: Path) -> Iterator[Item]:
             for record in batch.records:
                 yield view.name, record
         if view.end != "clean":
-            yield Damage(view.name, view.end, view.words)
+            yield Damage(view.name, view.end, view.message)
     if empty:
         yield Damage(str(folder.name), "corrupt", "there is no journal segment in the folder")

@@ -388,8 +388,8 @@ def check_progress_after(
     problems, worst, counted = [], 0, 0
     for window, took in watched_heals(acknowledgements(operations), windows, bound_us, end_us, others):
         if took is None or took > bound_us:
-            words = "ever again" if took is None else f"for {took / 1000:.0f} ms"
-            problems.append(f"{window.name}: after it ended, no write was acknowledged {words}")
+            message = "ever again" if took is None else f"for {took / 1000:.0f} ms"
+            problems.append(f"{window.name}: after it ended, no write was acknowledged {message}")
         else:
             worst = max(worst, took)
         counted += 1

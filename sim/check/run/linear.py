@@ -164,11 +164,11 @@ def _sweep(operations: Sequence[Operation], ended: _Columns, begun: _Columns, re
     for violation in violations[:EXAMPLES]:
         first = int(np.argmax(positions[: before[violation]]))
         one, two = operations[int(numbers[first])], operations[int(begun[2][violation])]
-        words = describe(two)
+        message = describe(two)
         if two.outcome != "ok":
             index, place = replayed[(two.session or 0, two.seq or 0)]
-            words += f" (not acknowledged, but found in the log at entry {index} place {place})"
-        collector.problem(f"{describe(one)} had returned before {words} was invoked, but comes after it in the log")
+            message += f" (not acknowledged, but found in the log at entry {index} place {place})"
+        collector.problem(f"{describe(one)} had returned before {message} was invoked, but comes after it in the log")
     collector.problems = len(violations)
 
 

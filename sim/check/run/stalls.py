@@ -152,11 +152,11 @@ class Stalls:
         steps = self._steps(begin_us, end_us)
         took_ms = {cause: round(shares[steps].sum() * _STEP_US / 1000) for cause, shares in self._by_cause.items()}
         longest = max(took_ms, key=took_ms.__getitem__)
-        words = (
+        message = (
             f"stalls cost {self.lost_us(begin_us, end_us) // 1000:,} of the {(end_us - begin_us) // 1000:,} ms "
             f"from {(begin_us - origin_us) / 1e6:.1f} s on"
         )
-        return f"{words} ({_CAUSES[longest]} {took_ms[longest]:,} ms)" if took_ms[longest] else words
+        return f"{message} ({_CAUSES[longest]} {took_ms[longest]:,} ms)" if took_ms[longest] else message
 
 
 def read_stalls(folder: Path) -> Stalls | None:

@@ -15,11 +15,11 @@ HOSTILE = "hostile"
 BUSY = "busy"
 
 
-def check_under_attack(operations: Sequence[Operation], faults: Sequence[Mapping[str, Any]], most_times: float) -> list[Check]:
+def check_under_attack(operations: Sequence[Operation], faults: Sequence[Mapping[str, Any]], max_ratio: float) -> list[Check]:
     """Compare the effects of the faults `hostile` (attacks) with those of the faults `busy` (the harmless program).
 
     Compares latency and elections if the run had both kinds, and checks the nodes' memory use if it was measured.
-    `faults`: the records of all faults, as in run.json. `most_times`: highest allowed ratio of the 99th percentile latencies.
+    `faults`: the records of all faults, as in run.json. `max_ratio`: highest allowed ratio of the 99th percentile latencies.
     """
     attacks, controls = ([f for f in faults if f["kind"] == kind and "elections" in f] for kind in (HOSTILE, BUSY))
     checks: list[Check] = []
@@ -30,9 +30,9 @@ def check_under_attack(operations: Sequence[Operation], faults: Sequence[Mapping
         checks = [
             Check(
                 "latency_under_attack",
-                attack_ms <= most_times * control_ms,
+                attack_ms <= max_ratio * control_ms,
                 f"99th percentile latency: {attack_ms:.1f} ms during the attack, {control_ms:.1f} ms while a harmless program "
-                f"used as much CPU time; allowed {most_times:g} times as much",
+                f"used as much CPU time; allowed {max_ratio:g} times as much",
                 min(len(attacked), len(normal)),
             ),
             Check(

@@ -187,9 +187,9 @@ def up(
     warn(result.warnings)
     rows = [(node.node, node.domain, "not running" if node.node in result.ended else node.http) for node in result.nodes]
     show(Grid(f"cluster {result.cluster} is up", ("node", "domain", "http"), rows))
-    liars = ", ".join(f"{node.node} ({node.lies})" for node in result.nodes if node.lies)
-    if liars:
-        say(f"Byzantine nodes: {liars}.")
+    byzantine_nodes = ", ".join(f"{node.node} ({node.lies})" for node in result.nodes if node.lies)
+    if byzantine_nodes:
+        say(f"Byzantine nodes: {byzantine_nodes}.")
     if result.machine == "ranking":
         url = next(node.http for node in result.nodes if node.node not in result.ended)
         say(f"Try:\n  curl -s {url}/v2/models/feed/infer -d '{json.dumps(EXAMPLE_REQUEST)}'")

@@ -26,7 +26,7 @@ def panel(live: Live) -> Group:
         head.append(f"   {words}", style="bold yellow")
     lines: list[Any] = [head]
     if live.load is not None:
-        lines.append(Text(f"          {live.load.words()}   cuts {live.cuts}"))
+        lines.append(Text(f"          {live.load.progress_text()}   cuts {live.cuts}"))
     if live.load_s:
         lines.append(ProgressBar(total=live.load_s + 8, completed=live.seconds, width=60))
     return Group(*lines)

@@ -121,7 +121,7 @@ def explore(
     campaign = campaigns.Campaign(request, seeds, first, minutes or 0.0, stop_after, complete, guided, tuple(known))
     try:
         with worker.start(request, seeds, jobs, engine) as running:
-            lines = output.beginning(campaign, running.words, fingerprint(request.modules()), native_choice.chosen())
+            lines = output.beginning(campaign, running.description, fingerprint(request.modules()), native_choice.chosen())
             say(lines, as_json)
             with seed_table(out, formats, lambda words: say([words], True)) as record, output.progress(console) as watch:
                 summary = campaigns.run(campaign, running, watch, record)

@@ -41,7 +41,7 @@ Command = Callable[..., Any]
 @dataclass(slots=True, frozen=True)
 class Asked:
     """What a command was asked to run. `beginning`: lines to print first. `facts`: test parameters, for the JSON output. `line`:
-    the command that replays a run, without the run's number. `one`: what a single run is called. `liars`: whether some node
+    the command that replays a run, without the run's number. `one`: what a single run is called. `byzantine`: whether some node
     should be Byzantine."""
 
     task: Task
@@ -49,7 +49,7 @@ class Asked:
     facts: dict[str, Any]
     line: str
     one: str
-    liars: bool
+    byzantine: bool
 
 
 def campaign_options(command: Command) -> Command:
@@ -230,11 +230,11 @@ def campaign(
             echo(f"{tally.wall_s:6.0f} s: {_figures(tally, asked.one)}", err=True)
 
     tally = campaigns.run(asked.task, most, (minutes or 0.0) * 60, jobs or cores(), stop_after, first, watch)
-    code = tally.exit_code(asked.liars)
+    code = tally.exit_code(asked.byzantine)
     say(_ending(tally, asked), as_json)
     if as_json:
         rows = [_row(asked, found) for found in tally.findings]
-        facts = {**asked.facts, **tally.as_json(), "findings": rows, "void": tally.void(asked.liars)}
+        facts = {**asked.facts, **tally.as_json(), "findings": rows, "void": tally.void(asked.byzantine)}
         echo(json.dumps({**facts, "exit_code": code}))
     sys.exit(code)
 
@@ -281,8 +281,8 @@ def _ending(tally: Tally, asked: Asked) -> Iterable[str]:
         yield f"FAILED: {counts}"
     elif tally.died:
         yield f"FAILED: a worker process died; nothing else failed in {tally.played:,} {asked.one}s"
-    elif tally.void(asked.liars):
-        yield f"VOID: nothing failed, but the runs prove nothing, because {'; '.join(tally.void(asked.liars))}"
+    elif tally.void(asked.byzantine):
+        yield f"VOID: nothing failed, but the runs prove nothing, because {'; '.join(tally.void(asked.byzantine))}"
     elif not tally.interrupted:
         yield f"GREEN: {tally.played:,} {asked.one}s: no conflicting commits, no honest node accused, progress in every run"
 
@@ -295,7 +295,7 @@ def run_one(asked: Asked, number: int, as_json: bool) -> NoReturn:
     tally = Tally()
     tally.add(played)
     # A single run need not contain a Byzantine message, or a commit before the links are healed.
-    code = replace(tally, lied=1, early=1).exit_code(asked.liars)
+    code = replace(tally, lied=1, early=1).exit_code(asked.byzantine)
     if as_json:
         counts = asdict(played.counts)
         row = {**_row(asked, played), "lied": played.lied, "evidence": played.evidence, **counts}

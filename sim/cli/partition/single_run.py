@@ -24,7 +24,7 @@ from sim.cli.partition.mutants import with_mutant_option
 from sim.cli.partition.output import fail, say
 from sim.explore.debug import language
 from sim.explore.debug.language import CommandError
-from sim.explore.replay import TracedRun, as_command, plan_in_words, plan_line, replay, replay_line, verdict_lines, write
+from sim.explore.replay import TracedRun, as_command, describe_plan, plan_line, replay, replay_line, verdict_lines, write
 from sim.explore.request import Request, check, check_plan
 from sim.explore.shrink import HarnessFailed, Neighbour, NotFailing, Reduction, Shrinker, Shrunk, nearest_passing, signature, size
 from sim.explore.summary import EXIT_CRASH, EXIT_OK, EXITS
@@ -136,10 +136,10 @@ def replay_(
 
 def _print_result(run: TracedRun, report: Path | None, as_json: bool) -> None:
     result = run.result
-    bites = ", ".join(f"{name} {count:,}" for name, count in result.bites.items() if count)
+    effects = ", ".join(f"{name} {count:,}" for name, count in result.bites.items() if count)
     lines = [
-        *plan_in_words(result.plan),
-        f"faults that took effect: {bites or 'none'}",
+        *describe_plan(result.plan),
+        f"faults that took effect: {effects or 'none'}",
         f"trace hash {result.trace_hash}; {len(run.trace.moments):,} events; {result.operations} operations, "
         f"{result.acknowledged} acknowledged; {result.messages:,} messages, {result.dropped:,} dropped",
         *verdict_lines(result),
@@ -170,13 +170,13 @@ def shrink(what: str, out: Path | None, budget: float, as_json: bool, **asked: A
         faults, parties, us, odd = size(step.plan)
         echo(
             f"{time.perf_counter() - began:6.1f} s, {step.tried:4} runs: {faults:2} faults, {parties:2} nodes and clients, "
-            f"{us / 1e6:6.3f} s, {odd:2} non-default settings: {step.words}",
+            f"{us / 1e6:6.3f} s, {odd:2} non-default settings: {step.description}",
             err=True,
         )
 
     with exit_on_error(as_json):
         plan, line = load_plan(what, request)
-        say([as_command(line, "shrink"), *plan_in_words(plan)], as_json)
+        say([as_command(line, "shrink"), *describe_plan(plan)], as_json)
         if out is not None:
             out.mkdir(parents=True, exist_ok=True)
         shrunk = Shrinker(request, budget, watch).shrink(plan)
@@ -195,9 +195,9 @@ def shrink(what: str, out: Path | None, budget: float, as_json: bool, **asked: A
         found = {
             **run.as_json(), "signature": list(signature(run.result)), "tried": shrunk.tried, "exhausted": shrunk.exhausted,
             "faults": len(run.result.plan.schedule), "faults_before": len(plan.schedule),
-            "steps": [step.words for step in shrunk.steps], "plan": json.loads(plans.dumps(run.result.plan)),
+            "steps": [step.description for step in shrunk.steps], "plan": json.loads(plans.dumps(run.result.plan)),
             "report": str(report), "nearest_passing": None if near is None else {
-                "words": near.words, "at": near.divergence.at, "common": near.divergence.common,
+                "words": near.description, "at": near.divergence.at, "common": near.divergence.common,
                 "differs": list(near.divergence.differs),
             },
         }  # fmt: skip
@@ -215,7 +215,7 @@ def _shrunk_lines(shrunk: Shrunk, result: RunResult, seconds: float) -> list[str
         f"faults {before[0]} -> {after[0]}; nodes and clients {before[1]} -> {after[1]}; virtual time "
         f"{original.at / 1e6:.3f} s -> {result.at / 1e6:.3f} s; operations {original.operations} -> "
         f"{result.operations}; non-default settings {before[3]} -> {after[3]}",
-        *plan_in_words(result.plan),
+        *describe_plan(result.plan),
         *verdict_lines(result),
         *(_neighbour_lines(near) if near else ["no passing plan was found that differs in only one point"]),
         f"trace hash {result.trace_hash}",
@@ -223,7 +223,7 @@ def _shrunk_lines(shrunk: Shrunk, result: RunResult, seconds: float) -> list[str
 
 
 def _neighbour_lines(near: Neighbour) -> list[str]:
-    return [f"nearest passing run: {near.words}", *divergence_lines(near.divergence)]
+    return [f"nearest passing run: {near.description}", *divergence_lines(near.divergence)]
 
 
 # ----------------------------------------------------------------------------------------------------------------- the debugger
@@ -265,7 +265,7 @@ def debug(what: str, commands: tuple[str, ...], as_json: bool, **asked: Any) -> 
     with exit_on_error(as_json):
         plan, line = load_plan(what, request)
         session = Session(request, plan)
-    say([as_command(line, "debug"), *plan_in_words(plan)], as_json)
+    say([as_command(line, "debug"), *describe_plan(plan)], as_json)
     try:
         if commands:
             _run_script(session, commands, as_json)

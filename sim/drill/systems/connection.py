@@ -26,8 +26,8 @@ _Calls = queue.SimpleQueue[Callable[["list[Any]"], None] | None]
 class CallFailed(Exception):
     """A call has raised an exception, or was abandoned."""
 
-    def __init__(self, words: str, refused: bool = False, sent: bool = True) -> None:
-        super().__init__(escape.one_line(words)[:300])
+    def __init__(self, message: str, refused: bool = False, sent: bool = True) -> None:
+        super().__init__(escape.one_line(message)[:300])
         self.refused = refused or not sent
         """It has certainly had no effect."""
         self.sent = sent

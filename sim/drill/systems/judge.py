@@ -35,7 +35,7 @@ RECENT_US: Final = 2_000_000
 _Result = Check | NotMade
 
 
-def judge(folder: Path, scenario: Scenario, say: Callable[[str], None] = lambda words: None) -> RunVerdict:
+def judge(folder: Path, scenario: Scenario, say: Callable[[str], None] = lambda message: None) -> RunVerdict:
     """Check the run in `folder`, write its verdict there and return it. Raises like `sim.drill.judge.judge`."""
     say("reading the history")
     run = own.read_run(folder)
@@ -121,14 +121,16 @@ def _check_keys(
 def _describe_loss(run: RecordedRun, acked: Mapping[str, Operation], read: Mapping[str, ReadBack], lost: set[str]) -> str:
     key = min(lost, key=lambda key: acked[key].invoke)
     at = acked[key].returned or 0
-    words = f"{len(lost):,} of {len(acked):,} acknowledged writes are lost. The first is {key}, acknowledged by {acked[key].node}"
+    message = (
+        f"{len(lost):,} of {len(acked):,} acknowledged writes are lost. The first is {key}, acknowledged by {acked[key].node}"
+    )
     events = [(cut.at_us, f"cut {number}") for number, cut in enumerate(run.cuts, 1)]
     events += [(fault["at_us"], fault["label"]) for fault in run.facts["faults"]]
     if later := [event for event in events if event[0] >= acked[key].invoke]:
-        words += f" {max(0, min(later)[0] - at) / 1000:,.0f} ms before {min(later)[1]}"
+        message += f" {max(0, min(later)[0] - at) / 1000:,.0f} ms before {min(later)[1]}"
     if wrong := {key: value for found in read.values() for key, value in found.wrong.items() if key in lost}:
-        words += f". {len(wrong):,} have a value that was not written: {min(wrong)} is {wrong[min(wrong)]!r}"
-    return words + ("" if run.facts["system"]["durable"] else ". This is a documented trade-off of these settings")
+        message += f". {len(wrong):,} have a value that was not written: {min(wrong)} is {wrong[min(wrong)]!r}"
+    return message + ("" if run.facts["system"]["durable"] else ". This is a documented trade-off of these settings")
 
 
 def _check_registers(run: RecordedRun, void: list[str]) -> _Result:

@@ -273,7 +273,7 @@ class SystemLoad:
         found.refused_found = [key for keys in _batches(self._refused) for key in await connection.read_many(keys)]
         found.complete, found.error, found.refuses = True, "", False
 
-    def words(self) -> str:
+    def progress_text(self) -> str:
         """Return the numbers of operations so far, in one line."""
         count = self._outcomes
         return (

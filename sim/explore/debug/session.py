@@ -15,7 +15,7 @@ from sim.explore.debug.paused_run import PausedRun
 from sim.explore.debug.views import EntryLog, numbers
 from sim.explore.replay import verdict_lines
 from sim.explore.request import Request
-from sim.report.facts import seconds, words
+from sim.report.facts import describe_moment, seconds
 from sim.virtual.plan import Plan
 from sim.virtual.trace import Moment
 
@@ -186,7 +186,7 @@ class Session:
         return Answer(lines or ["none"], {"events": rows})
 
     def _described(self, event: int) -> list[str]:
-        return [words(moment, sent_as(self._run, moment)) for moment in self._run.moments(event)]
+        return [describe_moment(moment, sent_as(self._run, moment)) for moment in self._run.moments(event)]
 
     def do_entry(self, index: int) -> Answer:
         story, versions = self._entries.story(index), self._entries.versions(index)
@@ -262,7 +262,7 @@ class Trigger:
             return False
         if condition.kind == LEADER:
             return moment.kind == "role" and moment.data["role"] == "leader"
-        return moment.kind == condition.kind and condition.text in words(moment, sent_as(self._run, moment))
+        return moment.kind == condition.kind and condition.text in describe_moment(moment, sent_as(self._run, moment))
 
 
 def sent_as(run: PausedRun, moment: Moment) -> dict[str, object] | None:

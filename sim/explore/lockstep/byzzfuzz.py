@@ -273,18 +273,18 @@ Cut = tuple[tuple[int, ...], tuple[bool, ...]]
 
 @dataclass(slots=True, frozen=True)
 class Case:
-    """The test that a seed determines. `liar`: the Byzantine node. `lies`: which of its messages are changed. `cuts`: round ->
-    the faulty links in it."""
+    """The test that a seed determines. `byzantine`: the Byzantine node. `lies`: which of its messages are changed. `cuts`: round
+    -> the faulty links in it."""
 
     seed: int
-    liar: NodeId
+    byzantine: NodeId
     lies: tuple[Lie, ...]
     cuts: dict[int, Cut]
 
-    def words(self, members: tuple[NodeId, ...]) -> list[str]:
+    def describe(self, members: tuple[NodeId, ...]) -> list[str]:
         """Returns a description, one line per fault."""
         descriptions = [
-            f"round {lie.round}: {self.liar} sends changed messages to {' '.join(lie.receivers)}"
+            f"round {lie.round}: {self.byzantine} sends changed messages to {' '.join(lie.receivers)}"
             for lie in sorted(self.lies, key=lambda lie: lie.round)
         ]
         for round, (sides, hears) in sorted(self.cuts.items()):
@@ -322,11 +322,11 @@ class Shape:
             )
         rng = random.Random(f"byzzfuzz/{self.scope}/{self.nodes}/{self.rounds}/{seed}")
         members = node_names(self.nodes)
-        liar = rng.choice(members)
-        others = [node for node in members if node != liar]
+        byzantine = rng.choice(members)
+        others = [node for node in members if node != byzantine]
         rounds = range(1, self.rounds + 1)
         schedule = Schedule.forced(self.committee(), [])
-        led = [round for round in rounds if schedule.leader(round) == liar]
+        led = [round for round in rounds if schedule.leader(round) == byzantine]
         lies = tuple(
             Lie(
                 # A Byzantine node has most influence in the rounds that it leads.
@@ -352,7 +352,7 @@ class Shape:
                 sides = tuple(rng.randrange(2) for _ in members)
                 hears = tuple(how == 2 or rng.random() < 0.5 for _ in members)
             cuts[rng.choice(before if before and rng.random() < 0.5 else rounds)] = sides, hears
-        return Case(seed, liar, lies, cuts)
+        return Case(seed, byzantine, lies, cuts)
 
 
 class Player:
@@ -369,12 +369,12 @@ class Player:
     def play(self, number: int, log_line: Callable[[str], None] | None = None) -> LockstepResult:
         """Run the test of a seed and return its result. `log_line` is called with each line of its log. Raises ScenarioError."""
         case = self.shape.case(number)
-        liar = self._fuzz(case)
+        fuzz = self._fuzz(case)
         hears = {round: heard for round, (_, heard) in case.cuts.items()}
         whole: Cut = ((0,) * self.shape.nodes, ())
 
         def script(run: Lockstep) -> None:
-            descriptions = case.words(self.committee.members)
+            descriptions = case.describe(self.committee.members)
             for round in range(1, self.shape.rounds + 1):
                 if log_line is not None:
                     log_line(
@@ -384,20 +384,20 @@ class Player:
                 run.step(partitioned(sides, round, hears), [(round % self.shape.nodes, b"round %d" % round)])
 
         def instances() -> list[Instance]:
-            return [self._instance(case, place, liar) for place in range(self.shape.nodes)]
+            return [self._instance(case, place, fuzz) for place in range(self.shape.nodes)]
 
         played, _ = run_script(number, instances, script, self._settle, log_line)
-        played.lied = liar.lies > 0
+        played.lied = fuzz.lies > 0
         return played
 
     def _fuzz(self, case: Case) -> Fuzz:
         rng = random.Random(f"liar/{case.seed}")
-        own = ByzantineContext(case.liar, self.committee, self._notary.keyring(case.liar), rng, PACE)
+        own = ByzantineContext(case.byzantine, self.committee, self._notary.keyring(case.byzantine), rng, PACE)
         return Fuzz(own, self.shape.scope, case.lies)
 
-    def _instance(self, case: Case, place: int, liar: Fuzz) -> Instance:
+    def _instance(self, case: Case, place: int, fuzz: Fuzz) -> Instance:
         node = self.committee.members[place]
         rng = random.Random(f"{case.seed}/{place}")
         core = self._make(node, self.committee, self._notary.keyring(node), rng, PACE, self._schedule)
-        lies = node == case.liar
-        return Instance(place, node, core, lies, liar if lies else None)
+        lies = node == case.byzantine
+        return Instance(place, node, core, lies, fuzz if lies else None)

@@ -128,18 +128,19 @@ class Tally:
         self.found += other.found
         self.findings += other.findings[: KEPT - len(self.findings)]
 
-    def void(self, liars: bool) -> list[str]:
-        """Returns the reasons why these runs prove nothing, if there are any. `liars`: whether some node should be Byzantine."""
+    def void(self, byzantine: bool) -> list[str]:
+        """Returns the reasons why these runs prove nothing, if there are any. `byzantine`: whether some node should be
+        Byzantine."""
         if not self.played:
             return ["no run was made"]
         reasons = []
-        if liars and not self.lied:
+        if byzantine and not self.lied:
             reasons.append("no node ever sent a Byzantine message")
         if not self.early:
             reasons.append("nothing was ever committed before the links were healed")
         return reasons
 
-    def exit_code(self, liars: bool) -> int:
+    def exit_code(self, byzantine: bool) -> int:
         """Returns the exit code, as for `ridethrough partition explore`."""
         if set(self.found) - {CRASH, TERMINATION}:
             return EXIT_VIOLATION
@@ -149,7 +150,7 @@ class Tally:
             return EXIT_CRASH
         if self.interrupted:
             return EXIT_INTERRUPTED
-        return EXIT_VOID if self.void(liars) else EXIT_OK
+        return EXIT_VOID if self.void(byzantine) else EXIT_OK
 
     def as_json(self) -> dict[str, Any]:
         return {

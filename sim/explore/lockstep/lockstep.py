@@ -95,13 +95,14 @@ class CheckFailed(Exception):
 
 @dataclass(slots=True)
 class Instance:
-    """A running core. `liar`: the node is Byzantine, so its log is not compared with others. `strategy` changes the messages
-    between the core and the other nodes. If it is None, they stay as they are. `clock`: the core's time in microseconds."""
+    """A running core. `is_byzantine`: the node is Byzantine, so its log is not compared with others. `strategy` changes the
+    messages between the core and the other nodes. If it is None, they stay as they are. `clock`: the core's time in
+    microseconds."""
 
     number: int
     node: NodeId
     core: Core
-    liar: bool
+    is_byzantine: bool
     strategy: Strategy | None = None
     out: Out = field(default_factory=Out)
     clock: int = 0
@@ -205,7 +206,7 @@ class Lockstep:
     def settle(self, rounds: int, payload: bytes = b"afterwards") -> None:
         """Heal all links, propose a new request on every honest node, and run until every honest node has committed all of these
         requests. Raises CheckFailed if this takes more than `rounds` rounds beyond the highest current round."""
-        honest = [one for one in self.instances if not one.liar]
+        honest = [one for one in self.instances if not one.is_byzantine]
         self.counts.early = max((len(one.log) for one in honest), default=0)
         began = max(one.round for one in self.instances)
         self.now = 1 << 60
@@ -242,13 +243,13 @@ class Lockstep:
 
     def blame(self) -> set[tuple[NodeId, int, str]]:
         """Returns (node, round, kind) of all evidence that honest nodes hold. Raises CheckFailed if it names an honest node."""
-        liars = {one.node for one in self.instances if one.liar}
+        byzantine = {one.node for one in self.instances if one.is_byzantine}
         found = set()
         for one in self.instances:
-            if one.liar:
+            if one.is_byzantine:
                 continue
             for item in one.core.observe().facts["evidence"]:
-                if item["node"] not in liars:
+                if item["node"] not in byzantine:
                     raise CheckFailed("blame", f"{one.node} holds evidence against {item['node']}: {item}")
                 found.add((item["node"], item["round"], item["kind"]))
         return found
@@ -307,7 +308,9 @@ class Lockstep:
                     TERMINATION, f"the nodes never stop sending messages; the last one is {message} to {target.node}"
                 )
             if self.log_line is not None:
-                self.log_line(f"    {_name(source, self._by_node)} -> {_name(target, self._by_node)}: {_words(message)}")
+                self.log_line(
+                    f"    {_name(source, self._by_node)} -> {_name(target, self._by_node)}: {_describe_message(message)}"
+                )
             if target.strategy is not None:
                 heard = target.strategy.hear(source.node, message, target.clock)
                 for sender, changed in heard:
@@ -392,7 +395,7 @@ class Lockstep:
             instance.log.append(entry)
             if self.log_line is not None:
                 self.log_line(f"    {_name(instance, self._by_node)} commits {index}: {entry_payload(entry)!r}")
-            if instance.liar:
+            if instance.is_byzantine:
                 continue
             first, node = self._log.setdefault(index, (entry, instance.node))
             if first != entry:
@@ -461,7 +464,7 @@ def _name(instance: Instance, of: dict[NodeId, list[Instance]]) -> str:
     return instance.node + "'" * of[instance.node].index(instance)
 
 
-def _words(message: Any) -> str:
+def _describe_message(message: Any) -> str:
     """A short description of a message, for the log."""
     kind = type(message)
     if kind is Proposal:

@@ -74,7 +74,7 @@ class Player:
         def script(run: Lockstep) -> None:
             for place, plan in enumerate(plans, 1):
                 if log_line is not None:
-                    log_line(f"round {place}: {self.words(plan)}")
+                    log_line(f"round {place}: {self.describe(plan)}")
                 # Each copy gets its own payload, so that their blocks differ.
                 payloads = [(copy, b"round %d at %d" % (place, copy)) for copy in self._copies(plan.leader)]
                 run.step(partitioned(plan.sides, place, hears), payloads)
@@ -89,7 +89,7 @@ class Player:
                 played.text = f"a node holds evidence of equivocation that did not happen: {sorted(invented)}"
         return played
 
-    def words(self, plan: RoundPlan) -> str:
+    def describe(self, plan: RoundPlan) -> str:
         """Returns a description of a round, such as `{n1 n2 | n3 n4 n1'}, led by n1; no votes reach n3`."""
         names = [self.name(instance) for instance in range(self.space.instances)]
         sides = " | ".join(

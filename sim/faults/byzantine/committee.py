@@ -14,14 +14,14 @@ CLUSTER: Final = "virtual"
 EPOCH: Final = 1
 
 
-def liars(nodes: int) -> int:
+def max_byzantine(nodes: int) -> int:
     """r = (n - 1) // 3, the number of Byzantine nodes that n nodes tolerate."""
     return (nodes - 1) // 3
 
 
 def quorum(nodes: int) -> int:
     """q = (n + r) // 2 + 1, the number of nodes in a quorum."""
-    return (nodes + liars(nodes)) // 2 + 1
+    return (nodes + max_byzantine(nodes)) // 2 + 1
 
 
 def budget(nodes: int) -> int:
@@ -33,7 +33,7 @@ def budget(nodes: int) -> int:
 def committee(members: Sequence[NodeId], tolerated: tuple[int, int] | None = None) -> Committee:
     """Returns the committee of a simulated run. `tolerated`: (how many members may fail, how many of these may be Byzantine);
     None: as many as this number of members allows. Raises consensus.bft.committee.CommitteeError."""
-    stop, lie = tolerated or (budget(len(members)), liars(len(members)))
+    stop, lie = tolerated or (budget(len(members)), max_byzantine(len(members)))
     return Committee(CLUSTER, EPOCH, tuple(members), stop, lie)
 
 

@@ -43,19 +43,19 @@ def parse(text: str, nodes: Sequence[NodeId]) -> dict[NodeId, str]:
     return found
 
 
-def check(liars: Mapping[NodeId, str], nodes: Sequence[NodeId], lie: int | None) -> None:
+def check(byzantine: Mapping[NodeId, str], nodes: Sequence[NodeId], lie: int | None) -> None:
     """Check that these nodes may be Byzantine. `lie`: how many Byzantine nodes the cluster tolerates; None for Raft, which
     tolerates none. Raises ByzantineSetupError."""
-    if not liars:
+    if not byzantine:
         return
     if lie is None:
         raise ByzantineSetupError("Raft does not tolerate Byzantine nodes; use --protocol bft")
-    for node, strategy in liars.items():
+    for node, strategy in byzantine.items():
         if node not in nodes:
             raise ByzantineSetupError(f"there is no node {node!r}; there are: {', '.join(nodes)}")
         strategy_name(strategy)
-    if len(liars) > lie:
+    if len(byzantine) > lie:
         raise ByzantineSetupError(
-            f"{len(liars)} Byzantine nodes ({', '.join(liars)}) among {len(nodes)}: this cluster tolerates {lie}. A cluster of "
-            f"3f + 1 nodes tolerates f; one of n nodes that also works with only n - s of them tolerates n - 2s - 1"
+            f"{len(byzantine)} Byzantine nodes ({', '.join(byzantine)}) among {len(nodes)}: this cluster tolerates {lie}. "
+            f"A cluster of 3f + 1 nodes tolerates f; one of n nodes that also works with only n - s of them tolerates n - 2s - 1"
         )

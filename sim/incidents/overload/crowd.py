@@ -45,7 +45,7 @@ class Second:
 
     asked: int = 0
     in_time: int = 0
-    """How many of these were answered before the user's patience ended, counted from the first attempt."""
+    """How many of these were answered within the user's timeout, counted from the first attempt."""
     sent: int = 0
     """How many requests were sent in this second, including retries."""
 
@@ -170,16 +170,16 @@ class Crowd:
         if lit:
             self._number += 1
             self._attempts[self._number] = request, self._now
-            query = Query(self._number, int(Consistency.ANY), 0, users.patience, b"ranking")
+            query = Query(self._number, int(Consistency.ANY), 0, users.timeout_us, b"ranking")
             self._schedule(self._now + HOP_US, self._receive_request, (self._nodes[rng.choice(lit)], query))
-        self._schedule(self._now + users.patience, self._send_request, about)
+        self._schedule(self._now + users.timeout_us, self._send_request, about)
 
     def _receive_answer(self, message: Any) -> None:
         request, asked = self._attempts.pop(message.request)
-        if type(message) is not Answer or request.answered or self._now > asked + self.users.patience:
+        if type(message) is not Answer or request.answered or self._now > asked + self.users.timeout_us:
             return
         request.answered = True
-        if self._now <= request.began + self.users.patience:
+        if self._now <= request.began + self.users.timeout_us:
             self.seconds[request.began // MILLION].in_time += 1
 
     # Nodes

@@ -146,7 +146,7 @@ class Cluster(ClusterFolder):
         return Signing(self.lie, hash=hash) if self.protocol == BFT else None
 
     @property
-    def liars(self) -> dict[str, str]:
+    def byzantine(self) -> dict[str, str]:
         """Byzantine node -> how it misbehaves."""
         return {place.id: place.lies for place in self.nodes if place.lies}
 
@@ -293,7 +293,7 @@ def _contradictions(cluster: Cluster) -> list[str]:
         needed = "64 hexadecimal digits" if bft else f"none, with the protocol {cluster.protocol}"
         found.append(f"nodes: the key of {', '.join(wrong_keys)} must be {needed}")
     try:
-        naming.check(cluster.liars, names, cluster.lie if bft else None)
+        naming.check(cluster.byzantine, names, cluster.lie if bft else None)
         if bft:
             cluster.committee()
         elif cluster.stop or cluster.lie:
@@ -318,7 +318,7 @@ def create(
     protocol: str = RAFT,
     stop: int | None = None,
     lie: int | None = None,
-    liars: Mapping[str, str] | None = None,
+    byzantine: Mapping[str, str] | None = None,
     founders: int = 0,
     witnesses: int = 0,
 ) -> Cluster:
@@ -328,14 +328,14 @@ def create(
     `base_port`: first of the consecutive ports to use; None finds free ones. `settings`: tables that are added to every node's
     configuration. `network`: how the nodes are connected, `relay` (through `sim.local.network.relay`) or `namespaces` (network
     namespaces of Linux). `stop`, `lie`: how many nodes of a BFT cluster may fail in total, and how many of those may be
-    Byzantine. `sim.scenario.scenario.committee_counts` describes the defaults. `liars`: Byzantine node -> how it misbehaves (a
-    strategy of `sim.faults.byzantine`). `founders`: Raft only, how many of the nodes are members at first; 0: all. `witnesses`:
-    Raft only, how many of the nodes vote and store the log but do not apply it; these are the last ones.
+    Byzantine. `sim.scenario.scenario.committee_counts` describes the defaults. `byzantine`: Byzantine node -> how it misbehaves
+    (a strategy of `sim.faults.byzantine`). `founders`: Raft only, how many of the nodes are members at first; 0: all.
+    `witnesses`: Raft only, how many of the nodes vote and store the log but do not apply it; these are the last ones.
 
     The folder is created completely or not at all. Raises ClusterError if it exists and is not empty, if a number is invalid, if
     a port is in use, or if the node's configuration rejects a setting.
     """
-    stop, lie = check_options(nodes, domains, machine, protocol, stop, lie, liars or {}, witnesses)
+    stop, lie = check_options(nodes, domains, machine, protocol, stop, lie, byzantine or {}, witnesses)
     if network not in NETWORKS:
         raise ClusterError(f"unknown network {network!r}; there are: {', '.join(NETWORKS)}")
     tables = with_model(with_hash(settings or {}), machine, protocol)
@@ -344,7 +344,7 @@ def create(
     with all_or_nothing(folder) as unfinished:
         files = ClusterFolder(unfinished, certificates.new_cluster_id())
         places, links = _assign(deal(nodes, domains), base)
-        places = _with_liars(places, liars or {}, lie if protocol == BFT else None)
+        places = _with_byzantine(places, byzantine or {}, lie if protocol == BFT else None)
         places = tuple(dataclasses.replace(place, witness=number >= nodes - witnesses) for number, place in enumerate(places))
         if protocol == BFT:
             places = tuple(dataclasses.replace(place, key=files.create_signing_key(place.id)) for place in places)
@@ -360,14 +360,14 @@ def create(
 
 
 def check_options(
-    nodes: int, domains: int, machine: str, protocol: str, stop: int | None, lie: int | None, liars: Mapping[str, str],
+    nodes: int, domains: int, machine: str, protocol: str, stop: int | None, lie: int | None, byzantine: Mapping[str, str],
     witnesses: int,
 ) -> tuple[int, int]:  # fmt: skip
     """Check these arguments of `create`. Returns `stop` and `lie` with their defaults. Raises ClusterError."""
     _check_shape(nodes, domains)
     check_names(protocol, machine, nodes)
     stop, lie = _fault_limits(nodes, protocol, stop, lie)
-    _check_liars(liars, list(deal(nodes, domains)), lie if protocol == BFT else None)
+    _check_byzantine(byzantine, list(deal(nodes, domains)), lie if protocol == BFT else None)
     if witnesses and (protocol != RAFT or witnesses > max_witnesses(nodes)):
         most = max_witnesses(nodes)
         raise ClusterError(f"at most {most} of {nodes} nodes can be witnesses, and only with the protocol {RAFT}")
@@ -436,26 +436,26 @@ def move_ports(folder: Path, base_port: int | None = None) -> Cluster:
     return load(folder)
 
 
-def set_liars(folder: Path, liars: Mapping[str, str]) -> Cluster:
+def set_byzantine(folder: Path, byzantine: Mapping[str, str]) -> Cluster:
     """Make these nodes of a stopped cluster Byzantine, with the given strategies, and all others honest. Returns the cluster.
     Raises ClusterError."""
     cluster = load(folder)
-    places = _with_liars(cluster.nodes, liars, cluster.lie if cluster.protocol == BFT else None)
+    places = _with_byzantine(cluster.nodes, byzantine, cluster.lie if cluster.protocol == BFT else None)
     if places != cluster.nodes:
         write_configs(dataclasses.replace(cluster, nodes=places))
     return load(folder)
 
 
-def _check_liars(liars: Mapping[str, str], nodes: list[str], lie: int | None) -> None:
+def _check_byzantine(byzantine: Mapping[str, str], nodes: list[str], lie: int | None) -> None:
     try:
-        naming.check(liars, nodes, lie)
+        naming.check(byzantine, nodes, lie)
     except ByzantineSetupError as error:
         raise ClusterError(str(error)) from None
 
 
-def _with_liars(places: tuple[Place, ...], liars: Mapping[str, str], lie: int | None) -> tuple[Place, ...]:
-    _check_liars(liars, [place.id for place in places], lie)
-    return tuple(dataclasses.replace(place, lies=liars.get(place.id, "")) for place in places)
+def _with_byzantine(places: tuple[Place, ...], byzantine: Mapping[str, str], lie: int | None) -> tuple[Place, ...]:
+    _check_byzantine(byzantine, [place.id for place in places], lie)
+    return tuple(dataclasses.replace(place, lies=byzantine.get(place.id, "")) for place in places)
 
 
 def write_configs(cluster: Cluster) -> None:

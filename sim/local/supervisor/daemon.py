@@ -133,26 +133,26 @@ def plain(value: Any) -> Any:
 
 
 class RealDisks:
-    """Implements `sim.local.power_loss.Disks` for real nodes. Their disk layer records in the folder `platter` which data is
+    """Implements `sim.local.power_loss.Disks` for real nodes. Their disk layer records in the folder `marks_folder` which data is
     durable."""
 
-    def arm_trap(self, platter: Path) -> None:
+    def arm_trap(self, marks_folder: Path) -> None:
         """Make the node wait between its next write and the following fsync."""
-        power_loss.arm_trap(platter)
+        power_loss.arm_trap(marks_folder)
 
-    def hang(self, platter: Path, on: bool) -> None:
+    def hang(self, marks_folder: Path, on: bool) -> None:
         """With `on`, make every fsync of the node hang. Without, let them return again."""
-        power_loss.hang(platter, on)
+        power_loss.hang(marks_folder, on)
 
-    def is_held(self, platter: Path) -> bool:
+    def is_held(self, marks_folder: Path) -> bool:
         """Return whether the node is now waiting between a write and its fsync."""
-        return power_loss.trap_state(platter) == "holding"
+        return power_loss.trap_state(marks_folder) == "holding"
 
-    def cut_power(self, data: Path, platter: Path, rng: random.Random, sure: bool) -> dict[str, Any]:
+    def cut_power(self, data: Path, marks_folder: Path, rng: random.Random, sure: bool) -> dict[str, Any]:
         """Drop or corrupt what is not durable in the folder `data`. With `sure`, some of it is certainly lost. Returns counts of
         what was lost."""
         fates = power_loss.LOST if sure else power_loss.FATES
-        counted = plain(power_loss.cut_power(data, platter, rng, fates))
+        counted = plain(power_loss.cut_power(data, marks_folder, rng, fates))
         assert isinstance(counted, dict)
         return counted
 

@@ -18,7 +18,7 @@ for (const r of run.logs) if (r[0] >= 0) logs[r[0]].push({ at: r[1], last: r[2],
 const disks = run.disks.map((r) => ({ kind: "disk", node: r[0], at: r[1] - r[2], end: r[1], took: r[2], sync: r[3] === 1, text: r[4] }));
 const points = run.points.map((r) => ({ kind: "point", at: r[0], what: nameOf(r[1]), node: r[2], name: r[3], text: r[4], fault: r[5] }));
 const faults = run.faults.map((r) => ({
-  kind: "fault", number: r[0], name: r[1], text: r[2], at: r[3], end: r[4], bites: r[5], happened: r[6] === 1, row: r[7],
+  kind: "fault", number: r[0], name: r[1], text: r[2], at: r[3], end: r[4], effects: r[5], happened: r[6] === 1, row: r[7],
 }));
 const phases = run.phases.map((r) => ({ kind: "phase", at: r[0], end: r[1], name: r[2], text: r[3] }));
 const power = run.power.map((r) => ({ kind: "power", domain: r[0], at: r[1], end: r[2], whole: r[3] === 1 }));
@@ -70,7 +70,7 @@ function tell(item) {
     case "pause": return `${nodeName(item.node)} paused\nfrom ${when} for ${lasting(item.end - item.at)}`;
     case "disk": return `${nodeName(item.node)} ${item.sync ? `fsync, ${lasting(item.took)}, durable at ${seconds(item.end)}` : "write at " + when}${item.text ? "\n" + item.text : ""}`;
     case "point": return `${item.node >= 0 ? nodeName(item.node) + " " : ""}${item.what === "boot" || item.what === "bite" ? "" : item.what + " "}${item.name}\nat ${when}${item.text ? "\n" + item.text : ""}`;
-    case "fault": return `fault #${item.number} ${item.name}\n${item.text}\n${item.happened ? `took effect ${item.bites.toLocaleString("en")} times` : "scheduled, never began"}`;
+    case "fault": return `fault #${item.number} ${item.name}\n${item.text}\n${item.happened ? `took effect ${item.effects.toLocaleString("en")} times` : "scheduled, never began"}`;
     case "phase": return `phase ${item.name}\nfrom ${when} for ${lasting(item.end - item.at)}${item.text ? "\n" + item.text : ""}`;
     case "power": return `${run.domains[item.domain]}: ${item.whole ? "no power" : "some nodes without power"}\nfrom ${when} for ${lasting(item.end - item.at)}`;
     case "op": {

@@ -101,14 +101,14 @@ function paintFaults(g, row) {
   for (const f of faults) {
     if (f.at > view.b) continue;
     const y = row.y + f.row * 18, next = faults.find((o) => o.row === f.row && o.at > f.at);
-    const most = next ? xOf(next.at) - 4 : view.width, label = `#${f.number} ${f.name}${f.bites ? "" : " (no effect)"}`;
+    const most = next ? xOf(next.at) - 4 : view.width, label = `#${f.number} ${f.name}${f.effects ? "" : " (no effect)"}`;
     const x = xOf(f.at), right = Math.max(xOf(f.end), x + 2), from = Math.max(x, GUTTER);
     const w = g.measureText(label).width;
     if (right < GUTTER) continue;
-    g.globalAlpha = f.bites ? 0.5 : 0.16;
+    g.globalAlpha = f.effects ? 0.5 : 0.16;
     g.fillStyle = colour.fault; g.fillRect(x, y, right - x, 14);
     g.globalAlpha = 1;
-    if (!f.bites) { g.strokeStyle = colour.fault; g.setLineDash([3, 2]); g.lineWidth = 1; g.strokeRect(x + 0.5, y + 0.5, right - x - 1, 13); g.setLineDash([]); }
+    if (!f.effects) { g.strokeStyle = colour.fault; g.setLineDash([3, 2]); g.lineWidth = 1; g.strokeRect(x + 0.5, y + 0.5, right - x - 1, 13); g.setLineDash([]); }
     // If a bar is too short for its name, the name is written beside it.
     const inside = right - from > w + 8;
     fit(g, label, inside ? from + 4 : Math.max(right, GUTTER) + 3, y + 11, inside ? w + 2 : most - right - 4, inside ? colour["fault-ink"] : colour.ink);

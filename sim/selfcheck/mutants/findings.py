@@ -75,7 +75,7 @@ class Finding:
     """If no seed caught the mutant: the scope in which `ridethrough partition exhaust` found a violation."""
     test: str = ""
     """The unit test that fails because of the mutant, if no run shows anything."""
-    words: str = ""
+    message: str = ""
     """Mutants of the test harness: on how many seeds the expected effect showed, without and with the mutant. Mutants that ran as
     real nodes: what the probe that attacked them reported."""
 
@@ -137,7 +137,7 @@ class Finding:
             "stuck": self.stuck,
             "odd": dict(self.odd),
             "focus": self.mutant.focus,
-            "words": self.words,
+            "words": self.message,
             "test": self.test,
             "example": self.example,
             "replay": self.replay,
@@ -204,10 +204,10 @@ def line(what: Finding | Control) -> str:
     low, high = what.interval
     verdict = what.verdict.upper() if what.verdict == NOT_CAUGHT else what.verdict
     if what.mutant.family == LOCAL:
-        return f"{what.mutant.name:34} {verdict:10} {what.mutant.probe}: {what.words or 'all is well'}"
+        return f"{what.mutant.name:34} {verdict:10} {what.mutant.probe}: {what.message or 'all is well'}"
     text = f"{what.mutant.name:34} {verdict:10} {what.detections:4} of {what.seeds:4} seeds"
     if what.mutant.family == HARNESS:
-        return f"{text}  {what.words}{_remarks(what)}"
+        return f"{text}  {what.message}{_remarks(what)}"
     text += f"  {what.per_1000:6.0f} per 1,000 [{low:.0f}, {high:.0f}]"
     if what.first_after is not None:
         mean, least, most = until_first(what.detections, what.seeds)
@@ -220,16 +220,16 @@ def _by(finding: Finding) -> str:
 
 
 def _remarks(finding: Finding) -> str:
-    words = []
+    remarks = []
     if finding.crashes:
-        words.append(f"{finding.crashes} crashed only")
+        remarks.append(f"{finding.crashes} crashed only")
     if finding.hangs:
-        words.append(f"{finding.hangs} did not end")
+        remarks.append(f"{finding.hangs} did not end")
     if finding.stuck:
-        words.append(f"{finding.stuck} stuck")
-    words += [f"{count} {name}" for name, count in finding.odd.items()]
+        remarks.append(f"{finding.stuck} stuck")
+    remarks += [f"{count} {name}" for name, count in finding.odd.items()]
     late = "; its time was up" if finding.truncated and finding.mutant.family == CORE else ""
-    return late + (f"  (not counted: {', '.join(words)})" if words else "")
+    return late + (f"  (not counted: {', '.join(remarks)})" if remarks else "")
 
 
 def text(table: Table) -> list[str]:
@@ -251,14 +251,14 @@ def summary(table: Table) -> list[str]:
         f"{caught} of {len(table.findings)} mutants caught on {seeds:,} {unit}; control: "
         f"{sum(control.seeds for control in table.controls):,} {unit}, {red or 'none'} red; {table.seconds:.0f} s"
     ]
-    for verdict, words in (
+    for verdict, message in (
         (CRASHES, "no check reports them, but a node crashes"),
         (HANGS, "no check reports them, but a node hangs"),
         (TESTED, "no run shows them, but a unit test fails"),
         (NOT_CAUGHT, "NOT CAUGHT"),
     ):
         if names := [finding.mutant.name for finding in table.findings if finding.verdict == verdict]:
-            lines.append(f"{words}: {', '.join(names)}")
+            lines.append(f"{message}: {', '.join(names)}")
     return lines
 
 
@@ -300,8 +300,8 @@ def markdown(table: Table) -> list[str]:
     lines += ["", "| mutant of the harness | ability that it loses | which check fails |", "|---|---|---|"]
     for finding in table.findings:
         if finding.mutant.family == HARNESS:
-            words = ("" if finding.caught else "**not caught**: ") + _prose(finding.words)
-            lines.append(_row(finding.mutant, words))
+            message = ("" if finding.caught else "**not caught**: ") + _prose(finding.message)
+            lines.append(_row(finding.mutant, message))
     lines += ["", "| focus | what it is | control |", "|---|---|---|"]
     known = focuses(table.protocol)
     for control in sorted(table.controls, key=lambda item: item.focus):
@@ -317,8 +317,8 @@ def _of_probes(table: Table) -> list[str]:
     lines = ["| mutant | what is removed | stands for | probe | what it says |", "|---|---|---|---|---|"]
     for finding in table.findings:
         mutant = finding.mutant
-        words = (("" if finding.caught else "**not caught** ") + _prose(finding.words)).rstrip()
-        lines.append(_row(mutant, _prose(mutant.bug), _code(mutant.probe), words))
+        message = (("" if finding.caught else "**not caught** ") + _prose(finding.message)).rstrip()
+        lines.append(_row(mutant, _prose(mutant.bug), _code(mutant.probe), message))
     return lines
 
 

@@ -253,7 +253,7 @@ class Results:
                     lines += show(fate.mutant).splitlines()
         counts = ", ".join(f"{count} {result}" for result, count in self.counts.items())
         seconds = sum(fate.cpu_s for fate in self.fates)
-        red = [f"control: RED: {words}" for words in self.control.red[:3]]
+        red = [f"control: RED: {message}" for message in self.control.red[:3]]
         if self.missing:
             red.append(f"control: {self.missing} runs took too long, so no mutant was tested with them")
         return [*lines, "", *red, f"{len(self.fates)} random mutants: {counts}; {seconds:.0f} s of CPU time"]
@@ -274,12 +274,12 @@ def line(fate: Fate) -> str:
     """Returns a line with the result of a mutant."""
     change = random_change(fate.mutant.name)
     if fate.result == CAUGHT:
-        words = f"by {fate.by}, after {fate.runs} runs"
+        message = f"by {fate.by}, after {fate.runs} runs"
     elif fate.result == TESTED:
-        words = f"{fate.by}; {fate.different} of {fate.runs} runs differ"
+        message = f"{fate.by}; {fate.different} of {fate.runs} runs differ"
     elif fate.result == NOT_RUN:
-        words = "in all runs"
+        message = "in all runs"
     else:
-        words = f"{fate.different} of {fate.runs} runs differ; evaluated in {fate.evaluated}"
+        message = f"{fate.different} of {fate.runs} runs differ; evaluated in {fate.evaluated}"
     late = "; its time was up" if fate.truncated else ""
-    return f"{fate.mutant.name:20} {fate.result:15} {words}{late}; {fate.cpu_s:.1f} s  {change.file}:{change.line}"
+    return f"{fate.mutant.name:20} {fate.result:15} {message}{late}; {fate.cpu_s:.1f} s  {change.file}:{change.line}"

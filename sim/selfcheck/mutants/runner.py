@@ -229,7 +229,7 @@ def by_lost_ability(finding: Finding, terms: Terms) -> None:
         "caught": f"{mutant.witness} is caught",
         "by": f"{mutant.label} detects {mutant.witness}",
     }[mutant.check]
-    finding.words = f"{what}: on {sum(intact)} of {len(intact)} seeds, with the mutant on {sum(mutated)}"
+    finding.message = f"{what}: on {sum(intact)} of {len(intact)} seeds, with the mutant on {sum(mutated)}"
     if finding.caught:
         failed = {"bite": "void: no fault had an effect", "caught": "mutation table", "by": "mutation table: oracle"}
         finding.by[failed[mutant.check]] += len(lost)
@@ -257,7 +257,7 @@ def by_probe(finding: Finding, terms: Terms) -> None:
     mutant, finding.seeds = finding.mutant, 1
     mutate([mutant])  # a mutant that no longer fits the source would look like a node that does not start
     said = attack(mutant.probe, [mutant.name])
-    finding.words = said["objection"] or said["error"]
+    finding.message = said["objection"] or said["error"]
     if said["objection"]:
         finding.caught, finding.detections = True, 1
         finding.by[mutant.probe] += 1
@@ -267,8 +267,8 @@ def by_probe(finding: Finding, terms: Terms) -> None:
 
 def _probe_control(probe: str) -> Control:
     said = attack(probe, [])
-    words = said["objection"] or said["error"]
-    return Control(probe, 1, "attack", [words] if words else [])
+    message = said["objection"] or said["error"]
+    return Control(probe, 1, "attack", [message] if message else [])
 
 
 def attack(probe: str, mutants: Sequence[str]) -> dict[str, Any]:

@@ -122,7 +122,7 @@ async def client_with_many_connections(target: Target) -> str:
 
 async def frames_of_empty_maps(target: Target) -> str:
     """Rejecting an invalid frame costs a node little CPU time."""
-    frames, count, most_s = 3, 4_000_000, 0.15
+    frames, count, max_s = 3, 4_000_000, 0.15
     bad = struct.pack(">I", count + 5) + b"\xdd" + struct.pack(">I", count) + b"\x80" * count
     hostile = target.issue("hostile")
     pid = target.pid()
@@ -134,7 +134,7 @@ async def frames_of_empty_maps(target: Target) -> str:
             await hears(stream, Goodbye)
             await stream.aclose()
     used = (await until_idle(pid) - before) / frames
-    return f"rejecting a frame of {count:,} empty maps takes {used:.1f} s of CPU time" if used > most_s else ""
+    return f"rejecting a frame of {count:,} empty maps takes {used:.1f} s of CPU time" if used > max_s else ""
 
 
 PROBES: Final = (

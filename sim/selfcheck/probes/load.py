@@ -44,9 +44,9 @@ RANK_BODY: Final = json.dumps(
 
 async def _rank_once(target: Target) -> None:
     """Send one rank request to an idle node. Raises ProbeError if it fails."""
-    status, words = await target.request("POST", RANK_PATH, RANK_BODY)
+    status, body = await target.request("POST", RANK_PATH, RANK_BODY)
     if status != 200:
-        raise ProbeError(f"a rank request is answered with {status}: {words!r:.200}")
+        raise ProbeError(f"a rank request is answered with {status}: {body!r:.200}")
 
 
 async def callers_that_have_left(target: Target) -> str:

@@ -44,7 +44,7 @@ async def revoked_certificate(target: Target) -> str:
 
 async def renewed_certificate(target: Target) -> str:
     """A node whose certificate was renewed presents the new one, without a restart."""
-    most_s = 5
+    max_s = 5
 
     async def serial() -> str:
         stream = await target.connect()
@@ -54,11 +54,11 @@ async def renewed_certificate(target: Target) -> str:
 
     before = await serial()
     renewing.renew(target.cluster.folder, ["node/n1"])
-    with trio.move_on_after(most_s):
+    with trio.move_on_after(max_s):
         while await serial() == before:
             await trio.sleep(0.2)
         return ""
-    return f"a node still presents its old certificate {most_s} s after the renewal"
+    return f"a node still presents its old certificate {max_s} s after the renewal"
 
 
 async def clock_behind(target: Target) -> str:
@@ -99,9 +99,9 @@ async def strangers_over_https(target: Target) -> str:
         "a node's certificate": target.cluster.node_folder("n1"),
         "a certificate of another cluster": _client_of_another_cluster(target),
     }
-    status, words = await target.request("GET", "/v2", who=target.client)
+    status, body = await target.request("GET", "/v2", who=target.client)
     if status != 200:
-        raise ProbeError(f"a valid certificate is answered with {status}: {words!r:.200}")
+        raise ProbeError(f"a valid certificate is answered with {status}: {body!r:.200}")
     for what, folder in others.items():
         status, _ = await target.request("GET", "/v2", who=folder)
         if status == 200:

@@ -134,9 +134,9 @@ class BftClient(Client):
         age = rng.choice((10_000, 100_000, 400_000))
         self._ask(consistency, age, rng.choice((50_000, 500_000)))
 
-    def ask(self, name: str, consistency: Consistency = Consistency.ANY, patience: int = 0) -> Operation:
+    def ask(self, name: str, consistency: Consistency = Consistency.ANY, timeout_us: int = 0) -> Operation:
         """Send a query to all nodes. `name` is ignored, because the answer of a single node is not trusted."""
-        return self._ask(int(consistency), 0, patience)
+        return self._ask(int(consistency), 0, timeout_us)
 
     def _ask(self, consistency: int, age: int, timeout: int) -> Operation:
         query = self.workload.query()
@@ -159,7 +159,7 @@ class BftClient(Client):
             return  # give up: the outcome stays `unknown`
         self.request += 1
         old, entry = asked.message, asked.target.entry()
-        message = Query(self.request, old.consistency, old.max_age, old.patience, old.query, entry)
+        message = Query(self.request, old.consistency, old.max_age, old.timeout_us, old.query, entry)
         fresh = QueryAttempt(asked.operation, message, asked.target)
         fresh.tries = asked.tries + 1
         asked.operation.attempts += 1

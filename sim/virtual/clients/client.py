@@ -139,10 +139,10 @@ class Client:
         """Send one query to a random node now."""
         self._query()
 
-    def ask(self, name: str, consistency: Consistency = Consistency.ANY, patience: int = 0) -> Operation:
-        """Send a query to node `name`, which must answer or refuse it within `patience` microseconds. Returns the operation. Its
-        outcome becomes `ok` when the answer arrives."""
-        return self._ask_node(name, int(consistency), None, patience, self.workload.query())
+    def ask(self, name: str, consistency: Consistency = Consistency.ANY, timeout_us: int = 0) -> Operation:
+        """Send a query to node `name`, which must answer or refuse it within `timeout_us` microseconds. Returns the operation.
+        Its outcome becomes `ok` when the answer arrives."""
+        return self._ask_node(name, int(consistency), None, timeout_us, self.workload.query())
 
     def _query(self) -> None:
         rng, world = self.rng, self.world

@@ -23,7 +23,7 @@ def _byzantine(world: BaseWorld, running: ActiveFault) -> Course:
     host = world.hosts.get(params["node"])
     if host is None or host.lies is not None:
         return  # the node does not exist in this run, or is Byzantine already
-    others = [name for name in world.liars if name != host.name]
+    others = [name for name in world.byzantine if name != host.name]
     if len(others) >= world.may_lie:
         running.took_effect("no effect: no more nodes may be Byzantine")
         return

@@ -109,6 +109,6 @@ def cut_links(world: BaseWorld, pairs: Sequence[tuple[str, str]]) -> str:
 def stay_byzantine(world: BaseWorld, name: str, rng: Random) -> str:
     """Make a node Byzantine again, with the same strategy as before. Returns the description."""
     assert world.protocol.liar is not None
-    strategy = world.liars[name]
+    strategy = world.byzantine[name]
     world.hosts[name].lie(world.protocol.liar(world, name, strategy, rng), _running(world, name))
     return f"is still Byzantine ({strategy})"

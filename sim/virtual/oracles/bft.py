@@ -329,13 +329,13 @@ class Blame(Oracle):
             return
         facts = host.replica.core.observe().facts
         for item in facts.get("evidence", ()):
-            if item["node"] not in self.world.liars:
+            if item["node"] not in self.world.byzantine:
                 self.violated(
                     f"{host.name} holds evidence against {item['node']}, which was never Byzantine: {item['kind']} of round "
                     f"{item['round']}",
                     host.name, item["node"],
                 )  # fmt: skip
-        if not self.world.liars and facts.get("rejected"):
+        if not self.world.byzantine and facts.get("rejected"):
             self.violated(f"{host.name} rejects messages of honest members: {facts['rejected']}", host.name)
 
 

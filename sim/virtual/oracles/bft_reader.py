@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import msgpack
 
-from sim.faults.byzantine.committee import CLUSTER, EPOCH, liars, notary
+from sim.faults.byzantine.committee import CLUSTER, EPOCH, max_byzantine, notary
 
 _TAG: Final = b"ridethrough/bft/1"
 PROPOSAL: Final = 1
@@ -68,7 +68,7 @@ class Reader:
         """`clients`: how many clients have keys. `lie`: how many members may be Byzantine. None: as many as a cluster of this
         size tolerates."""
         self.members = tuple(members)
-        n, r = len(members), liars(len(members)) if lie is None else lie
+        n, r = len(members), max_byzantine(len(members)) if lie is None else lie
         # Two quorums share at least 2q - n members. That must be more than can be Byzantine.
         self.quorum = next(q for q in range(1, n + 1) if 2 * q - n > r)
         self._notary = notary(self.members, clients)

@@ -339,7 +339,7 @@ class QueriesInTime(Oracle):
         local = host.clock.read(now)
         asked = (connection, message.request)
         if type(message) is Query:
-            timeout = min(message.patience, MAX_TIMEOUT_US)
+            timeout = min(message.timeout_us, MAX_TIMEOUT_US)
             kind = message.consistency
             if message.min_index and kind == Consistency.ANY:
                 # The query may have to wait for this entry in the other queue, and is refused as busy if that is full. So treat

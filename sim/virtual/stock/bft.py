@@ -16,7 +16,7 @@ from node.machine import MachineAbilities
 from node.state.signed_requests import RequestCheck
 from sim.faults.bft_themes import BFT_THEMES
 from sim.faults.byzantine.client_lies import STRATEGIES
-from sim.faults.byzantine.committee import CLUSTER, EPOCH, budget, committee, liars, notary, quorum
+from sim.faults.byzantine.committee import CLUSTER, EPOCH, budget, committee, max_byzantine, notary, quorum
 from sim.faults.byzantine.strategy import ByzantineContext, Statement, Strategy
 from sim.virtual import subjects
 from sim.virtual.base_world import BaseWorld
@@ -70,7 +70,7 @@ def leader(world: BaseWorld) -> NodeId | None:
     leader, like a term in Raft."""
     best, found = -1, None
     for host in world.hosts.values():
-        if host.replica is None or host.name in world.liars:
+        if host.replica is None or host.name in world.byzantine:
             continue
         view = host.replica.core.observe()
         if view.term > best:
@@ -78,7 +78,7 @@ def leader(world: BaseWorld) -> NodeId | None:
     return found if found in world.hosts else None
 
 
-def liar(world: BaseWorld, node: NodeId, name: str, rng: Random) -> Strategy:
+def byzantine_strategy(world: BaseWorld, node: NodeId, name: str, rng: Random) -> Strategy:
     """Returns the strategy called `name`, which changes what a Byzantine node sends. Raises SubjectError for an unknown name."""
     if name not in STRATEGIES:
         raise SubjectError(f"no strategy {name!r} for Byzantine nodes; known: {', '.join(STRATEGIES)}")
@@ -131,13 +131,13 @@ BFT = ProtocolSubject(
     least=2,
     quorum=quorum,
     budget=budget,
-    liars=liars,
+    liars=max_byzantine,
     nodes=nodes,
     timing=draws,
     themes=BFT_THEMES,
     client=client,
     requests=requests,
     leader=leader,
-    liar=liar,
+    liar=byzantine_strategy,
     takes_part=takes_part,
 )

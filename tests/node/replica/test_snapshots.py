@@ -304,7 +304,7 @@ def replayed(alone: Alone) -> ReplicatedState:
     """Returns the state that results from replaying the log in all segments."""
     entries: dict[int, bytes] = {}
     for view in read_segments(alone.disk):
-        assert view.end != "corrupt", view.words
+        assert view.end != "corrupt", view.message
         for batch in view.batches:
             for kind, data in batch.records:
                 if kind == ENTRY:

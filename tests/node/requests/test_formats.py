@@ -98,7 +98,7 @@ def test_every_block_of_a_new_cluster_has_the_first_command_until_it_is_applied(
         leader.apply(block)
     stats = leader.stats
     assert (stats["model"], stats["revision"], stats["settings"]["max_users"]) == (2, 1, 7)
-    leader.writes.found()
+    leader.writes.propose_first_command()
     assert not leader.writes.blocks()
 
 

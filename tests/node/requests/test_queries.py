@@ -159,7 +159,7 @@ def test_a_pinned_query_waits_for_its_entry_but_no_longer_than_the_limit() -> No
 
 def test_a_pinned_query_is_answered_and_not_refused_if_its_entry_does_not_come() -> None:
     one = scheduler()
-    one.add("a", query(1, ANY, patience=300, entry=7), 0)
+    one.add("a", query(1, ANY, timeout_us=300, entry=7), 0)
     assert ready(one, 0) == []
     assert list(one.give_up(300)) == []
     one.release(0, 300)
@@ -192,8 +192,8 @@ def test_a_bounded_query_needs_a_young_state_when_it_is_answered_and_not_when_it
 
 def test_a_query_that_has_waited_too_long_is_refused_with_the_reason_and_the_leader() -> None:
     one = scheduler()
-    one.add("a", query(1, LINEARIZABLE, patience=100), 0)
-    one.add("b", query(2, BOUNDED, max_age=5, patience=100), 0)
+    one.add("a", query(1, LINEARIZABLE, timeout_us=100), 0)
+    one.add("b", query(2, BOUNDED, max_age=5, timeout_us=100), 0)
     token = one.wants_barrier(0)
     assert token is not None
     one.refused(token, Refusal(RefusalCode.NOT_LEADER, "n2 leads", "n2"), 1)
@@ -214,7 +214,7 @@ def test_the_refusal_of_a_bounded_query_says_how_old_the_state_is() -> None:
     assert token is not None
     one.passed(token, 0)
     one.caught_up(0, 0)
-    one.add("b", query(2, BOUNDED, max_age=5000, patience=100), 90_000)
+    one.add("b", query(2, BOUNDED, max_age=5000, timeout_us=100), 90_000)
     ((_, refused),) = one.give_up(90_100)
     assert refused.code == Code.TOO_OLD
     assert "90 ms old; the query allows 5 ms" in refused.reason
@@ -222,7 +222,7 @@ def test_the_refusal_of_a_bounded_query_says_how_old_the_state_is() -> None:
 
 def test_no_query_waits_longer_than_the_maximum() -> None:
     one = scheduler()
-    one.add("a", query(1, LINEARIZABLE, patience=1 << 62), 0)
+    one.add("a", query(1, LINEARIZABLE, timeout_us=1 << 62), 0)
     assert len(list(one.give_up(MAX_TIMEOUT_US))) == 1
 
 
@@ -272,7 +272,7 @@ def test_refuse_all_refuses_each_query_once_wherever_it_waits() -> None:
 
 def test_the_deadline_is_the_first_time_limit_of_a_query_or_the_next_barrier() -> None:
     one = scheduler()
-    one.add("a", query(1, LINEARIZABLE, patience=700), 0)
+    one.add("a", query(1, LINEARIZABLE, timeout_us=700), 0)
     assert one.deadline() == 0, "a query waits, and no barrier is in progress"
     token = one.wants_barrier(0)
     assert token is not None
@@ -298,7 +298,7 @@ def test_a_query_waits_until_the_state_contains_the_entry_that_it_names() -> Non
 
 def test_a_query_for_an_entry_that_does_not_come_is_refused_at_the_end_of_its_patience() -> None:
     one = scheduler()
-    one.add("a", query(1, ANY, patience=1000, min_index=7), 5)
+    one.add("a", query(1, ANY, timeout_us=1000, min_index=7), 5)
     assert ready(one, 5, applied=6) == []
     assert one.deadline() <= 1005
     assert list(one.give_up(1004)) == []
@@ -327,7 +327,7 @@ def test_queries_for_later_entries_take_no_place_from_those_that_can_be_answered
 def test_a_query_that_names_a_minimum_entry_gets_no_cheaper_answer() -> None:
     one = scheduler(capacity=64)
     for number in range(QUERIES_A_TURN + 2):
-        one.add("a", query(number, ANY, patience=1000, min_index=7 * (number % 2)), 0)
+        one.add("a", query(number, ANY, timeout_us=1000, min_index=7 * (number % 2)), 0)
     overdue = [item.query.min_index for item, _ in one.take_overdue(600, lambda query: query, [])]
     assert set(overdue) <= {0}
 
@@ -362,7 +362,7 @@ def test_barriers_that_wait_for_a_state_that_never_comes_are_forgotten_unless_a_
     one = scheduler()
     for number in range(200):
         if number in (50, 150):
-            one.add("a", query(number, LINEARIZABLE, patience=60_000_000), number * PACE)
+            one.add("a", query(number, LINEARIZABLE, timeout_us=60_000_000), number * PACE)
         token = one.wants_barrier(number * PACE)
         assert token is not None
         one.passed(token, 1_000 + number)
@@ -492,8 +492,8 @@ def test_a_bounded_query_that_grows_too_old_in_line_waits_for_a_barrier_if_there
 
 def test_a_query_that_is_given_up_leaves_the_more_patient_ones_waiting() -> None:
     one = scheduler()
-    one.add("a", query(1, LINEARIZABLE, patience=100), 0)
-    one.add("a", query(2, LINEARIZABLE, patience=101), 0)
+    one.add("a", query(1, LINEARIZABLE, timeout_us=100), 0)
+    one.add("a", query(2, LINEARIZABLE, timeout_us=101), 0)
     assert [refusal.request for _, refusal in one.give_up(100)] == [1]
     assert ready(confirm(one, 100), 100) == [2]
 
@@ -505,22 +505,22 @@ def test_without_a_barrier_only_a_bounded_query_is_told_that_the_state_is_too_ol
 
 def test_while_a_barrier_is_in_progress_only_the_time_limits_of_queries_are_due() -> None:
     one = scheduler()
-    one.add("a", query(1, LINEARIZABLE, patience=3 * PACE), 0)
+    one.add("a", query(1, LINEARIZABLE, timeout_us=3 * PACE), 0)
     ask(one, 0)
     assert one.deadline() == 3 * PACE
-    one.add("a", query(2, LINEARIZABLE, patience=2 * PACE), 0)
+    one.add("a", query(2, LINEARIZABLE, timeout_us=2 * PACE), 0)
     assert one.deadline() == 2 * PACE
 
 
 def test_the_time_limit_of_a_query_that_waits_for_an_entry_is_a_deadline() -> None:
     one = scheduler()
-    one.add("a", query(1, ANY, patience=100, min_index=5), 0)
+    one.add("a", query(1, ANY, timeout_us=100, min_index=5), 0)
     assert ready(one, 0) == []
     assert confirm(one, 0).deadline() == 100
 
 
 def test_the_time_limit_of_a_query_whose_barrier_is_ahead_of_the_state_is_a_deadline() -> None:
     one = scheduler()
-    one.add("a", query(1, LINEARIZABLE, patience=100), 0)
+    one.add("a", query(1, LINEARIZABLE, timeout_us=100), 0)
     one.passed(ask(one, 0), 5)
     assert one.deadline() == 100

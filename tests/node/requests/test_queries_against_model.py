@@ -40,7 +40,7 @@ class Model:
 
     def ask(self, consistency: int, max_age: int, entry: int, who: str) -> None:
         self.request += 1
-        made = query(self.request, consistency, max_age=max_age, patience=PATIENCE, entry=entry)
+        made = query(self.request, consistency, max_age=max_age, timeout_us=PATIENCE, entry=entry)
         self.open[self.request] = (self.now, made)
         refused = self.scheduler.add(who, made, self.now, who)
         if refused is not None:

@@ -56,8 +56,8 @@ def test_a_client_with_one_query_is_answered_before_the_second_of_a_greedy_one()
 
 def test_a_query_whose_time_limit_has_passed_in_the_queue_is_refused_and_not_answered() -> None:
     one = scheduler()
-    one.add("a", query(1, ANY, patience=2_000), 0)
-    one.add("a", query(2, ANY, patience=3_000), 0)
+    one.add("a", query(1, ANY, timeout_us=2_000), 0)
+    one.add("a", query(2, ANY, timeout_us=3_000), 0)
     refused: list[Any] = []
     item = one.take(0, 2_001, refused)
     assert item is not None
@@ -85,7 +85,7 @@ def with_busy_model() -> QueryScheduler:
 def test_a_busy_model_answers_one_query_at_a_time() -> None:
     one = with_busy_model()
     for request in (1, 2, 3):
-        one.add("a", query(request, ANY, patience=10_000), 1_000)
+        one.add("a", query(request, ANY, timeout_us=10_000), 1_000)
     assert taken(one, 1_000) == 1
     assert not one.can_answer(1_050)
     assert one.deadline() <= 1_100
@@ -97,7 +97,7 @@ def test_a_busy_model_answers_one_query_at_a_time() -> None:
 def test_after_half_of_its_time_limit_a_query_may_get_a_cheaper_answer() -> None:
     one = with_busy_model()
     for request in (1, 2, 3):
-        one.add("a", query(request, ANY, patience=10_000), 1_000)
+        one.add("a", query(request, ANY, timeout_us=10_000), 1_000)
     assert taken(one, 1_000) == 1
     assert list(one.take_overdue(5_999, lambda query: b"cheap", [])) == []
     found = [(item.query.request, instead) for item, instead in one.take_overdue(6_000, lambda query: b"cheap", [])]
@@ -108,7 +108,7 @@ def test_after_half_of_its_time_limit_a_query_may_get_a_cheaper_answer() -> None
 def test_a_turn_that_comes_too_late_refuses_instead_of_giving_a_cheaper_answer() -> None:
     one = with_busy_model()
     for request in (1, 2):
-        one.add("a", query(request, ANY, patience=300), 1_000)
+        one.add("a", query(request, ANY, timeout_us=300), 1_000)
     assert taken(one, 1_000) == 1
     refused: list = []
     assert list(one.take_overdue(1_301, lambda query: b"cheap", refused)) == []
@@ -120,7 +120,7 @@ def test_a_turn_that_comes_too_late_refuses_instead_of_giving_a_cheaper_answer()
 def test_without_a_cheaper_answer_a_query_is_refused_after_its_time_limit_even_if_the_model_is_busy() -> None:
     one = with_busy_model()
     for request in (1, 2):
-        one.add("a", query(request, ANY, patience=300), 1_000)
+        one.add("a", query(request, ANY, timeout_us=300), 1_000)
     assert taken(one, 1_000) == 1
     refused: list = []
     assert list(one.take_overdue(1_300, lambda query: None, refused)) == []
@@ -132,7 +132,7 @@ def test_without_a_cheaper_answer_a_query_is_refused_after_its_time_limit_even_i
 def test_a_query_for_which_there_is_no_cheaper_one_stays_in_the_queue() -> None:
     one = with_busy_model()
     for request in (1, 2):
-        one.add("a", query(request, ANY, patience=10_000), 1_000)
+        one.add("a", query(request, ANY, timeout_us=10_000), 1_000)
     assert taken(one, 1_000) == 1
     assert list(one.take_overdue(6_000, lambda query: None, [])) == []
     assert taken(one, 6_000) == 2
@@ -148,7 +148,7 @@ def taken(scheduler: QueryScheduler, now: int) -> int:
 def test_answered_queries_do_not_stay_in_memory_until_half_of_their_time_limit() -> None:
     one = with_busy_model()
     for request in range(1, 1_000):
-        one.add("a", query(request, ANY, patience=60_000_000), request * 100)
+        one.add("a", query(request, ANY, timeout_us=60_000_000), request * 100)
         assert taken(one, request * 100) == request
     assert len(one._check_times) <= 2 * one.capacity + 1
 
@@ -165,7 +165,7 @@ def test_a_client_that_gives_way_loses_its_own_query_and_not_a_newer_one_of_anot
 @pytest.mark.parametrize("refuse_late", [False, True])
 def test_a_query_without_a_cheaper_one_is_refused_after_its_time_limit_unless_that_is_switched_off(refuse_late: bool) -> None:
     one = QueryScheduler(8, PACE, FRESH, 0, Settings(refuse_late=refuse_late, model=1))
-    one.add("a", query(1, ANY, patience=2_000), 0)
+    one.add("a", query(1, ANY, timeout_us=2_000), 0)
     refused: list[Any] = []
     assert list(one.take_overdue(1_500, lambda _: None, refused)) == refused == []
     assert len(one._check_times) == refuse_late
@@ -199,14 +199,14 @@ def overdue(one: QueryScheduler, now: int) -> tuple[list[int], list[int]]:
 def test_only_queries_that_the_next_turn_cannot_answer_get_a_cheaper_answer() -> None:
     one = scheduler(capacity=2 * QUERIES_A_TURN)
     for request in range(1, QUERIES_A_TURN + 2):
-        one.add("a", query(request, ANY, patience=1000), 0)
+        one.add("a", query(request, ANY, timeout_us=1000), 0)
     assert overdue(one, 500) == ([QUERIES_A_TURN + 1], [])
 
 
 @pytest.mark.parametrize(("consistency", "cheaper"), [(BOUNDED, True), (ANY, False)])
 def test_a_query_that_may_not_get_a_cheaper_answer_stays_until_its_time_limit(consistency: int, cheaper: bool) -> None:
     one = confirm(modelled(cheaper=cheaper), 0)
-    one.add("a", query(1, consistency, max_age=FRESH, patience=1000), 0)
+    one.add("a", query(1, consistency, max_age=FRESH, timeout_us=1000), 0)
     assert one.deadline() == 1001
     assert overdue(one, 1000) == ([], [])
     assert overdue(one, 1001) == ([], [1])
@@ -214,7 +214,7 @@ def test_a_query_that_may_not_get_a_cheaper_answer_stays_until_its_time_limit(co
 
 def test_with_refusals_switched_off_a_late_bounded_query_still_gets_its_full_answer() -> None:
     one = confirm(modelled(refuse_late=False), 0)
-    one.add("a", query(1, BOUNDED, max_age=FRESH, patience=1000), 0)
+    one.add("a", query(1, BOUNDED, max_age=FRESH, timeout_us=1000), 0)
     assert overdue(one, 2000) == ([], [])
     assert ready(one, 2000) == [1]
 
@@ -222,17 +222,17 @@ def test_with_refusals_switched_off_a_late_bounded_query_still_gets_its_full_ans
 def test_the_time_limits_of_answered_queries_do_not_pile_up() -> None:
     one = modelled(capacity=2, cheaper=False)
     for request in range(6):  # barriers can make more queries answerable than twice the capacity
-        one.add("a", query(request, LINEARIZABLE, patience=1000), 0)
+        one.add("a", query(request, LINEARIZABLE, timeout_us=1000), 0)
         confirm(one, 0)
     assert len(ready(one, 0)) == 6
-    one.add("a", query(6, ANY, patience=2000), 0)
+    one.add("a", query(6, ANY, timeout_us=2000), 0)
     assert ready(one, 0) == [6]
     assert one.deadline() > 1001
 
 
 def test_the_time_limit_of_a_waiting_query_holds_however_many_others_come_and_go() -> None:
     one = modelled(capacity=2, cheaper=False)
-    one.add("a", query(1, ANY, patience=1000), 0, "ann")
+    one.add("a", query(1, ANY, timeout_us=1000), 0, "ann")
     for request in range(2, 12):
         one.add(request, query(request, ANY), 500, "bob")
         one.forget(lambda connection: connection != "a")

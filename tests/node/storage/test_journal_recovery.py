@@ -134,7 +134,7 @@ def test_archived_segments_keep_all_records_and_are_not_used_for_recovery() -> N
         disk.perform(journal.rotate([(1, b"s%d" % number)])[0])
     assert [name[:8] for name in disk.names()] == ["archive-"] * 3 + ["journal-"]
     views = list(read_segments(disk))
-    assert [(view.number, view.archived, view.end, view.words) for view in views] == [
+    assert [(view.number, view.archived, view.end, view.message) for view in views] == [
         (1, True, "clean", ""),
         (2, True, "clean", ""),
         (3, True, "clean", ""),

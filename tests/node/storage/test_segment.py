@@ -117,14 +117,14 @@ def test_an_audit_calls_a_damaged_last_batch_torn_unless_a_newer_segment_exists(
     assert view.end == "torn"
     view, _ = read_segments(disk_with(damaged, successor(len(damaged))))
     assert view.end == "corrupt"
-    assert view.words.endswith("although it was complete before the next segment was made")
+    assert view.message.endswith("although it was complete before the next segment was made")
 
 
 def test_an_audit_names_the_batch_that_proves_corruption_even_if_a_newer_segment_exists() -> None:
     damaged = segment_of(b"state", b"entry", b"promise").replace(b"entry", b"entrx")
     view, _ = read_segments(disk_with(damaged, successor(len(damaged))))
     assert view.end == "corrupt"
-    assert "although the batch at offset" in view.words
+    assert "although the batch at offset" in view.message
 
 
 @pytest.mark.parametrize("size", [64, 5000])
@@ -281,7 +281,7 @@ def test_a_segment_without_batches_before_a_torn_rotation_is_corrupt() -> None:
 def test_an_audit_says_what_is_wrong_with_a_torn_segment(data: bytes, what: str) -> None:
     (view,) = read_segments(disk_with(data))
     assert view.end == "torn"
-    assert f"offset {len(header())}: {what} (" in view.words
+    assert f"offset {len(header())}: {what} (" in view.message
 
 
 @pytest.mark.parametrize(("number", "missing", "end"), [(2, 0, "clean"), (2, 1, "corrupt"), (3, 1, "clean")])
@@ -291,7 +291,7 @@ def test_an_audit_compares_the_end_of_a_segment_with_the_header_of_its_true_succ
     data = joined(pieces(b"a"))
     view = next(read_segments(disk_with(data, header(number, previous_end=len(data) + missing))))
     assert view.end == end
-    assert ("it ends early" in view.words) is (end == "corrupt")
+    assert ("it ends early" in view.message) is (end == "corrupt")
 
 
 def test_an_audit_takes_the_owner_from_another_segment_to_see_that_a_damaged_header_was_durable() -> None:

@@ -7,7 +7,7 @@ from sim.dashboard.feed import FRAMES_AT_ONCE, Feed
 
 
 def test_a_display_gets_every_frame_and_event_once_and_in_parts() -> None:
-    feed = Feed(most_frames=2 * FRAMES_AT_ONCE)
+    feed = Feed(max_frames=2 * FRAMES_AT_ONCE)
     count = FRAMES_AT_ONCE + 5
     for t in range(1, count + 1):
         feed.add({"t": t}, [{"text": t}] if t % 100 == 0 else [])
@@ -20,7 +20,7 @@ def test_a_display_gets_every_frame_and_event_once_and_in_parts() -> None:
 
 
 def test_a_display_that_is_far_behind_gets_the_frames_that_are_still_kept() -> None:
-    feed = Feed(most_frames=10, most_events=3)
+    feed = Feed(max_frames=10, max_events=3)
     for t in range(1, 101):
         feed.add({"t": t}, [{"text": t}])
     answer = feed.since(4)

@@ -122,7 +122,7 @@ def verdict_of(folder: Path, history: list[Operation], *more: Check, **changed: 
     plan = replace(plan, faults=plan.faults[:1] * len(facts["faults"]))
     recorded = RecordedRun(facts, history, {}, {}, {})
     outages, availability = write_outages(history, [S], END_US, [5 * S]), rank_availability(history)
-    served = goodput(history, plan.patience_us, 0, END_US, [(S, 2 * S)])
+    served = goodput(history, plan.answer_timeout_us, 0, END_US, [(S, 2 * S)])
     checks = [
         check_outages(outages, required), check_ranking(availability, required), check_reads(history, plan),
         *check_goodput(served, required), *check_record(recorded, plan), *more,

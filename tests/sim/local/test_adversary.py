@@ -35,8 +35,8 @@ from sim.local.supervisor.control import Control
 SETTINGS = {"storage": {"reserve_bytes": 0}, "timing": {"round_ms": 100, "idle_ms": 50}}
 
 
-def make(folder: Path, liars: dict[str, str] | None = None, **keys: Any) -> Cluster:
-    return layout.create(folder, 4, 4, "kv", settings=SETTINGS, protocol="bft", liars=liars, **keys)
+def make(folder: Path, byzantine: dict[str, str] | None = None, **keys: Any) -> Cluster:
+    return layout.create(folder, 4, 4, "kv", settings=SETTINGS, protocol="bft", byzantine=byzantine, **keys)
 
 
 @contextlib.contextmanager
@@ -187,13 +187,13 @@ def test_changed_messages_are_counted_over_restarts_and_an_invalid_file_counts_a
 
 def test_the_folder_of_a_cluster_records_the_byzantine_nodes_until_others_are_chosen(tmp_path: Path) -> None:
     cluster = make(tmp_path / "c", {"n2": "late"})
-    assert layout.load(cluster.folder).liars == {"n2": "late"}
+    assert layout.load(cluster.folder).byzantine == {"n2": "late"}
     moved = layout.move_ports(cluster.folder)
-    assert moved.liars == {"n2": "late"}
-    assert layout.set_liars(cluster.folder, {"n4": "silent"}).liars == {"n4": "silent"}
-    assert layout.set_liars(cluster.folder, {}).liars == {}
+    assert moved.byzantine == {"n2": "late"}
+    assert layout.set_byzantine(cluster.folder, {"n4": "silent"}).byzantine == {"n4": "silent"}
+    assert layout.set_byzantine(cluster.folder, {}).byzantine == {}
     with pytest.raises(ClusterError, match="tolerates 1"):
-        layout.set_liars(cluster.folder, {"n1": "late", "n2": "late"})
+        layout.set_byzantine(cluster.folder, {"n1": "late", "n2": "late"})
     with pytest.raises(ClusterError, match="tolerates 1"):
         make(tmp_path / "d", {"n1": "late", "n2": "late"})
     assert not (tmp_path / "d").exists()

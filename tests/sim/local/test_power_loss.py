@@ -1,6 +1,6 @@
 """Tests of simulated power cuts on real folders whose process has ended.
 
-The platter folder has marks, which say which data is synced. The trap in it makes a process wait between a write and its fsync,
+The marks folder has marks, which say which data is synced. The trap in it makes a process wait between a write and its fsync,
 so that the power can be cut there.
 """
 
@@ -105,7 +105,7 @@ def test_a_trap_releases_the_process_if_the_power_is_not_cut(tmp_path: Path, mon
     disk.close()
 
 
-def test_a_platter_without_marks_loses_nothing(tmp_path: Path) -> None:
+def test_a_folder_without_marks_loses_nothing(tmp_path: Path) -> None:
     (tmp_path / "data").mkdir()
     (tmp_path / "data" / "a").write_bytes(b"kept")
     (tmp_path / "platter").mkdir()

@@ -90,7 +90,7 @@ def test_a_fault_that_never_ended_lasts_to_the_end_and_one_that_never_began_has_
     trace.tell(20, "bite", number=4)
     trace.tell(50, "mark", name="x")
     faults = build_story(trace, [], [Fault(4, "clog", 9, 30), Fault(7, "halves", 60, 90)], FACTS).faults
-    assert [(band.number, band.begin, band.end, band.bites, band.happened) for band in faults] == [
+    assert [(band.number, band.begin, band.end, band.effects, band.happened) for band in faults] == [
         (4, 10, 50, 1, True),
         (7, 60, 90, 0, False),
     ]

@@ -20,7 +20,7 @@ from consensus.bft.voter import Voter
 from node.protocol import Introduce, Outcome, Refused, SessionOpened, SignedSubmit
 from node.state.blocks import PLACES
 from sim.faults.byzantine.client_lies import STRATEGIES
-from sim.faults.byzantine.committee import budget, committee, liars, quorum
+from sim.faults.byzantine.committee import budget, committee, max_byzantine, quorum
 from sim.faults.fault import Fault, FaultError
 from sim.virtual.clients.bft_client import BftClient
 from sim.virtual.plan import Load, Plan, dumps
@@ -83,7 +83,7 @@ def test_one_liar_among_four_stops_nothing_and_spoils_nothing(variant: str) -> N
         dark = Fault(1, "outage", 300_000, 900_000, {"place": "n4"})
         result, world = run(lying(variant), dark, seed=seed)
         assert (result.outcome, result.text) == ("ok", "")
-        assert world.liars == {"n2": variant}
+        assert world.byzantine == {"n2": variant}
         bites |= result.details
     assert any(name.startswith(f"byzantine {variant}: lies") for name in bites)
 
@@ -91,7 +91,7 @@ def test_one_liar_among_four_stops_nothing_and_spoils_nothing(variant: str) -> N
 @pytest.mark.parametrize("nodes", [6, 7])
 def test_larger_clusters_tolerate_more_byzantine_and_more_stopped_nodes(nodes: int) -> None:
     faults = [lying("equivocate", "n3"), Fault(1, "gone", 400_000, 400_000, {"node": "n1"})]
-    if liars(nodes) == 2:
+    if max_byzantine(nodes) == 2:
         faults[1] = Fault(1, "byzantine", 100_000, QUICK.duration, {"node": "n1", "variant": "forge"})
     result, _ = run(*faults, nodes=nodes)
     assert (result.outcome, result.text) == ("ok", "")
@@ -100,14 +100,14 @@ def test_larger_clusters_tolerate_more_byzantine_and_more_stopped_nodes(nodes: i
 def test_thresholds_are_those_of_the_committee() -> None:
     table = {4: (3, 1, 1), 6: (4, 2, 1), 7: (5, 2, 2), 10: (7, 3, 3), 5: (4, 1, 1), 3: (2, 1, 0), 1: (1, 0, 0)}
     for nodes, expected in table.items():
-        assert (quorum(nodes), budget(nodes), liars(nodes)) == expected
+        assert (quorum(nodes), budget(nodes), max_byzantine(nodes)) == expected
         assert committee([f"n{k}" for k in range(nodes)]).quorum == quorum(nodes)
 
 
 def test_no_more_nodes_become_byzantine_than_the_protocol_tolerates() -> None:
     other = Fault(1, "byzantine", 200_000, QUICK.duration, {"node": "n3", "variant": "forge"})
     result, world = run(lying("garbage"), other)
-    assert list(world.liars) == ["n2"]
+    assert list(world.byzantine) == ["n2"]
     assert result.details["byzantine forge: no effect: no more nodes may be Byzantine"] == 1
 
 

@@ -289,7 +289,7 @@ async def test_a_query_tells_the_node_how_much_longer_the_client_waits(autojump_
         await client.query(b"q", Consistency.BOUNDED, max_age_ms=20, patience_ms=400, prefer="A", hedge_ms=100)
     queries = [m for peer in world.peers.values() for m in peer.heard if type(m) is Query]
     assert [(m.max_age, m.consistency) for m in queries] == [(20_000, 1)] * 2
-    assert sorted(round(m.patience, -3) for m in queries) == [300_000, 400_000]
+    assert sorted(round(m.timeout_us, -3) for m in queries) == [300_000, 400_000]
 
 
 async def test_with_no_node_connected_a_query_waits_for_one(autojump_clock: MockClock, world: World) -> None:

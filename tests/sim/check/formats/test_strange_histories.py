@@ -13,7 +13,7 @@ from node.kv import machine as kv
 from sim.check.formats import FormatError, load
 from sim.check.formats.edn import Keyword
 from sim.check.general import CAS, READ, WRITE, Outcome, check_history
-from sim.report.linearizability import words as describe
+from sim.report.linearizability import describe_cell as describe
 
 
 def log(*lines: str) -> bytes:

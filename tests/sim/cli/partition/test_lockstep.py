@@ -143,7 +143,7 @@ def test_exit_codes_distinguish_violations_crashes_missing_progress_and_void_cam
         tally = Tally()
         for number, oracle in enumerate(oracles):
             tally.add(LockstepResult(number, oracle, "", lied=True, counts=Counts(early=1)))
-        return tally.exit_code(liars=True)
+        return tally.exit_code(byzantine=True)
 
     assert code("") == 0
     assert code("", TERMINATION) == 3
@@ -152,8 +152,8 @@ def test_exit_codes_distinguish_violations_crashes_missing_progress_and_void_cam
     assert code() == 4
     idle = Tally()
     idle.add(LockstepResult(0))
-    assert idle.exit_code(liars=True) == 4
-    assert idle.void(liars=False) == ["nothing was ever committed before the links were healed"]
+    assert idle.exit_code(byzantine=True) == 4
+    assert idle.void(byzantine=False) == ["nothing was ever committed before the links were healed"]
 
 
 @pytest.mark.process

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.simulation
 def test_no_seed_makes_honest_nodes_disagree_or_blame_each_other_or_crash(scope: str) -> None:
     tally = campaign.play_batch(FuzzTask(Shape(scope=scope)), range(60))
     assert [(found.number, found.oracle, found.text) for found in tally.findings] == []
-    assert tally.void(liars=True) == []
+    assert tally.void(byzantine=True) == []
     assert tally.lied > 50
     assert tally.blamed > 5
 
@@ -40,7 +40,7 @@ def test_a_case_has_one_to_three_lies_each_to_other_nodes_in_one_of_the_rounds()
         case = Shape().case(seed)
         assert 1 <= len(case.lies) <= 3
         for lie in case.lies:
-            assert case.liar not in lie.receivers
+            assert case.byzantine not in lie.receivers
             assert lie.receivers
             assert 1 <= lie.round <= 8
 

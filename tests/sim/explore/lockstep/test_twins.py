@@ -40,7 +40,7 @@ def test_no_sampled_scenario_makes_honest_nodes_disagree_or_blame_each_other_or_
 
 def test_twins_contradict_each_other_in_the_sample_and_honest_nodes_hold_evidence_of_it() -> None:
     tally = campaign.play_batch(TwinsTask(USUAL, 1), range(40))
-    assert tally.void(liars=True) == []
+    assert tally.void(byzantine=True) == []
     assert tally.lied > 20
     assert 10 < tally.blamed <= tally.lied
     assert tally.early > 0

@@ -95,7 +95,7 @@ def test_running_a_mutant_does_not_change_this_process() -> None:
 def test_a_blinded_oracle_is_noticed() -> None:
     finding = run_harness_mutant(MUTANTS["blind-to-speech-before-disk"], Terms(seeds=12))
     assert finding.caught
-    assert finding.words == "raft log detects candidate-does-not-wait: on 10 of 10 seeds, with the mutant on 0"
+    assert finding.message == "raft log detects candidate-does-not-wait: on 10 of 10 seeds, with the mutant on 0"
 
 
 def test_a_harness_mutant_without_effect_is_not_called_caught(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -107,7 +107,7 @@ def test_a_harness_mutant_without_effect_is_not_called_caught(monkeypatch: pytes
     monkeypatch.setattr("sim.selfcheck.mutants.runner.seeds", sound)
     finding = run_harness_mutant(MUTANTS["blind-to-speech-before-disk"], Terms(seeds=4))
     assert not finding.caught
-    assert finding.words.endswith("with the mutant on 4")
+    assert finding.message.endswith("with the mutant on 4")
 
 
 def test_a_mutant_without_effect_is_not_called_caught(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -300,7 +300,7 @@ def test_a_failure_found_by_twins_is_replayed_with_the_command_twins_and_cannot_
 def test_a_blinded_instrument_is_noticed() -> None:
     finding = run_harness_mutant(load("bft")["blind-to-promises-in-lockstep"], Terms(seeds=12))
     assert finding.caught
-    assert finding.words.endswith("with the mutant on 0")
+    assert finding.message.endswith("with the mutant on 0")
 
 
 @pytest.mark.parametrize(("outcome", "caught"), [("ok", True), ("error", False), ("hangs", False)])

@@ -39,11 +39,11 @@ def test_a_probe_detects_the_mutant_and_accepts_the_intact_node() -> None:
 
     table = campaign([QUICK], LOCAL, Terms(), 1)
     (finding,) = table.findings
-    assert finding.caught, finding.words
+    assert finding.caught, finding.message
     assert [control.red for control in table.controls] == [[]]
     assert table.green
-    assert "could send votes" in finding.words
-    assert as_json(table)["mutants"][0]["words"] == finding.words
+    assert "could send votes" in finding.message
+    assert as_json(table)["mutants"][0]["words"] == finding.message
     assert text(table)[0].startswith(f"{QUICK} ")
     assert markdown(table)[2].startswith(f"| `{QUICK}` | only a node's certificate speaks as a peer |")
 

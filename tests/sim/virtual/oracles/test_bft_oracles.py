@@ -33,14 +33,15 @@ KEYS = notary(tuple(NAMES), 2)
 ROOT = genesis(HERE)
 
 
-def world(*liars: str) -> Any:
+def world(*byzantine: str) -> Any:
     """Returns the parts of a simulated cluster that the oracles use."""
     made = SimpleNamespace(
-        names=NAMES, plan=SimpleNamespace(clients=2), may_lie=1, timeline=Timeline(), liars=dict.fromkeys(liars, "x"),
+        names=NAMES, plan=SimpleNamespace(clients=2), may_lie=1, timeline=Timeline(), byzantine=dict.fromkeys(byzantine, "x"),
         harmed={}, diverged={}, signed={}, count=lambda what: None,
     )  # fmt: skip
     made.hosts = {
-        name: SimpleNamespace(name=name, lied=name in liars, life=1, replica=None, clock=Clock(), world=made) for name in NAMES
+        name: SimpleNamespace(name=name, lied=name in byzantine, life=1, replica=None, clock=Clock(), world=made)
+        for name in NAMES
     }
     return made
 
@@ -376,11 +377,11 @@ def tc(round: int, *highs: Block) -> bytes:
 
 
 class Said:
-    """Calling `said(name, message, ...)` tells the oracle that node `name` sends these messages, in this order. `liars`: the
+    """Calling `said(name, message, ...)` tells the oracle that node `name` sends these messages, in this order. `byzantine`: the
     Byzantine nodes."""
 
-    def __init__(self, *liars: str) -> None:
-        self.world = world(*liars)
+    def __init__(self, *byzantine: str) -> None:
+        self.world = world(*byzantine)
         self.oracle = VoteRules(self.world)
 
     def __call__(self, name: str, *messages: Any) -> None:
