@@ -18,11 +18,11 @@ FORMAT: Final = 1
 releases must make the same bytes of the same state. The first chunk of any later version is a map with the key `format`."""
 CHUNK_BYTES: Final = 1 << 20
 """Maximum bytes of a snapshot chunk."""
-_ROOM: Final = CHUNK_BYTES - 4096
+_ROOM_BYTES: Final = CHUNK_BYTES - 4096
 """Maximum bytes of the rows in a chunk."""
 _ROW_BYTES: Final = 16
 """Bytes that a row needs at most in addition to its key and value."""
-_PART: Final = CHUNK_BYTES // 2
+_PART_BYTES: Final = CHUNK_BYTES // 2
 """Maximum bytes of a value in one row."""
 
 
@@ -41,16 +41,16 @@ def to_chunks(values: dict[bytes, bytes]) -> list[bytes]:
         keys.sort()
         found = [*map(values.__getitem__, keys)]
         total = sum(map(len, keys)) + sum(map(len, found)) + _ROW_BYTES * len(keys)
-        if total <= _PART and size + total <= _ROOM:  # usually all rows of a bucket fit, and can be added at once
+        if total <= _PART_BYTES and size + total <= _ROOM_BYTES:  # usually all rows of a bucket fit, and can be added at once
             rows += zip(keys, found, strict=True)
             size += total
             continue
         for key in keys:
             value = values[key]
             # Long values are split, so that no chunk exceeds its limit. A further row [key, part] continues the value of the key.
-            for start in range(0, max(len(value), 1), _PART):
-                part = value[start : start + _PART]
-                if size + len(key) + len(part) > _ROOM:
+            for start in range(0, max(len(value), 1), _PART_BYTES):
+                part = value[start : start + _PART_BYTES]
+                if size + len(key) + len(part) > _ROOM_BYTES:
                     chunks.append(pack(rows))
                     rows, size = [], 0
                 rows.append((key, part))

@@ -70,11 +70,11 @@ def crash_test_and_exit(tool: str, as_json: bool, system: str | None, **options:
     """Run a crash test and print its result. `tool` begins error messages. `options`: those of `main`, None if not given."""
     began, last = time.perf_counter(), -math.inf
 
-    def progress(words: str) -> None:
+    def progress(message: str) -> None:
         nonlocal last
         if (now := time.perf_counter()) - last >= EVERY_S:
             last = now
-            echo(f"{now - began:6.0f} s: {words}", err=True)
+            echo(f"{now - began:6.0f} s: {message}", err=True)
 
     given = {name: value for name, value in options.items() if value is not None}
     try:

@@ -21,7 +21,7 @@ END_HEADERS: Final = 0x4
 _INITIAL_WINDOW_SIZE: Final = 4
 _WINDOW_BYTES: Final = 65_535
 """Bytes that a peer may send before the first WINDOW_UPDATE. RFC 9113, section 6.9.2."""
-_LARGE: Final = 1 << 30
+_LARGE_BYTES: Final = 1 << 30
 """Bytes that this client lets the server send without a WINDOW_UPDATE. Large, so that the server never waits."""
 
 
@@ -62,8 +62,8 @@ class Calls:
 
     def __init__(self, authority: str, path: str) -> None:
         self._headers, self._later = request_headers(authority, path)
-        settings = _INITIAL_WINDOW_SIZE.to_bytes(2) + _LARGE.to_bytes(4)
-        window = frame(WINDOW_UPDATE, 0, 0, _LARGE.to_bytes(4))
+        settings = _INITIAL_WINDOW_SIZE.to_bytes(2) + _LARGE_BYTES.to_bytes(4)
+        window = frame(WINDOW_UPDATE, 0, 0, _LARGE_BYTES.to_bytes(4))
         self._outgoing = bytearray(PREFACE + frame(SETTINGS, 0, 0, settings) + window)
         self._incoming = bytearray()
         self._stream = 1
@@ -124,7 +124,7 @@ class Calls:
             self._open[stream] = (self._open[stream][0], True)
             self.last_message = bytes(payload[5:])
             self._received += len(payload)
-            if self._received > _LARGE // 2:
+            if self._received > _LARGE_BYTES // 2:
                 self._outgoing += frame(WINDOW_UPDATE, 0, 0, self._received.to_bytes(4))
                 self._received = 0
         elif kind == HEADERS and flags & END_STREAM:

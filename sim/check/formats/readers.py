@@ -16,7 +16,7 @@ from sim.check.formats.own import from_rows
 
 FORMATS: Final = ("jepsen-log", "edn", "jsonl")
 ORDERS: Final = ("lines", "time")
-MAX_LINE: Final = 64 << 20
+MAX_LINE_BYTES: Final = 64 << 20
 """Maximum bytes of a line. A whole history may be one line."""
 
 _COMMENTS: Final = re.compile(r"\s*+(?:;[^\n]*+\s*+)*+")
@@ -67,11 +67,13 @@ def _decoded(data: bytes, source: str) -> str:
             f"{source}: this is binary data, not text; if it is a file of Jepsen, such as test.fressian, {_INSTEAD}"
         )
     start = 0
-    while len(data) - start > MAX_LINE:
-        end = max(data.rfind(b"\n", start, start + MAX_LINE + 1), data.rfind(b"\r", start, start + MAX_LINE + 1))
+    while len(data) - start > MAX_LINE_BYTES:
+        end = max(data.rfind(b"\n", start, start + MAX_LINE_BYTES + 1), data.rfind(b"\r", start, start + MAX_LINE_BYTES + 1))
         if end < 0:
             line = data.count(b"\n", 0, start) + 1
-            raise FormatError(f"{source}:{line}: the line is longer than {MAX_LINE >> 20} MiB; write each event on its own line")
+            raise FormatError(
+                f"{source}:{line}: the line is longer than {MAX_LINE_BYTES >> 20} MiB; write each event on its own line"
+            )
         start = end + 1
     try:
         # Values are only compared with each other, so the bytes of an older encoding can stay as they are.

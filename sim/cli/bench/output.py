@@ -48,8 +48,8 @@ def read_result(path: Path, as_json: bool, version: int = 1) -> dict[str, Any]:
 
 def show_environment(environment: Mapping[str, object]) -> None:
     """Print the environment of the measurements (machine, versions) in one line."""
-    words = ", ".join(f"{name} {value}" for name, value in environment.items())
-    console.print(words, style="dim", soft_wrap=True)
+    message = ", ".join(f"{name} {value}" for name, value in environment.items())
+    console.print(message, style="dim", soft_wrap=True)
 
 
 def show_machines(machines: Mapping[str, Mapping[str, object]]) -> None:
@@ -58,9 +58,9 @@ def show_machines(machines: Mapping[str, Mapping[str, object]]) -> None:
         show_environment({"machine": name, **environment})
 
 
-def say(words: str) -> None:
+def say(message: str) -> None:
     """Print a progress message on standard error."""
-    echo(words, err=True)
+    echo(message, err=True)
 
 
 def show_table(columns: Sequence[str], rows: Sequence[Sequence[str]], spare: tuple[str, ...] = ()) -> None:

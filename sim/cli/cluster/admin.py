@@ -198,13 +198,13 @@ def recover(
     entry = found.state.applied_index
     if not found.complete:
         disks = len(found.lost) + len(found.found)
-        words = (
+        message = (
             f"{len(found.lost)} of {disks} disks are lost, a majority of the voters. The newest log that is left is that of "
             f"{found.source}, up to entry {entry}. All writes after it are lost, even if they were acknowledged"
         )
         if not unsafe:
-            raise ClusterError(f"{words}. Try to repair a disk first; to go on with what is left, add --unsafe")
-        say(f"{words}.")
+            raise ClusterError(f"{message}. Try to repair a disk first; to go on with what is left, add --unsafe")
+        say(f"{message}.")
         if not yes and (wants_json() or not click.confirm("Create a new cluster from what is left?")):
             raise ClusterError("nothing was changed, because you did not consent; to consent in advance, add --unsafe --yes")
     count, places = shape_of(nodes, domains, "raft")

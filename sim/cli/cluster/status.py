@@ -24,8 +24,8 @@ def status(links: bool, folder: Path) -> dict[str, Any]:
     if not wants_json():
         show(status_table(result))
         notes = (*partitions(result), *unanswered(result), *evidence(result), *alarms(result))
-        for words in (*notes, renewing.first_end(folder)):
-            hint(words)
+        for message in (*notes, renewing.first_end(folder)):
+            hint(message)
         if links:
             show(link_table(result["links"]))
     return result
@@ -125,11 +125,11 @@ def evidence(result: dict[str, Any]) -> list[str]:
     by_node: dict[str, dict[str, list[str]]] = {}
     for name, node in result["nodes"].items():
         for piece in ((node["status"] or {}).get("facts") or {}).get("evidence", ()):
-            words = f"two {piece['kind']}s in round {piece['round']}"
-            by_node.setdefault(piece["node"], {}).setdefault(words, []).append(name)
+            message = f"two {piece['kind']}s in round {piece['round']}"
+            by_node.setdefault(piece["node"], {}).setdefault(message, []).append(name)
     lines = []
     for blamed, pieces in sorted(by_node.items()):
-        words, holders = next(iter(pieces.items()))
+        message, holders = next(iter(pieces.items()))
         more = f", and {len(pieces) - 1} more such pairs" if len(pieces) > 1 else ""
-        lines.append(f"evidence against {blamed}: {words}, both signed (held by {', '.join(holders)}){more}")
+        lines.append(f"evidence against {blamed}: {message}, both signed (held by {', '.join(holders)}){more}")
     return lines

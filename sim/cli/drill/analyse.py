@@ -79,6 +79,6 @@ def placement(site: Path, trials: bool, as_json: bool) -> None:
         echo("\n".join(advice(grid, nodes, found)))
         if wrong == []:
             echo("confirmed by simulation: each set of failures has the effect described above, and no smaller set has it")
-        for words in wrong or ():
-            echo(f"REFUTED by simulation: {words}")
+        for message in wrong or ():
+            echo(f"REFUTED by simulation: {message}")
     sys.exit(int(found.survives == 0))

@@ -22,8 +22,8 @@ def panel(live: Live) -> Group:
         head.append(f"   leader {live.leader}", style="")
     for domain, nodes in live.dark.items():
         head.append(f"   {domain} dark ({nodes})", style="bold red")
-    for words in live.faults.values():
-        head.append(f"   {words}", style="bold yellow")
+    for message in live.faults.values():
+        head.append(f"   {message}", style="bold yellow")
     lines: list[Any] = [head]
     if live.load is not None:
         lines.append(Text(f"          {live.load.progress_text()}   cuts {live.cuts}"))

@@ -64,7 +64,7 @@ def export(run: Path, formats: tuple[str, ...], out: Path | None, exact: bool, a
     to = out or run / "tables"
     try:
         with console.working("reading the run") as update:
-            counts = export_tables(run, to, formats, lambda words: update(f"writing {words}"), exact=exact)
+            counts = export_tables(run, to, formats, lambda message: update(f"writing {message}"), exact=exact)
     except ValueError as error:
         fail(2, str(error), as_json)
     except OSError as error:

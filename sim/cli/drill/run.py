@@ -167,7 +167,7 @@ def carry_out(drill: PreparedDrill) -> DrillResult:
             print_events(state)
             live.update(panel(state))
 
-        return drill.run(watch, lambda words: live.update(f"checking the run: {words}"))
+        return drill.run(watch, lambda message: live.update(f"checking the run: {message}"))
 
 
 def show_result(result: DrillResult, as_json: bool, all_checks: bool = False) -> None:

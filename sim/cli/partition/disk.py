@@ -75,8 +75,8 @@ def _own_storage(cuts: int, seed: int, jobs: int | None, without_fdatasync: bool
             now = time.perf_counter()
             if now - last >= EVERY_S:
                 last = now
-                words = f"{result.cuts:,} of {cuts:,} power cuts, {len(result.broken):,} broke a promise"
-                echo(f"{now - began:6.0f} s: {words}", err=True)
+                message = f"{result.cuts:,} of {cuts:,} power cuts, {len(result.broken):,} broke a promise"
+                echo(f"{now - began:6.0f} s: {message}", err=True)
     except (Unsupported, OSError) as error:
         fail(str(error), as_json)
     except BrokenProcessPool as error:

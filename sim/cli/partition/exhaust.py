@@ -85,7 +85,7 @@ def _run(
         for task in as_completed([engine.executor.submit(_search, name, protocol, seconds) for name in names]):
             try:
                 results.append(task.result())
-                say(_words(results[-1]), as_json)
+                say(_describe_exploration(results[-1]), as_json)
             except ScopeError as error:
                 errors[str(error)] = EXIT_BAD_INPUT
             except BrokenProcessPool as error:  # also raised for every scope that was not finished yet
@@ -148,7 +148,7 @@ def _search(spec: str, protocol: str | None, seconds: float) -> Exploration:
     return Search(scope, watch).run(seconds)
 
 
-def _words(found: Exploration) -> list[str]:
+def _describe_exploration(found: Exploration) -> list[str]:
     """Returns the result of a search as lines for people."""
     visited = f"{found.states:,} states in {found.seconds:.0f} s"
     if found.violation:

@@ -123,7 +123,7 @@ def explore(
         with worker.start(request, seeds, jobs, engine) as running:
             lines = output.beginning(campaign, running.description, fingerprint(request.modules()), native_choice.chosen())
             say(lines, as_json)
-            with seed_table(out, formats, lambda words: say([words], True)) as record, output.progress(console) as watch:
+            with seed_table(out, formats, lambda message: say([message], True)) as record, output.progress(console) as watch:
                 summary = campaigns.run(campaign, running, watch, record)
     except BAD_INPUT as error:
         fail(str(error), as_json)

@@ -84,5 +84,5 @@ def list_(topic: str | None, as_json: bool) -> None:
         if topic is None:
             echo(f"{name} ({len(rows)})")
         width = min(max(map(len, rows), default=0), 66)
-        for key, words in rows.items():
-            echo(f"{'' if topic else '  '}{key:{width}}  {words}".rstrip())
+        for key, message in rows.items():
+            echo(f"{'' if topic else '  '}{key:{width}}  {message}".rstrip())

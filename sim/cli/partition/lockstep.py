@@ -39,7 +39,7 @@ Command = Callable[..., Any]
 
 
 @dataclass(slots=True, frozen=True)
-class Asked:
+class LockstepRequest:
     """What a command was asked to run. `beginning`: lines to print first. `facts`: test parameters, for the JSON output. `line`:
     the command that replays a run, without the run's number. `one`: what a single run is called. `byzantine`: whether some node
     should be Byzantine."""
@@ -134,7 +134,7 @@ def twins(
     totals = {"total": space.total, "total_told_apart": space.plain_total}
     facts = {**asdict(shape), "seed": seed, "first": first, **totals}
     line = invocation.line("partition", "twins", *words)
-    asked = Asked(TwinsTask(shape, seed), beginning, facts, line, "scenario", doubled > 0)
+    asked = LockstepRequest(TwinsTask(shape, seed), beginning, facts, line, "scenario", doubled > 0)
     if number is not None:
         run_one(asked, number, as_json)
     campaign(asked, most, first, minutes, jobs, stop_after, as_json)
@@ -192,7 +192,7 @@ def byzzfuzz(
         "--seed",
     ]
     line = invocation.line("partition", "byzzfuzz", *words)
-    asked = Asked(FuzzTask(shape), beginning, {**asdict(shape), "first": first}, line, "seed", True)
+    asked = LockstepRequest(FuzzTask(shape), beginning, {**asdict(shape), "first": first}, line, "seed", True)
     if number is not None:
         run_one(asked, number, as_json)
     campaign(asked, most, first, minutes, jobs, stop_after, as_json)
@@ -217,7 +217,7 @@ def _members(committee: Committee) -> str:
 
 
 def campaign(
-    asked: Asked, most: int, first: int, minutes: float | None, jobs: int | None, stop_after: int, as_json: bool
+    asked: LockstepRequest, most: int, first: int, minutes: float | None, jobs: int | None, stop_after: int, as_json: bool
 ) -> NoReturn:
     """Run up to `most` scenarios or seeds, print the results, and exit. `first`: position of the first one."""
     say(asked.beginning, as_json)
@@ -239,7 +239,7 @@ def campaign(
     sys.exit(code)
 
 
-def _row(asked: Asked, found: LockstepResult) -> dict[str, Any]:
+def _row(asked: LockstepRequest, found: LockstepResult) -> dict[str, Any]:
     row = {asked.one: found.number, "oracle": found.oracle, "text": found.text}
     return {**row, "replay": f"{asked.line} {found.number}"}
 
@@ -253,7 +253,7 @@ def _figures(tally: Tally, one: str) -> str:
     )
 
 
-def _ending(tally: Tally, asked: Asked) -> Iterable[str]:
+def _ending(tally: Tally, asked: LockstepRequest) -> Iterable[str]:
     total = asked.facts.get("total")
     of = f" of {total:,} (a share of {tally.played / total:.3g})" if total else ""
     yield _figures(tally, asked.one)
@@ -287,7 +287,7 @@ def _ending(tally: Tally, asked: Asked) -> Iterable[str]:
         yield f"GREEN: {tally.played:,} {asked.one}s: no conflicting commits, no honest node accused, progress in every run"
 
 
-def run_one(asked: Asked, number: int, as_json: bool) -> NoReturn:
+def run_one(asked: LockstepRequest, number: int, as_json: bool) -> NoReturn:
     """Run a single scenario or seed with full output, and exit."""
     player: Player = asked.task.player()
     say([*asked.beginning[:2], f"{asked.one} {number}"], as_json)

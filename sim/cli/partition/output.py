@@ -90,7 +90,7 @@ def progress(console: Console) -> Iterator[Callable[[Progress], None]]:
             nonlocal last
             if time.perf_counter() - last >= EVERY_S:
                 last = time.perf_counter()
-                console.print(_words(now), soft_wrap=True)
+                console.print(_describe_progress(now), soft_wrap=True)
 
         yield line
         return
@@ -114,7 +114,7 @@ def _rate(now: Progress) -> str:
     return f"{now.seeds / max(now.seconds, 1e-9):.1f} seeds/s{failed}"
 
 
-def _words(now: Progress) -> str:
+def _describe_progress(now: Progress) -> str:
     of = f" of {now.total:,}" if now.total is not None else ""
     return f"{now.seconds:6.0f} s: {now.seeds:,}{of} seeds, {_rate(now)}"
 
@@ -192,8 +192,8 @@ def _figures(summary: Summary) -> list[str]:
             f"states damaged by the injected fault `memory`: nodes detected {diverged:,} divergences and repaired {repaired:,}"
         )
     if recovery:
-        words = ", ".join(f"{name} {seconds(us)}" for name, us in recovery.items())
-        lines.append(f"time from a healed quorum until every client made progress: {words}")
+        message = ", ".join(f"{name} {seconds(us)}" for name, us in recovery.items())
+        lines.append(f"time from a healed quorum until every client made progress: {message}")
     lines.append(_failing(summary))
     lines.append(f"hash over the traces of all seeds: {summary.digest()}")
     return lines

@@ -183,7 +183,7 @@ def test_a_history_is_found_in_packed_files_archives_and_folders(tmp_path: Path)
 
 
 def test_long_lines_and_large_files_are_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(readers, "MAX_LINE", 100)
+    monkeypatch.setattr(readers, "MAX_LINE_BYTES", 100)
     monkeypatch.setattr(files, "MAX_FILE_BYTES", 100)
     data = written(STALE, "history.edn").encode()
     assert len(load(data, "cas-register").ops) == 2
