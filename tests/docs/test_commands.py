@@ -17,7 +17,7 @@ import pytest
 from cores import Cores
 from documented_commands import PAGES, ROOT, Sandbox, Step, is_shown, parse, saved_files, steps
 
-from sim.check.verdict import BUSY_MACHINE
+from sim.check.verdict import BUSY_MACHINE, VOID
 from sim.local.network import namespaces
 from sim.local.network.links import LinksError
 from sim.local.recorded_disk.device import Unsupported, mke2fs
@@ -95,6 +95,7 @@ GIVEN: Final = {
 """What a page asks its reader to have before a command -> a command that makes it."""
 
 EXIT_CODES: Final = {
+    r"drill run \./void\.toml": (VOID,),
     r"explore .*--plugin my_bug": (1,),
     r"(replay|debug) .*--mutant|sim\.probes .*--mutant": (0, 1),  # the mutant may be noticed
     r"bench soak": (0, 1),  # in half a minute, memory is still growing
