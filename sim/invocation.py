@@ -85,6 +85,8 @@ def runnable(
 
     def completed(found: re.Match[str]) -> str:
         tool, word, rest = found.groups()
+        if word is None:  # a quoted value
+            return found[0]
         more = f" {shlex.join(options)}" if options and options[0] not in rest.split() else ""
         if tool in (None, "cluster") and word in cluster_commands:
             return f"`{command('cluster')} {word}{rest}{more}`"

@@ -46,7 +46,7 @@ def partition(groups: tuple[str, ...], one_way: bool, folder: Path) -> results.P
     \b
     partition n1           isolates n1
     partition A            separates domain A from the others
-    partition n1,n2 n3,n4  makes three groups of five nodes"""
+    partition n1,n2 n3,n4  leaves n5 of five nodes as a third group"""
     result = LocalCluster(folder).partition(*map(_names_in, groups), one_way=one_way)
     hint(f"partition: {describe_partition(result.pairs)}. `heal` ends it")
     return result

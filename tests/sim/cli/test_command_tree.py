@@ -94,6 +94,10 @@ def test_every_command_option_and_argument_is_explained_in_one_style() -> None:
     assert {where: text for where, text in texts.items() if not STYLE.fullmatch(text) or "(default" in text} == {}
 
 
+def test_no_help_shows_a_missing_bound() -> None:
+    assert [words for words in TREE if "=None" in help_of(words)] == []
+
+
 def test_old_spellings_are_the_same_commands_but_are_not_offered() -> None:
     old = {f"cluster {name}": f"model {name}" for name in entries(model_commands.SECTIONS)} | {"drill clean": "clean"}
     assert len(old) >= 14
