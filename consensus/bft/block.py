@@ -157,7 +157,20 @@ def genesis(committee: Committee) -> Block:
     justify = QuorumCertificate(0, sha256(DOMAIN + b"/genesis" + identity).digest(), ()).encode()
     standing = tuple((0, 0) for _ in committee.members)
     schedule = tuple(range(len(committee.members)))
-    return make_block(committee.epoch, 0, 0, "", justify, (), 0, 0, 0, (0, 0), standing, schedule)
+    return make_block(
+        epoch=committee.epoch,
+        round=0,
+        height=0,
+        author="",
+        justify=justify,
+        payload=(),
+        index=0,
+        weight=0,
+        mark=0,
+        marked=(0, 0),
+        standing=standing,
+        schedule=schedule,
+    )
 
 
 def genesis_qc(committee: Committee) -> QuorumCertificate:

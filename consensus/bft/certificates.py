@@ -292,7 +292,16 @@ def read_checkpoint(body: bytes) -> Checkpoint:
         height, round, block, index, chain, digest, root, size = value
         hashes = (_bytes(item, _DIGEST) for item in (block, chain, digest, root))
         block, chain, digest, root = hashes
-        return Checkpoint(_int(height), _int(round), block, _int(index), chain, digest, root, _int(size))
+        return Checkpoint(
+            height=_int(height),
+            round=_int(round),
+            block=block,
+            index=_int(index),
+            chain=chain,
+            digest=digest,
+            root=root,
+            size=_int(size),
+        )
 
     found: Checkpoint = _decode(body, "checkpoint", read)
     return found

@@ -116,7 +116,16 @@ class Checkpoints:
         if found is None or meta.index in self._votes[self._node]:
             return None
         digest, block = found
-        body = Checkpoint(block.height, block.round, block.digest, meta.index, meta.chain, digest, meta.root, meta.size).body()
+        body = Checkpoint(
+            height=block.height,
+            round=block.round,
+            block=block.digest,
+            index=meta.index,
+            chain=meta.chain,
+            digest=digest,
+            root=meta.root,
+            size=meta.size,
+        ).body()
         signature = self._keyring.sign(checkpoint_statement(self._committee, body))
         self._keep(self._node, meta.index, _Vote(body, signature, verified=True))
         self._certify(meta.index, body)

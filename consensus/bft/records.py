@@ -311,13 +311,13 @@ def _last_signed(data: bytes) -> LastSigned:
     value: Any = msgpack.unpackb(data, raw=False, use_list=True)
     epoch, rounds, vote, timeout, proposal, high_qc, high_tc = value
     return LastSigned(
-        epoch,
-        Safety(*rounds),
-        _message(vote, Vote) if vote else None,
-        _message(timeout, Timeout) if timeout else None,
-        (proposal[0], proposal[1], proposal[2], proposal[3]) if proposal else None,
-        high_qc,
-        high_tc,
+        epoch=epoch,
+        safety=Safety(*rounds),
+        vote=_message(vote, Vote) if vote else None,
+        timeout=_message(timeout, Timeout) if timeout else None,
+        proposal=(proposal[0], proposal[1], proposal[2], proposal[3]) if proposal else None,
+        high_qc=high_qc,
+        high_tc=high_tc,
     )
 
 

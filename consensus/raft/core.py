@@ -251,7 +251,15 @@ class RaftCore:
         if self.leading is not None:
             self.acknowledgements.keep(self.leading.progress)  # while the log still has the terms of those entries
             peers = self.leading.progress.values()
-            keep = keep_for_fetchers(peers, self.state.log, keep, meta, previous, 4 * self.timing.retain_bytes, self._in_transfer)
+            keep = keep_for_fetchers(
+                peers=peers,
+                log=self.state.log,
+                keep=keep,
+                meta=meta,
+                previous=previous,
+                max_bytes=4 * self.timing.retain_bytes,
+                in_transfer=self._in_transfer,
+            )
         self.state.snapshot_taken(meta, keep)
 
     def snapshot_installed(self, meta: SnapshotMeta, now: int, out: Out) -> None:

@@ -134,14 +134,14 @@ def load(folder: Path) -> Deployment | None:
         raise ClusterError(str(error)) from None
     assert config.http is not None
     return Deployment(
-        folder,
-        where.cluster,
-        where.members,
-        config.machine,
-        config.http.port,
-        config.founders,
-        config.storage.hash,
-        config.ranking,
+        folder=folder,
+        cluster=where.cluster,
+        members=where.members,
+        machine=config.machine,
+        http_port=config.http.port,
+        founders=config.founders,
+        hash=config.storage.hash,
+        ranking=config.ranking,
     )
 
 

@@ -47,7 +47,7 @@ def unwatched(what: str) -> AbstractContextManager[Watch]:
     return nullcontext(lambda share: None)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ReadOptions:
     """How the user wants a file to be read."""
 

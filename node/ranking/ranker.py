@@ -80,7 +80,9 @@ class Ranker:
             return None
         tables = version.users, version.items, version.history, version.biases
         neighbours = version.neighbours, version.strengths, version.strength_sums
-        return self._blending(blend, state.ring, state.total, tables, neighbours, slots, version)
+        return self._blending(
+            blend=blend, ring=state.ring, total=state.total, tables=tables, neighbours=neighbours, slots=slots, version=version
+        )
 
     def _scores(
         self, wanted: Rank, user: int | None, session: list[int], slots: Int64s, name: str, version: Version
@@ -136,7 +138,9 @@ class Ranker:
             neighbours = _neighbours_of(history, window, version)
         else:
             neighbours = [version.neighbours, version.strengths, version.strength_sums]
-        scores, arguments = self._blending(self._blend, ring, total, tables, neighbours, slots, version)
+        scores, arguments = self._blending(
+            blend=self._blend, ring=ring, total=total, tables=tables, neighbours=neighbours, slots=slots, version=version
+        )
         compiled.blend(row, *arguments)
         return scores
 

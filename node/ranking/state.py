@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from copy import deepcopy
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from math import prod
 from typing import Any, Final
 
@@ -43,6 +43,7 @@ class Column:
     table: str
     kind: str
     """The type of its elements, in numpy's notation."""
+    _: KW_ONLY
     width: str | int | None = None
     """Elements in a row: a number, or the name of a setting. None: one, and the array has one dimension."""
     versioned: int = 0
@@ -71,19 +72,19 @@ COLUMNS: Final = (
     Column("user_ids", USERS, "<i8"),
     Column("item_ids", ITEMS, "<i8"),
     # The factors of users; those of items as candidates and as part of a user's history; the biases of items.
-    Column("users", USERS, "<i4", "factors", versioned=1, bounds=_PARAMETER),
-    Column("items", ITEMS, "<i4", "factors", versioned=1, bounds=_PARAMETER),
-    Column("history", ITEMS, "<i4", "factors", versioned=1, bounds=_PARAMETER),
+    Column("users", USERS, "<i4", width="factors", versioned=1, bounds=_PARAMETER),
+    Column("items", ITEMS, "<i4", width="factors", versioned=1, bounds=_PARAMETER),
+    Column("history", ITEMS, "<i4", width="factors", versioned=1, bounds=_PARAMETER),
     Column("biases", ITEMS, "<i4", versioned=1, bounds=_PARAMETER),
     # A ring buffer with the slots of a user's latest items, and how many have ever been written to it.
-    Column("ring", USERS, "<i4", "history", bounds=(0, ITEMS), flags=layout.DISLIKED | layout.REPEATED),
+    Column("ring", USERS, "<i4", width="history", bounds=(0, ITEMS), flags=layout.DISLIKED | layout.REPEATED),
     Column("total", USERS, "<i8", bounds=_COUNT),
     # The sum of the values of an item's interactions.
     Column("popularity", ITEMS, "<i8", versioned=2, bounds=(-(1 << 62), 1 << 62)),
     # A user's list of seen items: its newest page, and its length.
     Column("seen_last", USERS, "<i4", bounds=(0, PAGES), model=2),
     Column("seen_count", USERS, "<i4", bounds=(0, 1 << 20), model=2),
-    Column("pages", PAGES, "<i4", 1 + PAGE_ITEMS, model=2),
+    Column("pages", PAGES, "<i4", width=1 + PAGE_ITEMS, model=2),
     # How busy a user has been lately, and the number of all interactions at the user's last one (`node.ranking.blend_loops`).
     Column("loads", USERS, "<i4", bounds=(0, layout.MAX_LOAD), model=2),
     Column("stamps", USERS, "<i8", bounds=_COUNT, model=2),
@@ -92,8 +93,8 @@ COLUMNS: Final = (
     Column("recent", ITEMS, "<i8", versioned=2, bounds=(0, (1 << 63) - 1), model=2),
     Column("hidden", ITEMS, "|u1", bounds=(0, layout.DELETED), model=2),
     # The slots of an item's neighbours, their strengths, and the sum of all strengths that the item has given out.
-    Column("neighbours", NEIGHBOURS, "<i4", "neighbours", versioned=2, bounds=(0, ITEMS), model=2),
-    Column("strengths", NEIGHBOURS, "<i4", "neighbours", versioned=2, bounds=(0, layout.MAX_STRENGTH), model=2),
+    Column("neighbours", NEIGHBOURS, "<i4", width="neighbours", versioned=2, bounds=(0, ITEMS), model=2),
+    Column("strengths", NEIGHBOURS, "<i4", width="neighbours", versioned=2, bounds=(0, layout.MAX_STRENGTH), model=2),
     Column("strength_sums", NEIGHBOURS, "<i4", versioned=2, bounds=(0, layout.MAX_STRENGTH), model=2),
 )
 """All columns. Their order is part of the digest."""

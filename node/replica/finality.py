@@ -32,7 +32,7 @@ class NoProof(Exception):
     """A proof cannot be made, or is not valid. The text says why."""
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, kw_only=True)
 class Proof:
     """The claim that entry `index` of the log has this kind and payload and will never change, and the evidence for it."""
 
@@ -49,7 +49,7 @@ class Proof:
     """The quorum certificate of the last block."""
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, kw_only=True)
 class ProofResult:
     """The result of a valid proof."""
 
@@ -112,7 +112,15 @@ def prove(
     blocks = tuple(block.encoded for block in path[place : at + 2])
     if len(blocks) > MAX_BLOCKS:
         raise NoProof(f"entry {index} became final only {len(blocks)} blocks later; a proof holds {MAX_BLOCKS}")
-    return Proof(committee.cluster, committee.epoch, index, kind, payload, blocks, last_certificate)
+    return Proof(
+        cluster=committee.cluster,
+        epoch=committee.epoch,
+        index=index,
+        kind=kind,
+        payload=payload,
+        blocks=blocks,
+        certificate=last_certificate,
+    )
 
 
 def verify(proof: Proof, committee: Committee, keyring: Keyring) -> ProofResult:
@@ -152,7 +160,15 @@ def verify(proof: Proof, committee: Committee, keyring: Keyring) -> ProofResult:
         raise NoProof(f"entry {proof.index} has another payload or kind than the proof claims")
     signers = tuple(signer for signer, _ in certificate.votes)
     block = blocks[0]
-    return ProofResult(proof.index, block.round, proof.kind, proof.payload, block.digest, committed.round, signers)
+    return ProofResult(
+        index=proof.index,
+        round=block.round,
+        kind=proof.kind,
+        payload=proof.payload,
+        block=block.digest,
+        committed_round=committed.round,
+        signers=signers,
+    )
 
 
 def to_json(proof: Proof) -> dict[str, Any]:
@@ -182,4 +198,6 @@ def from_json(text: str | bytes) -> Proof:
         payload, certificate = bytes.fromhex(value["payload"]), bytes.fromhex(value["certificate"])
     except (ValueError, KeyError, TypeError, RecursionError):
         raise NoProof("not a proof: JSON with version, cluster, epoch, index, kind, payload, blocks and certificate") from None
-    return Proof(value["cluster"], epoch, index, kind, payload, blocks, certificate)
+    return Proof(
+        cluster=value["cluster"], epoch=epoch, index=index, kind=kind, payload=payload, blocks=blocks, certificate=certificate
+    )

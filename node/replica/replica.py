@@ -91,7 +91,7 @@ class Replica:
     """One member of the cluster."""
 
     def __init__(
-        self, node: NodeId, identity: Identity, core: Core, journal: Recorder, recovered: RecoveredJournal,
+        self, *, node: NodeId, identity: Identity, core: Core, journal: Recorder, recovered: RecoveredJournal,
         state: ReplicatedState, disk: Disk, newest: tuple[SnapshotMeta, list[bytes]] | None = None,
         settings: Settings | None = None, requests: RequestCheck | None = None,
     ) -> None:  # fmt: skip
@@ -140,7 +140,13 @@ class Replica:
         self._gate = gate = Gate(journal, disk)
         large = state if state.abilities.lazy_snapshots is not None else None
         self._compaction = compaction = Compaction(
-            identity, disk, meta, settings.snapshot_growth, signed, settings.snapshot_commands, large
+            identity=identity,
+            disk=disk,
+            newest=meta,
+            growth=settings.snapshot_growth,
+            distrust=signed,
+            commands=settings.snapshot_commands,
+            large=large,
         )
         compaction.rotate = recovered.outdated
         self.space = Space(disk, gate, compaction, settings.snapshot_bytes)
@@ -152,7 +158,16 @@ class Replica:
         self._search = search = SnapshotSearch(digests, backlog, compaction)
         self._repair = repair = Repair(disk, digests, backlog, compaction, search)
         members_at = abilities.past_members.members_at if abilities.past_members is not None else lambda index: view.members
-        self._snapshots = SnapshotSchedule(settings, members_at, backlog, gate, self.space, compaction, search, at_checkpoints)
+        self._snapshots = SnapshotSchedule(
+            settings=settings,
+            members_at=members_at,
+            backlog=backlog,
+            gate=gate,
+            space=self.space,
+            compaction=compaction,
+            search=search,
+            at_checkpoints=at_checkpoints,
+        )
         self._clients = clients = Clients(node, self.writes, self.signed, self.queries, repair, state.witness)
         clients.set_leader(view, self._effects)
         self._marks = MarkSchedule(settings.digest)

@@ -135,6 +135,7 @@ class SnapshotSchedule:
 
     def __init__(
         self,
+        *,
         settings: Settings,
         members_at: Callable[[int], Sequence[str]],
         backlog: Backlog,

@@ -94,6 +94,7 @@ class Compaction:
 
     def __init__(
         self,
+        *,
         identity: Identity,
         disk: Disk,
         newest: SnapshotMeta | None,

@@ -190,7 +190,7 @@ class Journal:
     )
 
     def __init__(
-        self, identity: Identity, number: int, incarnation: int, base: int, end: int, chain: int, seed: int, archive: bool,
+        self, *, identity: Identity, number: int, incarnation: int, base: int, end: int, chain: int, seed: int, archive: bool,
         reserve: int,
     ) -> None:  # fmt: skip
         """Use `Journal.open` instead. `base`: offset of the end of the segment's first batch, the core's state. `end`: offset of
@@ -292,7 +292,17 @@ class Journal:
         recovered.outdated = segment.header is not None and segment.header.version < VERSION
         base = segment.batches[0].end if segment.batches else segment.header_size
         end = last.end + len(data)
-        return Journal(identity, number, incarnation, base, end, chain, segment.seed, archive, reserve), recovered
+        return Journal(
+            identity=identity,
+            number=number,
+            incarnation=incarnation,
+            base=base,
+            end=end,
+            chain=chain,
+            seed=segment.seed,
+            archive=archive,
+            reserve=reserve,
+        ), recovered
 
     def append(self, records: Sequence[Record]) -> tuple[list[Op], int]:
         """Return (operations that make `records` durable, mark after them). The records form one batch. Without records, the list
@@ -512,14 +522,14 @@ def read_segments(disk: Disk) -> Iterator[SegmentView]:
             else:
                 end, message = "torn", f"{message} ({segment.torn_bytes} bytes)"
         yield SegmentView(
-            name,
-            number,
-            kind == "archive",
-            header.identity if header else None,
-            segment.batches[-1].incarnation if segment.batches else (header.incarnation if header else 0),
-            segment.batches,
-            end,
-            message,
+            name=name,
+            number=number,
+            archived=kind == "archive",
+            identity=header.identity if header else None,
+            incarnation=segment.batches[-1].incarnation if segment.batches else (header.incarnation if header else 0),
+            batches=segment.batches,
+            end=end,
+            message=message,
         )
 
 

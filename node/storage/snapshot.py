@@ -111,7 +111,15 @@ def make_manifest(
             raise ValueError(f"chunk {number} has {len(chunk)} bytes; the limit is {MAX_CHUNK_BYTES}")
         sizes.append(len(chunk))
         hashes.append(sha256(chunk).digest())
-    manifest = Manifest(identity.cluster, index, term, chain, tuple(members), tuple(sizes), tuple(hashes))
+    manifest = Manifest(
+        cluster=identity.cluster,
+        index=index,
+        term=term,
+        chain=chain,
+        members=tuple(members),
+        sizes=tuple(sizes),
+        hashes=tuple(hashes),
+    )
     if len(manifest.encode()) > MAX_MANIFEST_BYTES:
         raise ValueError(f"{len(chunks)} chunks make a manifest above {MAX_MANIFEST_BYTES} bytes; use longer chunks")
     return manifest
@@ -146,7 +154,9 @@ def decode_manifest(data: bytes) -> Manifest:
     if not good:
         raise SnapshotCorrupt("a field of the manifest has the wrong type or size")
     digests = tuple(hashes[place : place + 32] for place in range(0, len(hashes), 32))
-    return Manifest(cluster, index, term, chain, tuple(members), tuple(sizes), digests)
+    return Manifest(
+        cluster=cluster, index=index, term=term, chain=chain, members=tuple(members), sizes=tuple(sizes), hashes=digests
+    )
 
 
 def _count(value: Any) -> bool:

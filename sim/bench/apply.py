@@ -22,7 +22,7 @@ _DIGEST_EVERY: Final = 1000
 """Interactions that are applied before each measured digest, rounded down to whole commands."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class ApplyFigures:
     """Results of `measure_apply`."""
 

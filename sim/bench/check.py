@@ -293,7 +293,7 @@ def peak_bytes() -> int:
     return peak if sys.platform == "darwin" else peak * 1024
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class GeneralFigures:
     """Results of the general checker for one history."""
 
@@ -331,14 +331,14 @@ def measure_general(seed: int, budget_s: float) -> list[GeneralFigures]:
             verdict = check_history(history, budget_s)
             rows.append(
                 GeneralFigures(
-                    name + suffix,
-                    shape.clients,
-                    verdict.operations,
-                    len(verdict.cells),
-                    verdict.outcome.value,
-                    round(verdict.seconds, 4),
-                    sum(cell.configurations for cell in verdict.cells),
-                    sorted({cell.method for cell in verdict.cells}),
+                    history=name + suffix,
+                    clients=shape.clients,
+                    operations=verdict.operations,
+                    cells=len(verdict.cells),
+                    verdict=verdict.outcome.value,
+                    seconds=round(verdict.seconds, 4),
+                    configurations=sum(cell.configurations for cell in verdict.cells),
+                    methods=sorted({cell.method for cell in verdict.cells}),
                 )
             )
     return rows

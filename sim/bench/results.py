@@ -31,7 +31,7 @@ Group = tuple[str, int, int, str]
 """What repetitions have in common: system, nodes, size of the values, load."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Run:
     """One repetition of one load. All fields are plain values, so that a run is a row of a table."""
 
@@ -111,7 +111,7 @@ class BenchResult(TypedDict):
     warnings: NotRequired[list[str]]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Setting:
     """The system that was measured, and its machine."""
 

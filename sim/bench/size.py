@@ -31,7 +31,7 @@ _CHUNK: Final = 4096
 _CATCH_UP_S: Final = 300.0
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Phase:
     """The writes that were sent during one step of the measurement, or during all."""
 
@@ -170,4 +170,12 @@ class _Run:
         pause = max((later - earlier for earlier, later in pairwise(answers) if later > begin[0] and earlier < end[0]), default=0)
         p50, p99 = (round(percentile(latencies, share), 1) for share in (0.5, 0.99))
         failed = sum(answered is None for _, answered in sent)
-        return Phase(name, round(end[0] - begin[0], 1), end[1] - begin[1], p50, p99, round(1000 * pause, 1), failed)
+        return Phase(
+            name=name,
+            seconds=round(end[0] - begin[0], 1),
+            elections=end[1] - begin[1],
+            p50_ms=p50,
+            p99_ms=p99,
+            longest_pause_ms=round(1000 * pause, 1),
+            failed=failed,
+        )

@@ -70,7 +70,7 @@ class Growth:
     last: int
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Soak:
     """The result of a soak test."""
 
@@ -142,7 +142,7 @@ def run(seconds: float, every_s: float, folder: Path | None, say: Callable[[str]
 async def _soak(made: layout.Cluster, supervisor: Control, seconds: float, every_s: float, say: Callable[[str], None]) -> Soak:
     value = os.urandom(VALUE_BYTES)
     commands = [put(key(number), value) for number in range(keys_for(VALUE_BYTES))]
-    soak = Soak(seconds)
+    soak = Soak(seconds=seconds)
     async with (
         open_client(
             made.members(), made.client_tls(), cluster=made.cluster, name="soak", settings=Settings(window=8192)

@@ -32,7 +32,7 @@ LEGEND: Final = (
 )
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Row:
     """One system with one setting. A figure is None if it was not measured."""
 
@@ -73,8 +73,8 @@ def measure(name: str, seed: int, folder: Path, say: Callable[[str], None]) -> R
     try:
         system = lookup.find(name)
     except SystemUnavailable as error:
-        return Row(name, not_run=str(error).removeprefix(f"system {name!r}").lstrip(": "))
-    row = Row(name, nodes=system.nodes, settings=system.settings, promise=system.promise)
+        return Row(system=name, not_run=str(error).removeprefix(f"system {name!r}").lstrip(": "))
+    row = Row(system=name, nodes=system.nodes, settings=system.settings, promise=system.promise)
     row.promises_durability, row.promises_linearizability = system.durable, system.linearizable
     verdicts = {}
     for scenario in (DURABILITY, ISOLATION, LEADER_DARK) if system.nodes > 1 else (DURABILITY,):

@@ -59,7 +59,7 @@ def _number(value: float) -> str:
     return f"{value:,.0f}" if abs(value) >= 999.5 else f"{value:.3g}"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Target:
     """A bound for the ratio of a field of `Run` to the same field of another system or load."""
 
@@ -117,17 +117,30 @@ def _cpu_us(runs: Sequence[Run]) -> float:
 
 
 TARGETS: Final = (
-    Target("throughput with 1,000 updates in flight", "per_s", MANY_UPDATES, 10, at_least=True),
-    Target("throughput with 1,000 updates of 4 KiB in flight", "per_s", MANY_UPDATES, 3, at_least=True,
-           value_bytes=LARGE_VALUE_BYTES),
-    Target("p99 with 1,000 updates in flight", "p99_ms", MANY_UPDATES, 0.2),
-    Target("median with one update in flight", "p50_ms", ALONE, 1),
-    Target("throughput with 64 linearizable reads in flight", "per_s", READS, 5, at_least=True),
+    Target(text="throughput with 1,000 updates in flight", field="per_s", load=MANY_UPDATES, bound=10, at_least=True),
     Target(
-        "BFT: throughput with one node stopped", "per_s", BUNDLED_DARK, 0.7, at_least=True, system="bft", nodes=4, beside=BUNDLED,
+        text="throughput with 1,000 updates of 4 KiB in flight",
+        field="per_s",
+        load=MANY_UPDATES,
+        bound=3,
+        at_least=True,
+        value_bytes=LARGE_VALUE_BYTES,
+    ),
+    Target(text="p99 with 1,000 updates in flight", field="p99_ms", load=MANY_UPDATES, bound=0.2),
+    Target(text="median with one update in flight", field="p50_ms", load=ALONE, bound=1),
+    Target(text="throughput with 64 linearizable reads in flight", field="per_s", load=READS, bound=5, at_least=True),
+    Target(
+        text="BFT: throughput with one node stopped",
+        field="per_s",
+        load=BUNDLED_DARK,
+        bound=0.7,
+        at_least=True,
+        system="bft",
+        nodes=4,
+        beside=BUNDLED,
         unit=" times that with all nodes",
     ),
-)  # fmt: skip
+)
 
 
 @dataclass(frozen=True, slots=True)

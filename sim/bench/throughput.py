@@ -124,9 +124,14 @@ def _measure_one(
     try:
         with data_folder(folder) as home, opener(name)(home, contender.nodes, contender.value_bytes) as system:
             setting = Setting(
-                name, system.version, contender.nodes, contender.value_bytes, os.cpu_count() or 1, system.cores_per_server,
-                machine_name(),
-            )  # fmt: skip
+                system=name,
+                version=system.version,
+                nodes=contender.nodes,
+                value_bytes=contender.value_bytes,
+                cores=os.cpu_count() or 1,
+                cores_per_server=system.cores_per_server,
+                machine=machine_name(),
+            )
             for load in contender.loads:
                 say(f"    {load}")
                 # A garbage collection that visits all objects of this program would stop the load client for 0.1 s.

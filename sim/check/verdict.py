@@ -38,7 +38,7 @@ class Check:
     writes."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Cut:
     """A power cut that happened."""
 
@@ -73,7 +73,7 @@ class Quality:
     """The published value; None if it does not apply to this training data."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Requirements:
     """What a scenario requires of a run. The run is void if one of the first requirements,
     `min_cuts` to `min_writes_per_s`, is not met. It fails if one of the others is not met."""
@@ -108,7 +108,7 @@ class Requirements:
     attacked, but learned nothing during the attack."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class RunFacts:
     """How the run was made. These facts do not come from checks."""
 

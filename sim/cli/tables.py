@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
 from rich import box
@@ -25,6 +25,7 @@ class Grid:
     title: str
     columns: Sequence[str]
     rows: Sequence[Sequence[str]]
+    _: KW_ONLY
     right: frozenset[str] = frozenset()
     """Columns with numbers, aligned to the right."""
     spare: Sequence[str] = ()

@@ -38,7 +38,7 @@ class Write:
         return self.acknowledged is not None and self.acknowledged <= position
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class RecordedRun:
     """What the subject did while its disk was recorded."""
 

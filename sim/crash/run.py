@@ -66,7 +66,7 @@ _TOOK: Final = {
 }
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, kw_only=True)
 class CrashFailure:
     """A cut after which something was wrong."""
 
@@ -187,7 +187,20 @@ def run_crash_test(
             if not recorded.acknowledgements():
                 summary = "VOID: no write was acknowledged, so the test proves nothing"
                 void = ("no write was acknowledged",)
-                return (result := CrashResult(False, summary, 0, 0, (), void, tuple(recorded.notes), seed, folder, about))
+                return (
+                    result := CrashResult(
+                        passed=False,
+                        summary=summary,
+                        cuts=0,
+                        acknowledged_writes=0,
+                        failures=(),
+                        void_reasons=void,
+                        notes=tuple(recorded.notes),
+                        seed=seed,
+                        folder=folder,
+                        system=about,
+                    )
+                )
         recorded, log = _load(source, subject)
         chosen = choose(recorded, log, seed, range(1, cuts + 1) if cut is None else [cut], losses)
         # Commands may share files outside the data folder, so they run side by side only if the user says so.
@@ -195,7 +208,17 @@ def run_crash_test(
         shares = [TryCuts(subject, source.absolute(), chosen[start::jobs]) for start in range(jobs)]
         outcomes = _collect(_work(shares, folder, silence), len(chosen), progress)
         failures = _failures(outcomes, recorded, log, source, folder, words)
-        return (result := _verdict(outcomes, len(chosen), failures, recorded, seed, folder, about))
+        return (
+            result := _verdict(
+                outcomes=outcomes,
+                planned=len(chosen),
+                failures=failures,
+                recorded=recorded,
+                seed=seed,
+                folder=folder,
+                about=about,
+            )
+        )
     except OSError as error:
         raise CrashTestError(f"{folder} cannot hold the results: {error}; give another --out") from None
     finally:
@@ -348,7 +371,15 @@ def _failures(
             continue
         cut = outcome.cut
         command = invocation.line("crash-test", *words, "--cut", cut.number)
-        failure = CrashFailure(cut.number, finding.kind.value, finding.text, finding.details, cut.aim, cut.cut.loss, command)
+        failure = CrashFailure(
+            cut=cut.number,
+            kind=finding.kind.value,
+            text=finding.text,
+            details=finding.details,
+            aim=cut.aim,
+            loss=cut.cut.loss,
+            command=command,
+        )
         if finding.kind not in explained:
             explained.add(finding.kind)
             image = folder / f"cut-{cut.number}.img"
@@ -400,4 +431,15 @@ def _verdict(
     else:
         summary = f"VOID: {void[0]}, so the test proves nothing" if void else f"PASSED: nothing was wrong after {of}"
     passed = not failures and not void
-    return CrashResult(passed, summary, judged, acknowledged, tuple(failures), void, tuple(notes), seed, folder, about)
+    return CrashResult(
+        passed=passed,
+        summary=summary,
+        cuts=judged,
+        acknowledged_writes=acknowledged,
+        failures=tuple(failures),
+        void_reasons=void,
+        notes=tuple(notes),
+        seed=seed,
+        folder=folder,
+        system=about,
+    )

@@ -57,7 +57,7 @@ class ShellSubject:
         return sandbox.Program(shell, OUTPUT, cwd=folder, env=env, reach=[PLACE, Path.cwd()])
 
     def record(self, session: Session) -> RecordedRun:
-        run = RecordedRun(self.name)
+        run = RecordedRun(subject=self.name)
         ours, theirs = os.openpty()  # most languages buffer what they print to a pipe, and not what they print to a terminal
         try:
             tty.setraw(theirs)

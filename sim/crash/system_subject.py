@@ -263,7 +263,7 @@ class SystemSubject:
         self._insist(deadline, ("create", create))
         self._insist(deadline, ("ready", self._ready))
         subprocess.run(["sync", "-f", DATA], check=True)  # as in a database that was set up long ago
-        run = RecordedRun(self.name, first=session.position())
+        run = RecordedRun(subject=self.name, first=session.position())
         writes: list[Write] = []
         errors: list[str] = []
         until = time.monotonic() + session.seconds

@@ -32,7 +32,7 @@ class Requests:
     total_us: int = 0
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Board:
     """The latest known state of a cluster. `domains`: node -> its power domain."""
 

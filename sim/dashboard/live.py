@@ -53,7 +53,7 @@ class LiveCluster:
         self.feed = feed
         self._runnable = runnable
         self._control = Control(folder)
-        self._board = Board({})
+        self._board = Board(domains={})
         self._session: tuple[trio.Nursery, Client] | None = None
         self._load = trio.CancelScope()
         self._load_until = 0.0
@@ -91,7 +91,7 @@ class LiveCluster:
     def _describe(self, cluster: Cluster) -> None:
         """If the folder has another cluster or other nodes than before, forget the old ones and put the new ones in the feed."""
         if self.feed.info.get("cluster") != cluster.cluster:
-            self._board = Board({})
+            self._board = Board(domains={})
             path = self.folder / EVENTS_FILE
             self._events = NewLines(path, max(0, path.stat().st_size - PAST_EVENTS_BYTES) if path.exists() else 0)
         domains = {place.id: place.domain for place in cluster.nodes}

@@ -31,7 +31,7 @@ class Recording:
 
     def __init__(self, domains: Mapping[str, str], step_us: int = STEP_US) -> None:
         """`domains`: node -> its power domain. `step_us`: the time between frames."""
-        self._board = Board(domains)
+        self._board = Board(domains=domains)
         self._step = step_us
         self._next = 0
         """Number of the next frame; 0 before the first sample or event. Frame n shows the state at the time n * `step_us`."""

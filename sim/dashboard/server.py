@@ -148,5 +148,12 @@ async def serve(
 ) -> None:
     """Answer requests until cancelled."""
     address = Address(HOST, listeners[0].socket.getsockname()[1])
-    server = HttpServer(_Service(), dashboard.answer, lambda *_: b"", address, None, listeners)
+    server = HttpServer(
+        state=_Service(),
+        answer=dashboard.answer,
+        overload_response=lambda *_: b"",
+        address=address,
+        tls=None,
+        listeners=listeners,
+    )
     await server.run(task_status)

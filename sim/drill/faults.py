@@ -45,6 +45,7 @@ class Faults:
 
     def __init__(
         self,
+        *,
         world: World,
         client: Client | Observer,
         live: Live,

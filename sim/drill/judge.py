@@ -230,7 +230,15 @@ def facts_of(run: RecordedRun, scenario: Scenario) -> RunFacts:
     facts = run.facts
     # The releases that did not record their version all called themselves 0.1.0.
     versions = {"ridethrough": facts.get("version", "0.1.0"), **_versions()}
-    return RunFacts(facts["seed"], facts["command"], scenario.name, facts["duration_s"], versions, _machine(), facts["begin_us"])
+    return RunFacts(
+        seed=facts["seed"],
+        command=facts["command"],
+        scenario=scenario.name,
+        duration_s=facts["duration_s"],
+        versions=versions,
+        machine=_machine(),
+        begin_us=facts["begin_us"],
+    )
 
 
 def add_description(verdict: RunVerdict, run: RecordedRun, scenario: Scenario, served: Goodput) -> None:

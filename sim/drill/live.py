@@ -27,7 +27,7 @@ class Note:
         return f"{self.seconds:6.1f} s  {self.text}"
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Live:
     """The current state of a run."""
 

@@ -171,7 +171,7 @@ class Writer:
                 await self._settled.wait()
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, kw_only=True)
 class Ranker:
     """Sends rank requests at a constant rate, with the scenario's mix of consistency levels."""
 
@@ -273,7 +273,9 @@ class RankingLoad:
         self.writer = Writer(client, recorder, scenario.writes)
         rng = random.Random(f"{seed}/rank")
         budget = Budget(RETRY_RATIO if scenario.protections.retry_budget else UNLIMITED)
-        self.ranker = Ranker(client, recorder, scenario.rank, rng, _EarlyUsers(self.writer).get, budget)
+        self.ranker = Ranker(
+            _client=client, _recorder=recorder, _plan=scenario.rank, _rng=rng, _users=_EarlyUsers(self.writer).get, _budget=budget
+        )
         self._asking: trio.Nursery | None = None
 
     @contextlib.asynccontextmanager

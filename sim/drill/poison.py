@@ -35,7 +35,7 @@ AFTERWARDS: Final = 2000
 DEADLINE_S: Final = 30.0
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Poisoner:
     """Plays the attacker and the operator. Their commands are in the history, like those of the load."""
 

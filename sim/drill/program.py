@@ -134,6 +134,7 @@ class Drill:
 
     def __init__(
         self,
+        *,
         cluster: Cluster | SystemWorld,
         scenario: Scenario,
         stream: Stream | None,
@@ -258,11 +259,23 @@ class Drill:
         outages = self._outages = Outages(cluster, client, self.live, random.Random(f"{self.seed}/drill"))
         poisoner = None
         if isinstance(load, RankingLoad) and self._stream is not None and not isinstance(client, Observer):
-            poisoner = Poisoner(client, recorder, load.writer, self._stream, self._alarms.is_raised, self._note)
+            poisoner = Poisoner(
+                client=client,
+                recorder=recorder,
+                writer=load.writer,
+                stream=self._stream,
+                alarmed=self._alarms.is_raised,
+                note=self._note,
+            )
         faults = self._faults = Faults(
-            cluster, client, self.live, self.seed, lambda fault: fault.leaves_quorum(scenario), plugin_of(scenario.cluster),
-            poisoner,
-        )  # fmt: skip
+            world=cluster,
+            client=client,
+            live=self.live,
+            seed=self.seed,
+            quorum=lambda fault: fault.leaves_quorum(scenario),
+            protocol=plugin_of(scenario.cluster),
+            poisoner=poisoner,
+        )
         self._show_progress(UNDER_LOAD)
         disturbed = trio.CancelScope()
 

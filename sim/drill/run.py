@@ -90,15 +90,23 @@ def run(
     if stream is not None:
         ranking.warm()  # after an installation, every node would otherwise compile the model while the drill waits for it
     if subject is not None:
-        _carry_out(SystemWorld(subject, scenario, folder), scenario, None, folder, seed, command, watcher)
+        _carry_out(
+            running=SystemWorld(subject, scenario, folder),
+            scenario=scenario,
+            stream=None,
+            folder=folder,
+            seed=seed,
+            command=command,
+            watcher=watcher,
+        )
         return judge_system(folder, scenario, say)
     if world == VIRTUAL:
         made = VirtualCluster(scenario, seed, folder, trace_messages=stream is None)
-        _carry_out(made, scenario, stream, folder, seed, command, watcher)
+        _carry_out(running=made, scenario=scenario, stream=stream, folder=folder, seed=seed, command=command, watcher=watcher)
         draw(made, scenario, seed, command, folder)
         return judge(folder, scenario, stream, say, made.signatures)
     running = started(scenario, folder, links, before) if against is None else attached(against, folder)
-    _carry_out(running, scenario, stream, folder, seed, command, watcher)
+    _carry_out(running=running, scenario=scenario, stream=stream, folder=folder, seed=seed, command=command, watcher=watcher)
     return judge(folder, scenario, stream, say)
 
 
@@ -142,17 +150,23 @@ def draw(cluster: VirtualCluster, scenario: Scenario, seed: int, command: str, f
         name, _, text = cluster.violation.partition(": ")
         violation = Violation(name, cluster.now(), text)
     facts = RunFacts(
-        seed,
-        command,
-        world.names,
-        {name: path.rsplit("/", 1)[0] for name, path in world.power.paths.items()},
-        {"scenario": scenario.name, "nodes": shape.nodes, "domains": shape.domains, "timing": world.plan.timing,
-         "settings": world.plan.settings, "workload": asdict(scenario.workload)},
-        VIOLATION if violation else OK,
-        violation,
-        dict(marks.reached()),
-        cluster.by_number,
-    )  # fmt: skip
+        seed=seed,
+        command=command,
+        nodes=world.names,
+        domains={name: path.rsplit("/", 1)[0] for name, path in world.power.paths.items()},
+        options={
+            "scenario": scenario.name,
+            "nodes": shape.nodes,
+            "domains": shape.domains,
+            "timing": world.plan.timing,
+            "settings": world.plan.settings,
+            "workload": asdict(scenario.workload),
+        },
+        outcome=VIOLATION if violation else OK,
+        violation=violation,
+        marks=dict(marks.reached()),
+        effects=cluster.by_number,
+    )
     lanes.render(folder / LANES, cluster.trace, world.history, cluster.schedule, facts)
 
 
@@ -196,7 +210,7 @@ class DrillResult:
         return self.passed
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, kw_only=True)
 class DrillOptions:
     """The options of `ridethrough drill run` that influence a run."""
 
@@ -221,7 +235,7 @@ class DrillOptions:
         return arguments
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, kw_only=True)
 class PreparedDrill:
     """A drill whose input is checked and whose folder exists."""
 
@@ -243,9 +257,17 @@ class PreparedDrill:
         )  # fmt: skip
         checks = {row["name"]: Check(row["name"], row["passed"], row["detail"], row["counted"]) for row in verdict["checks"]}
         return DrillResult(
-            exit_code(verdict) == PASSED, sentence(verdict), checks, tuple(verdict["void_reasons"]), verdict["acked_updates"],
-            self.seed, self.folder, render(self.folder), self.command, verdict,
-        )  # fmt: skip
+            passed=exit_code(verdict) == PASSED,
+            summary=sentence(verdict),
+            checks=checks,
+            void_reasons=tuple(verdict["void_reasons"]),
+            acknowledged_writes=verdict["acked_updates"],
+            seed=self.seed,
+            folder=self.folder,
+            report=render(self.folder),
+            command=self.command,
+            verdict=verdict,
+        )
 
 
 def run_drill(
@@ -273,7 +295,18 @@ def run_drill(
     A failed check is a result, not an exception. Raises ScenarioError, DataError or SystemUnavailable for bad input, and
     ClusterError, LinksError or OSError if the run was not possible."""
     cluster, checkout, data, folder = (None if path is None else Path(path) for path in (against, before, ratings, out))
-    options = DrillOptions(protocol, machine, world, links, cluster, checkout, data, synthetic, system, kill_only)
+    options = DrillOptions(
+        protocol=protocol,
+        machine=machine,
+        world=world,
+        links=links,
+        against=cluster,
+        before=checkout,
+        ratings=data,
+        synthetic=synthetic,
+        system=system,
+        kill_only=kill_only,
+    )
 
     def carry_out(show: Callable[[str], None]) -> DrillResult:
         drill = prepare(None if scenario is None else str(scenario), options, seed, folder)
@@ -346,7 +379,16 @@ def prepare(name: str | None, options: DrillOptions, seed: int | None, out: Path
     label = scenario.name if subject is None else scenarios.name_of(f"{scenario.name}-{subject.name}")
     folder = make_folder(out, f"{label}-{seed}", {"scenario.toml": text})
     command = f"{invocation.command('drill')} {shlex.join(['run', name, '--seed', str(seed), *options.arguments()])}"
-    return PreparedDrill(scenario, options, seed, stream, folder, command, tuple(warnings), subject)
+    return PreparedDrill(
+        scenario=scenario,
+        options=options,
+        seed=seed,
+        stream=stream,
+        folder=folder,
+        command=command,
+        warnings=tuple(warnings),
+        subject=subject,
+    )
 
 
 def make_folder(out: Path | None, label: str, files: Mapping[str, str]) -> Path:

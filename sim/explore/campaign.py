@@ -41,7 +41,7 @@ TICK_S: Final = 0.2
 """The longest time between two reports of the progress, in seconds."""
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, kw_only=True)
 class Campaign:
     """What a campaign runs, and when it ends. `seeds`: the number of seeds. `first`: the first of them. `request`: the options
     from which plans are drawn. `minutes`: no batch begins after this time (0: no limit). `stop_after`: ends after this number of
@@ -109,7 +109,7 @@ class _RunningCampaign:
         self, campaign: Campaign, engine: Engine, watch: Callable[[Progress], None], record: Callable[[RunResult], None]
     ) -> None:
         self.campaign, self.engine, self.watch, self.record = campaign, engine, watch, record
-        self.summary = Summary(campaign.request, complete=campaign.complete, guided=campaign.guided)
+        self.summary = Summary(request=campaign.request, complete=campaign.complete, guided=campaign.guided)
         self.guide: Guide | None = None
         if campaign.guided:
             self.guide = Guide(campaign.request, campaign.first, campaign.corpus, LAG, starters.load(campaign.request))
@@ -285,13 +285,28 @@ def run_campaign(
         if value is not None and value < least:
             raise FaultError(f"{name} must be at least {least}, not {value}")
     options = Options(
-        protocol, machine, nodes or usual_nodes(protocol), clients, _names(faults), _names(without), over_budget, members,
-        _names(oracles), _names(themes),
-    )  # fmt: skip
+        protocol=protocol,
+        machine=machine,
+        nodes=nodes or usual_nodes(protocol),
+        clients=clients,
+        kinds=_names(faults),
+        without=_names(without),
+        over_budget=over_budget,
+        members=members,
+        oracles=_names(oracles),
+        themes=_names(themes),
+    )
     request = Request(options, faults=_names(plugin_faults))
     plugins.search_current_folder()
     check(request)
-    campaign = Campaign(request, seeds, first, minutes, stop_after, usually_complete(request, seeds))
+    campaign = Campaign(
+        request=request,
+        seeds=seeds,
+        first=first,
+        minutes=minutes,
+        stop_after=stop_after,
+        complete=usually_complete(request, seeds),
+    )
     with worker.start(request, seeds, jobs, engine) as running:
         summary = run(campaign, running, progress)
     if summary.interrupted:
@@ -303,9 +318,15 @@ def run_campaign(
         Failure(run.plan.seed, run.outcome, run.oracle, run.text, replays[run.plan.seed], run.plan) for run in summary.failures
     ]
     return CampaignResult(
-        summary.exit_code() == EXIT_OK, summary.seeds, tuple(failures), tuple(summary.void()), summary.wall_s, summary.digest(),
-        summary.faults(), summary.as_json(replays, {}),
-    )  # fmt: skip
+        passed=summary.exit_code() == EXIT_OK,
+        seeds=summary.seeds,
+        failures=tuple(failures),
+        void_reasons=tuple(summary.void()),
+        seconds=summary.wall_s,
+        digest=summary.digest(),
+        faults=summary.faults(),
+        figures=summary.as_json(replays, {}),
+    )
 
 
 def _names(given: Sequence[str]) -> tuple[str, ...]:

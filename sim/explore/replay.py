@@ -49,16 +49,16 @@ class TracedRun:
             violation = Violation(result.oracle, result.at, result.text, result.nodes)
         options = {name: value for name, value in asdict(plan).items() if name != "schedule"}
         return RunFacts(
-            plan.seed,
-            self.command,
-            world.names if world else [],
-            dict(world.power.paths) if world else {},
-            options,
-            result.outcome,
-            violation,
-            result.marks,
-            result.by_number,
-            result.trace_hash,
+            seed=plan.seed,
+            command=self.command,
+            nodes=world.names if world else [],
+            domains=dict(world.power.paths) if world else {},
+            options=options,
+            outcome=result.outcome,
+            violation=violation,
+            marks=result.marks,
+            effects=result.by_number,
+            trace_hash=result.trace_hash,
         )
 
     def as_json(self) -> dict[str, Any]:

@@ -16,7 +16,7 @@ NAME: Final = "seeds"
 """Name of the files, without their endings."""
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, kw_only=True)
 class SeedRow:
     """The run of one seed. docs/reference/tables.md describes every column."""
 

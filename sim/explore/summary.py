@@ -32,7 +32,7 @@ GRAVEST_FIRST: Final = (VIOLATION, CRASH, LIVENESS)
 """The outcomes of failed runs, the worst first."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Summary:
     """Collects the results of a campaign; `take` adds a batch. Except for the times, it depends only on the request and the
     seeds."""

@@ -47,7 +47,7 @@ WEIGHTS: Final = {"partition": 5, "outage": 2, "trap": 2, "kill": 2, "rot": 2, "
 """Kinds of faults that are drawn more often than others, mostly because they have many variants. All others have weight 1."""
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, kw_only=True)
 class Options:
     """The options of a campaign. Everything else is drawn from each seed."""
 

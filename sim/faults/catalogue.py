@@ -14,7 +14,7 @@ To add a kind of fault:
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from typing import Final, Literal
 
 from node.io.schema import shown, suggest, texts
@@ -69,6 +69,7 @@ class Entry:
     target: Target
     title: str
     """What happens, for lists and reports."""
+    _: KW_ONLY
     params: Rules | None = None
     """Its parameters in a plan. None: plans cannot have this fault."""
     scenario: InScenarios | None = None
@@ -121,64 +122,66 @@ ENTRIES: Final = (
     # -------------------------------------------------------------------------------------------------------------- links
     Entry(
         "partition", "links", "links between nodes are cut, in one of the shapes",
-        {
+        params={
             "shape": SHAPE,
             "deaf": optional(NUMBER, "number of a node that clients cannot reach either"),
             "again": optional(PACE_OR_ZERO, "time after which the cut links are drawn again"),
         },
-        InScenarios("partition", "nothing gets through", ("shape", "pairs")),
+        scenario=InScenarios("partition", "nothing gets through", ("shape", "pairs")),
         variants=tuple(shapes.common()),
     ),
-    Entry("loss", "links", "messages are lost", _SOME),
+    Entry("loss", "links", "messages are lost", params=_SOME),
     Entry(
-        "delay", "links", "messages are late", _LATE,
-        InScenarios("delay", "all data is late, and stays in order", ("shape", "pairs", "delay_ms", "jitter_ms")),
+        "delay", "links", "messages are late", params=_LATE,
+        scenario=InScenarios("delay", "all data is late, and stays in order", ("shape", "pairs", "delay_ms", "jitter_ms")),
     ),
-    Entry("duplicate", "links", "messages arrive twice, the second time late", _LATE),
-    Entry("reorder", "links", "messages overtake each other", _LATE),
+    Entry("duplicate", "links", "messages arrive twice, the second time late", params=_LATE),
+    Entry("reorder", "links", "messages overtake each other", params=_LATE),
     Entry(
-        "corrupt", "links", "bits of messages flip", _SOME,
+        "corrupt", "links", "bits of messages flip", params=_SOME,
         note="The receiver must reject every changed message. Pieces of snapshots get past TLS, and must fail their own hashes",
     ),
     Entry(
         "capacity", "links", "links have a low capacity, and drop messages that do not fit into their queues",
-        {
+        params={
             "links": optional(LINKS),
             "low": optional(WAIT, "time that a message takes"),
             "high": optional(WAIT, "the longest time in the queue"),
         },
-        InScenarios(
+        scenario=InScenarios(
             "rate", "the limit is in bytes a second, not in messages, and data waits instead of being dropped",
             ("shape", "pairs", "kbytes_per_s"),
         ),
     ),
-    Entry("clog", "links", "links delay all messages until the fault ends", {"links": optional(LINKS)}),
+    Entry("clog", "links", "links delay all messages until the fault ends", params={"links": optional(LINKS)}),
     Entry(
         "swizzle", "links", "half the nodes are clogged one by one, and unclogged in another order",
-        {"step": required(WAIT, "time from one node to the next")},
+        params={"step": required(WAIT, "time from one node to the next")},
     ),
     Entry(
         "jam", "links", "the messages of a node are delayed repeatedly, so they arrive in bursts",
-        {"node": NUMBER, "on": required(PACE, "how long its messages are held"), "off": required(PACE, "how long they pass")},
+        params={
+            "node": NUMBER, "on": required(PACE, "how long its messages are held"), "off": required(PACE, "how long they pass"),
+        },
     ),
     # ------------------------------------------------------------------------------------------------ power and processes
     Entry(
         "outage", "power", "a place in the power tree loses power",
-        {
+        params={
             "place": PLACE,
             "wait": optional(WAIT, "longest wait for a moment at which a disk has unsynced bytes"),
             "stagger": optional(WAIT, "time between two nodes that restart"),
             "reverse": optional(FLAG, "restart them in reverse order"),
         },
-        InScenarios("cut", "a power domain loses power, or all of them do; it may run on battery first", table="cuts"),
+        scenario=InScenarios("cut", "a power domain loses power, or all of them do; it may run on battery first", table="cuts"),
     ),
     Entry(
         "flap", "power", "a place loses power repeatedly",
-        {"place": PLACE, "off": required(PACE, "how long the power is off"), "on": required(PACE, "how long it is on")},
+        params={"place": PLACE, "off": required(PACE, "how long the power is off"), "on": required(PACE, "how long it is on")},
     ),
     Entry(
         "rolling", "power", "one place after the other loses power",
-        {
+        params={
             "level": required(whole(0, 31), "level of the power tree (1: below the root)"),
             "dark": required(WAIT, "time without power"),
             "gap": required(WAIT, "time until the next cut"),
@@ -186,20 +189,20 @@ ENTRIES: Final = (
     ),
     Entry(
         "blackout", "power", "all nodes lose power at once",
-        {"stagger": required(WAIT, "time between two nodes that restart, in random order")},
+        params={"stagger": required(WAIT, "time between two nodes that restart, in random order")},
     ),
     Entry(
         "kill", "process", "a process is killed and restarted",
-        {
+        params={
             "node": NUMBER_OR_LEADER,
             "times": required(whole(1, 1_000), "how often"),
             "rest": required(WAIT, "time until it is started, and until it is killed again"),
         },
-        InScenarios("kill", "the process is killed once (SIGKILL), and its kernel closes its connections", ("node",)),
+        scenario=InScenarios("kill", "the process is killed once (SIGKILL), and its kernel closes its connections", ("node",)),
     ),
     Entry(
         "trap", "process", "a process ends at a critical moment, such as between a write and its sync",
-        {
+        params={
             "node": NUMBER_OR_LEADER,
             "variant": required(one_of(*TRAPS), "the moment"),
             "how": required(one_of("power", "kill"), '"power" or "kill"'),
@@ -210,7 +213,7 @@ ENTRIES: Final = (
     ),
     Entry(
         "leave", "process", "a node is shut down in an orderly way and restarted",
-        {
+        params={
             "node": NUMBER_OR_LEADER,
             "linger": required(WAIT, "interval between checks whether it has finished"),
             "rest": _UNTIL_STARTED,
@@ -218,16 +221,16 @@ ENTRIES: Final = (
     ),
     Entry(
         "pause", "process", "a process is paused repeatedly",
-        {
+        params={
             "node": NUMBER_OR_LEADER,
             "on": required(PACE, "how long it stands still"),
             "off": required(WAIT, "how long it runs in between"),
         },
-        InScenarios("pause", "the process is paused once (SIGSTOP, SIGCONT)", ("node",)),
+        scenario=InScenarios("pause", "the process is paused once (SIGSTOP, SIGCONT)", ("node",)),
     ),
     Entry(
         "battery", "power", "a node runs on battery power repeatedly",
-        {
+        params={
             "node": NUMBER_OR_LEADER,
             "on": required(PACE, "how long it runs on battery"),
             "off": required(PACE, "how long it then runs normally"),
@@ -236,7 +239,7 @@ ENTRIES: Final = (
     ),
     Entry(
         "slow", "process", "a CPU is slow",
-        {"node": NUMBER_OR_LEADER, "cost": required(whole(1, 10_000_000), "how long each turn of its main loop takes")},
+        params={"node": NUMBER_OR_LEADER, "cost": required(whole(1, 10_000_000), "how long each turn of its main loop takes")},
     ),
     Entry(
         "throttle", "process", "a process loses a share of its CPU time",
@@ -251,25 +254,25 @@ ENTRIES: Final = (
     ),
     # -------------------------------------------------------------------------------------------------------------- disks
     Entry(
-        "wipe", "disk", "a node restarts with an empty disk", {"node": NAME},
+        "wipe", "disk", "a node restarts with an empty disk", params={"node": NAME},
         damages=True, note="It must refuse to start, and counts as lost",
     ),
-    Entry("gone", "power", "a node never returns", {"node": NAME}, damages=True),
+    Entry("gone", "power", "a node never returns", params={"node": NAME}, damages=True),
     Entry(
         "disk stall", "disk", "no sync returns",
-        {"node": NODE, "journal": optional(FLAG, "only syncs of the journal hang")},
-        InScenarios("hang", "no write becomes durable, or with `--system` only after `delay_ms`", ("node", "delay_ms")),
+        params={"node": NODE, "journal": optional(FLAG, "only syncs of the journal hang")},
+        scenario=InScenarios("hang", "no write becomes durable, or with `--system` only after `delay_ms`", ("node", "delay_ms")),
     ),
     Entry(
         "disk slow", "disk", "every sync takes long",
-        {"node": NODE, "times": required(whole(1, 1_000_000), "how many times as long as usual")},
+        params={"node": NODE, "times": required(whole(1, 1_000_000), "how many times as long as usual")},
     ),
-    Entry("write error", "disk", "writes fail with EIO", _LOSING, note=_NO_REBOOT),
-    Entry("sync error", "disk", "an fsync fails, and the unsynced data is lost", _LOSING, note=_NO_REBOOT),
-    Entry("read error", "disk", "reads fail with EIO when a node starts", _ERRORS),
+    Entry("write error", "disk", "writes fail with EIO", params=_LOSING, note=_NO_REBOOT),
+    Entry("sync error", "disk", "an fsync fails, and the unsynced data is lost", params=_LOSING, note=_NO_REBOOT),
+    Entry("read error", "disk", "reads fail with EIO when a node starts", params=_ERRORS),
     Entry(
         "full disk", "disk", "disks are full for some time",
-        {
+        params={
             "node": required(NODE, "the first one affected"),
             "room": required(whole(0, 1 << 40), "bytes that are left"),
             "disks": optional(one_of(*FULL), "how many fill up (one, majority or all)"),
@@ -281,8 +284,8 @@ ENTRIES: Final = (
     ),
     Entry(
         "rot", "disk", "a bit flips in synced data",
-        {"node": NODE, "variant": required(one_of(*ROTTING), "the damaged part of the files")},
-        InScenarios(
+        params={"node": NODE, "variant": required(one_of(*ROTTING), "the damaged part of the files")},
+        scenario=InScenarios(
             "damage", "only in the records of the newest journal file, while the node is killed. It must repair them", ("node",)
         ),
         variants=ROTTING, damages=True,
@@ -297,21 +300,23 @@ ENTRIES: Final = (
     ),
     Entry(
         "memory", "process", "the state of a node diverges from the log",
-        {"node": NODE, "rest": required(WAIT, "time between two changes"), "leader": optional(FLAG, "also while it leads")},
+        params={
+            "node": NODE, "rest": required(WAIT, "time between two changes"), "leader": optional(FLAG, "also while it leads"),
+        },
         damages=True, note="The comparison of digests must detect it",
     ),
     Entry(
-        "misdirected write", "disk", "a part of a snapshot is written to a wrong place", {"node": NODE, "rate": SHARE},
+        "misdirected write", "disk", "a part of a snapshot is written to a wrong place", params={"node": NODE, "rate": SHARE},
         damages=True,
     ),
     # ------------------------------------------------------------------------------------------------------------- clocks
     Entry(
         "drift", "clock", "clocks run too fast or too slow",
-        {"ppm": required(RATES_OF_CLOCKS, "a list with the error of each node's clock, in parts per million")},
+        params={"ppm": required(RATES_OF_CLOCKS, "a list with the error of each node's clock, in parts per million")},
     ),
     Entry(
         "jump", "clock", "a clock jumps ahead, once or repeatedly",
-        {
+        params={
             "node": NUMBER,
             "ahead": required(WAIT, "by how much"),
             "every": required(PACE_OR_ZERO, "interval between jumps, 0 for a single one"),
@@ -319,14 +324,17 @@ ENTRIES: Final = (
     ),
     # ------------------------------------------------------------------------------------------------------------ clients
     Entry(
-        "storm", "clients", "clients overload the nodes or send invalid requests", {"variant": one_of(*STORMS)},
+        "storm", "clients", "clients overload the nodes or send invalid requests", params={"variant": one_of(*STORMS)},
         variants=STORMS,
     ),
-    Entry("deaf client", "clients", "a client receives nothing for a while", {"client": required(whole(0, 63), "its number")}),
+    Entry(
+        "deaf client", "clients", "a client receives nothing for a while",
+        params={"client": required(whole(0, 63), "its number")},
+    ),
     Entry(
         "hostile client", "clients", "an additional client with a valid certificate attacks the nodes",
-        {"variant": one_of(*ATTACKS)},
-        InScenarios("hostile", "it has no variants, but mixes its attacks"),
+        params={"variant": one_of(*ATTACKS)},
+        scenario=InScenarios("hostile", "it has no variants, but mixes its attacks"),
         variants=ATTACKS,
     ),
     Entry(
@@ -343,28 +351,28 @@ ENTRIES: Final = (
     ),
     Entry(
         "other limits", "process", "a node is configured with other limits for the replicated state",
-        {"node": NODE, "sessions": whole(1, 1_000_000), "bytes": required(whole(1, 1 << 40), "memory for results")},
+        params={"node": NODE, "sessions": whole(1, 1_000_000), "bytes": required(whole(1, 1 << 40), "memory for results")},
         note="The limits in the log must still apply",
     ),
     Entry(
         "byzantine", "process", "a node is Byzantine",
-        {"node": NAME, "variant": required(one_of(*STRATEGIES), "its strategy")},
-        InScenarios("liar", "for the whole run", table="liars"),
+        params={"node": NAME, "variant": required(one_of(*STRATEGIES), "its strategy")},
+        scenario=InScenarios("liar", "for the whole run", table="liars"),
         variants=tuple(STRATEGIES), lies=True, note="Only with protocols that tolerate Byzantine nodes",
     ),
     Entry(
         "members", "members", "the members of the cluster change (Raft only)",
-        {
+        params={
             "pace": required(PACE, "time between two requests of an operator"),
             "damaged": required(plain(texts), "nodes that other faults may damage, of which only a minority becomes members"),
             "learners": optional(SHARE, "share of the other nodes that become or stay learners"),
         },
-        InScenarios("members", "once, to the given nodes", ("members",)),
+        scenario=InScenarios("members", "once, to the given nodes", ("members",)),
         note="At most half of the voters are witnesses. Drawn besides other faults in 14 % of the runs; an option adds it to all",
     ),
     Entry(
         "older disk", "disk", "a follower restarts on an older copy of its disk (Raft only)",
-        {"node": NAME, "age": required(WAIT, "the least age of the copy"), "rest": _UNTIL_STARTED},
+        params={"node": NAME, "age": required(WAIT, "the least age of the copy"), "rest": _UNTIL_STARTED},
         damages=True, note="See [below](#an-older-disk). Drawn besides other faults in 8 % of the runs",
     ),
 )

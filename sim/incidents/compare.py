@@ -43,7 +43,7 @@ HARM: Final = frozenset({"writes_in_log", "exactly_once", "results_match", "fold
 """Checks that fail if an acknowledged write was lost or a reply was wrong."""
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, kw_only=True)
 class Outcome:
     """The results of one configuration."""
 
@@ -130,22 +130,22 @@ def run_one(
     )
     overall, by_tier = served_ndcg(operations, stream, scenario, begin)
     return Outcome(
-        configuration.layout,
-        configuration.protected,
-        configuration.judged,
-        exit_code(verdict),
-        failed,
-        verdict["acked_updates"],
-        verdict["acked_updates_lost"] + len(HARM.intersection(failed)),
-        _leader_changes(folder),
-        overall,
-        round(_all_dark(dark, len(facts["nodes"])), 2),
-        dark,
-        verdict["goodput"],
-        verdict["alarms"],
-        begin,
-        str(folder),
-        by_tier,
+        layout=configuration.layout,
+        protected=configuration.protected,
+        judged=configuration.judged,
+        exit_code=exit_code(verdict),
+        failed=failed,
+        acknowledged=verdict["acked_updates"],
+        lost=verdict["acked_updates_lost"] + len(HARM.intersection(failed)),
+        leader_changes=_leader_changes(folder),
+        ndcg=overall,
+        all_dark_s=round(_all_dark(dark, len(facts["nodes"])), 2),
+        dark=dark,
+        goodput=verdict["goodput"],
+        alarms=verdict["alarms"],
+        begin_us=begin,
+        folder=str(folder),
+        ndcg_by_tier=by_tier,
     )
 
 
@@ -181,7 +181,17 @@ def compare(
             watcher(configuration, live)
 
         place = folder / slug(configuration)
-        outcomes.append(run_one(incident, configuration, seed, place, world, after_s, watch))
+        outcomes.append(
+            run_one(
+                incident=incident,
+                configuration=configuration,
+                seed=seed,
+                folder=place,
+                world=world,
+                after_s=after_s,
+                watcher=watch,
+            )
+        )
     write(folder, incident, outcomes, seed, world)
     return outcomes
 

@@ -93,7 +93,7 @@ class Event:
     """The only layout in which this failure happens. Empty: it happens in all layouts."""
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, kw_only=True)
 class Incident:
     """One incident: everything that its file contains, together with the parts of the site."""
 

@@ -44,7 +44,7 @@ BACKUP_FILE: Final = "backup.toml"
 VERSION: Final = 1
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Survey:
     """What is left of a cluster. `found`: node -> index of its last log entry. `lost`: node -> why its disk cannot be used."""
 
@@ -125,7 +125,16 @@ def survey(source: Path) -> Survey:
     settings = {**cluster.settings, "storage": {"hash": SHA256, **cluster.settings.get("storage", {})}}
     state = _rebuild(best, cluster.machine)
     complete = is_quorum(members.quorums, found)
-    return Survey(cluster.machine, complete, found, lost, best.node, state, settings, _peculiarities(cluster, members))
+    return Survey(
+        machine=cluster.machine,
+        complete=complete,
+        found=found,
+        lost=lost,
+        source=best.node,
+        state=state,
+        settings=settings,
+        not_kept=_peculiarities(cluster, members),
+    )
 
 
 def _peculiarities(cluster: Cluster, members: Membership) -> list[str]:
@@ -162,7 +171,16 @@ def _read_backup(folder: Path) -> Survey:
     except (KeyError, TypeError, ValueError, OSError, SnapshotError) as error:
         raise ClusterError(f"{folder}: the backup is damaged: {str(error) or type(error).__name__}", FAILED) from None
     source = f"the backup of {about.get('taken', 'unknown time')}"
-    return Survey(machine, True, {"backup": state.applied_index}, {}, source, state, settings, not_kept)
+    return Survey(
+        machine=machine,
+        complete=True,
+        found={"backup": state.applied_index},
+        lost={},
+        source=source,
+        state=state,
+        settings=settings,
+        not_kept=not_kept,
+    )
 
 
 def _rebuild(remains: salvage.Remains, machine: str) -> ReplicatedState:

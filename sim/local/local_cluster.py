@@ -83,7 +83,7 @@ def require_count(name: str, value: object) -> None:
         raise ClusterError(f"{name}={value!r}: give an integer, at least 0")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterOptions:
     """The arguments of `LocalCluster` that describe the cluster. None: not given. Raises ClusterError for a wrong type."""
 
@@ -137,7 +137,14 @@ class ClusterOptions:
         """Raises ClusterError if there can be no such cluster. Writes nothing."""
         nodes, domains, machine, protocol = self._new()
         layout.check_options(
-            nodes, domains, machine, protocol, self.stop, self.lie, self._new_strategies(nodes), self.witnesses or 0
+            nodes=nodes,
+            domains=domains,
+            machine=machine,
+            protocol=protocol,
+            stop=self.stop,
+            lie=self.lie,
+            byzantine=self._new_strategies(nodes),
+            witnesses=self.witnesses or 0,
         )
         with_model(self.settings or {}, machine)
 
@@ -226,7 +233,18 @@ class LocalCluster:
         given: object = folder
         if not isinstance(given, str | os.PathLike | None) or given == "":
             raise ClusterError(f"folder={folder!r}: give a path, or None for a temporary folder; other arguments go by name")
-        self._options = ClusterOptions(nodes, domains, machine, protocol, stop, lie, byzantine, witnesses, base_port, settings)
+        self._options = ClusterOptions(
+            nodes=nodes,
+            domains=domains,
+            machine=machine,
+            protocol=protocol,
+            stop=stop,
+            lie=lie,
+            byzantine=byzantine,
+            witnesses=witnesses,
+            base_port=base_port,
+            settings=settings,
+        )
         self._given = None if folder is None else Path(folder).absolute()
         self._temporary: Path | None = None
         self._attached = False

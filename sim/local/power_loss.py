@@ -114,7 +114,7 @@ def _lose_bytes(path: Path, marks_folder: Path, extent: Extent, rng: Random, los
             size = max(durable, len(written))
             loss.entries_undone += 1
         written = written.ljust(synced, b"\0")
-        after, size = lose(rng, written, synced, durable, size, loss, fates)
+        after, size = lose(rng=rng, data=written, synced=synced, durable=durable, size=size, loss=loss, fates=fates)
         if after != whole or size != length:
             file.seek(0)
             # Write in place: on a full disk, freed space may be taken by others.

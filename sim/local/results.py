@@ -53,7 +53,7 @@ class NodeAddress(JsonResult):
     """The strategy of a Byzantine node."""
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, kw_only=True)
 class ClusterStarted(JsonResult):
     """The result of `up`."""
 
@@ -86,7 +86,7 @@ class ClusterStopped(JsonResult):
 # Faults
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, kw_only=True)
 class PowerCut(JsonResult):
     """The result of `cut`."""
 
@@ -254,7 +254,7 @@ class MemberReplaced(MemberAdded):
 # Status
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, kw_only=True)
 class ReplicaStatus(JsonResult):
     """What a node says about itself. `node.replica.status.StatusFields` explains the fields."""
 
@@ -283,7 +283,7 @@ class ReplicaStatus(JsonResult):
         return dict(self.fields)
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, kw_only=True)
 class NodeStatus(JsonResult):
     """A node's power, process and progress."""
 

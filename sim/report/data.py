@@ -38,7 +38,7 @@ class Samples:
     """Periods with one role and term, made from `rows`."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Run:
     """The data of a run that the report uses. Times are microseconds, on the clock of the client history."""
 
@@ -84,7 +84,18 @@ def load_run(folder: Path) -> Run:
     scenario_path = folder / "scenario.toml"
     scenario = _scenario_text(scenario_path)
     faults = verdict.get("faults", [])
-    return Run(folder, verdict, operations, nodes, domains, dark, begin, max(end, begin + 1), scenario, faults)
+    return Run(
+        folder=folder,
+        verdict=verdict,
+        operations=operations,
+        nodes=nodes,
+        domains=domains,
+        dark=dark,
+        begin_us=begin,
+        end_us=max(end, begin + 1),
+        scenario=scenario,
+        faults=faults,
+    )
 
 
 def later_gaps(verdict: RunVerdict) -> list[dict[str, Any]]:

@@ -15,7 +15,7 @@ SCHEDULE_KINDS: Final = ("fault", "calm", "bite", "phase", "mark")
 behaviour of its nodes. Runs with different faults always differ in these."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Divergence:
     """The first moment at which two traces differ, and its context."""
 

@@ -28,7 +28,7 @@ class Violation:
     """The operations that cannot be linearized, as indexes into the client history."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class RunFacts:
     """Facts about the whole run. Times are virtual microseconds."""
 

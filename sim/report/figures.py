@@ -13,7 +13,7 @@ MODEL_TIERS: Final = ("fresh", "stale")
 request without an answer."""
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, kw_only=True)
 class RunFigures:
     """One run. A field is None if the run did not measure it. A *request* is a rank request, or a read if the load is key-value.
 

@@ -30,7 +30,7 @@ class CheckRow:
     detail: str
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, kw_only=True)
 class CutRow:
     """One power cut, and for how long it stopped writes."""
 
@@ -48,7 +48,7 @@ class CutRow:
     offered_per_s: float
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, kw_only=True)
 class FaultRow:
     """One network or process fault."""
 
@@ -64,7 +64,7 @@ class FaultRow:
     counts: str
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, kw_only=True)
 class OperationRow:
     op: str
     client: str
@@ -104,7 +104,7 @@ class SampleRow:
     tier: str | None
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, kw_only=True)
 class EventRow:
     """Something that happened to a node, a power domain (nodes with a common power supply), a link or a client."""
 
@@ -142,18 +142,35 @@ def _cuts(files: _Files) -> Iterator[CutRow]:
     cuts, outages = files.verdict["cuts"], files.verdict["write_outages"]
     for number, (cut, outage) in enumerate(zip(cuts, outages, strict=True), 1):
         yield CutRow(
-            number, cut["domain"], ";".join(cut["nodes"]), cut["leader_domain"], cut["between_write_and_fsync"], cut["at_us"],
-            cut["restored_at_us"], cut["unsynced_bytes_dropped"], cut["torn"], outage["gap_us"], outage["ended"],
-            float(outage["offered_per_s"]),
-        )  # fmt: skip
+            number=number,
+            domain=cut["domain"],
+            nodes=";".join(cut["nodes"]),
+            leader_domain=cut["leader_domain"],
+            between_write_and_fsync=cut["between_write_and_fsync"],
+            at_us=cut["at_us"],
+            restored_at_us=cut["restored_at_us"],
+            unsynced_bytes_dropped=cut["unsynced_bytes_dropped"],
+            torn_files=cut["torn"],
+            write_outage_us=outage["gap_us"],
+            write_outage_ended=outage["ended"],
+            offered_per_s=float(outage["offered_per_s"]),
+        )
 
 
 def _faults(files: _Files) -> Iterator[FaultRow]:
     for fault in files.verdict.get("faults", ()):
         yield FaultRow(
-            fault["number"], fault["label"], fault["kind"], fault["what"], fault.get("leader"), fault.get("node"),
-            fault["at_us"], fault["until_us"], fault["bit"], json.dumps(fault["counts"]),
-        )  # fmt: skip
+            number=fault["number"],
+            label=fault["label"],
+            kind=fault["kind"],
+            what=fault["what"],
+            leader=fault.get("leader"),
+            node=fault.get("node"),
+            at_us=fault["at_us"],
+            until_us=fault["until_us"],
+            had_effect=fault["bit"],
+            counts=json.dumps(fault["counts"]),
+        )
 
 
 def _operations(files: _Files) -> Iterator[OperationRow]:
@@ -164,10 +181,27 @@ def _operations(files: _Files) -> Iterator[OperationRow]:
 def _operation(one: Operation, domains: Mapping[str, str]) -> OperationRow:
     latency = None if one.returned is None else one.returned - one.invoke
     return OperationRow(
-        one.op, one.client, one.invoke, one.returned, latency, one.outcome, one.node, domains.get(one.node or ""),
-        one.consistency, one.tier, one.source, one.age_us, one.max_age_us, one.index, one.place, one.session, one.seq,
-        one.attempts, one.hedged, one.error,
-    )  # fmt: skip
+        op=one.op,
+        client=one.client,
+        invoke_us=one.invoke,
+        return_us=one.returned,
+        latency_us=latency,
+        outcome=one.outcome,
+        node=one.node,
+        domain=domains.get(one.node or ""),
+        consistency=one.consistency,
+        tier=one.tier,
+        source=one.source,
+        age_us=one.age_us,
+        max_age_us=one.max_age_us,
+        index=one.index,
+        place=one.place,
+        session=one.session,
+        seq=one.seq,
+        attempts=one.attempts,
+        hedged=one.hedged,
+        error=one.error,
+    )
 
 
 def _samples(files: _Files) -> Iterator[SampleRow]:
@@ -183,9 +217,17 @@ def _events(files: _Files) -> Iterator[EventRow]:
         if "event" in row:
             rest = {name: value for name, value in row.items() if name not in own}
             yield EventRow(
-                row["t"], row["event"], row.get("node"), row.get("domain"), row.get("role"), row.get("term"), row.get("alarm"),
-                row.get("raised"), row.get("label"), json.dumps(rest) if rest else None,
-            )  # fmt: skip
+                t_us=row["t"],
+                event=row["event"],
+                node=row.get("node"),
+                domain=row.get("domain"),
+                role=row.get("role"),
+                term=row.get("term"),
+                alarm=row.get("alarm"),
+                raised=row.get("raised"),
+                label=row.get("label"),
+                details=json.dumps(rest) if rest else None,
+            )
 
 
 TABLES: Final[Mapping[str, tuple[type[Any], Callable[[_Files], Iterable[Any]]]]] = {

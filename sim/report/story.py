@@ -92,7 +92,7 @@ class Point:
     fault: int | None = None
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class FaultBand:
     """A fault, the time it was active, and how often it had an effect (`effects`). `happened` is False if it was planned but
     never began."""
@@ -106,7 +106,7 @@ class FaultBand:
     happened: bool
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Story:
     """Everything that is drawn of a run. Lists are ordered by time; `power` is first ordered by domain."""
 
@@ -144,7 +144,7 @@ def build_story(trace: Trace, history: Sequence[Operation], schedule: Sequence[F
     if facts.violation is not None:
         times.append(facts.violation.at)
     begin = min(0, *times) if times else 0
-    story = Story(begin, max([*times, begin + 1]), facts.violation)
+    story = Story(begin=begin, end=max([*times, begin + 1]), violation=facts.violation)
     _StoryBuilder(story, facts).run(moments, schedule)
     return story
 
@@ -183,7 +183,13 @@ class _StoryBuilder:
             band = self._faults.get(fault.number)
             if band is None:
                 self._faults[fault.number] = FaultBand(
-                    fault.number, clean(fault.kind), clean(fault), fault.at, fault.until, 0, False
+                    number=fault.number,
+                    name=clean(fault.kind),
+                    text=clean(fault),
+                    begin=fault.at,
+                    end=fault.until,
+                    effects=0,
+                    happened=False,
                 )
             else:
                 band.text = clean(fault)
@@ -297,7 +303,9 @@ class _StoryBuilder:
         number = int(data.get("number") or 0)
         name, text = clean(data.get("name", "fault")), clean(data.get("text") or "")
         # An end before the beginning means that the fault is still active.
-        self._faults[number] = FaultBand(number, name, text, moment.at, moment.at - 1, 0, True)
+        self._faults[number] = FaultBand(
+            number=number, name=name, text=text, begin=moment.at, end=moment.at - 1, effects=0, happened=True
+        )
 
     def on_calm(self, moment: Moment) -> None:
         band = self._faults.get(int(moment.data.get("number") or 0))

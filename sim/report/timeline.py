@@ -140,7 +140,17 @@ def _power(frame: Frame) -> tuple[str, float]:
     y = frame.top
     for domain in frame.run.domains:
         parts.append(text(8, y + 12, shortened(domain, NAME_WIDTH), "label"))
-        parts.append(rect(frame.x.start, y + 2, frame.x.stop - frame.x.start, 12, "power-on", f"{domain}: power on", 2))
+        parts.append(
+            rect(
+                x=frame.x.start,
+                y=y + 2,
+                width=frame.x.stop - frame.x.start,
+                height=12,
+                classes="power-on",
+                title=f"{domain}: power on",
+                radius=2,
+            )
+        )
         for begin, end in frame.run.dark.get(domain, ()):
             if end < frame.x.low or begin > frame.x.high:
                 continue
@@ -167,7 +177,7 @@ def _faults(frame: Frame) -> tuple[str, float]:
                 continue
             left, right = frame.x(begin), frame.x(end)
             title = f"{fault['label']}, {kind} {fault['what']}: {frame.when(begin)} to {frame.when(end)}; {fault_counts(fault)}"
-            parts.append(rect(left, y + 2, right - left, 12, "fault", title, 2))
+            parts.append(rect(x=left, y=y + 2, width=right - left, height=12, classes="fault", title=title, radius=2))
             labels.append(row.label((left + right) / 2, fitting(right - left - 4, fault["what"]), "on-fault"))
         parts += labels
         y += 18

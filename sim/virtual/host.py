@@ -922,9 +922,17 @@ def recover(host: Host) -> tuple[Replica, list[Record], list[str]]:
         state = ReplicatedState(machine, world.first_limits, host.settings.witness)
     requests = None if world.protocol.requests is None else world.protocol.requests(world.plan)
     replica = Replica(
-        host.name, host.identity, core, WatchedJournal(host, found.journal), found.recovered, state, host.disk, found.newest,
-        host.settings, requests=requests,
-    )  # fmt: skip
+        node=host.name,
+        identity=host.identity,
+        core=core,
+        journal=WatchedJournal(host, found.journal),
+        recovered=found.recovered,
+        state=state,
+        disk=host.disk,
+        newest=found.newest,
+        settings=host.settings,
+        requests=requests,
+    )
     host.healing = bool(found.recovered.after_damage)
     return replica, core.state_records() if host.healing else found.recovered.records, found.notes
 

@@ -47,7 +47,7 @@ class Score:
     """Both are measured on the same resampled users. So this interval can exclude 0 although their own intervals overlap."""
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, kw_only=True)
 class Evaluation:
     """The result of `compare`."""
 
@@ -109,9 +109,14 @@ class Trial:
         users = np.unique(self._users[self.asked], return_inverse=True)[1]
         first_taken = np.unique(self._items, return_index=True)[1]
         return Evaluation(
-            len(self._rows), len(self._user_ids), len(self._item_ids), len(self.asked), int(users.max()) + 1,
-            int(np.isin(self.asked, first_taken).sum()), _scores({**tallies, POPULARITY: popular}, users),
-        )  # fmt: skip
+            interactions=len(self._rows),
+            users=len(self._user_ids),
+            items=len(self._item_ids),
+            questions=len(self.asked),
+            users_asked=int(users.max()) + 1,
+            new_items=int(np.isin(self.asked, first_taken).sum()),
+            scores=_scores({**tallies, POPULARITY: popular}, users),
+        )
 
 
 def _scores(tallies: Mapping[str, Tally], users: Int64s) -> list[Score]:

@@ -185,14 +185,14 @@ class Questions:
         self.events = len(stream) - first
         self._candidates = np.empty((self.events, negatives + 1), np.int64)
         _draw(
-            users[first:],
-            rows[first:].astype(np.int64),
-            items[first:].astype(np.int64),
-            bounds.astype(np.int64),
-            taken,
-            catalogue,
-            seed,
-            self._candidates,
+            users=users[first:],
+            rows=rows[first:].astype(np.int64),
+            items=items[first:].astype(np.int64),
+            bounds=bounds.astype(np.int64),
+            taken=taken,
+            catalogue=catalogue,
+            seed=seed,
+            candidates=self._candidates,
         )
         self._row = {pair: row for row, pair in enumerate(zip(stream.users[first:], stream.items[first:], strict=True))}
 

@@ -23,12 +23,12 @@ from node.protocol import Goodbye, Hello
 CLUSTER = "3f2a9c01"
 PATH = Path("none")
 CONFIG = NodeConfig(
-    CLUSTER,
-    "n1",
-    Address("127.0.0.1", 7001),
-    PATH,
-    TlsFiles(PATH, PATH, PATH),
-    tuple(Member(name, "A", Address("127.0.0.1", 7000)) for name in ("n1", "n2", "n3")),
+    cluster=CLUSTER,
+    node="n1",
+    listen=Address("127.0.0.1", 7001),
+    data=PATH,
+    tls=TlsFiles(PATH, PATH, PATH),
+    members=tuple(Member(name, "A", Address("127.0.0.1", 7000)) for name in ("n1", "n2", "n3")),
     limits=Limits(max_clients=3),
 )
 CLIENT = Identity("client", CLUSTER, "c1")
@@ -52,10 +52,17 @@ class IncomingBench:
         reactor = Reactor()
         nursery.start_soon(reactor.drive)
         self.incoming = IncomingConnections(
-            CONFIG, None, lambda peer, batch: self.from_peers.append((peer, batch)),  # type: ignore[arg-type]
-            self._asked, self._came, lambda who: self.visits.append("gone"), self.memory, self.pace, self.pace,
-            reactor,
-        )  # fmt: skip
+            config=CONFIG,
+            tls=None,
+            from_peer=lambda peer, batch: self.from_peers.append((peer, batch)),  # type: ignore[arg-type]
+            from_client=self._asked,
+            client_connected=self._came,
+            client_disconnected=lambda who: self.visits.append("gone"),
+            memory=self.memory,
+            pace=self.pace,
+            peer_pace=self.pace,
+            reactor=reactor,
+        )
         self._next = CLIENT
         nursery.start_soon(self.incoming._check_clients)
         monkeypatch.setattr(module, "accept", self._accept)

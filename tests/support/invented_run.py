@@ -30,10 +30,37 @@ class InventedRun:
         self.start = start = 5_000_000_000
         self.end = start + seconds * 1_000_000
         self.cuts = [
-            Cut("east", start + seconds * 160_000, True, True, 4096, 2, start + seconds * 320_000, ["n1", "n2"]),
-            Cut("west", start + seconds * 440_000, True, False, 0, 0, start + seconds * 600_000, ["n3", "n4"]),
-            Cut("harbour", start + seconds * 710_000, False, True, 731, 1, start + seconds * 860_000, ["n5"]),
-        ]  # fmt: skip
+            Cut(
+                domain="east",
+                at_us=start + seconds * 160_000,
+                leader_domain=True,
+                between_write_and_fsync=True,
+                unsynced_bytes_dropped=4096,
+                torn=2,
+                restored_at_us=start + seconds * 320_000,
+                nodes=["n1", "n2"],
+            ),
+            Cut(
+                domain="west",
+                at_us=start + seconds * 440_000,
+                leader_domain=True,
+                between_write_and_fsync=False,
+                unsynced_bytes_dropped=0,
+                torn=0,
+                restored_at_us=start + seconds * 600_000,
+                nodes=["n3", "n4"],
+            ),
+            Cut(
+                domain="harbour",
+                at_us=start + seconds * 710_000,
+                leader_domain=False,
+                between_write_and_fsync=True,
+                unsynced_bytes_dropped=731,
+                torn=1,
+                restored_at_us=start + seconds * 860_000,
+                nodes=["n5"],
+            ),
+        ]
         first, second, third = (cut.at_us for cut in self.cuts)
         self.outages = {first: 142_000, second: 118_000, third: 3_000}
         """Time of a power cut -> how long no write is acknowledged after it."""
@@ -149,13 +176,35 @@ def judge(folder: Path, run: InventedRun, operations: list[Operation], fault: st
     others = ("real_time_order", "places_unique", "chains_agree", "bounded_within_age", "ages_true", "tiers_true")
     command = f"python scripts/drill.py run quick --seed {run.seed}"
     versions, machine = {"ridethrough": "0.1.0", "python": "3.11.7"}, {"cores": 2, "system": "Linux"}
-    logs = {node: NodeLog(node, 1, last, last, last, "ab" * 32, last, 3) for node in NODES}
+    logs = {
+        node: NodeLog(
+            node=node,
+            first_index=1,
+            last_index=last,
+            commit=last,
+            agreed_index=last,
+            chain_at_common="ab" * 32,
+            entries=last,
+            segments=3,
+        )
+        for node in NODES
+    }
     verdict = assemble(
-        facts=RunFacts(run.seed, command, "quick", float(run.seconds), versions, machine, run.start),
+        facts=RunFacts(
+            seed=run.seed,
+            command=command,
+            scenario="quick",
+            duration_s=float(run.seconds),
+            versions=versions,
+            machine=machine,
+            begin_us=run.start,
+        ),
         operations=operations,
         findings=[Finding(name, queries, 0, []) for name in others],
         replay=Replay(last, findings, len(writes), len(lost), {}, {last: b"d" * 32}),
-        audit=AuditReport(logs, last, last, "ab" * 32, [], [], 4 * last),
+        audit=AuditReport(
+            nodes=logs, agreed_index=last, common_index=last, chain="ab" * 32, forks=[], missing=[], compared=4 * last
+        ),
         final_digests=dict.fromkeys(NODES, (last, b"d" * 32)),
         availability=rank_availability(operations, NODES),
         outages=write_outages(operations, [cut.at_us for cut in run.cuts]),

@@ -119,7 +119,15 @@ def replica_around(core: Core, recovered: RecoveredJournal | None = None) -> Rep
     disk, identity = MemoryDisk(), Identity("bench", "n1")
     disk.perform(Journal.create_ops(identity, 4096))
     journal, empty = Journal.open(disk, identity, reserve=4096)
-    return Replica("n1", identity, core, journal, recovered or empty, ReplicatedState(KvMachine()), disk)
+    return Replica(
+        node="n1",
+        identity=identity,
+        core=core,
+        journal=journal,
+        recovered=recovered or empty,
+        state=ReplicatedState(KvMachine()),
+        disk=disk,
+    )
 
 
 class Bench:
@@ -145,7 +153,16 @@ class Bench:
         self.state = ReplicatedState(machine or KvMachine(), Limits(sessions=max_sessions), witness)
         settings = settings or QUIET
         self.replica = Replica(
-            "n1", self.identity, self.core, self.journal, recovered, self.state, self.disk, None, settings, requests
+            node="n1",
+            identity=self.identity,
+            core=self.core,
+            journal=self.journal,
+            recovered=recovered,
+            state=self.state,
+            disk=self.disk,
+            newest=None,
+            settings=settings,
+            requests=requests,
         )
         self.replica.start(self.now)
         self.replica.queries._next_pace = self.replica._marks.deadline = NEVER
@@ -231,7 +248,17 @@ class Alone:
         core = RaftCore("n1", ["n1"], random.Random(self.life), Timing(retain_bytes=300))
         newest = snapshot.newest(self.disk, self.identity)
         state = ReplicatedState(KvMachine())
-        self.replica = Replica("n1", self.identity, core, journal, recovered, state, self.disk, newest, self.settings)
+        self.replica = Replica(
+            node="n1",
+            identity=self.identity,
+            core=core,
+            journal=journal,
+            recovered=recovered,
+            state=state,
+            disk=self.disk,
+            newest=newest,
+            settings=self.settings,
+        )
         self.jobs: list[Job] = []
         self.replica.start(self.now)
 

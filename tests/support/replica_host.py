@@ -61,7 +61,17 @@ class Host:
         rng = world.rng(f"core/{self.name}/{self.life}")
         core = RaftCore(self.name, world.names, rng, world.timing)
         state = ReplicatedState(world.machine_of(self.name))
-        self.replica = Replica(self.name, self.identity, core, journal, recovered, state, self.disk, newest, world.settings)
+        self.replica = Replica(
+            node=self.name,
+            identity=self.identity,
+            core=core,
+            journal=journal,
+            recovered=recovered,
+            state=state,
+            disk=self.disk,
+            newest=newest,
+            settings=world.settings,
+        )
         self._check_promises()
         self.lanes = {JOURNAL: deque(), SNAPSHOT: deque()}
         self.working = {JOURNAL: False, SNAPSHOT: False}

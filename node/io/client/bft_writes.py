@@ -242,7 +242,7 @@ class BftWrites(Commands):
 
     def __init__(
         self, settings: Settings, rng: random.Random, sender: Sender, links: Links, wake: Callable[[], None], events: EventHook,
-        signing: Signing, cluster: str,
+        *, signing: Signing, cluster: str,
     ) -> None:  # fmt: skip
         super().__init__(settings, rng, sender, links, wake, events)
         self._key = signing.key

@@ -142,7 +142,9 @@ class Client:
         self._signs = signing is not None
         """Whether requests are signed, as in a BFT cluster."""
         self.writes: RaftWrites | BftWrites
-        self.writes = RaftWrites(*shared, number) if signing is None else BftWrites(*shared, signing, cluster)
+        self.writes = (
+            RaftWrites(*shared, next_request=number) if signing is None else BftWrites(*shared, signing=signing, cluster=cluster)
+        )
         need = None if signing is None else signing.lie + 1  # how many nodes must give the same answer
         self.queries = Queries(settings, rng("queries"), number, self.links, self._emit, need)
         handlers[Outcome] = self.writes.on_outcome
@@ -406,7 +408,17 @@ async def open_client(
             tls = watched = Credentials(tls)
         dial = _dial_with(tls, cluster, settings.dial_ms / 1000)
     role = f"{SPEAKS_FOR}{speaks_for}" if speaks_for else "client"
-    client = Client(members, dial, cluster, name, settings, seed, events, signing, role)
+    client = Client(
+        members=members,
+        dial=dial,
+        cluster=cluster,
+        name=name,
+        settings=settings,
+        seed=seed,
+        events=events,
+        signing=signing,
+        role=role,
+    )
     failure: BaseException | None = None
     async with trio.open_nursery() as nursery:
         if watched is not None:

@@ -54,7 +54,7 @@ class RaftWrites(Commands):
 
     def __init__(
         self, settings: Settings, rng: random.Random, sender: Sender, links: Links, wake: Callable[[], None], events: EventHook,
-        next_request: Callable[[], int],
+        *, next_request: Callable[[], int],
     ) -> None:  # fmt: skip
         super().__init__(settings, rng, sender, links, wake, events)
         self.term = 0

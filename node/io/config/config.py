@@ -124,7 +124,7 @@ class CommitteeConfig:
     """This node's private Ed25519 key."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Timing:
     """The [timing] section."""
 
@@ -148,7 +148,7 @@ class Timing:
     """How long a BFT leader without commands waits before it proposes an empty block."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
     """The [limits] section."""
 
@@ -215,7 +215,7 @@ class Log:
     """The log file. Without it, the node logs to standard error."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
     """The configuration of a node. In the file, paths are relative to the folder of the file. Here they include that folder."""
 

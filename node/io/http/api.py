@@ -71,7 +71,15 @@ async def serve_http(
     app = App(backend, names=names, metrics=metrics, limits=limits)
     popular = app.overload.popular
     background = [] if popular is None else [popular.run]
-    server = HttpServer(app.state, app.answer, app.overload.response, listen, tls, listeners, app.direct.responses)
+    server = HttpServer(
+        state=app.state,
+        answer=app.answer,
+        overload_response=app.overload.response,
+        address=listen,
+        tls=tls,
+        listeners=listeners,
+        direct_responses=app.direct.responses,
+    )
     await server.run(task_status, background)
 
 
@@ -114,7 +122,7 @@ class App:
     def __init__(
         self, backend: Backend, *, names: Iterable[str] = (), metrics: Metrics | None = None, limits: Limits | None = None
     ) -> None:
-        self.state = state = ServerState(backend, limits or Limits(), metrics)
+        self.state = state = ServerState(backend=backend, limits=limits or Limits(), metrics=metrics)
         self._origins = Origins(names)
         self.overload = Overload(state, self._origins)
         self.direct = DirectRanking(state, self._origins)

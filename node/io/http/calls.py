@@ -140,7 +140,7 @@ class InferenceStatistics:
         }
 
 
-@dataclass
+@dataclass(kw_only=True)
 class ServerState:
     """The state of the HTTP server that all requests share: limits and counters."""
 

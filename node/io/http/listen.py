@@ -184,6 +184,7 @@ class HttpServer:
 
     def __init__(
         self,
+        *,
         state: Service,
         answer: Answer,
         overload_response: OverloadResponse,

@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, Final
 
 from node.io.config.config import BFT
@@ -366,6 +366,7 @@ class _Operation:
     summary: str
     response: Schema
     """Schema of the response with status 200."""
+    _: KW_ONLY
     errors: tuple[int, ...] = ()
     """Statuses besides those that are possible everywhere."""
     body: Schema | None = None
@@ -381,23 +382,27 @@ class _Operation:
 
 
 def _write(summary: str, body: Schema, response: Schema, *errors: int, required: tuple[str, ...] = ("body",)) -> _Operation:
-    return _Operation(summary, response, (404, *errors, *_WRITE), body, required=required)
+    return _Operation(summary, response, errors=(404, *errors, *_WRITE), body=body, required=required)
 
 
 _RANK: Final = _Operation(
     "Rank items for users",
     INFERENCE_RESPONSE,
-    (404,),
-    INFERENCE_REQUEST,
+    errors=(404,),
+    body=INFERENCE_REQUEST,
     response_types=(JSON, BINARY),
     headers={HEADER_LENGTH: TEXT | {"description": "with binary tensors: length of the JSON object before them"}},
 )
 _TEST: Final = _Operation(
-    "Add and subtract two tensors, to test a client", TEST_RESPONSE, (404,), TEST_REQUEST, response_types=(JSON, BINARY)
+    "Add and subtract two tensors, to test a client",
+    TEST_RESPONSE,
+    errors=(404,),
+    body=TEST_REQUEST,
+    response_types=(JSON, BINARY),
 )
-_MODEL: Final = _Operation("Metadata of a model", MODEL, (404,))
-_MODEL_READY: Final = _Operation("Whether a model can be used", MODEL_READY, (404,))
-_MODEL_CONFIG: Final = _Operation("A model's inputs and outputs, in Triton's format", MODEL_CONFIG, (404,))
+_MODEL: Final = _Operation("Metadata of a model", MODEL, errors=(404,))
+_MODEL_READY: Final = _Operation("Whether a model can be used", MODEL_READY, errors=(404,))
+_MODEL_CONFIG: Final = _Operation("A model's inputs and outputs, in Triton's format", MODEL_CONFIG, errors=(404,))
 _LIVE: Final = _Operation("Whether the process answers", ALIVE)
 _READY: Final = _Operation("Whether the node answers rank requests", READY)
 _KV_STATE: Final = {"x-applied-index": TEXT, "x-chain": CHAIN, "x-tier": TEXT, "x-age-ms": TEXT}
@@ -425,28 +430,36 @@ _OPERATIONS: Final = {
     "POST /v2/models/{name}/forget": _write("Remove users from all versions", OF_USERS, COUNTED, 409),
     "POST /v2/models/{name}/factors": _write("Set factors that were trained elsewhere", FACTORS, FACTORS_SET, 409),
     "POST /v2/models/{name}/configure": _write("Change settings, or switch to model 2", CONFIGURE, CONFIGURED, 409),
-    "GET /v2/models/{name}/settings": _Operation("The model's settings and limits", SETTINGS, (404,)),
+    "GET /v2/models/{name}/settings": _Operation("The model's settings and limits", SETTINGS, errors=(404,)),
     "GET /v2/models/{name}": _MODEL,
     "GET /v2/models/{name}/versions/{version}": _MODEL,
     "GET /v2/models/{name}/ready": _MODEL_READY,
     "GET /v2/models/{name}/versions/{version}/ready": _MODEL_READY,
     "GET /v2/models/{name}/config": _MODEL_CONFIG,
     "GET /v2/models/{name}/versions/{version}/config": _MODEL_CONFIG,
-    "GET /v2/models/{name}/stats": _Operation("Statistics of a model", STATISTICS, (404,)),
-    "GET /v2/models/{name}/versions/{version}/stats": _Operation("Statistics of all versions of a model", STATISTICS, (404,)),
+    "GET /v2/models/{name}/stats": _Operation("Statistics of a model", STATISTICS, errors=(404,)),
+    "GET /v2/models/{name}/versions/{version}/stats": _Operation(
+        "Statistics of all versions of a model", STATISTICS, errors=(404,)
+    ),
     "GET /v2/models/stats": _Operation("Statistics of all models", STATISTICS),
     "POST /v2/repository/index": _Operation("All models and versions", INDEX),
     "GET /v1/kv/{key}": _Operation(
-        "Read the value of a key", {}, (404,), query=_READ, response_types=(BINARY,), headers=_KV_STATE
+        "Read the value of a key", {}, errors=(404,), query=_READ, response_types=(BINARY,), headers=_KV_STATE
     ),
     "PUT /v1/kv/{key}": _Operation(
-        "Set the value of a key", table(POSITION), _WRITE, {}, query={"deadline_ms": DEADLINE}, required=(), body_type=BINARY
+        "Set the value of a key",
+        table(POSITION),
+        errors=_WRITE,
+        body={},
+        query={"deadline_ms": DEADLINE},
+        required=(),
+        body_type=BINARY,
     ),
     "POST /v1/query": _Operation(
         "Query the state machine",
         {},
-        (),
-        {},
+        errors=(),
+        body={},
         query=_READ,
         response_types=(BINARY,),
         headers=_KV_STATE,
@@ -456,8 +469,8 @@ _OPERATIONS: Final = {
     "POST /v1/command": _Operation(
         "Submit a command to the state machine",
         {},
-        _WRITE,
-        {},
+        errors=_WRITE,
+        body={},
         query={"deadline_ms": DEADLINE},
         response_types=(BINARY,),
         headers={"x-applied-index": TEXT, "x-place": TEXT, "x-chain": CHAIN},
@@ -467,7 +480,7 @@ _OPERATIONS: Final = {
     "GET /v1/proof": _Operation(
         "The finality proof of a log entry",
         ANY_OBJECT,
-        (404,),
+        errors=(404,),
         query={"index": {"type": "integer", "minimum": 1, "maximum": MAX_INDEX}},
         required=("index",),
     ),

@@ -197,7 +197,7 @@ def _boolean(default: bool, meaning: str) -> Any:
     return _parameter(default, check_boolean, {"type": "boolean", "default": default, "description": meaning})
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class RankParameters:
     """The `parameters` of a rank request. Each field is a parameter; to add one, add a line here."""
 

@@ -37,10 +37,15 @@ _TRACES: Final = {
 """Name of an alarm -> further conditions that raise it in Prometheus, whose scrapes can miss the alarm's own condition."""
 
 LEADER_CHANGES: Final = Alarm(
-    "LeaderChangesOften", "server_leader_changes_seen_total", ">", 3, 0, False,
-    "The leader has changed at least four times in five minutes. Writes pause at each change.",
-    "Look for a node that restarts, an overloaded node or a faulty network.",
-)  # fmt: skip
+    name="LeaderChangesOften",
+    metric="server_leader_changes_seen_total",
+    comparison=">",
+    bound=3,
+    lasts_ms=0,
+    urgent=False,
+    means="The leader has changed at least four times in five minutes. Writes pause at each change.",
+    todo="Look for a node that restarts, an overloaded node or a faulty network.",
+)
 """Only in Prometheus, because it needs a history. Most elections are too short for `NoLeader`, however often they recur."""
 # Only a Raft leader has spare members. With BFT, the leader changes all the time.
 _LEADER_CHANGES: Final = (

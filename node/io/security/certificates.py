@@ -83,7 +83,7 @@ class Authority:
     key: ec.EllipticCurvePrivateKey
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class CertificateInfo:
     """The contents of a certificate file."""
 
@@ -364,15 +364,31 @@ def inspect(path: Path) -> CertificateInfo:
         pass
     except ValueError as error:
         raise CertificateError(f"{path}: a certificate with malformed extensions: {error}") from None
-    dates = (certificate.not_valid_before_utc, certificate.not_valid_after_utc)
+    not_before, not_after = certificate.not_valid_before_utc, certificate.not_valid_after_utc
     authority = [match for match in map(_URI.fullmatch, uris) if match is not None and match[2] is None]
     if len(authority) == 1 and len(uris) == 1:
-        return CertificateInfo(path, "authority", authority[0][1], "", tuple(hosts), *dates)
+        return CertificateInfo(
+            path=path,
+            kind="authority",
+            cluster=authority[0][1],
+            name="",
+            hosts=tuple(hosts),
+            not_before=not_before,
+            not_after=not_after,
+        )
     try:
         identity = identity_from_uris(uris)
     except CertificateError as error:
         raise CertificateError(f"{path}: {error}") from None
-    return CertificateInfo(path, identity.role, identity.cluster, identity.name, tuple(hosts), *dates)
+    return CertificateInfo(
+        path=path,
+        kind=identity.role,
+        cluster=identity.cluster,
+        name=identity.name,
+        hosts=tuple(hosts),
+        not_before=not_before,
+        not_after=not_after,
+    )
 
 
 def life_of(path: Path) -> tuple[float, float]:

@@ -91,6 +91,7 @@ class IncomingConnections:
 
     def __init__(
         self,
+        *,
         config: NodeConfig,
         tls: Credentials,
         from_peer: Callable[[str, list[Any]], None],

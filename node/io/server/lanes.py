@@ -52,6 +52,7 @@ class Lane:
 
     def __init__(
         self,
+        *,
         name: str,
         lane: int,
         disk: Disk,

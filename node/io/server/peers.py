@@ -51,6 +51,7 @@ class PeerLink:
 
     def __init__(
         self,
+        *,
         member: Member,
         role: str,
         cluster: str,

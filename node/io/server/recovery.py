@@ -117,7 +117,18 @@ def recover(config: NodeConfig, disk: FileDisk) -> Replica:
     else:
         state = ReplicatedState(machine, first_limits, config.witness)
     try:
-        return Replica(config.node, identity, core, found.journal, found.recovered, state, disk, found.newest, settings, requests)
+        return Replica(
+            node=config.node,
+            identity=identity,
+            core=core,
+            journal=found.journal,
+            recovered=found.recovered,
+            state=state,
+            disk=disk,
+            newest=found.newest,
+            settings=settings,
+            requests=requests,
+        )
     except NewerFormat as error:
         raise NodeFailed(f"{config.data}: {error}", code=2) from None
     except ValueError as error:

@@ -241,7 +241,15 @@ class Node:
     async def _start(self, nursery: trio.Nursery, listeners: list[trio.SocketListener], http: list[trio.SocketListener]) -> None:
         config = self.config
         self._lanes = [
-            Lane(name, lane, self.disk, self._job_done, self._stop_after, log_wait, self.reactor.call_soon)
+            Lane(
+                name=name,
+                lane=lane,
+                disk=self.disk,
+                done=self._job_done,
+                failed=self._stop_after,
+                waits=log_wait,
+                call_soon=self.reactor.call_soon,
+            )
             for name, lane in (("journal", JOURNAL), ("snapshots", SNAPSHOT))
         ]
         for job in self._recovery_jobs:
@@ -258,17 +266,41 @@ class Node:
 
         def link(peer: str, role: str) -> PeerLink | None:
             member = book.find(peer)
-            return None if member is None else PeerLink(
-                member, role, config.cluster, self._dial, random.Random(f"{seed}/{peer}/{role}"), log.info, self._round_trip,
-                self._connected, self.reactor, self._memory.open(f"node/{peer}"), agreed,
-            )  # fmt: skip
+            return (
+                None
+                if member is None
+                else PeerLink(
+                    member=member,
+                    role=role,
+                    cluster=config.cluster,
+                    dial=self._dial,
+                    rng=random.Random(f"{seed}/{peer}/{role}"),
+                    note=log.info,
+                    round_trip=self._round_trip,
+                    changed=self._connected,
+                    reactor=self.reactor,
+                    account=self._memory.open(f"node/{peer}"),
+                    agreed=agreed,
+                )
+            )
 
         self._peers = Peers(link, nursery)
         self._peers.connect([member.id for member in config.peers])
         self._incoming = IncomingConnections(
-            config, self._tls, self._from_peer, self.from_client, self._client_connected, self._client_disconnected,
-            self._memory, self._client_pace, self._peer_pace, self.reactor, book.heard, self.client_limits.clients, agreed,
-        )  # fmt: skip
+            config=config,
+            tls=self._tls,
+            from_peer=self._from_peer,
+            from_client=self.from_client,
+            client_connected=self._client_connected,
+            client_disconnected=self._client_disconnected,
+            memory=self._memory,
+            pace=self._client_pace,
+            peer_pace=self._peer_pace,
+            reactor=self.reactor,
+            heard_contact=book.heard,
+            max_clients=self.client_limits.clients,
+            agreed=agreed,
+        )
         formats.peers = self._incoming.formats
         nursery.start_soon(watch_members, config, self.replica, self._peers, self._tls, self.leave)
         if config.protocol == RAFT and isinstance(core := self.replica.core, RaftCore):

@@ -27,7 +27,7 @@ def near(value: float, share: float, least: float = 0) -> Tolerance:
     return Tolerance(value - margin, value + margin)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Reproduction:
     """A published result beside this project's. All numbers have the same unit. `reason` explains a result outside the tolerance.
     It is empty if no explanation was found."""

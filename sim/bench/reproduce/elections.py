@@ -162,7 +162,14 @@ def compare(
     broadcast explains them."""
     statistic = STATISTICS[figure.statistic]
     setting = f"{setup.timeouts}, {figure.statistic} of {setup.trials:,}"
-    row = Reproduction(NAME, setting, "as in the paper", figure.text, statistic(times), figure.tolerance)
+    row = Reproduction(
+        experiment=NAME,
+        setting=setting,
+        variant="as in the paper",
+        published=figure.text,
+        ours=statistic(times),
+        tolerance=figure.tolerance,
+    )
     if not row.within:
         faster = statistic(repeat(replace(setup, broadcast_us=12_000)))
         if faster in figure.tolerance:

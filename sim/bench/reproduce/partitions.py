@@ -34,7 +34,7 @@ SETTLE_US: Final = 2_000_000
 """Time for the first election, and for the recovery after the partition."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Case:
     """A partition that lasts `seconds`, and the published behaviour of Raft in it. `downtime_s`: how long Raft may commit
     nothing, if it behaves as published."""
@@ -54,17 +54,31 @@ def constrained(seconds: int, pre_votes: bool = True) -> Case:
     """Returns the case in which Raft commits nothing until the partition ends, and soon afterwards recovers. `pre_votes`: whether
     Raft uses them."""
     tolerance = Tolerance(seconds, seconds + 2)
-    return Case("constrained election", 5, seconds, f"{seconds} (all of it)", tolerance, pre_votes)
+    return Case(
+        name="constrained election",
+        servers=5,
+        seconds=seconds,
+        published=f"{seconds} (all of it)",
+        downtime_s=tolerance,
+        pre_votes=pre_votes,
+    )
 
 
 PUBLISHED: Final = (
-    Case("quorum loss", 5, 60, "recovers", Tolerance(0, 2)),
+    Case(name="quorum loss", servers=5, seconds=60, published="recovers", downtime_s=Tolerance(0, 2)),
     constrained(60),
     constrained(60, pre_votes=False),
     constrained(120),
     constrained(240),
-    Case("constrained election", 5, 60, "recovers (Omni-Paxos)", Tolerance(0, 2), lending=True),
-    Case("chain", 3, 60, "recovers", Tolerance(0, 2)),
+    Case(
+        name="constrained election",
+        servers=5,
+        seconds=60,
+        published="recovers (Omni-Paxos)",
+        downtime_s=Tolerance(0, 2),
+        lending=True,
+    ),
+    Case(name="chain", servers=3, seconds=60, published="recovers", downtime_s=Tolerance(0, 2)),
 )
 """The published cases. "recovers" means: in the authors' runs, Raft has a new leader after a few election timeouts, if it uses
 pre-votes and if a leader without a majority steps down (check-quorum)."""
@@ -138,12 +152,12 @@ def reproduce(seed: int, cases: Sequence[Case] = PUBLISHED) -> list[Reproduction
     """Returns the downtime in each case, in seconds, beside what is published."""
     return [
         Reproduction(
-            NAME,
-            f"{case.name}, {case.seconds} s",
-            "with lent entries" if case.lending else "with pre-votes" if case.pre_votes else "without pre-votes",
-            case.published,
-            Experiment(case, seed).downtime_s(),
-            case.downtime_s,
+            experiment=NAME,
+            setting=f"{case.name}, {case.seconds} s",
+            variant="with lent entries" if case.lending else "with pre-votes" if case.pre_votes else "without pre-votes",
+            published=case.published,
+            ours=Experiment(case, seed).downtime_s(),
+            tolerance=case.downtime_s,
         )
         for case in cases
     ]

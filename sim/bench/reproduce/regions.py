@@ -151,7 +151,15 @@ def compare(spread: Spread, latency: Latency, seed: int, turns: int) -> list[Rep
     tolerance = near(spread.published_ms, 0.15, least=5)
 
     def row(variant: str, ours: float, reason: str) -> Reproduction:
-        return Reproduction(NAME, setting, variant, f"{spread.published_ms:g}", ours, tolerance, reason)
+        return Reproduction(
+            experiment=NAME,
+            setting=setting,
+            variant=variant,
+            published=f"{spread.published_ms:g}",
+            ours=ours,
+            tolerance=tolerance,
+            reason=reason,
+        )
 
     model = row("one leader, calculated", five_messages_ms(spread, latency, rotating=False), "")
     rotating = five_messages_ms(spread, latency, rotating=True)

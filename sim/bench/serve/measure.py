@@ -221,6 +221,18 @@ def _run(system: _System, items: int, load: Load, seconds: float) -> Run:
     errors = {text: count for text, count in ranking.errors.items() if text not in (DEGRADED, WARM_UP)}
     learned = round(learning.acknowledged * workload.ROWS_A_WRITE / seconds) if system.write_ports else None
     return Run(
-        system.name, items, load.in_flight, load.rate, round(ranking.acknowledged / seconds, 1), p50, p99, len(latencies),
-        ranking.errors[DEGRADED], errors, learned, round(sum(usage.servers), 2), round(usage.client, 2), why_void(usage, 1),
-    )  # fmt: skip
+        system=system.name,
+        items=items,
+        connections=load.in_flight,
+        offered_per_s=load.rate,
+        answers_per_s=round(ranking.acknowledged / seconds, 1),
+        p50_ms=p50,
+        p99_ms=p99,
+        counted=len(latencies),
+        degraded=ranking.errors[DEGRADED],
+        errors=errors,
+        learned_per_s=learned,
+        server_cores=round(sum(usage.servers), 2),
+        generator_cores=round(usage.client, 2),
+        void=why_void(usage, 1),
+    )

@@ -33,7 +33,7 @@ LEGEND: Final = (
 )
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Run:
     """One load on one system: a closed loop with `connections`, or an open loop with `offered_per_s`. The other one is 0."""
 

@@ -25,7 +25,7 @@ SHOWN: Final = ("p50_ms", "p99_ms")
 """The fields that the table and the plot show."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class WanRun:
     """One simulation. All fields are plain values, so that a run is a row of a table."""
 
@@ -79,7 +79,18 @@ def simulate(setup: Setup, protocols: Sequence[str], clients: Sequence[str], fir
                 latencies.sort()
                 times = {name: percentile(latencies, share) / 1000 for name, share in SHARES.items()}
                 regions = ";".join(setup.regions)
-                found.runs.append(WanRun(protocol, regions, client, seed, len(latencies), failed, machine=found.machine, **times))
+                found.runs.append(
+                    WanRun(
+                        protocol=protocol,
+                        regions=regions,
+                        client=client,
+                        seed=seed,
+                        acknowledged=len(latencies),
+                        failed=failed,
+                        machine=found.machine,
+                        **times,
+                    )
+                )
     return found
 
 

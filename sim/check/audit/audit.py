@@ -47,7 +47,7 @@ class Fork:
     """Description of each node's entry and the segment that contains it."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class NodeLog:
     """The log of one node, as found on its disk."""
 
@@ -73,7 +73,7 @@ class NodeLog:
     """Messages about records that are invalid or contradict other records."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class AuditReport:
     """Result of the audit of all folders of a cluster."""
 
@@ -155,7 +155,7 @@ def _scan(node: str, items: Iterator[Item], anchor: Callable[[int, int], bytes |
     computed from this folder. `anchor(index, term)` returns this value if another log contains it. The third returned value is
     the number of needed values that `anchor` did not know.
     """
-    log, chain, unknown = NodeLog(node), _Chain(), 0
+    log, chain, unknown = NodeLog(node=node), _Chain(), 0
     segment = ""
     for item in items:
         if isinstance(item, Damage):
@@ -249,7 +249,7 @@ def _audit(
     reference = _Chain()
     if began:
         reference.jump(began, 0, first_value)
-    forks = _complete(reference, names, logs, chains, members, folders, source)
+    forks = _complete(reference=reference, names=names, logs=logs, chains=chains, members=members, folders=folders, source=source)
     agreed = len(reference)
     compared = -int(_known(_rows(reference.values, agreed)).sum())
     for name in names:

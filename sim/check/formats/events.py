@@ -60,7 +60,7 @@ class Event:
     """Further fields whose names suggest that they are meant as the key or the value."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class LoadedHistory:
     """A history that was read.
 
@@ -101,7 +101,7 @@ def pair(events: Iterable[Event], model: str, source: str, form: str, order: str
     if model not in MODELS:
         raise FormatError(f"unknown model {model!r}; known are {', '.join(MODELS)}")
     listed = list(events)
-    loaded = LoadedHistory(source, form, model, passed_over=sum(event.process is None for event in listed))
+    loaded = LoadedHistory(source=source, format=form, model=model, passed_over=sum(event.process is None for event in listed))
     listed = _unwrapped([event for event in listed if event.process is not None], model, source)
     _check_fields(listed, model, source)
     waiting: dict[Hashable, tuple[int, Event]] = {}

@@ -103,7 +103,7 @@ def from_rows(rows: Sequence[tuple[int, dict[str, Any]]], model: str, source: st
     error messages. Raises FormatError."""
     if model != "kv":
         raise FormatError(f"{source}: this is a history of the project's own key-value machine; give --model kv")
-    loaded = LoadedHistory(source, "jsonl", model)
+    loaded = LoadedHistory(source=source, format="jsonl", model=model)
     for line, row in rows:
         try:
             operation = decode_operation(row)

@@ -77,7 +77,14 @@ def check_cell(ops: Sequence[Op], budget: Budget, *, initial: Any = None, polyno
         _verify_order(ops, decided.linearization, initial)
         seconds = time.monotonic() - began
         order = decided.linearization
-        return CellVerdict(key, Outcome.LINEARIZABLE, decided.method, len(ops), seconds, linearization=order)
+        return CellVerdict(
+            key=key,
+            outcome=Outcome.LINEARIZABLE,
+            method=decided.method,
+            operations=len(ops),
+            seconds=seconds,
+            linearization=order,
+        )
     verdict = _by_search(ops, initial, budget) if decided is None else _with_details(ops, decided, initial, budget)
     verdict.key, verdict.seconds = key, time.monotonic() - began
     return verdict
@@ -87,7 +94,14 @@ def _by_search(ops: Sequence[Op], initial: Any, budget: Budget) -> CellVerdict:
     """Check a cell with the general search."""
     cell = prepare(ops, initial)
     found = search(cell, budget)
-    verdict = CellVerdict(None, Outcome.UNDECIDED, "search", len(ops), 0.0, found.configurations)
+    verdict = CellVerdict(
+        key=None,
+        outcome=Outcome.UNDECIDED,
+        method="search",
+        operations=len(ops),
+        seconds=0.0,
+        configurations=found.configurations,
+    )
     if found.linearizable is None:
         verdict.reason = found.reason
     elif found.linearizable:
@@ -116,7 +130,9 @@ def _with_details(ops: Sequence[Op], decided: Decision, initial: Any, budget: Bu
     """Build the verdict for a failure that a polynomial check found. To describe the failure, the general search repeats the
     check up to the return of the failed operation. If that takes more than a second, the description is shorter."""
     assert decided.failed is not None
-    verdict = CellVerdict(None, Outcome.NOT, decided.method, len(ops), 0.0, failed=decided.failed)
+    verdict = CellVerdict(
+        key=None, outcome=Outcome.NOT, method=decided.method, operations=len(ops), seconds=0.0, failed=decided.failed
+    )
     verdict.partials = [decided.before or []]
     quick = Budget(min(budget.deadline, time.monotonic() + 1.0), budget.memory)
     end = return_time(ops[decided.failed])

@@ -97,7 +97,7 @@ def printable(text: str) -> str:
     return "".join(each if each.isprintable() else each.encode("unicode_escape").decode("ascii") for each in text)
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class CellVerdict:
     """Result for one cell. Operations are identified by their index in the checked sequence."""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Hashable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
 from itertools import count
 from random import Random
@@ -24,6 +24,7 @@ class Shape:
 
     clients: int = 5
     operations: int = 150
+    _: KW_ONLY
     keys: int = 1
     values: int = 5
     """A write to a register stores a number from 0 to `values` - 1. If `values` is 0, every write stores a different number."""

@@ -235,7 +235,16 @@ def assemble(
         *(check_quality(name, quality, required) for name, quality in qualities.items() if quality),
         *more,
     ]
-    verdict = bare_verdict(facts, checks, availability, outages, cuts, faults, required, void_reasons)
+    verdict = bare_verdict(
+        facts=facts,
+        checks=checks,
+        availability=availability,
+        outages=outages,
+        cuts=cuts,
+        faults=faults,
+        required=required,
+        void_reasons=void_reasons,
+    )
     verdict |= {
         "acked_updates": replay.acked_updates,
         "acked_updates_lost": _lost(operations, replay, logs),

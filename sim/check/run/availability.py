@@ -33,7 +33,7 @@ class Gap:
     ended: bool = True
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Outage:
     """The effect of one power cut on writes. A *gap* is a time without an acknowledged write."""
 
@@ -117,11 +117,22 @@ def write_outages(
         load_until = next((later for later in cuts_us if later - cut >= NEW_GAP_US), max(end, cut))
         offered = int(np.searchsorted(invoked, load_until) - np.searchsorted(invoked, cut))
         rate = offered * 1e6 / (load_until - cut) if load_until > cut else 0.0
-        outages.append(Outage(cut, charged_until, own.gap_us, own.begin_us, own.end_us, own.ended, round(rate, 1), later_gap))
+        outages.append(
+            Outage(
+                at_us=cut,
+                until_us=charged_until,
+                gap_us=own.gap_us,
+                begin_us=own.begin_us,
+                end_us=own.end_us,
+                ended=own.ended,
+                offered_per_s=round(rate, 1),
+                later=later_gap,
+            )
+        )
     return outages
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Availability:
     """Statistics of rank requests: number, source and latency of the answers."""
 

@@ -27,7 +27,7 @@ class Second:
     """Requests sent, including retries."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Goodput:
     """Goodput of a run. `seconds[0]` begins at the start of the load."""
 

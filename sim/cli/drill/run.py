@@ -123,7 +123,18 @@ def run(
         ):
             fail(2, f"{scenario} is an incident; only --seed, --world, --out and --json can be used with it", as_json)
         replay((scenario,), 1 if seed is None else seed, world, None, out, as_json)
-    options = DrillOptions(protocol, machine, world, links, against, before, ratings, use_synthetic, system, kill_only)
+    options = DrillOptions(
+        protocol=protocol,
+        machine=machine,
+        world=world,
+        links=links,
+        against=against,
+        before=before,
+        ratings=ratings,
+        synthetic=use_synthetic,
+        system=system,
+        kill_only=kill_only,
+    )
     try:
         with contextlib.redirect_stdout(sys.stderr):  # what a user's class prints must not end up in the JSON
             drill = prepare(scenario, options, seed, out)
@@ -233,7 +244,7 @@ def replay(names: tuple[str, ...], seed: int, world: str, jobs: int | None, out:
 
     try:
         folder = make_folder(out, f"incidents-{seed}", {})
-        code = command.replay(names, seed, world, jobs, folder, as_json, console)
+        code = command.replay(chosen=names, seed=seed, world=world, jobs=jobs, folder=folder, as_json=as_json, console=console)
     except scenarios.ScenarioError as error:
         fail(2, str(error), as_json)
     except OSError as error:

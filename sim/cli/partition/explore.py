@@ -118,7 +118,16 @@ def explore(
     except OSError as error:
         fail(f"--out {out}: {error}", as_json)
     guided = guided or corpus is not None
-    campaign = campaigns.Campaign(request, seeds, first, minutes or 0.0, stop_after, complete, guided, tuple(known))
+    campaign = campaigns.Campaign(
+        request=request,
+        seeds=seeds,
+        first=first,
+        minutes=minutes or 0.0,
+        stop_after=stop_after,
+        complete=complete,
+        guided=guided,
+        corpus=tuple(known),
+    )
     try:
         with worker.start(request, seeds, jobs, engine) as running:
             lines = output.beginning(campaign, running.description, fingerprint(request.modules()), native_choice.chosen())

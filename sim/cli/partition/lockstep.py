@@ -113,7 +113,7 @@ def twins(
             )
         if doubled >= nodes:
             raise ScenarioError(f"{doubled} of {nodes} nodes run twice: --twins must leave at least one honest node")
-        shape = twinning.Shape(nodes, rounds, doubled, stop, lie, sides, not plain)
+        shape = twinning.Shape(nodes=nodes, rounds=rounds, twins=doubled, stop=stop, lie=lie, sides=sides, deaf=not plain)
         committee, space = shape.committee(), space_of(shape)
         if number is not None:
             space.scenario(number)
@@ -137,7 +137,7 @@ def twins(
     asked = LockstepRequest(TwinsTask(shape, seed), beginning, facts, line, "scenario", doubled > 0)
     if number is not None:
         run_one(asked, number, as_json)
-    campaign(asked, most, first, minutes, jobs, stop_after, as_json)
+    campaign(asked=asked, most=most, first=first, minutes=minutes, jobs=jobs, stop_after=stop_after, as_json=as_json)
 
 
 @click.command("byzzfuzz")
@@ -195,7 +195,7 @@ def byzzfuzz(
     asked = LockstepRequest(FuzzTask(shape), beginning, {**asdict(shape), "first": first}, line, "seed", True)
     if number is not None:
         run_one(asked, number, as_json)
-    campaign(asked, most, first, minutes, jobs, stop_after, as_json)
+    campaign(asked=asked, most=most, first=first, minutes=minutes, jobs=jobs, stop_after=stop_after, as_json=as_json)
 
 
 def _budget(nodes: int, stop: int | None, lie: int | None) -> tuple[int, int]:
@@ -229,7 +229,15 @@ def campaign(
             last = time.perf_counter()
             echo(f"{tally.wall_s:6.0f} s: {_figures(tally, asked.one)}", err=True)
 
-    tally = campaigns.run(asked.task, most, (minutes or 0.0) * 60, jobs or cores(), stop_after, first, watch)
+    tally = campaigns.run(
+        task=asked.task,
+        most=most,
+        seconds=(minutes or 0.0) * 60,
+        jobs=jobs or cores(),
+        stop_after=stop_after,
+        first=first,
+        watch=watch,
+    )
     code = tally.exit_code(asked.byzantine)
     say(_ending(tally, asked), as_json)
     if as_json:

@@ -145,7 +145,11 @@ def mutants(
     terms = Terms(first, seeds, stop, budget)
     try:
         if count is not None:
-            _run_random(Draw(protocol, draw, count, first, seeds, budget, scope_s), jobs, as_json)
+            _run_random(
+                Draw(protocol=protocol, draw=draw, count=count, first=first, seeds=seeds, budget=budget, scope_s=scope_s),
+                jobs,
+                as_json,
+            )
         if shown:
             show_mutants(shown, protocol)
             return
@@ -156,7 +160,7 @@ def mutants(
         # Probes measure times, so by default they run one at a time.
         count = jobs or (1 if local else cores())
         if guided:
-            compare(names, protocol, terms, count, corpus, markdown, as_json)
+            compare(names=names, protocol=protocol, terms=terms, jobs=count, corpus=corpus, markdown=markdown, as_json=as_json)
             return
         asked = f"seeds {first} to {first + seeds - 1}, until {stop or 'no'} detections, {budget:g} s each, {count} jobs"
         echo(f"mutants of {protocol}: {f'one probe each, {count} at a time' if local else asked}", err=True)

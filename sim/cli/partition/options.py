@@ -108,15 +108,15 @@ def request(
 ) -> Request:
     """Returns the `Request` for these values of the options that `plan_options` adds."""
     options = Options(
-        protocol,
-        machine,
-        nodes or usual_nodes(protocol),
-        clients,
-        kinds,
-        without,
-        over_budget,
-        members,
-        oracles + own.oracles,
-        themes + own.themes,
+        protocol=protocol,
+        machine=machine,
+        nodes=nodes or usual_nodes(protocol),
+        clients=clients,
+        kinds=kinds,
+        without=without,
+        over_budget=over_budget,
+        members=members,
+        oracles=oracles + own.oracles,
+        themes=themes + own.themes,
     )
     return Request(options, plugins, plugin_faults + own.faults, on_crash.replace("-", "_"), project_client)

@@ -67,7 +67,14 @@ def judge(folder: Path, scenario: Scenario, say: Callable[[str], None] = lambda 
     checks = [result for result in results if isinstance(result, Check)]
     availability = rank_availability(operations, {node: place["domain"] for node, place in facts["nodes"].items()})
     verdict = bare_verdict(
-        own.facts_of(run, scenario), checks, availability, outages, cuts, facts["faults"], scenario.require, void
+        facts=own.facts_of(run, scenario),
+        checks=checks,
+        availability=availability,
+        outages=outages,
+        cuts=cuts,
+        faults=facts["faults"],
+        required=scenario.require,
+        void_reasons=void,
     )
     served = own.goodput_of(run, scenario)
     own.add_description(verdict, run, scenario, served)

@@ -45,7 +45,7 @@ KEYS_AT_ONCE: Final = 200
 LAST_KEY: Final = "last"
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class ReadBack:
     """What one node has of the unique keys at the end."""
 
@@ -225,7 +225,7 @@ class SystemLoad:
         await self._write_last_key()
         async with trio.open_nursery() as nursery:
             for node in self._world.places:
-                self._read_back[node.name] = ReadBack(list(self._acknowledged))
+                self._read_back[node.name] = ReadBack(missing=list(self._acknowledged))
                 nursery.start_soon(self._read_back_from, node)
 
     async def _write_last_key(self) -> None:

@@ -227,9 +227,9 @@ def _seen(receiver: NodeId, message: Any) -> Any:
 
 
 BFT: Final = ExplorableProtocol(
-    "bft",
-    make,
-    HonestMember.reset,
+    name="bft",
+    make=make,
+    reset=HonestMember.reset,
     leads=lambda core: False,
     log=lambda core: (0, ()),
     term=lambda core: 0,

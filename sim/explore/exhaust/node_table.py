@@ -119,7 +119,7 @@ class NodeTable:
     `founders`, `witnesses`, `priorities`: as in `Scope`."""
 
     def __init__(
-        self, protocol: ExplorableProtocol, members: Sequence[NodeId], slow_disks: bool, restarts: bool,
+        self, *, protocol: ExplorableProtocol, members: Sequence[NodeId], slow_disks: bool, restarts: bool,
         founders: Sequence[str] = (), witnesses: Collection[NodeId] = (), priorities: Mapping[NodeId, int] | None = None,
     ) -> None:  # fmt: skip
         self.protocol = protocol

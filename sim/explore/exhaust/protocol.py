@@ -153,7 +153,7 @@ def _snapshot(core: RaftCore, index: int) -> SnapshotMeta:
     return SnapshotMeta(index, core.state.log.term_at(index), b"chain", tuple(core.members_at(index)), b"root", 1)
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, kw_only=True)
 class ExplorableProtocol:
     """A protocol whose runs can be explored."""
 
@@ -183,7 +183,7 @@ class ExplorableProtocol:
 def plugin(spec: str) -> ExplorableProtocol:
     """Returns a user's protocol `module:Class`, of which the search uses only `consensus.core.Core`. Raises PluginError."""
     make = plugins.protocol(spec).make
-    return ExplorableProtocol(spec, lambda node, members: make(node, members, NO_CHANCE))
+    return ExplorableProtocol(name=spec, make=lambda node, members: make(node, members, NO_CHANCE))
 
 
 def _make(node: NodeId, members: Sequence[NodeId]) -> Core:
@@ -213,11 +213,11 @@ def _log(core: RaftCore) -> tuple[int, Sequence[bytes]]:
 
 _TIMING: Final = Timing(retain_bytes=0)
 RAFT: Final = ExplorableProtocol(
-    "raft",
-    _make,
-    _reset,
-    lambda core: core.leading is not None,
-    _log,
+    name="raft",
+    make=_make,
+    reset=_reset,
+    leads=lambda core: core.leading is not None,
+    log=_log,
     applied=lambda core: core.state.delivered_index,
     alarm=_alarm,
 )

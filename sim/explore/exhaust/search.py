@@ -68,7 +68,13 @@ class Search:
     def __init__(self, scope: Scope, watch: Callable[[int], None] = lambda states: None) -> None:
         self.scope = scope
         self.table = NodeTable(
-            scope.protocol, scope.members, scope.slow_disks, scope.restarts > 0, scope.founders, scope.witnesses, scope.priorities
+            protocol=scope.protocol,
+            members=scope.members,
+            slow_disks=scope.slow_disks,
+            restarts=scope.restarts > 0,
+            founders=scope.founders,
+            witnesses=scope.witnesses,
+            priorities=scope.priorities,
         )
         self.histories = Histories()
         self._watch = watch

@@ -400,4 +400,4 @@ class Player:
         rng = random.Random(f"{case.seed}/{place}")
         core = self._make(node, self.committee, self._notary.keyring(node), rng, PACE, self._schedule)
         lies = node == case.byzantine
-        return Instance(place, node, core, lies, fuzz if lies else None)
+        return Instance(number=place, node=node, core=core, is_byzantine=lies, strategy=fuzz if lies else None)

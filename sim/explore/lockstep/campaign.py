@@ -83,7 +83,7 @@ class FuzzTask:
         return place
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Tally:
     """The results of many tests. `lied`: tests in which a Byzantine node really misbehaved. `blamed`: tests after which honest
     nodes hold evidence of contradictory signed messages. `cut`: messages lost on faulty links. `early`: tests with a commit

@@ -93,7 +93,7 @@ class CheckFailed(Exception):
         self.oracle, self.text = oracle, text
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Instance:
     """A running core. `is_byzantine`: the node is Byzantine, so its log is not compared with others. `strategy` changes the
     messages between the core and the other nodes. If it is None, they stay as they are. `clock`: the core's time in

@@ -18,7 +18,7 @@ from sim.explore.lockstep.scenarios import RoundPlan, Space
 from sim.faults.byzantine.keys import Notary
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, kw_only=True)
 class Shape:
     """The parameters of a set of scenarios. `nodes`: the size of the cluster. `rounds`: how many rounds (one proposal and the
     votes on it) have a partition. `twins`: how many nodes run twice. `stop`: how many nodes may fail. `lie`: how many of those
@@ -117,7 +117,7 @@ class Player:
             rng = random.Random(f"{number}/{instance}")
             key = self._notary.keyring(members[node])
             core = self._make(members[node], self.committee, key, rng, PACE, schedule)
-            made.append(Instance(instance, members[node], core, node < self.shape.twins))
+            made.append(Instance(number=instance, node=members[node], core=core, is_byzantine=node < self.shape.twins))
         return made
 
     def _contradictions(self, run: Lockstep) -> set[tuple[NodeId, int, str]]:

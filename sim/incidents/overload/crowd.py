@@ -86,7 +86,7 @@ class _Node:
         self.dark = False
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Crowd:
     """One simulation run. After `run` has returned, `seconds` contains the counts for each second."""
 

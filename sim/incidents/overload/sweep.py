@@ -72,7 +72,9 @@ def play(load: int, length: int, protected: bool, retries: int = 3, seed: int = 
     trigger = Trigger(BEFORE_S * MILLION, length * MILLION, dark=0 if loss else 1, loss=loss / 100)
     seconds = BEFORE_S + length + AFTER_S + LOOK_S
     # Without the last second, because some of its requests have no answer yet when the simulation ends.
-    last = Crowd(users, settings_of(protected), NODES, trigger, seed).run(seconds)[-LOOK_S - 1 : -1]
+    last = Crowd(users=users, settings=settings_of(protected), nodes=NODES, trigger=trigger, seed=seed).run(seconds)[
+        -LOOK_S - 1 : -1
+    ]
     share = sum(one.in_time for one in last) / max(1, sum(one.asked for one in last))
     return Point(load, length, protected, round(share, 3))
 

@@ -81,7 +81,7 @@ _KEY: Final = re.compile(r"[0-9a-f]{64}")
 Port = Annotated[int, Whole(LEAST_PORT, LAST_PORT)]
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, kw_only=True)
 class Place:
     """A node, its power domain and its ports."""
 
@@ -335,7 +335,16 @@ def create(
     The folder is created completely or not at all. Raises ClusterError if it exists and is not empty, if a number is invalid, if
     a port is in use, or if the node's configuration rejects a setting.
     """
-    stop, lie = check_options(nodes, domains, machine, protocol, stop, lie, byzantine or {}, witnesses)
+    stop, lie = check_options(
+        nodes=nodes,
+        domains=domains,
+        machine=machine,
+        protocol=protocol,
+        stop=stop,
+        lie=lie,
+        byzantine=byzantine or {},
+        witnesses=witnesses,
+    )
     if network not in NETWORKS:
         raise ClusterError(f"unknown network {network!r}; there are: {', '.join(NETWORKS)}")
     tables = with_model(with_hash(settings or {}), machine, protocol)
@@ -350,7 +359,18 @@ def create(
             places = tuple(dataclasses.replace(place, key=files.create_signing_key(place.id)) for place in places)
         names = tuple(place.id for place in places[:founders])
         cluster = Cluster(
-            unfinished, files.cluster, machine, base, places, links, tables, network, protocol, stop, lie, founders=names
+            folder=unfinished,
+            cluster=files.cluster,
+            machine=machine,
+            base_port=base,
+            nodes=places,
+            links=links,
+            settings=tables,
+            network=network,
+            protocol=protocol,
+            stop=stop,
+            lie=lie,
+            founders=names,
         )
         cluster.create_certificates({place.id: LOOPBACK for place in places}, [DEFAULT_CLIENT])
         for place in places:
@@ -398,7 +418,16 @@ def add_node(cluster: Cluster, domain: str, witness: bool = False, votes: int = 
     name = cluster.unused_name(place.id for place in cluster.nodes)
     count = len(cluster.nodes)
     listen, http, client_port, http_port, *between = range(first := find_ports(4 + 2 * count), first + 4 + 2 * count)
-    place = Place(name, domain, listen, http, client_port, http_port, witness=witness, votes=votes)
+    place = Place(
+        id=name,
+        domain=domain,
+        listen=listen,
+        http=http,
+        client_port=client_port,
+        http_port=http_port,
+        witness=witness,
+        votes=votes,
+    )
     links = [(place.id, other.id, port) for other, port in zip(cluster.nodes, between[:count], strict=True)]
     links += [(other.id, place.id, port) for other, port in zip(cluster.nodes, between[count:], strict=True)]
     founders = cluster.founders or tuple(other.id for other in cluster.nodes)
@@ -603,7 +632,14 @@ def _assign(domains: Mapping[str, str], base: int) -> tuple[tuple[Place, ...], t
     """Assign consecutive ports from `base` on to nodes and links. `domains`: node -> its power domain."""
     nodes = len(domains)
     places = tuple(
-        Place(name, domain, base + i, base + nodes + i, base + 2 * nodes + i, base + 3 * nodes + i)
+        Place(
+            id=name,
+            domain=domain,
+            listen=base + i,
+            http=base + nodes + i,
+            client_port=base + 2 * nodes + i,
+            http_port=base + 3 * nodes + i,
+        )
         for i, (name, domain) in enumerate(domains.items())
     )
     pairs = [(one.id, other.id) for one in places for other in places if one is not other]

@@ -66,7 +66,7 @@ Command = Callable[[Place], Sequence[str]]
 """Returns the command line of a node's process."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Node:
     """A node, and the state of its process if it has one."""
 
@@ -105,7 +105,7 @@ class NodeProcesses:
     ) -> None:
         """`emit` is called with every event; see `sim.local.supervisor.supervisor.EventLog`. `command` returns a node's command
         line, and `newest` that of an upgraded node (None: the same)."""
-        self.nodes = {place.id: Node(place) for place in cluster.nodes}
+        self.nodes = {place.id: Node(place=place) for place in cluster.nodes}
         self._cluster = cluster
         self._links = links
         self._command = command
@@ -120,7 +120,7 @@ class NodeProcesses:
         """Replace the nodes by those of `cluster`. The processes of removed nodes must have ended. Returns the new nodes, which
         do not run yet."""
         self._cluster = cluster
-        new = [Node(place) for place in cluster.nodes if place.id not in self.nodes]
+        new = [Node(place=place) for place in cluster.nodes if place.id not in self.nodes]
         for name in [name for name in self.nodes if name not in {place.id for place in cluster.nodes}]:
             del self.nodes[name]
         self.nodes |= {node.place.id: node for node in new}

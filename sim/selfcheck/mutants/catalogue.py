@@ -97,7 +97,7 @@ class Edit:
     new: str
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, kw_only=True)
 class Mutant:
     """The project's source with one safeguard removed."""
 
@@ -223,7 +223,16 @@ def random_mutant(name: str) -> Mutant:
     old, new = conditions.edit((ROOT / change.file).read_text(encoding="utf-8"), change)
     removes = f"the condition `{change.before}` of {change.function} ({change.file}:{change.line}), now `{change.after}`"
     edits = (Edit(change.file, old, new),)
-    return Mutant(name, CORE, protocol, removes, "drawn at random", edits, ANY, focus="".join(focus))
+    return Mutant(
+        name=name,
+        family=CORE,
+        protocol=protocol,
+        removes=removes,
+        bug="drawn at random",
+        edits=edits,
+        purpose=ANY,
+        focus="".join(focus),
+    )
 
 
 def focuses(protocol: str = "raft") -> dict[str, dict[str, Any]]:
@@ -298,9 +307,20 @@ def _mutant(row: dict[str, Any], where: str, family: str, protocol: str) -> Muta
             f"{where}: a local mutant needs `probe`, the name of the test that must detect it; no other mutant has one"
         )
     return Mutant(
-        row["name"], family, protocol or row.get("protocol", PROTOCOLS[0]), row["removes"], row.get("bug", ""), edits,
-        kind, row.get("mark", ""), focus, row.get("witness", ""), check, row.get("label", ""), row.get("probe", ""),
-    )  # fmt: skip
+        name=row["name"],
+        family=family,
+        protocol=protocol or row.get("protocol", PROTOCOLS[0]),
+        removes=row["removes"],
+        bug=row.get("bug", ""),
+        edits=edits,
+        purpose=kind,
+        mark=row.get("mark", ""),
+        focus=focus,
+        witness=row.get("witness", ""),
+        check=check,
+        label=row.get("label", ""),
+        probe=row.get("probe", ""),
+    )
 
 
 # ------------------------------------------------------------------------------------------------------------- differences

@@ -68,7 +68,7 @@ def compare(
         raise MutantError("mutants that run as real processes have no plans, so --guided cannot be used")
     if corpus is not None:
         try:
-            load_plans(corpus, Request(Options(protocol, nodes=usual_nodes(protocol))))
+            load_plans(corpus, Request(Options(protocol=protocol, nodes=usual_nodes(protocol))))
         except ScheduleError as error:
             raise MutantError(str(error)) from None
     chosen = pick(names, protocol) if names else [mutant for mutant in load(protocol).values() if mutant.family == CORE]
@@ -79,7 +79,9 @@ def _compare(mutant: Mutant, terms: Terms, corpus: Path | None) -> MutantEfforts
     found = MutantEfforts(mutant)
     for search, effort in ((RANDOM, found.random), (GUIDED, found.guided)):
         folder = str(corpus.resolve()) if corpus is not None and search == GUIDED else ""
-        order = Order(mutant.protocol, [mutant.name], stop=terms.stop, purpose=mutant.purpose, budget=terms.budget)
+        order = Order(
+            protocol=mutant.protocol, mutants=[mutant.name], stop=terms.stop, purpose=mutant.purpose, budget=terms.budget
+        )
         for row in run_order(replace(order, search=search, first=terms.first, corpus=folder)):
             effort.cpu_s += row["cpu_s"]
             effort.runs += row["runs"]

@@ -37,7 +37,7 @@ Span = tuple[int, int]
 """Where an expression is in the text of its file: the first byte, and the byte after the last one."""
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, kw_only=True)
 class Change:
     """A changed condition. `before` and `after`: the condition's text. `function`: the function that contains it, with the name
     of its class."""
@@ -141,7 +141,18 @@ class _Finder(ast.NodeVisitor):
             if (start, end) not in spans:
                 spans.append((start, end))
             nth = spans.index((start, end)) + 1
-            self.found.append(Change(self._file, node.lineno, name, before, after, (start, end), only_if, nth))
+            self.found.append(
+                Change(
+                    file=self._file,
+                    line=node.lineno,
+                    function=name,
+                    before=before,
+                    after=after,
+                    span=(start, end),
+                    only_if=only_if,
+                    nth=nth,
+                )
+            )
 
     def _negate(self, node: ast.expr) -> None:
         self._add(node, f"not ({self._text(*self._span(node))})")

@@ -42,7 +42,7 @@ def seed_factor(focus: dict[str, Any]) -> int:
     return int(focus.get("times", 1))
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Finding:
     """The results of one mutant: a row of the mutation table."""
 
@@ -337,7 +337,7 @@ def _prose(text: str) -> str:
     return "".join((escape.markdown, str, _code, str)[place % 4](part) for place, part in enumerate(parts))
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, kw_only=True)
 class MutantRow:
     """The results of one mutant in the table that `mutants --out` writes. docs/reference/tables.md describes every column."""
 
@@ -369,7 +369,24 @@ def rows(table: Table) -> Iterator[MutantRow]:
         low, high = finding.interval
         mean, least, most = until_first(finding.detections, finding.seeds)
         yield MutantRow(
-            mutant.name, mutant.protocol, mutant.family, mutant.removes, finding.verdict, ";".join(finding.by),
-            finding.seeds, finding.detections, finding.per_1000 / 1000, low / 1000, high / 1000,
-            finding.first_after, mean, least, most, finding.crashes, finding.hangs, finding.stuck, mutant.focus, finding.replay,
-        )  # fmt: skip
+            name=mutant.name,
+            protocol=mutant.protocol,
+            family=mutant.family,
+            removes=mutant.removes,
+            verdict=finding.verdict,
+            by=";".join(finding.by),
+            seeds=finding.seeds,
+            detections=finding.detections,
+            detected_share=finding.per_1000 / 1000,
+            detected_low_share=low / 1000,
+            detected_high_share=high / 1000,
+            first_after=finding.first_after,
+            until_caught=mean,
+            until_caught_low=least,
+            until_caught_high=most,
+            crashes=finding.crashes,
+            hangs=finding.hangs,
+            stuck=finding.stuck,
+            focus=mutant.focus,
+            replay=finding.replay,
+        )

@@ -44,7 +44,7 @@ SLOWER: Final = 4
 than a second, it counts as a second."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Fate:
     """The result of one random mutant."""
 
@@ -119,7 +119,7 @@ class Control:
         return relevant, evaluated
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, kw_only=True)
 class Draw:
     """Which random mutants are tested, and how. `draw`: the number of the draw, which determines the order of all possible
     changes (`sim.selfcheck.mutants.conditions`). `count`: how many changes are tested, from the first on. `first`: the first
@@ -154,7 +154,7 @@ def run_control(draw: Draw, jobs: int) -> Control:
 
     def run(part: int) -> list[Row]:
         runs = {focus: seeds[part::jobs] for focus, seeds in draw.runs.items()}
-        return list(run_order(Order(draw.protocol, runs=runs, timeout_s=LONGEST_S, watched=draw.names)))
+        return list(run_order(Order(protocol=draw.protocol, runs=runs, timeout_s=LONGEST_S, watched=draw.names)))
 
     control = Control()
     for row in chain.from_iterable(in_parallel(run, range(jobs), jobs)):
@@ -164,7 +164,7 @@ def run_control(draw: Draw, jobs: int) -> Control:
 
 def run_mutant(mutant: Mutant, draw: Draw, control: Control) -> Fate:
     """Try every way to catch a random mutant, the cheapest first."""
-    return pursue(Fate(mutant), (partial(_by_seeds, control), _by_scopes, _as_equivalent, _by_unit_tests), draw)
+    return pursue(Fate(mutant=mutant), (partial(_by_seeds, control), _by_scopes, _as_equivalent, _by_unit_tests), draw)
 
 
 def _by_seeds(control: Control, fate: Fate, draw: Draw) -> None:
@@ -173,7 +173,21 @@ def _by_seeds(control: Control, fate: Fate, draw: Draw) -> None:
     relevant, fate.evaluated = control.relevant(random_change(name))
     fate.result = SAME if fate.evaluated else NOT_RUN
     timeout_s = SLOWER * max(1.0, control.slowest_s)
-    for row in run_order(Order(draw.protocol, [name], relevant, 1, ANY, draw.budget, timeout_s)) if relevant else ():
+    for row in (
+        run_order(
+            Order(
+                protocol=draw.protocol,
+                mutants=[name],
+                runs=relevant,
+                stop=1,
+                purpose=ANY,
+                budget=draw.budget,
+                timeout_s=timeout_s,
+            )
+        )
+        if relevant
+        else ()
+    ):
         fate.cpu_s += row["cpu_s"]
         fate.runs += 1
         focus = f":{row['focus']}" if row["focus"] else ""
@@ -194,7 +208,7 @@ def _by_scopes(fate: Fate, draw: Draw) -> None:
     name = fate.mutant.name
     if not (draw.scope_s and fate.mutant.files[0].startswith("consensus/")):
         return
-    for row in run_order(Order(draw.protocol, [name], scope_s=draw.scope_s)):
+    for row in run_order(Order(protocol=draw.protocol, mutants=[name], scope_s=draw.scope_s)):
         fate.cpu_s += row["cpu_s"]
         # Other failures do not count: the mutant may prevent the election that the scope begins with, which need not be a bug.
         if row["outcome"] == "violation":

@@ -81,7 +81,7 @@ def campaign(
     `names`: the mutants to run, or empty for all of the protocol. `jobs`, `on_result`: see `in_parallel`."""
     chosen = pick(names, protocol) if names else list(load(protocol).values())
     began = time.monotonic()
-    findings = in_parallel(lambda mutant: pursue(Finding(mutant), WAYS[mutant.family], terms), chosen, jobs, on_result)
+    findings = in_parallel(lambda mutant: pursue(Finding(mutant=mutant), WAYS[mutant.family], terms), chosen, jobs, on_result)
     if protocol == LOCAL:
         controls = in_parallel(_probe_control, dict.fromkeys(mutant.probe for mutant in chosen), jobs, on_result)
     else:
@@ -95,14 +95,24 @@ def campaign(
 
 def seeds(protocol: str, names: Sequence[str], focus: str, first: int, count: int, budget: float = NO_LIMIT_S) -> Iterator[Row]:
     """Run `count` seeds from `first` on with the mutants `names`. See `Order` and `run_order`."""
-    return run_order(Order(protocol, names, {focus: range(first, first + count)}, budget=budget))
+    return run_order(Order(protocol=protocol, mutants=names, runs={focus: range(first, first + count)}, budget=budget))
 
 
 def by_seeds(finding: Finding, terms: Terms) -> None:
     """Run a mutant until it has been caught `terms.stop` times or its seeds or time run out."""
     mutant, most = finding.mutant, terms.most(finding.mutant)
     runs = {mutant.focus: range(terms.first, terms.first + most)}
-    for row in run_order(Order(mutant.protocol, [mutant.name], runs, terms.stop, mutant.purpose, terms.budget, TIMEOUT_S)):
+    for row in run_order(
+        Order(
+            protocol=mutant.protocol,
+            mutants=[mutant.name],
+            runs=runs,
+            stop=terms.stop,
+            purpose=mutant.purpose,
+            budget=terms.budget,
+            timeout_s=TIMEOUT_S,
+        )
+    ):
         finding.take(row)
     enough = finding.seeds >= most or finding.hangs >= MAX_HANGS or (terms.stop and finding.detections >= terms.stop)
     finding.truncated = not enough
@@ -113,7 +123,7 @@ def by_scopes(finding: Finding, terms: Terms) -> None:
     mutant = finding.mutant
     if mutant.purpose == LIVENESS or not mutant.files[0].startswith(f"consensus/{mutant.protocol}/"):
         return
-    for row in run_order(Order(mutant.protocol, [mutant.name], scope_s=SCOPE_S)):
+    for row in run_order(Order(protocol=mutant.protocol, mutants=[mutant.name], scope_s=SCOPE_S)):
         if row["outcome"] == "violation":
             finding.caught, finding.scope, finding.example = True, row["seed"], row["text"]
             finding.by[row["oracle"]] += 1

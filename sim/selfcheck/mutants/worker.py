@@ -68,7 +68,7 @@ Row = dict[str, Any]
 With `Order.search`, the rows are those of `_explorations`."""
 
 
-@dataclass(slots=True, frozen=True)
+@dataclass(slots=True, frozen=True, kw_only=True)
 class Order:
     """What a worker is to do."""
 
@@ -388,7 +388,7 @@ def _explorations(order: Order) -> Iterator[Row]:
     from sim.virtual.world import observed
 
     guided = order.search == GUIDED
-    request = Request(Options(order.protocol, nodes=usual_nodes(order.protocol)), on_crash="go_on")
+    request = Request(Options(protocol=order.protocol, nodes=usual_nodes(order.protocol)), on_crash="go_on")
     known = load(Path(order.corpus), request) if order.corpus else []
     number, caught = order.first, 0
     began = time.process_time()

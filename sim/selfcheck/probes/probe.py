@@ -9,7 +9,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
@@ -158,6 +158,7 @@ class Probe:
     """An attack, and the configuration of the cluster for it. `name` and `demands` come from the attack function."""
 
     attack: Attack
+    _: KW_ONLY
     nodes: int = 1
     machine: str = "kv"
     settings: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)

@@ -31,7 +31,7 @@ LOST: Final = ("drop", "prefix")
 after a write."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class PowerLoss:
     """What a power cut destroyed, summed over the files of a folder."""
 

@@ -45,4 +45,13 @@ class Kind:
 def built_in(name: str, course: Callable[[Any, ActiveFault], Course], draw: Callable[[Random, Topology], Params]) -> Kind:
     """Returns the kind for an entry of `sim.faults.catalogue`."""
     entry = IN_PLANS[name]
-    return Kind(name, entry.title, course, draw, entry.variants, entry.damages, entry.lies, entry.params)
+    return Kind(
+        name=name,
+        title=entry.title,
+        course=course,
+        draw=draw,
+        variants=entry.variants,
+        damages=entry.damages,
+        lies=entry.lies,
+        params=entry.params,
+    )

@@ -221,9 +221,15 @@ class RaftLog(JournalOracle):
             self._compare_logs(name, found, known)
         self._recorded[name] = found
         self._durable[name] = Shadow(
-            found.term, found.voted, found.base, found.base_term, found.base_prefix,
-            list(found.prefixes), list(found.terms), found.covered,
-        )  # fmt: skip
+            term=found.term,
+            voted=found.voted,
+            base=found.base,
+            base_term=found.base_term,
+            base_prefix=found.base_prefix,
+            prefixes=list(found.prefixes),
+            terms=list(found.terms),
+            covered=found.covered,
+        )
 
     def _compare_logs(self, name: str, found: Shadow, known: Shadow) -> None:
         """Check that the log `found` after a restart contains everything that was durable before (`known`)."""

@@ -98,7 +98,9 @@ def test_malformed_or_unconnected_entries_are_ignored(message: LentEntries) -> N
 def test_writes_resume_within_four_election_timeouts_while_one_server_reaches_a_majority(name: str) -> None:
     """The longest election time-out is 240 ms. Without lending, a constrained election lasts until the links are repaired."""
     for seed in range(3):
-        case = Case(name, 3 if name == "chain" else 5, 5, "", Tolerance(0, 1), lending=True)
+        case = Case(
+            name=name, servers=3 if name == "chain" else 5, seconds=5, published="", downtime_s=Tolerance(0, 1), lending=True
+        )
         assert Experiment(case, seed).downtime_s() < 4 * 0.24
 
 

@@ -43,7 +43,7 @@ def read(tmp_path_factory):
         columns = {role: options.pop(role, None) for role in ("user", "item", "value", "rating", "time", "title")}
         form = Format(**{name: options.pop(name, None) for name in Format.__slots__})
         with ExitStack() as stack:
-            found = Survey(InteractionFile(path, ReadOptions(columns, form, **options), stack), stack)
+            found = Survey(InteractionFile(path, ReadOptions(columns=columns, form=form, **options), stack), stack)
             rows = [row for chunk in found.rows.chunks() for row in chunk]
         assert len(rows) == found.rows.count
         return found, rows
@@ -371,7 +371,7 @@ def test_memory_does_not_grow_with_the_rows(tmp_path, monkeypatch):
         )
         tracemalloc.start()
         with ExitStack() as stack:
-            assert Survey(InteractionFile(tmp_path / "f", ReadOptions({"time": "t"}), stack), stack).rows.count == count
+            assert Survey(InteractionFile(tmp_path / "f", ReadOptions(columns={"time": "t"}), stack), stack).rows.count == count
         peaks.append(tracemalloc.get_traced_memory()[1])
         tracemalloc.stop()
     assert peaks[1] - peaks[0] < 100_000 * 20, "a row in memory needs over 100 bytes"

@@ -68,9 +68,17 @@ class Cluster:
         check = RequestCheck("bench", self.ring.verify, machine.check)
         core = BftCore(name, COMMITTEE, self.notary.keyring(name), random.Random(name), self.timing, check.check)
         self.replicas[name] = replica = Replica(
-            name, identity, core, journal, recovered, ReplicatedState(machine), disk,
-            snapshot.newest(disk, identity), SETTINGS, check,
-        )  # fmt: skip
+            node=name,
+            identity=identity,
+            core=core,
+            journal=journal,
+            recovered=recovered,
+            state=ReplicatedState(machine),
+            disk=disk,
+            newest=snapshot.newest(disk, identity),
+            settings=SETTINGS,
+            requests=check,
+        )
         replica.start(self.now)
 
     def ask(self, name: str, message: Any) -> None:

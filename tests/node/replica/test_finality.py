@@ -155,9 +155,14 @@ def test_a_proof_cannot_show_a_digest_mark_with_a_payload_or_another_kind() -> N
 def test_certified_blocks_prove_nothing_if_their_rounds_are_not_consecutive() -> None:
     path = chain([1, 3])
     proof = Proof(
-        COMMITTEE.cluster, 1, 1, 1, BATCHES[path[0].payload[0]][1], tuple(b.encoded for b in path),
-        certify(path[1]),
-    )  # fmt: skip
+        cluster=COMMITTEE.cluster,
+        epoch=1,
+        index=1,
+        kind=1,
+        payload=BATCHES[path[0].payload[0]][1],
+        blocks=tuple(b.encoded for b in path),
+        certificate=certify(path[1]),
+    )
     with pytest.raises(NoProof, match="not consecutive"):
         verify(proof, COMMITTEE, Keys())
 
@@ -187,9 +192,14 @@ def test_the_certificate_of_the_lower_block_is_verified_too() -> None:
     weak = certify(first, NAMES[:1])
     child = extend(first, weak, 2, "n1", [], COMMITTEE, TIMING)
     proof = Proof(
-        COMMITTEE.cluster, 1, 1, 1, BATCHES[first.payload[0]][1], (first.encoded, child.encoded),
-        certify(child),
-    )  # fmt: skip
+        cluster=COMMITTEE.cluster,
+        epoch=1,
+        index=1,
+        kind=1,
+        payload=BATCHES[first.payload[0]][1],
+        blocks=(first.encoded, child.encoded),
+        certificate=certify(child),
+    )
     with pytest.raises(NoProof, match="quorum"):
         verify(proof, COMMITTEE, Keys())
 
@@ -268,7 +278,15 @@ def child(parent: Block, round: int, epoch: int = FOUR.epoch) -> Block:
 
 def check(path: Sequence[Block], index: int = 1, kind: int = 1, payload: bytes = b"batch") -> ProofResult:
     certificate = seal(FOUR, path[-1], SIGNERS).encode()
-    proof = Proof(FOUR.cluster, FOUR.epoch, index, kind, payload, tuple(one.encoded for one in path), certificate)
+    proof = Proof(
+        cluster=FOUR.cluster,
+        epoch=FOUR.epoch,
+        index=index,
+        kind=kind,
+        payload=payload,
+        blocks=tuple(one.encoded for one in path),
+        certificate=certificate,
+    )
     return verify(proof, FOUR, Notary(FOUR.members).keyring("a"))
 
 

@@ -61,7 +61,17 @@ def restart(bench: Bench, core: ScriptedCore, settings: Settings = QUIET) -> Non
     bench.finish_all()
     bench.journal, recovered = Journal.open(bench.disk, bench.identity, reserve=4096)
     bench.core, bench.state = core, ReplicatedState(KvMachine())
-    bench.replica = Replica("n1", bench.identity, core, bench.journal, recovered, bench.state, bench.disk, None, settings)
+    bench.replica = Replica(
+        node="n1",
+        identity=bench.identity,
+        core=core,
+        journal=bench.journal,
+        recovered=recovered,
+        state=bench.state,
+        disk=bench.disk,
+        newest=None,
+        settings=settings,
+    )
     bench.replica.start(bench.now)
     bench.turn()
 

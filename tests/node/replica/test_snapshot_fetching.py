@@ -46,7 +46,7 @@ def offer_of(index: int) -> StateOffer:
 
 def fetched(index: int, disk: MemoryDisk) -> Compaction:
     """Returns a `Compaction` that has received every piece of a snapshot."""
-    compaction = Compaction(ME, disk, None, 0)
+    compaction = Compaction(identity=ME, disk=disk, newest=None, growth=0)
     meta, pieces = snapshot_at(index)
     compaction.offered("n2", meta, 0, Effects())
     for piece in pieces:
@@ -77,7 +77,7 @@ def witness() -> Bench:
 
 
 def test_no_snapshot_is_fetched_while_one_is_being_written() -> None:
-    compaction, effects = Compaction(ME, MemoryDisk(), None, 0), Effects()
+    compaction, effects = Compaction(identity=ME, disk=MemoryDisk(), newest=None, growth=0), Effects()
     compaction.take(state_at(1), MEMBERS, effects)
     compaction.offered("n2", snapshot_at(5)[0], 0, effects)
     assert effects.bulk == []
@@ -104,21 +104,21 @@ def test_a_waiting_checkpoint_is_written_only_if_it_is_newer_than_the_fetched_sn
 
 @pytest.mark.parametrize(("checkpoint", "written"), [(4, False), (5, False), (6, True)])
 def test_a_checkpoint_that_was_hashed_during_a_fetch_is_written_only_if_it_is_newer(checkpoint: int, written: bool) -> None:
-    compaction, effects = Compaction(ME, MemoryDisk(), snapshot_at(5)[0], 0), Effects()
+    compaction, effects = Compaction(identity=ME, disk=MemoryDisk(), newest=snapshot_at(5)[0], growth=0), Effects()
     compaction.take_at_checkpoint(StateCopy(state_at(checkpoint)), MEMBERS, effects)
     assert compaction.busy is written
 
 
 def test_a_peer_that_has_reached_its_limit_gets_no_reply(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transfer, "SERVED_BYTES", 1)
-    compaction, effects = Compaction(ME, MemoryDisk(), None, 0, distrust=True), Effects()
+    compaction, effects = Compaction(identity=ME, disk=MemoryDisk(), newest=None, growth=0, distrust=True), Effects()
     for _ in range(2):
         compaction.serve("n2", ChunkRequest(5, 0), 0, effects, distrusted=False)
     assert effects.bulk == [("n2", Chunk(5, 0, 0, b""))]
 
 
 def test_no_disk_job_is_made_without_operations() -> None:
-    compaction, effects = Compaction(ME, MemoryDisk(), None, 0), Effects()
+    compaction, effects = Compaction(identity=ME, disk=MemoryDisk(), newest=None, growth=0), Effects()
     compaction.perform([], effects)
     compaction.perform([SyncDirectory()], effects)
     assert [job.ops for job in effects.jobs] == [[SyncDirectory()]]

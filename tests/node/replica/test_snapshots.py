@@ -375,11 +375,20 @@ class Parts:
         self.state = ReplicatedState(KvMachine(), witness=witness)
         digests = DigestWatch("me", members)
         self.backlog = backlog = Backlog(self.state, self.state.snapshot(), digests, 0)
-        self.compaction = compaction = Compaction(ME, disk, None, 0, bft, COMMANDS)
+        self.compaction = compaction = Compaction(identity=ME, disk=disk, newest=None, growth=0, distrust=bft, commands=COMMANDS)
         self.search = SnapshotSearch(digests, backlog, compaction)
         self.repair = Repair(disk, digests, backlog, compaction, self.search)
         self.space = space = Space(disk, self.gate, compaction, BYTES)
-        self.schedule = SnapshotSchedule(settings, lambda index: members, backlog, self.gate, space, compaction, self.search, bft)
+        self.schedule = SnapshotSchedule(
+            settings=settings,
+            members_at=lambda index: members,
+            backlog=backlog,
+            gate=self.gate,
+            space=space,
+            compaction=compaction,
+            search=self.search,
+            at_checkpoints=bft,
+        )
 
     def commit(self) -> None:
         self.backlog.last_index += 1

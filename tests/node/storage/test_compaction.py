@@ -44,7 +44,7 @@ class Node:
     def __init__(self, indexes: Iterable[int] = (5,), bft: bool = False) -> None:
         self.disk, self.effects = Disk(), Effects()
         metas = [self.write(index) for index in indexes]
-        self.compaction = Compaction(ME, self.disk, metas[-1], GROWTH, bft, commands=100)
+        self.compaction = Compaction(identity=ME, disk=self.disk, newest=metas[-1], growth=GROWTH, distrust=bft, commands=100)
         size = self.disk.size(snapshot_name(metas[-1].index))
         self.needed = size + size // 4 + GROWTH
         self.least = self.needed - GROWTH // 2

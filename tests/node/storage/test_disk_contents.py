@@ -163,7 +163,16 @@ def test_after_a_restart_states_are_compared_by_the_voters_in_the_log() -> None:
     journal = written.start().journal
     written._add(journal, [(ENTRY, encode_entry(1, 1, EntryKind.MEMBERS, members)), promise(1, "n2", (1, 1))])
     found, state = written.start(), ReplicatedState(KvMachine())
-    replica = Replica("n1", ME, core(), found.journal, found.recovered, state, written.disk, found.newest)
+    replica = Replica(
+        node="n1",
+        identity=ME,
+        core=core(),
+        journal=found.journal,
+        recovered=found.recovered,
+        state=state,
+        disk=written.disk,
+        newest=found.newest,
+    )
     assert replica.digests.quorums == (("n1", "n2"),)
 
 
@@ -200,7 +209,7 @@ def test_a_damaged_snapshot_stays_until_the_next_one_is_durable() -> None:
     disk = Written().disk
     disk.perform(write_ops(make_manifest(ME, 5, 1, bytes(32), ["n1"], [b"state"]), [b"state"]))
     effects = Effects()
-    Compaction(ME, disk, None, 0).start(0, effects)
+    Compaction(identity=ME, disk=disk, newest=None, growth=0).start(0, effects)
     for job in effects.jobs:
         disk.perform(job.ops)
     assert snapshot_name(5) in disk.names()

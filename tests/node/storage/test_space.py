@@ -25,7 +25,7 @@ def parts(reserve: int = 4096) -> tuple[Space, Gate, Compaction]:
     disk = MemoryDisk()
     disk.perform(Journal.create_ops(ME, reserve))
     journal, _ = Journal.open(disk, ME, reserve=reserve)
-    gate, compaction = Gate(journal, disk), Compaction(ME, disk, None, 0)
+    gate, compaction = Gate(journal, disk), Compaction(identity=ME, disk=disk, newest=None, growth=0)
     return Space(disk, gate, compaction, 1 << 20), gate, compaction
 
 
@@ -87,7 +87,7 @@ class Parts:
         end = disk.size(name) - journal.room(disk)[0]
         disk.perform([Truncate(name, end), Reserve(name, end + room), Truncate(SPARE, spare)])
         disk.left = free
-        self.gate, self.compaction = Gate(journal, disk), Compaction(ME, disk, None, 0)
+        self.gate, self.compaction = Gate(journal, disk), Compaction(identity=ME, disk=disk, newest=None, growth=0)
         self.space = Space(disk, self.gate, self.compaction, snapshot_at)
         self.effects = Effects()
 

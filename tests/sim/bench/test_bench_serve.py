@@ -20,7 +20,22 @@ from sim.bench.serve.generator import DEGRADED, Stream
 from sim.bench.serve.results import DARK, NUMPY, OWN, SAME, SINGLE, Limit, Run, ServingResults
 from sim.cli.bench.serve import serve
 
-RUN = Run(OWN, 100, 16, 0, 300.0, 1.0, 2.0, 90, 6, {"status 503": 4}, 1000, 1.0, 0.2, "")
+RUN = Run(
+    system=OWN,
+    items=100,
+    connections=16,
+    offered_per_s=0,
+    answers_per_s=300.0,
+    p50_ms=1.0,
+    p99_ms=2.0,
+    counted=90,
+    degraded=6,
+    errors={"status 503": 4},
+    learned_per_s=1000,
+    server_cores=1.0,
+    generator_cores=0.2,
+    void="",
+)
 
 
 def test_only_whole_responses_with_the_mark_count_and_waiting_is_latency(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -84,7 +84,22 @@ def test_the_table_has_means_of_valid_runs_and_a_dash_for_what_was_not_measured(
         run("raft", protocols.FAILOVER, longest_gap_ms=150),
         run(PAXOS, protocols.ONE, p50_ms=2),
     ]
-    wan = [WanRun(PAXOS, "a;b", client, 1, 9, 0, median, 0, 0, 0, "") for client, median in (("a", 10), ("b", 30))]
+    wan = [
+        WanRun(
+            protocol=PAXOS,
+            regions="a;b",
+            client=client,
+            seed=1,
+            acknowledged=9,
+            failed=0,
+            p50_ms=median,
+            p90_ms=0,
+            p99_ms=0,
+            max_ms=0,
+            machine="",
+        )
+        for client, median in (("a", 10), ("b", 30))
+    ]
     columns, rows = protocols.table(("raft", PAXOS), protocols.rows(("raft", PAXOS), runs, wan))
     assert columns == ["figure", "raft", "Paxos"]
     expected = [["2,000", "-"], ["500.0", "-"], ["-", "2.00"], ["150.0", "-"], ["-", "10.00"], ["-", "20.00"]]

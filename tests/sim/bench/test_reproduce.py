@@ -92,7 +92,9 @@ def test_the_curves_do_not_count_trials_without_a_leader_as_elections() -> None:
 
 
 def test_the_exit_code_is_one_only_if_a_difference_has_no_explanation(monkeypatch: pytest.MonkeyPatch) -> None:
-    row = Reproduction("partitions", "chain", "with pre-votes", "1", 5.0, Tolerance(0, 2))
+    row = Reproduction(
+        experiment="partitions", setting="chain", variant="with pre-votes", published="1", ours=5.0, tolerance=Tolerance(0, 2)
+    )
     for reason, code in (("", 1), ("because", 0)):
         monkeypatch.setattr(partitions, "reproduce", lambda seed, why=reason: [replace(row, reason=why)])
         result = CliRunner().invoke(reproduce, ["partitions", "--json"])

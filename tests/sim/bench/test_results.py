@@ -22,7 +22,7 @@ from sim.bench.systems.system import BenchError, LoadResults
 from sim.bench.targets import ALONE, BUNDLED_DARK, MANY_UPDATES, TARGETS, Target, bft_costs
 from sim.cli.bench import command
 
-SETTING = Setting("raft", "0.1.0", 3, 256, 2, 1)
+SETTING = Setting(system="raft", version="0.1.0", nodes=3, value_bytes=256, cores=2, cores_per_server=1)
 USAGE = Usage(0.2, (0.5, 0.3, 0.3), 0.6)
 
 
@@ -79,7 +79,11 @@ def test_targets_compare_the_same_repetitions_and_leave_void_ones_out() -> None:
     assert found is not None
     assert (found.middle, found.repetitions) == (pytest.approx(7.0), 2)
     alone = [*make_runs("raft", 8_000.0, load=ALONE), *make_runs("etcd", 10_000.0, load=ALONE)]
-    assert Target("", "p50_ms", ALONE, 1).verdict(alone) == ("1.25 times etcd's", "below 1 times etcd's", "missed by 25%")
+    assert Target(text="", field="p50_ms", load=ALONE, bound=1).verdict(alone) == (
+        "1.25 times etcd's",
+        "below 1 times etcd's",
+        "missed by 25%",
+    )
 
 
 def test_large_values_have_a_target_of_their_own() -> None:
@@ -90,13 +94,15 @@ def test_large_values_have_a_target_of_their_own() -> None:
 
 def test_a_missed_target_comes_with_its_arithmetic() -> None:
     runs = [*make_runs("raft", 26_000.0), *make_runs("etcd", 10_000.0)]  # each uses 1.3 cores
-    assert Target("", "per_s", MANY_UPDATES, 4, at_least=True).limit(runs, 2) == (
+    assert Target(text="", field="per_s", load=MANY_UPDATES, bound=4, at_least=True).limit(runs, 2) == (
         "an operation takes 50.0 us of CPU time in all processes together (etcd: 130.0 us), and they use 1.30 of 2 cores. "
         "The target is 40,000/s, which leaves 50.0 us on all cores"
     )
-    assert Target("", "per_s", MANY_UPDATES, 2, at_least=True).limit(runs, 2) == ""
+    assert Target(text="", field="per_s", load=MANY_UPDATES, bound=2, at_least=True).limit(runs, 2) == ""
     assert (
-        Target("", "p99_ms", MANY_UPDATES, 0.2).limit(runs, 2).endswith("20.00 ms; the CPU time of 1,000 in flight is 50.00 ms")
+        Target(text="", field="p99_ms", load=MANY_UPDATES, bound=0.2)
+        .limit(runs, 2)
+        .endswith("20.00 ms; the CPU time of 1,000 in flight is 50.00 ms")
     )
 
 

@@ -23,7 +23,7 @@ def hour(change: Callable[[soak.Sample], soak.Sample] = lambda sample: sample) -
     flat = [
         soak.Sample(at, name, 1000 * size, 20 * size, 500 * size) for at in range(0, 3600, 10) for name, size in sizes.items()
     ]
-    return soak.Soak(3600.0, [change(sample) for sample in flat])
+    return soak.Soak(seconds=3600.0, samples=[change(sample) for sample in flat])
 
 
 @pytest.mark.parametrize("figure", ["memory_bytes", "open_files"])
@@ -59,7 +59,7 @@ async def test_one_domain_never_loses_power(autojump_clock: trio.testing.MockClo
     async def note(op: str, domain: str, **_: Any) -> None:
         calls.append(f"{op} {domain}")
 
-    result = soak.Soak(100.0)
+    result = soak.Soak(seconds=100.0)
     await soak._cut(SimpleNamespace(acall=note), "ABC", 20.0, 100.0, result)  # type: ignore[arg-type]
     assert calls == ["cut B", "restore B", "cut C", "restore C", "silence A", "unsilence A", "cut B", "restore B"]
     assert (result.power_cuts, result.network_cuts) == (3, 1)
@@ -96,7 +96,7 @@ async def test_the_client_forgets_the_latencies_of_a_long_test(autojump_clock: t
             SimpleNamespace(data_folders=dict),  # type: ignore[arg-type]
             SimpleNamespace(acall=status),  # type: ignore[arg-type]
             recorder,
-            soak.Soak(3600.0),
+            soak.Soak(seconds=3600.0),
             lambda _: None,
         )
     assert len(recorder.latencies) == 1000
@@ -109,7 +109,7 @@ async def test_a_long_test_takes_fewer_samples_and_notices_at_once_that_a_node_h
         phase = "running" if trio.current_time() < 995 else "exited"
         return {"nodes": {"n2": {"pid": None, "phase": phase, "last_exit": {"code": 1, "tail": ["out of memory"]}}}}
 
-    result = soak.Soak(100.0 * soak.MAX_SAMPLES)
+    result = soak.Soak(seconds=100.0 * soak.MAX_SAMPLES)
     cluster: Any = SimpleNamespace(data_folders=dict, acall=status)
     with pytest.raises(BenchError, match=r"(?s)after 995 s, node n2 .*out of memory"):
         await soak._sample(cluster, cluster, LoadRecorder(Load(1), 0.0, 0.0, 1.0), result, lambda _: None)

@@ -13,9 +13,25 @@ from sim.check.run.all_checks import assemble, check_everything
 from sim.check.run.availability import rank_availability, write_outages
 from sim.check.verdict import FAILED, PASSED, VOID, Cut, Quality, Requirements, RunFacts, exit_code, sentence, write_verdict
 
-FACTS = RunFacts(7, "python scripts/drill.py run quick --seed 7", "quick", 12.5, {"python": "3.11"}, {"cores": 2})
+FACTS = RunFacts(
+    seed=7,
+    command="python scripts/drill.py run quick --seed 7",
+    scenario="quick",
+    duration_s=12.5,
+    versions={"python": "3.11"},
+    machine={"cores": 2},
+)
 EASY = Requirements(min_cuts=1, min_writes_per_s=1.0)
-CUT = Cut("east", 1250, True, True, 512, 1, 5000, ["n1"])
+CUT = Cut(
+    domain="east",
+    at_us=1250,
+    leader_domain=True,
+    between_write_and_fsync=True,
+    unsynced_bytes_dropped=512,
+    torn=1,
+    restored_at_us=5000,
+    nodes=["n1"],
+)
 
 
 def judge(made, folder, required=EASY, cuts=(CUT,), digest=None, logs=None, quality=None):

@@ -56,7 +56,13 @@ def test_only_what_was_acknowledged_before_a_cut_must_be_there(position, value, 
 def test_a_cut_depends_only_on_its_number_and_most_cuts_are_aimed():
     log = Log(log_of(*[(8192, b"x" * 512), (12288, b"y" * 512), None] * 50))
     ends = [entry.end for entry in log.entries]
-    run = RecordedRun("s", ends[9], ends[-1], [Write("k", "v", 0, end) for end in ends[9::7]], [(ends[50], "rename a to b")])
+    run = RecordedRun(
+        subject="s",
+        first=ends[9],
+        end=ends[-1],
+        writes=[Write("k", "v", 0, end) for end in ends[9::7]],
+        name_changes=[(ends[50], "rename a to b")],
+    )
     cuts = choose(run, log, 1, range(1, 301), list(LOSSES))
     positions = [one.cut.position for one in cuts]
     assert positions == sorted(positions)
@@ -87,7 +93,14 @@ def test_the_surroundings_of_a_cut_name_files_and_what_was_lost():
     log = Log(log_of((8192, b"a" * 4096), None, (12288, b"b" * 4096), None))
     ends = [entry.end for entry in log.entries]
     writes = [Write("", "one", 0, ends[1]), Write("", "two", 0, ends[2]), Write("", "three", 0, ends[2])]
-    run = RecordedRun("s", 0, ends[-1], writes, [(0, "rename new to wal")], [Extent(8192, 8192, "wal", 0)])
+    run = RecordedRun(
+        subject="s",
+        first=0,
+        end=ends[-1],
+        writes=writes,
+        name_changes=[(0, "rename new to wal")],
+        extents=[Extent(8192, 8192, "wal", 0)],
+    )
     assert surroundings(run, log, NumberedCut(1, 0, Cut(ends[2], "everything"), "")) == [
         "rename new to wal",
         "write 4 KiB: wal at 0",
@@ -113,7 +126,9 @@ def test_changes_of_names_are_seen_in_new_folders_too(tmp_path: Path):
 
 def test_a_recording_is_read_back_unless_its_log_is_cut_short(tmp_path: Path):
     log = log_of((0, b"x"), None)
-    run = RecordedRun("s", 0, len(log), HISTORY, [(3, "create \udcff")], [Extent(0, 1, "a", 0)])
+    run = RecordedRun(
+        subject="s", first=0, end=len(log), writes=HISTORY, name_changes=[(3, "create \udcff")], extents=[Extent(0, 1, "a", 0)]
+    )
     run.save(tmp_path)
     (tmp_path / recorded_run.BEFORE).write_bytes(b"\0")
     (tmp_path / recorded_run.LOG).write_bytes(log)

@@ -18,7 +18,7 @@ STATUS = {
 
 def board_of(**changes: Any) -> Board:
     """Returns a board on which all nodes have answered. n1 leads."""
-    board = Board(DOMAINS)
+    board = Board(domains=DOMAINS)
     for node, domain in DOMAINS.items():
         leads = {"role": "leader", "commit_index": 95, "applied_index": 95} if node == "n1" else {}
         board.sample(sample(node, domain, "lit", {**STATUS, **leads, **changes}, 1_000_000))
@@ -60,7 +60,7 @@ def test_for_a_node_that_does_not_answer_the_frame_contains_the_reason() -> None
 
 
 def test_rates_are_counted_since_the_last_frame_and_latencies_are_means() -> None:
-    board = Board(DOMAINS)
+    board = Board(domains=DOMAINS)
     board.frame(0)
     board.add_requests("writes", 30)
     board.add_latency("writes", 2, 5_000)
@@ -95,7 +95,7 @@ def test_each_new_leader_is_reported_as_one_event() -> None:
     ],
 )
 def test_events_are_described_in_words(event: dict[str, Any], words: str | None) -> None:
-    board = Board(DOMAINS)
+    board = Board(domains=DOMAINS)
     board.event({"at_us": 7, **event})
     found = board.take_events()
     assert [one["t"] for one in found] == ([] if words is None else [7])

@@ -98,7 +98,18 @@ def test_a_scenario_can_be_changed_to_another_machine_if_the_machine_has_a_workl
 
 def test_a_cut_is_excused_by_the_nodes_or_links_that_the_protocol_lacked_before_the_next_cut() -> None:
     def cut(at_us: int, restored_at_us: int, *nodes: str) -> dict[str, Any]:
-        return asdict(Cut("A", at_us, False, False, 0, 0, restored_at_us, list(nodes)))
+        return asdict(
+            Cut(
+                domain="A",
+                at_us=at_us,
+                leader_domain=False,
+                between_write_and_fsync=False,
+                unsynced_bytes_dropped=0,
+                torn=0,
+                restored_at_us=restored_at_us,
+                nodes=list(nodes),
+            )
+        )
 
     def excused(cuts: list[dict[str, Any]], *faults: dict[str, Any], nodes: int = 3) -> dict[int, str]:
         facts = {"nodes": {f"n{number + 1}": {} for number in range(nodes)}, "cuts": cuts, "faults": faults}

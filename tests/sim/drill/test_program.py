@@ -48,7 +48,15 @@ async def test_a_drill_whose_load_is_over_is_not_stopped_while_a_fault_goes_on(
     autojump_clock: trio.testing.MockClock, tmp_path: Path
 ) -> None:
     cluster: Any = SimpleNamespace(nodes=[], now=now, begin_us=0)
-    drill = Drill(cluster, made(tmp_path, STOP), None, tmp_path, 1, "", lambda live: None)
+    drill = Drill(
+        cluster=cluster,
+        scenario=made(tmp_path, STOP),
+        stream=None,
+        folder=tmp_path,
+        seed=1,
+        command="",
+        watcher=lambda live: None,
+    )
     drill.live.faults["fault 1"] = "partition"
     recorder: Any = SimpleNamespace(on_outcome=None)
     load: Any = SimpleNamespace(run=lambda enough: answer(recorder.on_outcome))
@@ -64,9 +72,9 @@ async def test_a_drill_whose_load_is_over_is_not_stopped_while_a_fault_goes_on(
 async def test_only_erased_and_removed_nodes_may_end_by_themselves(tmp_path: Path) -> None:
     plan = made(tmp_path, "seconds = 1\n" + KV.format(nodes=5))
     cluster = VirtualCluster(plan, 1, tmp_path, trace_messages=False)
-    drill = Drill(cluster, plan, None, tmp_path, 1, "", lambda live: None)
+    drill = Drill(cluster=cluster, scenario=plan, stream=None, folder=tmp_path, seed=1, command="", watcher=lambda live: None)
     drill.live.damaged |= {"n1": "erase", "n2": "damage"}
-    drill._faults = Faults(cluster, None, drill.live, 1)  # type: ignore[arg-type]
+    drill._faults = Faults(world=cluster, client=None, live=drill.live, seed=1)  # type: ignore[arg-type]
     drill._faults.removed |= {"n3", "n4"}
 
     async def events() -> AsyncIterator[dict[str, Any]]:

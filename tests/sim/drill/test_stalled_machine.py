@@ -127,7 +127,7 @@ def verdict_of(folder: Path, history: list[Operation], *more: Check, **changed: 
         check_outages(outages, required), check_ranking(availability, required), check_reads(history, plan),
         *check_goodput(served, required), *check_record(recorded, plan), *more,
     ]  # fmt: skip
-    how = RunFacts(1, "", "invented", 21, {}, {})
+    how = RunFacts(seed=1, command="", scenario="invented", duration_s=21, versions={}, machine={})
     void = reasons_for_void(recorded, plan)
     verdict = bare_verdict(how, checks, availability, outages, recorded.cuts, facts["faults"], required, void)
     weigh_stalls(verdict, folder, facts, history, plan, served)

@@ -101,7 +101,7 @@ def test_the_summary_depends_neither_on_the_number_of_jobs_nor_on_which_batch_en
     def batch(request: Request, asked: range, code: str) -> Batch:
         return Batch([result_of(seed, VIOLATION if seed in failing else OK) for seed in asked], 0.5)
 
-    campaign = Campaign(Request(), seeds, first, stop_after=stop_after)
+    campaign = Campaign(request=Request(), seeds=seeds, first=first, stop_after=stop_after)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(campaigns, "run_batch", batch)
         recorded: list[int] = []
@@ -120,14 +120,14 @@ def test_a_campaign_that_is_limited_only_by_time_runs_consecutive_seeds(monkeypa
     clock = iter(range(10_000))
     monkeypatch.setattr(campaigns.time, "perf_counter", lambda: float(next(clock)))
     monkeypatch.setattr(campaigns, "run_batch", lambda request, asked, code: Batch([result_of(seed) for seed in asked]))
-    found = run(Campaign(Request(), campaigns.FOR_EVER, 7, minutes=0.5), slots=3)
+    found = run(Campaign(request=Request(), seeds=campaigns.FOR_EVER, first=7, minutes=0.5), slots=3)
     ran = [seed for seed, _ in found.hashes]
     assert len(ran) >= campaigns.BATCH
     assert ran == list(range(7, 7 + len(ran)))
 
 
 def summary_of(*results: RunResult, options: Options | None = None, complete: bool = False) -> Summary:
-    summary = Summary(Request(options or Options()), complete=complete)
+    summary = Summary(request=Request(options or Options()), complete=complete)
     summary.take(Batch(list(results), 1.0))
     return summary
 
@@ -142,7 +142,7 @@ def test_a_campaign_whose_worker_dies_exits_as_a_crash_and_reports_what_was_run(
                 for pid in list(engine.executor._processes):  # type: ignore[attr-defined]
                     os.kill(pid, signal.SIGKILL)
 
-        summary = campaigns.run(Campaign(request, 300), engine, watch)
+        summary = campaigns.run(Campaign(request=request, seeds=300), engine, watch)
     assert "a worker process died" in summary.died
     assert 2 <= summary.seeds < 300
     assert summary.exit_code() == EXIT_CRASH

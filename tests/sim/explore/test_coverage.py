@@ -148,7 +148,7 @@ def test_marks_in_the_code_of_a_built_in_protocol_are_not_required_of_a_plugin_p
 
 
 def test_a_mark_that_was_reached_unexpectedly_is_listed_with_its_place() -> None:
-    summary = Summary(Request(Options("mine:Mine")))
+    summary = Summary(request=Request(Options(protocol="mine:Mine")))
     mark = "a refused vote tells of a later term"  # for example, of a protocol that reuses parts of Raft
     summary.marks[mark] += 1
     assert summary.places()[mark].startswith("consensus/raft/core.py:")
@@ -165,8 +165,8 @@ def test_every_entry_of_own_marks_and_own_places_exists() -> None:
 
 def test_byzantine_faults_are_on_the_menu_only_if_the_committee_tolerates_byzantine_members() -> None:
     assert not [name for name in menu(Options()) if name.startswith("byzantine")]
-    assert "byzantine equivocate" in menu(Options("bft", nodes=0))
-    assert not [name for name in menu(Options("bft", nodes=3)) if name.startswith("byzantine")]
+    assert "byzantine equivocate" in menu(Options(protocol="bft", nodes=0))
+    assert not [name for name in menu(Options(protocol="bft", nodes=3)) if name.startswith("byzantine")]
 
 
 @pytest.mark.parametrize(
@@ -176,10 +176,10 @@ def test_byzantine_faults_are_on_the_menu_only_if_the_committee_tolerates_byzant
         Options(nodes=2),
         Options(without=("kill",)),
         Options(members=True),
-        Options("bft", nodes=0),
-        Options("bft", nodes=2),
-        Options("bft", nodes=3),
-        Options("bft", nodes=0, kinds=("members", "kill")),
+        Options(protocol="bft", nodes=0),
+        Options(protocol="bft", nodes=2),
+        Options(protocol="bft", nodes=3),
+        Options(protocol="bft", nodes=0, kinds=("members", "kill")),
     ],
     ids=str,
 )
@@ -199,7 +199,7 @@ def campaign(seeds: int, bites: dict[str, int], options: Options, faults: Sequen
         result = RunResult(Plan(seed, schedule=tuple(faults)), OK, acknowledged=1, bites=dict(bites))
         result.notes = {"leaders": 1}
         results.append(result)
-    summary = Summary(Request(options))
+    summary = Summary(request=Request(options))
     summary.take(Batch(results, 1.0))
     return summary
 
@@ -207,7 +207,7 @@ def campaign(seeds: int, bites: dict[str, int], options: Options, faults: Sequen
 KILL, JAM = Fault(0, "kill", 0, 1), Fault(1, "jam", 0, 1)
 
 
-@pytest.mark.parametrize("options", [Options(), Options("bft", nodes=0)], ids=["raft", "bft"])
+@pytest.mark.parametrize("options", [Options(), Options(protocol="bft", nodes=0)], ids=["raft", "bft"])
 def test_a_fault_that_never_has_an_effect_makes_a_short_campaign_void(options: Options) -> None:
     summary = campaign(20, {"kill": 3, "jam": 0}, options, [KILL, JAM])
     assert summary.void() == [
@@ -219,7 +219,7 @@ def test_a_fault_that_never_has_an_effect_makes_a_short_campaign_void(options: O
 
 def test_a_campaign_is_not_void_after_a_few_seeds_or_with_options_for_which_the_usual_shares_do_not_apply() -> None:
     assert campaign(5, {"kill": 3}, Options(), [KILL, JAM]).exit_code() == EXIT_OK
-    for options in (Options(nodes=3), Options(machine="mine:Mine"), Options("sim.examples.fixed_leader:FixedLeader")):
+    for options in (Options(nodes=3), Options(machine="mine:Mine"), Options(protocol="sim.examples.fixed_leader:FixedLeader")):
         assert campaign(50, {"kill": 3}, options, [KILL, JAM]).exit_code() == EXIT_OK
 
 
@@ -244,4 +244,4 @@ def test_faults_that_seldom_have_an_effect_need_more_seeds() -> None:
 
 
 def test_every_fault_in_the_table_seldom_exists() -> None:
-    assert set(SELDOM) <= {*menu(Options()), *menu(Options("bft", nodes=0))}
+    assert set(SELDOM) <= {*menu(Options()), *menu(Options(protocol="bft", nodes=0))}

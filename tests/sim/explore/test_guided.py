@@ -74,7 +74,7 @@ def plans_of(campaign: Campaign, slots: int, waiting: int, monkeypatch: pytest.M
 
 
 def test_a_guided_campaign_runs_the_same_plans_with_any_number_of_processes(monkeypatch: pytest.MonkeyPatch) -> None:
-    campaign = Campaign(Request(), 80, guided=True)
+    campaign = Campaign(request=Request(), seeds=80, guided=True)
     one = plans_of(campaign, 1, 1, monkeypatch)
     assert len(one) == 80
     assert plans_of(campaign, 4, 4, monkeypatch) == one
@@ -110,7 +110,7 @@ def test_plans_are_made_from_kept_ones() -> None:
 
 @pytest.mark.parametrize("protocol", ["raft", "bft"])
 def test_a_changed_plan_is_valid_and_damages_no_more_nodes_than_the_protocol_tolerates(protocol: str) -> None:
-    guide = Guide(Request(Options(protocol, nodes=5 if protocol == "raft" else 4)))
+    guide = Guide(Request(Options(protocol=protocol, nodes=5 if protocol == "raft" else 4)))
     for number in range(150):
         (plan,) = guide.plans(range(number, number + 1))
         guide.add(result_of(plan))
@@ -129,7 +129,7 @@ def test_a_corpus_is_a_folder_of_plans_that_can_be_merged_by_copying_files(tmp_p
     for path in (tmp_path / "other").iterdir():
         (tmp_path / "one" / path.name).write_bytes(path.read_bytes())
     assert sorted(plan.seed for plan in corpus.load(tmp_path / "one", Request())) == [1, 2]
-    assert corpus.load(tmp_path / "one", Request(Options("bft"))) == [], "plans of other protocols are left out"
+    assert corpus.load(tmp_path / "one", Request(Options(protocol="bft"))) == [], "plans of other protocols are left out"
     assert corpus.load(tmp_path / "missing", Request()) == []
 
 
@@ -140,7 +140,12 @@ def test_a_plan_with_a_fault_of_a_plugin_that_is_not_loaded_is_left_out(tmp_path
 
 def test_only_plans_of_raft_without_themes_may_have_fewer_nodes_than_asked_for() -> None:
     assert changes.sizes(Options()) == (5, 3)
-    for options in (Options(nodes=7), Options("bft", nodes=5), Options("module:name"), Options(themes=("module:name",))):
+    for options in (
+        Options(nodes=7),
+        Options(protocol="bft", nodes=5),
+        Options(protocol="module:name"),
+        Options(themes=("module:name",)),
+    ):
         assert changes.sizes(options) == (options.nodes,)
 
 
@@ -261,9 +266,9 @@ def test_a_campaign_with_the_usual_options_begins_with_the_stored_plans_and_runs
 ) -> None:
     stored, other = starters.load(Request()), Request().plan(1)
     assert len(stored) == starters.COUNT
-    campaign = Campaign(Request(), starters.COUNT + 1, guided=True, corpus=(*stored[:5], other))
+    campaign = Campaign(request=Request(), seeds=starters.COUNT + 1, guided=True, corpus=(*stored[:5], other))
     assert plans_of(campaign, 1, 1, monkeypatch) == [*stored, other]
-    for options in (Options("bft"), Options(nodes=7), Options(without=("kill",)), Options(machine="ranking")):
+    for options in (Options(protocol="bft"), Options(nodes=7), Options(without=("kill",)), Options(machine="ranking")):
         assert starters.load(Request(options)) == []
 
 

@@ -107,7 +107,7 @@ def test_an_invalid_file_is_explained(tmp_path: Path, text: str, words: str) -> 
 
 
 def test_a_crash_is_a_finding_although_no_check_has_failed(tmp_path: Path) -> None:
-    finding = pursue(Finding(own_mutant(tmp_path, "1 // 0")), [by_seeds], Terms(seeds=2))
+    finding = pursue(Finding(mutant=own_mutant(tmp_path, "1 // 0")), [by_seeds], Terms(seeds=2))
     assert (finding.verdict, finding.caught, finding.crashes) == (CRASHES, False, 2)
     table = Table(Terms(), [finding], [], 1.0)
     assert table.green
@@ -117,7 +117,7 @@ def test_a_crash_is_a_finding_although_no_check_has_failed(tmp_path: Path) -> No
 def test_a_mutant_that_hangs_is_stopped_after_few_seeds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runner, "TIMEOUT_S", 0.5)
     finding = pursue(
-        Finding(own_mutant(tmp_path, "next(number for number in iter(int, 1) if number)")), [by_seeds], Terms(seeds=100)
+        Finding(mutant=own_mutant(tmp_path, "next(number for number in iter(int, 1) if number)")), [by_seeds], Terms(seeds=100)
     )
     assert (finding.verdict, finding.hangs, finding.seeds) == (HANGS, 2, 2)
     assert not finding.truncated

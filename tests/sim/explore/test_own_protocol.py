@@ -68,7 +68,7 @@ def test_a_scope_with_the_records_of_raft_is_refused() -> None:
 def test_paxos_passes_random_plans_and_its_summary_has_only_its_own_marks() -> None:
     options = Options(protocol=PAXOS)
     results = [observed(replace(draw(seed, options), duration=4_000_000, operations=60)).run() for seed in range(3)]
-    summary = Summary(Request(options))
+    summary = Summary(request=Request(options))
     summary.take(Batch(results, 1.0))
     lines = output.ending(summary, {})
     assert lines[-1].startswith("GREEN")

@@ -73,7 +73,7 @@ def test_no_progress_is_demanded_after_the_loss_of_a_majority() -> None:
 
 
 def test_faults_that_the_project_client_cannot_have_are_not_required() -> None:
-    assert not {*UNSUITED, "members"} & {*Summary(REQUEST).without_effect()}
+    assert not {*UNSUITED, "members"} & {*Summary(request=REQUEST).without_effect()}
 
 
 @pytest.mark.process
@@ -82,7 +82,7 @@ def test_a_long_campaign_with_the_project_client_need_not_reach_everything(monke
 
     def run(campaign: Campaign, *_: Any) -> Summary:
         asked.append(campaign)
-        return Summary(campaign.request)
+        return Summary(request=campaign.request)
 
     monkeypatch.setattr(explore.campaigns, "run", run)
     for more in ([], ["--project-client"]):

@@ -165,8 +165,8 @@ def test_what_cannot_be_run_is_refused_before_anything_runs(request_: Request, e
     [
         (Options(), []),
         (Options(nodes=3), ["--nodes", "3"]),
-        (Options("bft", nodes=0), ["--protocol", "bft"]),
-        (Options("bft", nodes=5), ["--protocol", "bft", "--nodes", "5"]),
+        (Options(protocol="bft", nodes=0), ["--protocol", "bft"]),
+        (Options(protocol="bft", nodes=5), ["--protocol", "bft", "--nodes", "5"]),
     ],
 )
 def test_the_replay_command_names_the_number_of_nodes_unless_it_is_the_protocols_default(
@@ -188,7 +188,7 @@ def test_a_plugin_fault_is_drawn_and_named_in_the_replay_command() -> None:
 
 # ---------------------------------------------------------------------------------------------------------------------- engines
 
-CAMPAIGN = Campaign(Request(Options(nodes=3, clients=2)), 6, first=200)
+CAMPAIGN = Campaign(request=Request(Options(nodes=3, clients=2)), seeds=6, first=200)
 ENDLESS = """
 import time
 from sim.explore import time_limit, worker
@@ -258,7 +258,7 @@ def test_a_cluster_whose_workers_run_other_code_is_refused(scheduler: str) -> No
 def test_the_time_limit_works_on_a_cluster(scheduler: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "endless.py").write_text(ENDLESS)
     monkeypatch.syspath_prepend(tmp_path)
-    campaign = Campaign(Request(Options(oracles=("endless:Endless",))), 1)
+    campaign = Campaign(request=Request(Options(oracles=("endless:Endless",))), seeds=1)
     with worker.cluster(scheduler, campaign.request) as engine:
         [failure] = run(campaign, engine, quiet).failures
     assert (failure.oracle, failure.text) == ("hangs", "the run was stopped after 0.5 s of CPU time")

@@ -166,7 +166,7 @@ def one_process(jobs: int, method: str) -> nullcontext[SimpleNamespace]:
 def test_the_results_of_an_incident_of_ones_own_are_in_the_folder_for_results(
     world: str, outcomes: dict[str, Outcome], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def run_one(incident: Incident, configuration: Configuration, seed: int, folder: Path, *others: object) -> Outcome:
+    def run_one(incident: Incident, configuration: Configuration, seed: int, folder: Path, **others: object) -> Outcome:
         folder.mkdir(parents=True)
         return outcomes[configuration.name]
 

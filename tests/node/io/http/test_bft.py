@@ -58,7 +58,7 @@ async def test_a_response_that_is_not_json_is_marked_only_by_a_header() -> None:
 
 async def test_a_committed_entry_has_a_proof_and_another_request_gets_the_reason_why_not() -> None:
     node = bft_node()
-    node.proofs[3] = Proof("c0ffee01", 0, 3, 0, b"", (b"\0",), b"")
+    node.proofs[3] = Proof(cluster="c0ffee01", epoch=0, index=3, kind=0, payload=b"", blocks=(b"\0",), certificate=b"")
     app = App(node)
     given = await request(app, "GET", "/v1/proof?index=3")
     assert (given.status, given.json["blocks"]) == (200, ["00"])

@@ -174,7 +174,15 @@ async def test_requests_that_arrive_together_are_offered_together(nursery: trio.
         seen.append((len(offers), is_crowded))
         return [head.path.encode() for head, _, _ in offers]
 
-    server = HttpServer(app.state, app.answer, app.overload.response, Address("127.0.0.1", 0), None, (), echo)
+    server = HttpServer(
+        state=app.state,
+        answer=app.answer,
+        overload_response=app.overload.response,
+        address=Address("127.0.0.1", 0),
+        tls=None,
+        listeners=(),
+        direct_responses=echo,
+    )
     address = await nursery.start(lambda task_status: server.run(task_status))
     with ExitStack() as stack:
         sockets = [stack.enter_context(socket.create_connection((address.host, address.port))) for _ in range(clients)]

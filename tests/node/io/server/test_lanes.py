@@ -47,7 +47,13 @@ class Heard:
         self.failed: list[str] = []
 
     def lane(self, lane: int, disk: TrickDisk) -> Lane:
-        return Lane("test", lane, disk, lambda _, n, took: self.done.append(n), lambda e: self.failed.append(str(e)))
+        return Lane(
+            name="test",
+            lane=lane,
+            disk=disk,
+            done=lambda _, n, took: self.done.append(n),
+            failed=lambda e: self.failed.append(str(e)),
+        )
 
 
 def job(lane: int, number: int) -> Job:
@@ -145,7 +151,14 @@ async def test_a_lane_waits_for_space_and_goes_on_with_the_operation_that_had_no
         waited.append((reason, over))
         said.set()
 
-    lane = Lane("t", JOURNAL, disk, lambda _, n, took: heard.done.append(n), lambda e: heard.failed.append(str(e)), waits)
+    lane = Lane(
+        name="t",
+        lane=JOURNAL,
+        disk=disk,
+        done=lambda _, n, took: heard.done.append(n),
+        failed=lambda e: heard.failed.append(str(e)),
+        waits=waits,
+    )
     lane.put(job(JOURNAL, 1))
     with trio.fail_after(5):
         await said.wait()

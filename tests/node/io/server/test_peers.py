@@ -72,10 +72,16 @@ class Far:
     def link(self, role: str = "peer") -> PeerLink:
         member = Member("n2", "B", Address("127.0.0.1", 7000))
         return PeerLink(
-            member, role, CLUSTER, self.dial, random.Random(1),
-            lambda event, **fields: self.notes.append((event, fields)),
-            lambda peer, seconds: None, lambda peer, up: self.states.append(up), self.reactor,
-        )  # fmt: skip
+            member=member,
+            role=role,
+            cluster=CLUSTER,
+            dial=self.dial,
+            rng=random.Random(1),
+            note=lambda event, **fields: self.notes.append((event, fields)),
+            round_trip=lambda peer, seconds: None,
+            changed=lambda peer, up: self.states.append(up),
+            reactor=self.reactor,
+        )
 
     def reasons(self, event: str) -> list[str]:
         return [fields["reason"] for name, fields in self.notes if name == event]

@@ -91,7 +91,17 @@ def test_cuts_at_the_same_moment_share_the_load_that_was_offered_after_them() ->
 def outages_with_pause(begin_ms: int, end_ms: int, *cuts: tuple[int, int], fault_ms: int | None = None) -> list[Outage]:
     """Writes are acknowledged every 10 ms for 12 s, except in the pause. `cuts`: when the power went and came back."""
     operations = writes([at for at in range(10, 12_001, 10) if not begin_ms < at < end_ms])
-    made = [Cut("A", at * MS, False, False, 0, restored_at_us=back * MS) for at, back in cuts]
+    made = [
+        Cut(
+            domain="A",
+            at_us=at * MS,
+            leader_domain=False,
+            between_write_and_fsync=False,
+            unsynced_bytes_dropped=0,
+            restored_at_us=back * MS,
+        )
+        for at, back in cuts
+    ]
     faults = [] if fault_ms is None else [{"at_us": fault_ms * MS}]
     return write_outages(operations, [cut.at_us for cut in made], 12_000 * MS, ends_of_effects(made, faults))
 

@@ -200,7 +200,7 @@ def test_the_reference_page_names_every_option_key_and_exit_code(tmp_path: Path,
         assert len(options) > 10
         assert not {option for option in options if f"`{option}" not in page}, command
     run = cli("replay", "1", "--json", *SMALL)
-    keys = set(json.loads(run.stdout)) | set(Summary(Request()).as_json({}, {}))
+    keys = set(json.loads(run.stdout)) | set(Summary(request=Request()).as_json({}, {}))
     assert not {key for key in keys if not re.search(rf"\b{key}\b", page)}
     codes = {value for name, value in vars(summary).items() if name.startswith("EXIT_")}
     assert codes == {int(code) for code in re.findall(r"^\| (\d+) \|", page, re.M)}

@@ -136,8 +136,10 @@ def test_only_unknown_changes_that_nobody_saw_are_left_out_of_the_search() -> No
 
 
 def test_the_table_tells_a_documented_loss_from_a_broken_promise_and_claims_nothing_unmeasured() -> None:
-    documented, broken = (Row("it", nodes=3, acknowledged=9, lost=2, promises_durability=promise) for promise in (False, True))
+    documented, broken = (
+        Row(system="it", nodes=3, acknowledged=9, lost=2, promises_durability=promise) for promise in (False, True)
+    )
     assert (documented.broke_promise, broken.broke_promise) == (False, True)
     assert cells(documented)[3:] == ("2 of 9 (documented)", "not across cuts", "not measured", "not measured")
-    assert cells(Row("it", nodes=1))[3:5] == ("not measured", "not measured")
-    assert notes([Row("it", not_run="no etcd")]) == ["it was not run: no etcd"]
+    assert cells(Row(system="it", nodes=1))[3:5] == ("not measured", "not measured")
+    assert notes([Row(system="it", not_run="no etcd")]) == ["it was not run: no etcd"]

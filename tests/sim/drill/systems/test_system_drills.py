@@ -40,7 +40,7 @@ def test_one_lost_write_is_found_and_the_tools_for_runs_read_the_folder(tmp_path
     assert "key-n1-2" in bad.report.read_text()
     assert [(row.name, row.values) for row in compare([good.folder, bad.folder]).checks] == [("writes_kept", ("holds", "FAILED"))]
     assert export(bad.folder, tmp_path / "tables", ["csv"])["cuts"] == 1
-    row = Row("it", nodes=2, promises_durability=True)
+    row = Row(system="it", nodes=2, promises_durability=True)
     fill(row, {"durability": bad.verdict})
     assert (row.lost, row.broke_promise, row.problems) == (1, True, [])
 

@@ -26,7 +26,7 @@ from sim.virtual.plan import Load, Plan
 pytestmark = pytest.mark.simulation
 
 SEED = 3
-FIXED_LEADER = Options("sim.examples.fixed_leader:FixedLeader", "sim.examples.bank:Bank")
+FIXED_LEADER = Options(protocol="sim.examples.fixed_leader:FixedLeader", machine="sim.examples.bank:Bank")
 
 
 @pytest.fixture
@@ -41,7 +41,7 @@ def do(session: Session, line: str) -> Answer:
     return [session.execute(command) for command in parse(line, session.names)][-1]
 
 
-@pytest.mark.parametrize("options", [Options(), Options("bft", nodes=4), FIXED_LEADER], ids=["raft", "bft", "plugin"])
+@pytest.mark.parametrize("options", [Options(), Options(protocol="bft", nodes=4), FIXED_LEADER], ids=["raft", "bft", "plugin"])
 def test_a_run_with_stops_is_the_same_as_one_without(options: Options) -> None:
     request = Request(options)
     plan = request.plan(SEED)

@@ -17,7 +17,7 @@ TRIGGER = Trigger(5 * MILLION, 10 * MILLION, dark=2)
 
 def shares(settings: Settings, users: Users) -> tuple[float, float]:
     """Returns the share of requests answered in time while two of three nodes have no power, and 15 to 20 s after that."""
-    seconds = Crowd(users, settings, 3, TRIGGER).run(36)
+    seconds = Crowd(users=users, settings=settings, nodes=3, trigger=TRIGGER).run(36)
 
     def share(first: int, last: int) -> float:
         chosen = seconds[first:last]

@@ -154,7 +154,7 @@ def test_a_mutant_whose_old_text_is_not_in_the_source_is_refused() -> None:
     known = MUTANTS["votes-twice"]
     edit = type(known.edits[0])(known.edits[0].file, "this stands nowhere", "")
     with pytest.raises(MutantError, match="occurs 0 times"):
-        mutate([Mutant("x", CORE, "raft", "a", "b", (edit,))])
+        mutate([Mutant(name="x", family=CORE, protocol="raft", removes="a", bug="b", edits=(edit,))])
 
 
 @pytest.mark.parametrize(

@@ -123,7 +123,7 @@ def test_the_name_of_a_random_mutant_must_be_complete() -> None:
 
 def test_a_watched_condition_reports_its_values_and_the_run_stays_the_same() -> None:
     names = [f"random:raft:0:{number}" for number in range(1, 21)]
-    plain, watched = (list(run_order(Order("raft", runs={"": [1]}, budget=60, watched=what))) for what in ([], names))
+    plain, watched = (list(run_order(Order(protocol="raft", runs={"": [1]}, budget=60, watched=what))) for what in ([], names))
     assert watched[0]["trace_hash"] == plain[0]["trace_hash"] != ""
     assert plain[0]["values"] == []
     changed = {(change.file, change.span) for change in map(random_change, names)}
@@ -138,9 +138,9 @@ def test_a_harmful_change_is_caught_and_the_result_says_how() -> None:
     name = named("Election._has_quorum", enough, f"not ({enough})")
     (mutant,) = pick([name])
     control = Control()
-    for row in run_order(Order("raft", runs={"": range(4)}, budget=60, watched=[name])):
+    for row in run_order(Order(protocol="raft", runs={"": range(4)}, budget=60, watched=[name])):
         control.take(row)
-    fate = random_changes.run_mutant(mutant, Draw("raft", 0, 1, seeds=4, scope_s=0), control)
+    fate = random_changes.run_mutant(mutant, Draw(protocol="raft", draw=0, count=1, seeds=4, scope_s=0), control)
     assert (fate.result, fate.by) == ("caught", "votes on disk")
     assert fate.replay.endswith(f"--mutant {name}")
     assert fate.cpu_s > 0
@@ -148,14 +148,14 @@ def test_a_harmful_change_is_caught_and_the_result_says_how() -> None:
 
 def test_a_mutant_that_hangs_ends_after_its_processor_time() -> None:
     name = named("written_bytes", "end > 0 and data.endswith(zeros, 0, end)", "True")
-    (row,) = run_order(Order("raft", [name], {"": range(9)}, stop=1, purpose=ANY, budget=60, timeout_s=2))
+    (row,) = run_order(Order(protocol="raft", mutants=[name], runs={"": range(9)}, stop=1, purpose=ANY, budget=60, timeout_s=2))
     assert (row["outcome"], row["text"]) == ("hangs", "more than 2.0 s of CPU time")
     assert row["cpu_s"] < 4
 
 
 # ------------------------------------------------------------------------------------------------- results
 
-CHANGE = Change("node/a.py", 3, "vote", "x", "False", (10, 11), only_if=True)
+CHANGE = Change(file="node/a.py", line=3, function="vote", before="x", after="False", span=(10, 11), only_if=True)
 
 
 def rows(values: dict[int, list[bool]]) -> Control:
@@ -195,7 +195,7 @@ def test_survivors_are_told_apart(
     monkeypatch.setattr(random_changes, "run_order", run)
     monkeypatch.setattr(random_changes, "random_change", lambda _name: CHANGE)
     monkeypatch.setattr(random_changes, "failing_test", lambda *_: test)
-    draw = Draw("raft", 1, 1, seeds=1, scope_s=0)
+    draw = Draw(protocol="raft", draw=1, count=1, seeds=1, scope_s=0)
     fate = random_changes.run_mutant(pick(["random:raft:1:1"])[0], draw, rows({0: values}))
     assert fate.result == result
     assert fate.truncated is (test is None)
@@ -203,7 +203,7 @@ def test_survivors_are_told_apart(
 
 
 def test_a_campaign_whose_control_took_too_long_is_not_green() -> None:
-    draw = Draw("raft", 1, 1, seeds=4)
+    draw = Draw(protocol="raft", draw=1, count=1, seeds=4)
     slow = {"focus": "", "seed": 3, "outcome": "hangs"}
     for ended, green in ((4, True), (3, True), (1, False), (0, False)):
         control = rows({seed: [] for seed in range(ended)})
@@ -227,7 +227,9 @@ def test_every_scope_is_searched_even_if_the_seeds_have_used_up_their_time(monke
     monkeypatch.setattr(random_changes, "run_order", run)
     monkeypatch.setattr(random_changes, "random_change", lambda _name: CHANGE)
     monkeypatch.setattr(random_changes, "failing_test", lambda *_: "")
-    fate = random_changes.run_mutant(mutant, Draw("raft", 0, 1, budget=3), rows({0: [True], 1: [True], 2: [True]}))
+    fate = random_changes.run_mutant(
+        mutant, Draw(protocol="raft", draw=0, count=1, budget=3), rows({0: [True], 1: [True], 2: [True]})
+    )
     assert fate.replay == f"ridethrough partition exhaust figure-8 --mutant {mutant.name}"
 
 
@@ -283,4 +285,4 @@ def test_an_equivalent_change_is_reported_with_its_argument(monkeypatch: pytest.
     (item, *_) = equivalent.load()
     change = next(change for change in conditions.in_source((ROOT / item.file).read_text(), item.file) if item.covers(change))
     assert equivalent.reason(change) == item.reason
-    assert Fate(pick(["random:raft:1:1"])[0]).as_json()["result"] == "never evaluated"
+    assert Fate(mutant=pick(["random:raft:1:1"])[0]).as_json()["result"] == "never evaluated"

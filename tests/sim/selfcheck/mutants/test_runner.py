@@ -35,7 +35,7 @@ MUTANTS = load()
 
 
 def run_harness_mutant(mutant: Mutant, terms: Terms) -> Finding:
-    return pursue(Finding(mutant), [by_lost_ability], terms)
+    return pursue(Finding(mutant=mutant), [by_lost_ability], terms)
 
 
 @pytest.mark.parametrize(
@@ -50,7 +50,7 @@ def run_harness_mutant(mutant: Mutant, terms: Terms) -> Finding:
 )
 def test_an_easy_mutant_is_caught_by_an_oracle_within_few_seeds(name: str, oracle: str) -> None:
     (mutant,) = pick([name])
-    finding = pursue(Finding(mutant), [by_seeds], Terms(seeds=6, stop=2))
+    finding = pursue(Finding(mutant=mutant), [by_seeds], Terms(seeds=6, stop=2))
     assert finding.caught
     assert list(finding.by) == [oracle]
     assert finding.detections == 2
@@ -114,10 +114,10 @@ def test_a_mutant_without_effect_is_not_called_caught(monkeypatch: pytest.Monkey
     """Run the control instead of the mutant. No check fails, and the result must say so."""
 
     def control(_order: Order) -> object:
-        return run_order(Order("raft", runs={"": range(2)}))
+        return run_order(Order(protocol="raft", runs={"": range(2)}))
 
     monkeypatch.setattr("sim.selfcheck.mutants.runner.run_order", control)
-    finding = pursue(Finding(MUTANTS["votes-twice"]), [by_seeds], Terms(seeds=2))
+    finding = pursue(Finding(mutant=MUTANTS["votes-twice"]), [by_seeds], Terms(seeds=2))
     assert not finding.caught
     assert finding.seeds == 2
     assert "NOT CAUGHT" in line(finding)
@@ -319,7 +319,7 @@ def test_a_mutant_that_only_breaks_the_harness_is_not_caught(monkeypatch: pytest
 def test_the_table_for_the_docs_has_a_line_for_every_mutant() -> None:
     from sim.selfcheck.mutants.findings import Table
 
-    findings = [Finding(mutant) for mutant in MUTANTS.values()]
+    findings = [Finding(mutant=mutant) for mutant in MUTANTS.values()]
     lines = markdown(Table(Terms(), findings, [], 1.0))
     for name in MUTANTS:
         assert sum(row.startswith(f"| `{name}` |") for row in lines) == 1
