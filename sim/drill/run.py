@@ -124,7 +124,9 @@ def _carry_out(
     drill: Drill | None = None
     try:
         with running as cluster:
-            drill = Drill(cluster, scenario, stream, folder, seed, command, watcher)
+            drill = Drill(
+                cluster=cluster, scenario=scenario, stream=stream, folder=folder, seed=seed, command=command, watcher=watcher
+            )
             drill.run()
     except BaseException as error:
         found = list(leaves(error))
@@ -353,7 +355,12 @@ def prepare(name: str | None, options: DrillOptions, seed: int | None, out: Path
     """Check the input, load the data and make the folder. Raises ScenarioError, DataError, LinksError, ClusterError or
     SystemUnavailable."""
     if name is None:
-        name = "durability" if options.system is not None else "bft" if options.protocol == "bft" else "default"
+        if options.system is not None:
+            name = "durability"
+        elif options.protocol == "bft":
+            name = "bft"
+        else:
+            name = "default"
     seed = secrets.randbits(32) if seed is None else seed
     if not 0 <= seed <= MAX_SEED:
         raise ScenarioError(f"the seed must be from 0 to {MAX_SEED}, not {seed}")
