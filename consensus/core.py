@@ -199,8 +199,8 @@ class CoreView:
     """If this node has learned since its start that it runs on an older copy of its disk: index of an entry that it had confirmed
     and then lacked. Otherwise 0."""
     conflict_index: int = 0
-    """Index of an entry that is committed here, while a leader has committed another one. This node has then stopped taking part.
-    0 if there is none."""
+    """Index of an entry that is committed here, while a leader has committed another one. This node then takes no part any more,
+    also after a restart, and neither its log nor its state is replaced. 0 if there is none."""
 
 
 class Out:
@@ -379,6 +379,15 @@ class TracksTransfers(Protocol):
         """Called before `Core.snapshot_taken` and `Core.snapshot_installed`. The files of these snapshots stay."""
 
 
+class ChecksOffers(Protocol):
+    """With this, a core can keep a snapshot of another history from replacing the state. Otherwise every snapshot that the node
+    has asked for is fetched."""
+
+    def snapshot_offered(self, index: int, term: int, now: int, out: Out, /) -> None:
+        """A peer offers a snapshot that ends with the entry at `index`, of `term`. If that contradicts a committed entry, the
+        core sets `CoreView.conflict_index` and `Out.changed`."""
+
+
 class SnapshotsAtCheckpoints(Protocol):
     """With this, all replicas take the same snapshots, so that a quorum can sign them. Otherwise each decides by itself when."""
 
@@ -403,6 +412,7 @@ class CoreAbilities:
         self.priority: HasPriority | None = offering(core, "set_priority")
         self.timeouts: HasTimeouts | None = offering(core, "set_timeouts")
         self.transfers: TracksTransfers | None = offering(core, "snapshots_in_transfer")
+        self.offers: ChecksOffers | None = offering(core, "snapshot_offered")
         checkpoints: SnapshotsAtCheckpoints | None = offering(core, "snapshots_at_marks")
         self.snapshots_at_checkpoints = checkpoints is not None and bool(checkpoints.snapshots_at_marks)
         """Whether snapshots are taken only at entries of kind CHECKPOINT."""

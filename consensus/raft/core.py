@@ -55,7 +55,7 @@ from consensus.raft.persistent import PersistentState
 from consensus.raft.progress import keep_for_fetchers
 from consensus.raft.reach import Reach
 from consensus.raft.reads import RequestedBarriers
-from consensus.raft.rollback import Acknowledgements, has_forgotten
+from consensus.raft.rollback import Acknowledgements, has_forgotten, snapshot_conflict
 from consensus.raft.timing import SafetyViolation, Timing
 
 _NAMES: Final = tuple(role.name.lower() for role in Role)
@@ -92,6 +92,7 @@ class RaftCore:
         self.acknowledgements = Acknowledgements(self.state)
         self.backoff = Backoff(self.timing)
         self._in_transfer: Collection[int] = ()
+        self._offered = (0, 0)  # (term, index): the newest snapshot that the leader of that term has offered
         self._priority = self.state.priority
         self._requested_barriers = RequestedBarriers()
         self._was_member = False
@@ -243,6 +244,13 @@ class RaftCore:
         """Before `snapshot_taken`: name the older snapshots whose files stay, because peers are fetching them."""
         self._in_transfer = indexes
 
+    def snapshot_offered(self, index: int, term: int, now: int, out: Out) -> None:
+        """Compare the log with a peer's snapshot, which ends with the entry at `index`, of `term`, before it is fetched."""
+        if not self.state.conflict_index and (differs_at := snapshot_conflict(self.state, index, term)):
+            self.state.record_conflict(differs_at, now, out)
+            self._become_follower(self.state.term, None, now, out)
+            self._set_deadline(now)
+
     def snapshot_taken(self, meta: SnapshotMeta, now: int, out: Out) -> None:
         previous = self.state.snapshot
         if previous is not None and meta.index < previous.index:
@@ -271,7 +279,9 @@ class RaftCore:
         if not self.state.snapshot_installed(meta, now, out):
             return
         leader = self.election.leader
-        if self.role == FOLLOWER and leader is not None:
+        # A lent snapshot can have entries that an outdated leader lacks. It would take the reply for a match with its own log.
+        leader_has_it = meta.term == self.state.term or (self.state.term, meta.index) <= self._offered
+        if self.role == FOLLOWER and leader is not None and leader_has_it:
             state = self.state
             reply = AppendEntriesReply(state.term, True, meta.index, 0, 0, 0, state.full, state.priority)
             out.wait.append((leader, reply))
@@ -282,6 +292,9 @@ class RaftCore:
     def set_priority(self, priority: int) -> None:
         """Set this server's priority as a leader: 0 while it runs on battery power, else the configured one. See
         `consensus.raft.handover`."""
+        if self._priority and not priority:
+            # The battery may be empty before a pause ends that attempts for other reasons have earned.
+            self.backoff.reset()
         self._priority = priority
         if not self.election.resigned:
             self.state.priority = priority
@@ -464,9 +477,11 @@ class RaftCore:
             sometimes("a reply is ignored: this server no longer leads the term of the reply")
 
     def _on_install_snapshot(self, sender: NodeId, message: InstallSnapshot, now: int, out: Out) -> None:
-        if self._follow(sender, message.term, now, out):
+        self.snapshot_offered(message.index, message.index_term, now, out)
+        if not self.state.conflict_index and self._follow(sender, message.term, now, out):
             reply = follower.install_snapshot(self.state, sender, message, out)
             if reply is not None:
+                self._offered = max(self._offered, (message.term, message.index))
                 out.wait.append((sender, reply))
                 self.state.bound_term = message.term
 

@@ -22,8 +22,7 @@ def append_entries(state: PersistentState, message: AppendEntries, now: int, out
         # If that leader has not committed its entry, it may only be out of date: an entry of a lent snapshot can have been
         # committed in a term that neither server has heard of.
         if index <= message.commit:
-            state.conflict_index = index
-            out.changed = True
+            state.record_conflict(index, now, out)
         return None
     if last <= state.delivered_index:
         # All these entries are committed and durable on this server, and may have been dropped from memory.
@@ -92,5 +91,6 @@ def install_snapshot(state: PersistentState, sender: NodeId, message: InstallSna
         sometimes("a follower is told to fetch a snapshot")
     else:
         sometimes("a snapshot is offered that the log has overtaken")
-    # Acknowledge only delivered entries. These are committed and durable.
-    return AppendEntriesReply(state.term, True, state.delivered_index, 0, 0, message.round, state.full, state.priority)
+    # Acknowledge only delivered entries, which are committed and durable. An outdated leader may lack those after its snapshot.
+    agreed = min(state.delivered_index, message.index)
+    return AppendEntriesReply(state.term, True, agreed, 0, 0, message.round, state.full, state.priority)

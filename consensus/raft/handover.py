@@ -49,7 +49,11 @@ class Backoff:
     def follows(self, leader: NodeId) -> None:
         """Note that this server has a new leader."""
         if leader == self._asked:
-            self._asked, self._pause, self.until = None, self._timing.stall, 0
+            self.reset()
+
+    def reset(self) -> None:
+        """Forget all failed attempts."""
+        self._asked, self._pause, self.until = None, self._timing.stall, 0
 
 
 class Handover:

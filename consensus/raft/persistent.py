@@ -156,6 +156,10 @@ class PersistentState:
         self.commit_index = max(min(replayed.commit, self.log.last_index), self.log.base_index)
         self._recorded_commit = self.commit_index
         self.delivered_index = self.log.base_index
+        self.conflict_index = replayed.conflict_index or records.conflict_in(after_damage or ())
+        if self.conflict_index:
+            # The other records would drop entries. The verdict is repeated, so that no single damaged batch takes it away.
+            self._unwritten = [records.conflict(self.conflict_index)]
 
     def _remember(self, term: int, voted_for: NodeId | None, last: Position, journal_term: int, entries: Sequence[bytes]) -> None:
         """Restore what this server had promised before a part of its journal was damaged: its term, its vote, and the last entry
@@ -189,8 +193,8 @@ class PersistentState:
 
     def state_records(self) -> list[Record]:
         """Return the records with which a new file of the journal starts: term and vote, the snapshot's index and term, all
-        entries after the snapshot, the commit index, and the record from `promise`, which also covers entries that are still
-        `lost`."""
+        entries after the snapshot, the commit index, a conflict if there is one, and the record from `promise`, which also covers
+        entries that are still `lost`."""
         meta = self.snapshot
         index, term = (meta.index, meta.term) if meta else (0, 0)
         kept = self.log.slice(max(index, self.log.base_index) + 1, self.log.last_index)
@@ -199,6 +203,7 @@ class PersistentState:
             records.base(index, term),
             *((records.ENTRY, entry) for entry in kept),
             records.commit(self.commit_index),
+            *([records.conflict(self.conflict_index)] if self.conflict_index else []),
             self.promise(),
         ]
 
@@ -221,6 +226,15 @@ class PersistentState:
         if self.voted_for is None:
             self.vote(leader or self.node, now, out)
         out.records.append(self.promise())  # so that `lost` outlasts a restart
+        self._ticket(now, out)
+        out.changed = True
+
+    def record_conflict(self, index: int, now: int, out: Out) -> None:
+        """Note for good that another server has committed another entry at `index`."""
+        sometimes("a server finds that entries which it has committed are lost")
+        self.conflict_index = index
+        self._add_commit_hint(out)
+        out.records.append(records.conflict(index))
         self._ticket(now, out)
         out.changed = True
 

@@ -26,6 +26,9 @@ still tells how the server has voted, and up to which entry it has confirmed the
 DROPPED: Final = 6
 """All earlier entries are void, because the snapshot before them is damaged. The log begins again after the last entry of an
 older snapshot: index and term of that entry (u64 each); both 0 if there is no older snapshot."""
+CONFLICT: Final = 7
+"""Another server has committed another entry than this one at this index (u64). This log may be the only copy of acknowledged
+writes, so the server never changes it again (`consensus.raft.rollback`)."""
 
 _U64: Final = struct.Struct("<Q")
 _PLACE: Final = struct.Struct("<QQ")
@@ -54,6 +57,16 @@ def dropped(index: int, term: int) -> Record:
 def commit(index: int) -> Record:
     """Return the record which says that the log is committed up to `index`."""
     return COMMIT, _U64.pack(index)
+
+
+def conflict(index: int) -> Record:
+    """Return the record which says that another server has committed another entry at `index`."""
+    return CONFLICT, _U64.pack(index)
+
+
+def conflict_in(records: Sequence[Record]) -> int:
+    """Return the index in the first CONFLICT record, or 0 if there is none."""
+    return next((_U64.unpack(data)[0] for kind, data in records if kind == CONFLICT), 0)
 
 
 def promise(term: int, voted_for: NodeId | None, last: Position) -> Record:
@@ -85,6 +98,7 @@ class JournalState:
     commit: int = 0
     confirmed: Position = (0, 0)
     """Position of the last entry that the server had confirmed, from the latest PROMISE record."""
+    conflict_index: int = 0
 
     @property
     def last_index(self) -> int:
@@ -149,6 +163,8 @@ class JournalState:
             self.restart(*_PLACE.unpack(data))
         elif kind == COMMIT:
             self.commit = max(self.commit, _U64.unpack(data)[0])
+        elif kind == CONFLICT:
+            (self.conflict_index,) = _U64.unpack(data)
         elif kind == PROMISE:
             _, *last = _PROMISE.unpack_from(data)
             self.confirmed = last[0], last[1]

@@ -6,7 +6,8 @@ reminder (`Confirmed`). The peer's message may just have been late, so the peer 
 missing, it acts like a server with a damaged journal: until it has the entry again, it does not lead, and votes as if it had it.
 
 If no such server is reachable in time, the old copy can help to elect a leader that lacks a committed entry. A server that has
-the entry notices this (`conflict`), and stops taking part: its disk may hold the only copy of acknowledged writes.
+the entry notices this (`conflict`, `snapshot_conflict`), writes that into its journal, and never takes part again: its disk may
+hold the only copy of acknowledged writes.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from consensus.core import NodeId, Out
+from consensus.raft.log import Log
 from consensus.raft.messages import AppendEntries, Confirmed
 from consensus.raft.persistent import PersistentState
 from consensus.raft.progress import Progress
@@ -67,9 +69,22 @@ def has_forgotten(state: PersistentState, message: Confirmed) -> bool:
 def conflict(state: PersistentState, message: AppendEntries, terms: Sequence[int]) -> int:
     """Return the index of an entry that is committed here and differs from the leader's, or 0 if the message shows none. `terms`:
     those of the message's entries."""
-    log, place = state.log, min(len(terms), state.commit_index - message.prev_index)
+    place = min(len(terms), state.commit_index - message.prev_index)
     if place < 0:
         return 0
     index, term = message.prev_index + place, terms[place - 1] if place else message.prev_term
-    # Of an entry that is no longer in memory, only a bound of its term is known.
-    return index if (term != log.term_at(index) if index >= log.base_index else term > log.base_term) else 0
+    return index if _differs(state.log, index, term) else 0
+
+
+def snapshot_conflict(state: PersistentState, index: int, term: int) -> int:
+    """Like `conflict`, for another server's snapshot, which ends with the entry at `index`, of `term`."""
+    if index <= state.commit_index:
+        return index if _differs(state.log, index, term) else 0
+    # Terms never decrease along a log. A later term shows nothing.
+    return state.commit_index if term < state.log.term_at(state.commit_index) else 0
+
+
+def _differs(log: Log, index: int, term: int) -> bool:
+    if index < log.base_index:
+        return term > log.base_term  # of an entry that is no longer in memory, only a bound of its term is known
+    return term != log.term_at(index)

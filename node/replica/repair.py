@@ -40,6 +40,8 @@ class Repair:
         """This node's newest digest since the state was replaced. A majority must confirm it. None until there is one."""
         self.deadline = NEVER
         """When `seek` is due."""
+        self.forked = False
+        """Whether the quarantine began in this process, because the majority has another log."""
         self._digests = digests
         self._backlog = backlog
         self._compaction = compaction
@@ -89,6 +91,14 @@ class Repair:
             self._search.ask_in_turn(self.reached, leader, now, effects)
         elif leader in self._search.peers:
             effects.peers.append((leader, StateWanted(0)))
+
+    def abandon(self, effects: Effects) -> None:
+        """Do no further step, because the others have lost entries that this node has committed. If that explains the
+        quarantine, the state is not wrong, and the file must not keep `node.replica.salvage` from reading it."""
+        self.deadline = NEVER
+        if self.forked and self._on_disk:
+            self._on_disk = False
+            self._compaction.perform([Remove(FILE), SyncDirectory()], effects)
 
     def restore(self, index: int, chunks: Sequence[bytes] | PreparedSnapshot, chain: bytes) -> bool:
         """Replace the state by a snapshot of entry `index`. `chain`: the expected hash of the log up to there. Returns whether

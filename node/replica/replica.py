@@ -186,6 +186,8 @@ class Replica:
         self.core.start(now, self._out)
         if self.quarantined or self.state.witness:
             self.core.resign(now, self._out)
+        if self.view.conflict_index:
+            self._keep_evidence()
         if self.abilities.promises is not None:
             self._out.records.append(self.abilities.promises.promise())  # so that the first turn writes a batch with it
         self._carry_out(now)
@@ -201,6 +203,10 @@ class Replica:
         if kind not in _HANDLED_HERE:
             self.core.receive(sender, message, now, self._out)
             self._carry_out(now)
+        elif self.view.conflict_index:
+            # The others have another history. Their states must not replace this one, nor this one theirs.
+            if kind is ChunkRequest:
+                self._compaction.serve(sender, message, now, self._effects, distrusted=True)
         elif kind is DigestReport:
             self._compare_digest(sender, message, now)
         elif kind is ChunkRequest:
@@ -210,7 +216,7 @@ class Replica:
                 self._marks.hasten(now)  # that member waits for a comparison of the states
                 self._snapshots.offer(sender, message.index, self._effects)
         elif kind is StateOffer:
-            self._search.offered(sender, message, now, self._effects)
+            self._consider_offer(sender, message, now)
         else:
             self._compaction.receive(sender, message, now, self._effects)
             if self._repair.halted and not self._compaction.fetched_pieces:
@@ -218,6 +224,13 @@ class Replica:
                 self._repair.deadline = now
                 self._search.failed()
             self._compaction.install(self._repair.reached, self._effects)
+
+    def _consider_offer(self, sender: NodeId, offer: StateOffer, now: int) -> None:
+        if self.abilities.offers is not None:
+            self.abilities.offers.snapshot_offered(offer.index, offer.term, now, self._out)
+            self._carry_out(now)
+        if not self.view.conflict_index:
+            self._search.offered(sender, offer, now, self._effects)
 
     def client_connected(self, connection: Connection) -> None:
         """Register a client's connection. The client is told who leads, now and after every change."""
@@ -577,9 +590,16 @@ class Replica:
         if old.rolled_back_from != new.rolled_back_from:
             self._effects.events.append(("rolled_back", {"index": new.rolled_back_from, "reason": ROLLED_BACK}))
         if old.conflict_index != new.conflict_index:
-            self._effects.events.append(("log_conflict", {"index": new.conflict_index, "reason": LOG_CONFLICT}))
+            self._keep_evidence()
         if (old.role, old.term, old.leader) != (new.role, new.term, new.leader):
             self._effects.events.append(("role", {"role": new.role, "term": new.term, "leader": new.leader}))
+
+    def _keep_evidence(self) -> None:
+        """Stop all work that replaces the log or the state, because this disk may have the only copy of acknowledged writes."""
+        self._effects.events.append(("log_conflict", {"index": self.view.conflict_index, "reason": LOG_CONFLICT}))
+        self._compaction.freeze(self._effects)
+        self._snapshots.stop()
+        self._repair.abandon(self._effects)
 
     # ------------------------------------------------------------------------------------------------ apply
 
@@ -618,6 +638,8 @@ class Replica:
         take a snapshot."""
         if self._repair.halted:
             return  # it was computed in portions, and meanwhile another one has shown that the state is wrong
+        if self.view.conflict_index:
+            return  # nobody else has this history
         if item.snapshot is not None and not self._repair.reason:
             self._snapshots.take_at_checkpoint(item.snapshot, self._effects)
         self._marks.compared_index = item.index
@@ -643,6 +665,7 @@ class Replica:
             self._effects.events.append(("diverged", fields))
             if finding.node == node and not self._repair.halted:
                 self._quarantine(f"quarantined: {finding}", now)
+                self._repair.forked = finding.forked
         self._end_repair(now)
 
     def _quarantine(self, reason: str, now: int) -> None:
@@ -680,7 +703,7 @@ class Replica:
         if self._compaction.rotate:
             self._compaction.rotate = False
             # While entries are missing, the damaged segment stays: it may contain the only copy of later ones.
-            if not self._damaged:
+            if not (self._damaged or self.view.conflict_index):
                 self._gate.rotate(self.core.state_records(), out.ticket, self._effects)
 
     def _snapshot_job_done(self, number: int, now: int) -> None:

@@ -156,12 +156,15 @@ class SnapshotSchedule:
         self._search = search
         self._at_checkpoints = at_checkpoints
         self._requested = False  # whether `request` was called and no snapshot has been taken since
+        self._stopped = False
         self._rested_at = 0  # earliest time of the next snapshot that can wait
         self._asks_at = 0  # a witness does not ask for a snapshot before this time
 
     def is_due(self, now: int, quarantined: str) -> bool:
         """Return whether to take a snapshot now, because the journal has grown, because many commands have been applied since the
         last snapshot, or because of `request`. `quarantined`: as `Replica.quarantined`."""
+        if self._stopped:
+            return False
         # `snapshot_at` is the setting `snapshot_bytes`, or less while the disk is full.
         grown = self._requested or self._gate.journal_bytes >= self._space.snapshot_at
         if self._backlog.state.witness:
@@ -183,6 +186,10 @@ class SnapshotSchedule:
         if newest is None or self._requested or self._space.full or self._gate.room < UNLIMITED_SPACE:
             return False
         return self._gate.journal_bytes < min(self._settings.snapshot_bytes_at_most, JOURNAL_A_SNAPSHOT * newest.size)
+
+    def stop(self) -> None:
+        """Let no snapshot be due any more."""
+        self._stopped = True
 
     def request(self) -> None:
         """Take a snapshot soon, so that the next start is fast. Has no effect if snapshots are taken only at checkpoints."""

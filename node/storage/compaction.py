@@ -301,6 +301,15 @@ class Compaction:
         self._transfer.stop()
         self._set_deadline()
 
+    def freeze(self, effects: Effects) -> None:
+        """Stop fetching a snapshot. If a fetched one is being written, remove it: the next start would load it."""
+        self.give_up()
+        written = self._writing[1] if self._writing is not None else None
+        if isinstance(written, (WrittenSnapshot, FetchedSnapshot)):
+            self._writing = None
+            if written.meta.index != self.index:
+                self.remove(written.meta.index, effects)
+
     def receive(self, sender: NodeId, chunk: Chunk, now: int, effects: Effects) -> None:
         """Handle a piece of a snapshot, and request the next one. Raises SnapshotError if the piece does not match the announced
         hash."""

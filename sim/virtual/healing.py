@@ -337,10 +337,12 @@ class Healing:
         if leader is None or not isinstance(core, RaftCore) or able in ([], [leader]):
             return
         host = world.hosts[leader]
+        # An attempt that is under way ends first. The pause after it counts only if the battery does not lower the priority.
+        rest = max(0, core.backoff.until - host.clock.read(world.timeline.now))
+        if host.settings.priority:
+            rest = min(rest, core.timing.election)
+        limit = 2 * core.timing.election + rest
         host.set_battery(True)
-        # After a failed attempt, a leader waits before the next one.
-        rest = core.backoff.until - host.clock.read(world.timeline.now)
-        limit = 2 * core.timing.election + max(0, rest)
         if not self.wait(lambda: world.leader() not in (None, leader), limit):
             raise self._stuck(
                 f"{leader} runs on battery power, but has not handed over leadership within {limit / 1e6:g} s, "

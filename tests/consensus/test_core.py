@@ -18,6 +18,7 @@ FIELDS = {
     "members_at": "past_members",
     "set_priority": "priority",
     "snapshots_in_transfer": "transfers",
+    "snapshot_offered": "offers",
     "snapshots_at_marks": "snapshots_at_checkpoints",
 }
 

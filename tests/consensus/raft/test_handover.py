@@ -203,3 +203,17 @@ def test_the_request_is_repeated_for_one_election_timeout_and_then_the_leader_re
     assert search.handover.successor is None
     assert search.asked(DEFAULTS.election + DEFAULTS.stall - 1) == []
     assert search.asked(DEFAULTS.election + DEFAULTS.stall) == ["n2"]
+
+
+def test_a_leader_on_battery_power_does_not_wait_for_the_pause_after_earlier_attempts() -> None:
+    solo = leader()
+    while solo.core.backoff.until < solo.clock + 4_000_000 or solo.core.leading.handover.successor:
+        beat(solo, {"n2": 1, "n3": 5})
+    solo.quiet()
+    solo.core.set_priority(0)
+    beat(solo, {"n2": 1, "n3": 5})
+    assert solo.said(Succeed) == [("n3", Succeed(1, 1))]
+    # The node checks its power supply again and again. That must not end the pause after an attempt on battery.
+    until = solo.core.backoff.until
+    solo.core.set_priority(0)
+    assert solo.core.backoff.until == until > solo.clock

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from raft_solo import FIVE, Solo, entries
+from raft_solo import FIVE, Solo, entries, snapshot
 
 from consensus.core import UNLIMITED_SPACE, Role
 from consensus.raft import records
-from consensus.raft.messages import LentEntries, PreVote
+from consensus.raft.messages import AppendEntriesReply, InstallSnapshot, LentEntries, PreVote
 from sim.bench.reproduce.comparison import Tolerance
 from sim.bench.reproduce.partitions import Case, Experiment
 
@@ -144,3 +144,13 @@ def test_a_server_borrows_entries_only_if_its_disk_has_plenty_of_space(room: int
     solo.core.disk_space(room, solo.clock, solo.out)
     solo.give("n2", LentEntries(1, 0, 0, entries(1)))
     assert solo.terms() == terms
+
+
+def test_a_lent_snapshot_is_not_acknowledged_to_a_leader_that_may_lack_its_entries() -> None:
+    solo = Solo(FIVE)
+    solo.follow(3, entries(1, 3))
+    solo.core.snapshot_installed(snapshot(4, 2, FIVE), solo.clock, solo.out)  # committed in term 4, of which n2 has not heard
+    solo.take()
+    assert solo.said(AppendEntriesReply) == []
+    solo.give("n2", InstallSnapshot(3, 0, 1, 1, bytes(32), list(FIVE), bytes(32), 1))
+    assert [reply.index for _, reply in solo.said(AppendEntriesReply)] == [1]

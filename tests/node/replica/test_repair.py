@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from replica_bench import MEMBERS, Bench
 
-from consensus.core import EntryKind
+from consensus.core import EntryKind, Out
 from node.effects import Effects
 from node.protocol import Chunk, ChunkRequest, DigestReport, StateOffer, StateWanted
+from node.replica import repair
 from node.replica.snapshots import PACE_US
 from node.state.blocks import open_group
 from node.storage import journal
@@ -238,3 +240,64 @@ def test_a_snapshot_that_repairs_the_state_removes_the_earlier_one_and_does_not_
     assert "installed" in finish_jobs(bench)
     assert snapshot_indexes(bench.disk.names()) == [2]
     assert [heard for heard in bench.core.heard if heard[0] in ("taken", "installed")] == [("taken", 1), ("taken", 2)]
+
+
+def find_conflict(bench: Bench) -> Effects:
+    """Let the core report that the others have lost a committed entry."""
+
+    def fill(out: Out) -> None:
+        bench.core.view.conflict_index, out.changed = 1, True
+
+    return bench.core_says(fill)
+
+
+def test_after_a_conflict_of_logs_no_digest_starts_a_repair_and_no_peer_gets_the_state() -> None:
+    bench = Bench()
+    report = mark(bench)
+    begin_snapshot(bench)
+    bench.finish_all()
+    assert [name for name, _ in find_conflict(bench).events] == ["log_conflict"]
+    for peer in ("n2", "n3"):
+        effects = hear(bench, peer, DigestReport(1, bytes(32), bytes(32)), StateWanted(report.index), ChunkRequest(1, 0))
+        assert (effects.peers, effects.bulk, effects.jobs) == ([], [(peer, Chunk(1, 0, 0, b""))], [])
+    assert not bench.replica.quarantined
+
+
+def test_after_a_conflict_of_logs_no_snapshot_is_taken_and_the_journal_stays() -> None:
+    bench = Bench()
+    mark(bench)
+    begin_snapshot(bench)
+    find_conflict(bench)
+    assert segments(bench) == [1]
+    assert bench.commit(kind=EntryKind.DIGEST).peers == []
+    begin_snapshot(bench)
+    bench.finish_all()
+    assert snapshot_indexes(bench.disk.names()) == [1]
+
+
+@pytest.mark.parametrize("arrived", [0, 1, 99], ids=["offered", "being fetched", "being written"])
+def test_a_conflict_of_logs_ends_a_repair_that_the_other_history_has_caused(arrived: int) -> None:
+    bench, (manifest, pieces) = Bench(), snapshot_of(1)
+    mark(bench)
+    hear(bench, "n2", DigestReport(1, bytes(32), bytes(32)))
+    ((source, _),) = hear(bench, "n3", DigestReport(1, bytes(32), bytes(32))).peers
+    hear(bench, source, offer_of(manifest), *pieces[:arrived])
+    find_conflict(bench)
+    hear(bench, source, offer_of(manifest), *pieces)
+    bench.now += 10 * PACE_US
+    assert bench.turn().peers == []
+    assert "installed" not in finish_jobs(bench)
+    assert snapshot_indexes(bench.disk.names()) == []
+    assert repair.FILE not in bench.disk.names()  # with it, `recover` would refuse this disk
+
+
+def test_the_core_sees_an_offer_for_a_repair_before_anything_is_fetched() -> None:
+    bench, (manifest, _) = Bench(), snapshot_of(1)
+    source = diverge(bench, mark(bench))
+
+    def contradict(index: int, term: int, now: int, out: Out) -> None:
+        bench.core.view.conflict_index, out.changed = index, True
+
+    bench.replica.abilities.offers = SimpleNamespace(snapshot_offered=contradict)
+    assert hear(bench, source, offer_of(manifest)).bulk == []
+    assert bench.replica.view.conflict_index == 1

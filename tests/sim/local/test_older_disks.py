@@ -76,6 +76,9 @@ def test_a_node_that_returns_with_a_write_which_an_older_disk_has_cost_the_other
     assert cluster.start(keeper).ready_at is not None
     assert "older copy of its disk" in wait_for_alarm(cluster, "CommittedEntriesLost", keeper)
     cluster.down()
+    cluster.start(keeper)  # alone, so that only its disk can tell it
+    assert "older copy of its disk" in wait_for_alarm(cluster, "CommittedEntriesLost", keeper)
+    cluster.down()
     journals = (cluster.folder / "nodes" / keeper / "data").glob("journal-*")
     assert any(b"precious" in journal.read_bytes() for journal in journals)
     assert not cluster.verify().passed
