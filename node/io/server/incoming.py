@@ -76,7 +76,7 @@ _PEER_KINDS: Final = frozenset({*range(1, 40), *range(45, 50)})
 """Message types that are passed to the replica: the consensus protocol, hashes of replicas' states, snapshots. For the numbers,
 see `consensus.wire`."""
 _PEER_FRAMES: Final = _PEER_KINDS | {40, 41, 42, 43, 44}
-"""Message types that are decoded for a peer of a BFT cluster: the above, and Hello, Agreed, Ping, Pong, Goodbye."""
+"""Message types that are decoded for a peer of a BFT cluster: the above, and Hello, SharedSettings, Ping, Pong, Goodbye."""
 _REQUESTS: Final = frozenset(
     {OpenSession, Submit, Query, StatusRequest, Introduce, SignedOpen, SignedSubmit, UnreachableMembers, ChangeMembers}
 )
