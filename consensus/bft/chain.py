@@ -139,12 +139,12 @@ def _standing(
     signed = {signer for signer, _ in justify.votes}
     signed.add(author)
     skipped = skipped_leaders(parent, round)
-    return tuple(
-        [
-            (height if member in signed else row[0], height if number in skipped else row[1])
-            for number, (member, row) in enumerate(zip(committee.members, parent.standing, strict=True))
-        ]
-    )
+    standing = []
+    for number, (member, row) in enumerate(zip(committee.members, parent.standing, strict=True)):
+        last_active = height if member in signed else row[0]
+        last_skipped = height if number in skipped else row[1]
+        standing.append((last_active, last_skipped))
+    return tuple(standing)
 
 
 def _schedule(height: int, standing: tuple[tuple[int, int], ...], committee: Committee, timing: Timing) -> tuple[int, ...]:

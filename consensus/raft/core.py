@@ -310,6 +310,11 @@ class RaftCore:
             heard = {peer: progress.heard for peer, progress in leading.progress.items()}
         elif self.election.leader is not None:
             heard = {self.election.leader: self.election.heard_leader_at}
+        full: tuple[NodeId, ...] = ()
+        if leading:
+            full = tuple(leading.full_members())
+        elif state.full:
+            full = (self.node,)
         return CoreView(
             node=self.node,
             role=_NAMES[self.role],
@@ -328,7 +333,7 @@ class RaftCore:
             heard=heard,
             storage_stalled=state.stalled(self._now, self.timing.stall),
             lacks_space=leading is not None and leading.lacks_space(self._now),
-            full=tuple(leading.full_members() if leading else [self.node] if state.full else []),
+            full=full,
             lost_up_to=state.lost[1],
             rolled_back_from=state.rolled_back_from,
             conflict_index=state.conflict_index,

@@ -174,8 +174,16 @@ class InteractionFile:
 def title_of(cell: Any) -> str:
     """Return a title that a command accepts: a text, cut off at the maximum length."""
     if isinstance(cell, float):
-        cell = None if cell != cell else int(cell) if cell.is_integer() else cell
-    text = "" if cell is None else cell.decode(errors="replace") if isinstance(cell, bytes) else str(cell)
+        if cell != cell:  # NaN
+            cell = None
+        elif cell.is_integer():
+            cell = int(cell)
+    if cell is None:
+        text = ""
+    elif isinstance(cell, bytes):
+        text = cell.decode(errors="replace")
+    else:
+        text = str(cell)
     if text in ("NULL", "\\N", "NA", "NaN"):
         return ""
     return text.replace("\0", "").strip().encode(errors="replace")[:MAX_TITLE_BYTES].decode(errors="ignore")
@@ -343,7 +351,8 @@ class Survey:
                         same_titles += 1
                     else:
                         other_titles += 1
-                yield row[time] if time else 0, (user, item, row[value] if value else 1)
+                timestamp = row[time] if time else 0
+                yield timestamp, (user, item, row[value] if value else 1)
         if other_titles > same_titles + 2 and file.reading.columns.get("title") is None:
             self.warnings.append(f"{file.column('title')} differs among the rows of an item, so it is not used; --title uses it")
             self.roles.remove("title")

@@ -185,7 +185,8 @@ def _cause(text: str, number: int, column: int, slips: Mapping[str, str]) -> str
         advice = 'typographic quotation marks do not enclose a text; type straight ones (")'
     else:
         advice = next((message for pattern, message in slips.items() if re.search(pattern, near)), "")
-    return (f", near {shown(near.strip())}" if near.strip() else "") + (f": {advice}" if advice else "")
+    place = f", near {shown(near.strip())}" if near.strip() else ""
+    return f"{place}: {advice}" if advice else place
 
 
 def _too_deep(value: Any) -> bool:
@@ -210,7 +211,9 @@ def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 def _inside(value: Any) -> list[Any]:
     """Returns the lists and objects directly inside a value."""
-    values = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
+    if not isinstance(value, (dict, list)):
+        return []
+    values = value.values() if isinstance(value, dict) else value
     return [one for one in values if isinstance(one, (dict, list))]
 
 

@@ -57,7 +57,12 @@ def _similar(word: str, known: Collection[str]) -> str:
 
 def must_be(allowed: str, value: Any) -> str:
     """Returns what a `Check` says about a wrong value."""
-    written = "null" if value is None else str(value).lower() if type(value) is bool else shown(value)
+    if value is None:
+        written = "null"
+    elif type(value) is bool:
+        written = str(value).lower()
+    else:
+        written = shown(value)
     return f"is {written}; it must be {allowed}"
 
 
@@ -290,7 +295,9 @@ class Reader:
             types = {name: Annotated[Any, check] for name, check in how.checks.items()}
             return self._table(types, value, key) if self._is_table(value, key) else None
         if not isinstance(how, ParsedText):
-            return None if not self.check(how, value, key) else tuple(value) if isinstance(value, list) else value
+            if not self.check(how, value, key):
+                return None
+            return tuple(value) if isinstance(value, list) else value
         try:
             return how.parse(value) if self.check(word, value, key) else None
         except ValueError as error:
@@ -306,7 +313,12 @@ class Reader:
                 return found
             self._invalid.add(key)  # so that no caller gets a list with None in it
             return None
-        allowed = "a list" if not tables else "a list of objects" if self._json else f"tables written as [[{key}]]"
+        if not tables:
+            allowed = "a list"
+        elif self._json:
+            allowed = "a list of objects"
+        else:
+            allowed = f"tables written as [[{key}]]"
         self.problem(key, must_be(allowed, value))
         return None
 

@@ -480,10 +480,14 @@ class State:
         slots = self.item_slots.find(ids)
         codes: list[Any] = ids
         if has_texts:
-            codes = [
-                item if type(item) is int else FIRST_TEXT + slot if slot >= 0 else _UNKNOWN + place
-                for place, (item, slot) in enumerate(zip(ids, slots, strict=True))
-            ]
+            codes = []
+            for place, (item, slot) in enumerate(zip(ids, slots, strict=True)):
+                if type(item) is int:
+                    codes.append(item)
+                elif slot >= 0:
+                    codes.append(FIRST_TEXT + slot)
+                else:
+                    codes.append(_UNKNOWN + place)
         return np.array(codes, np.int64), np.array(slots, np.int64)
 
     def item_id(self, code: int, candidates: list[Id] | None) -> Id:

@@ -521,12 +521,18 @@ def read_segments(disk: Disk) -> Iterator[SegmentView]:
                 end, message = "corrupt", f"{message}, although {reason}"
             else:
                 end, message = "torn", f"{message} ({segment.torn_bytes} bytes)"
+        if segment.batches:
+            incarnation = segment.batches[-1].incarnation
+        elif header:
+            incarnation = header.incarnation
+        else:
+            incarnation = 0
         yield SegmentView(
             name=name,
             number=number,
             archived=kind == "archive",
             identity=header.identity if header else None,
-            incarnation=segment.batches[-1].incarnation if segment.batches else (header.incarnation if header else 0),
+            incarnation=incarnation,
             batches=segment.batches,
             end=end,
             message=message,

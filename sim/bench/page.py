@@ -48,7 +48,12 @@ _DIFFERENCES: Final = {
 
 def shown(interval: Interval) -> str:
     """Returns a mean and half the width of its confidence interval, such as `52,100 ± 900`."""
-    digits = 0 if interval.middle >= 1000 else 1 if interval.middle >= 100 else 2
+    if interval.middle >= 1000:
+        digits = 0
+    elif interval.middle >= 100:
+        digits = 1
+    else:
+        digits = 2
     text = f"{interval.middle:,.{digits}f}"
     half = interval.high - interval.middle
     return f"{text} ± {half:,.{digits}f}" if isfinite(half) else text

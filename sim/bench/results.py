@@ -137,6 +137,12 @@ def summarise(setting: Setting, load: Load, repetition: int, seconds: float, mea
     ordered = sorted(recorder.latencies)
     late = percentile(sorted(recorder.late), 0.99) if recorder.late else 0.0
     servers = sum(usage.servers)
+    if load.failover and recorder.gap_is_open:
+        error = OUTAGE_GOES_ON
+    elif errors:
+        error = errors[0][0]
+    else:
+        error = ""
     return Run(
         system=setting.system,
         version=setting.version,
@@ -150,7 +156,7 @@ def summarise(setting: Setting, load: Load, repetition: int, seconds: float, mea
         **{name: round(percentile(ordered, share) * 1000, 4) for name, share in SHARES.items()},
         longest_gap_ms=round(recorder.longest_gap * 1000, 3),
         failed=recorder.errors.total(),
-        error=OUTAGE_GOES_ON if load.failover and recorder.gap_is_open else errors[0][0] if errors else "",
+        error=error,
         void=why_void(usage, setting.cores_per_server, late),
         client_cores=round(usage.client, 3),
         server_cores=round(servers, 3),

@@ -63,10 +63,12 @@ def rows(users: int, items: int, number: int, seed: int) -> Iterator[list[tuple[
     """Yield `number` interactions in chunks. Each user and each item occurs, if there are enough."""
     rng = random.Random(seed)
     for start in range(0, number, _CHUNK):
-        yield [
-            (row if row < users else rng.randrange(users), row if row < items else rng.randrange(items), 1)
-            for row in range(start, min(number, start + _CHUNK))
-        ]
+        chunk = []
+        for row in range(start, min(number, start + _CHUNK)):
+            user = row if row < users else rng.randrange(users)
+            item = row if row < items else rng.randrange(items)
+            chunk.append((user, item, 1))
+        yield chunk
 
 
 def measure(users: int, items: int, number: int, seconds: float, folder: Path | None, say: Callable[[str], None]) -> Size:

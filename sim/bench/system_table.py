@@ -128,8 +128,10 @@ def cells(row: Row) -> tuple[str, ...]:
         linearizable = "not across cuts"
     elif row.linearizable is False:
         linearizable = "no" if row.promises_linearizability else "no (documented)"
+    elif row.linearizable:
+        linearizable = "yes" if row.promises_linearizability else "yes, not promised"
     else:
-        linearizable = unknown if not row.linearizable else "yes" if row.promises_linearizability else "yes, not promised"
+        linearizable = unknown
     outage = "one node" if row.nodes == 1 else unknown
     if row.write_outage_ms is not None:
         outage = f"{row.write_outage_ms / 1000:.2f} s{'' if row.outage_ended else ' or more'}"

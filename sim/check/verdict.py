@@ -302,7 +302,8 @@ def _sentence_of_result(verdict: RunVerdict) -> str:
         f"Byzantine node {member['node']} lied {sum(member['lies'].values()):,} times ({member['strategy']})"
         for member in verdict.get("liars", ())
     ]
-    happened = f"Although {' and '.join([*lies, *([power] if cuts else [])])}," if lies else f"{power.capitalize()};"
+    troubles = [*lies, power] if cuts else lies
+    happened = f"Although {' and '.join(troubles)}," if lies else f"{power.capitalize()};"
     ranking = verdict.get("workload", "ranking") == "ranking"
     what, how = ("rank requests", "by a live model") if ranking else ("reads", "within half a second")
     return (
@@ -318,7 +319,8 @@ def _sentence_of_faults(verdict: RunVerdict) -> str:
     for unit in ("messages", "packets", "bytes"):
         dropped = sum(fault["counts"].get(f"dropped_{unit}", 0) for fault in faults)
         lost = f" ({dropped:,} {unit} never arrived)" if dropped else lost
-    power = f", the power went out {cuts} time{'s' if cuts != 1 else ''}" if cuts else ""
+    times = "time" if cuts == 1 else "times"
+    power = f", the power went out {cuts} {times}" if cuts else ""
     answered = sum(verdict["availability"]["by_node"].values())
     return (
         f"{len(faults)} fault{'s' if len(faults) != 1 else ''} took effect{lost}{power}; all "

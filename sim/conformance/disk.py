@@ -162,7 +162,12 @@ def test_a_power_cut_may_keep_drop_shorten_or_tear_unsynced_bytes(powered: Calla
             tail = tail.rstrip(b"\0")  # the new length may be durable while the bytes are not
             assert tail == b"u" * len(tail)
             assert loss.dropped_bytes == 10000 - len(tail)
-            seen.add("dropped" if not tail else "prefix" if (len(tail) + 100) % 512 else "prefix of whole sectors")
+            if not tail:
+                seen.add("dropped")
+            elif (len(tail) + 100) % 512:
+                seen.add("prefix")
+            else:
+                seen.add("prefix of whole sectors")
         one.disk.close()
     assert seen == {"kept", "torn", "garbage", "prefix", "prefix of whole sectors", "dropped"}
 

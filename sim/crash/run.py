@@ -136,7 +136,11 @@ class CrashResult:
 
     @property
     def exit_code(self) -> int:
-        return 1 if self.failures else 2 if self.void_reasons else 0
+        if self.failures:
+            return 1
+        if self.void_reasons:
+            return 2
+        return 0
 
     def as_json(self) -> str:
         kinds = Counter(failure.kind for failure in self.failures)

@@ -42,7 +42,14 @@ def surroundings(run: RecordedRun, log: Log, cut: NumberedCut) -> list[str]:
     for place in places:
         entry = log.entries[place]
         size, kept = entry.end - entry.start, survived.get(place, 0)
-        fate = "" if not flushed <= place < count else "kept" if kept == size else "TORN" if kept else "LOST"
+        if not flushed <= place < count:
+            fate = ""
+        elif kept == size:
+            fate = "kept"
+        elif kept:
+            fate = "TORN"
+        else:
+            fate = "LOST"
         name, at = _file(run, entry)
         events.append(_Event(entry.end, "flush") if entry.is_flush else _Event(entry.end, "write", name, fate, size, at))
     since = log.entries[places.start - 1].end if places.start else 0

@@ -139,7 +139,12 @@ def _title(run: Path) -> str:
     """Return the scenario and the result of a run, or the folder's name if they are not known."""
     try:
         verdict = read_json(run / "verdict.json")
-        result = "passed" if verdict["passed"] else "void" if verdict["void"] else "failed"
+        if verdict["passed"]:
+            result = "passed"
+        elif verdict["void"]:
+            result = "void"
+        else:
+            result = "failed"
         return f"{verdict['scenario']}, seed {verdict['seed']}: {result}"
     except (OSError, ValueError, KeyError, TypeError):
         return run.resolve().name

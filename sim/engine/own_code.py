@@ -72,7 +72,9 @@ def _find(name: str) -> ModuleSpec | None:
 
 def _is_library(name: str) -> bool:
     spec = _find(name)
-    places = [] if spec is None else [spec.origin] if spec.origin else list(spec.submodule_search_locations or ())
+    if spec is None:
+        return True
+    places = [spec.origin] if spec.origin else list(spec.submodule_search_locations or ())
     return all({"site-packages", "dist-packages"} & set(Path(place).parts) for place in places)
 
 

@@ -71,9 +71,9 @@ def processes(jobs: int, begin: Callable[[], None] = nothing, method: str = "", 
     started; afterwards, give `spawn`."""
     can_fork = "fork" in multiprocessing.get_all_start_methods()
     # Only a forked process inherits the import hook of a mutant.
-    context: Any = multiprocessing.get_context(
-        method if method and not native.sources_changed() else "fork" if can_fork else "spawn"
-    )
+    if not method or native.sources_changed():
+        method = "fork" if can_fork else "spawn"
+    context: Any = multiprocessing.get_context(method)
     stop, others = context.Event(), set(multiprocessing.active_children())
     executor = ProcessPoolExecutor(jobs, context, _begin, (stop, native.active(), pickle.dumps(begin)))
     kill = not graceful

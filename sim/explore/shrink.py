@@ -52,7 +52,9 @@ def signature(result: RunResult) -> Signature:
     if result.outcome == CRASH:
         kind = re.search(r"\b\w*(?:Error|Exception|Interrupt|Iteration|Exit)\b", result.text)
         place = re.search(r"\((\w+\.py):\d+\)\s*$", result.text)
-        named = f"{kind.group() if kind else result.text[:40]} {place.group(1) if place else ''}"
+        what = kind.group() if kind else result.text[:40]
+        where = place.group(1) if place else ""
+        named = f"{what} {where}"
         return CRASH, f"{result.oracle}: {named.strip()}"
     return result.outcome, result.oracle
 

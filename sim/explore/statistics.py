@@ -23,7 +23,9 @@ def wilson(hits: int, trials: int, z: float = Z95) -> tuple[float, float]:
     scale = 1 + z * z / trials
     middle = (share + z * z / (2 * trials)) / scale
     half = z / scale * sqrt(share * (1 - share) / trials + z * z / (4 * trials * trials))
-    return (0.0 if hits == 0 else max(0.0, middle - half)), (1.0 if hits == trials else min(1.0, middle + half))
+    low = 0.0 if hits == 0 else max(0.0, middle - half)
+    high = 1.0 if hits == trials else min(1.0, middle + half)
+    return low, high
 
 
 def until_first(hits: int, trials: int) -> tuple[float | None, float, float | None]:
@@ -31,4 +33,6 @@ def until_first(hits: int, trials: int) -> tuple[float | None, float, float | No
     mean is 1 over the share of hits. `low` and `high` are 1 over the ends of the Wilson interval of this share. Without a hit,
     the mean and `high` are None."""
     low, high = wilson(hits, trials)
-    return (trials / hits if hits else None), 1 / high, (1 / low if low else None)
+    mean = trials / hits if hits else None
+    most_trials = 1 / low if low else None
+    return mean, 1 / high, most_trials

@@ -12,10 +12,11 @@ PAGE: Final = Path(__file__).parents[2] / "docs/reference/faults.md"
 
 
 def _parameters(entry: Entry) -> str:
-    text = "; ".join(
-        f"{'' if rule.needed else 'optional '}`{name}`" + (f": {rule.meaning}" if rule.meaning else "")
-        for name, rule in (entry.params or {}).items()
-    )
+    described = []
+    for name, rule in (entry.params or {}).items():
+        label = f"`{name}`" if rule.needed else f"optional `{name}`"
+        described.append(f"{label}: {rule.meaning}" if rule.meaning else label)
+    text = "; ".join(described)
     return f"{text}. {entry.note}" if entry.note else text
 
 

@@ -33,7 +33,12 @@ _MAX_LINKS: Final = 40
 
 
 def _permits(found: os.stat_result, user: tuple[int, int], wanted: int) -> bool:
-    shift = 6 if found.st_uid == user[0] else 3 if found.st_gid == user[1] else 0
+    if found.st_uid == user[0]:
+        shift = 6
+    elif found.st_gid == user[1]:
+        shift = 3
+    else:
+        shift = 0
     return found.st_mode >> shift & wanted == wanted
 
 

@@ -65,7 +65,12 @@ def shape_of(nodes: int | None, domains: int | None, protocol: str) -> tuple[int
     """Returns the numbers of nodes and of power domains, with defaults for values that are not given. Raft: 5 nodes in 3 domains.
     BFT: 4 nodes with a domain each, because the loss of a domain counts as the failure of all its nodes. Clusters with fewer than
     3 nodes have a domain for each node."""
-    count = nodes if nodes is not None else 4 if protocol == BFT else 5
+    if nodes is not None:
+        count = nodes
+    elif protocol == BFT:
+        count = 4
+    else:
+        count = 5
     if domains is None:
         domains = count if protocol == BFT else min(3, count)
     return count, domains
@@ -265,7 +270,9 @@ class LocalCluster:
 
     def __repr__(self) -> str:
         where = self._given or self._temporary
-        return f"<LocalCluster in {self.folder if where else 'a temporary folder'}, {'' if self.running else 'not '}running>"
+        folder = self.folder if where else "a temporary folder"
+        state = "running" if self.running else "not running"
+        return f"<LocalCluster in {folder}, {state}>"
 
     # Starting and stopping
 

@@ -323,7 +323,11 @@ class NodeStatus(JsonResult):
             return f"{own.role} in term {own.term}, committed {own.commit_index}, applied {own.applied_index}"
         if self.phase is Phase.EXITED and self.last_exit is not None:
             return ended(self.last_exit.as_json())
-        return "no power" if self.power == "dark" else f"{self.phase}, but {self.error}" if self.error else str(self.phase)
+        if self.power == "dark":
+            return "no power"
+        if self.error:
+            return f"{self.phase}, but {self.error}"
+        return str(self.phase)
 
 
 @dataclass(frozen=True)

@@ -137,7 +137,10 @@ def make(advice: str = "") -> Path:
             return
         last_report = seconds
         message = f"{done} of {files} C files compiled" if done else "translating to C"
-        say(f"\r  {seconds:4.0f} s  {message}  " if terminal else f"  {seconds:4.0f} s  {message}", "" if terminal else "\n")
+        if terminal:
+            say(f"\r  {seconds:4.0f} s  {message}  ", "")
+        else:
+            say(f"  {seconds:4.0f} s  {message}", "\n")
 
     say(
         f"compiling {len(MODULES)} modules of the simulator, once for these sources: 2 to 5 minutes on two cores"

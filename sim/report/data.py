@@ -146,7 +146,10 @@ def _stretches(samples: Samples, dark: list[tuple[int, int]], end: int) -> list[
             last = found[-1]
             # A node keeps its role until it reports another one, loses power, or sends no samples for a long time.
             cut = next((begin for begin, _ in dark if last.end <= begin <= t), None)
-            last.end = cut if cut is not None else (t if t - last.end <= _LONGEST_GAP_US else last.end)
+            if cut is not None:
+                last.end = cut
+            elif t - last.end <= _LONGEST_GAP_US:
+                last.end = t
             if (last.role, last.term) == (role, term) and last.end == t:
                 continue
         found.append(Stretch(t, t, role, term))

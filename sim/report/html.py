@@ -46,10 +46,16 @@ def page(run: Run) -> str:
     )
     verdict = run.verdict
     failed = any(not check["passed"] for check in verdict["checks"])
+    if failed:
+        state = "Failed"
+    elif verdict["void"]:
+        state = "Void"
+    else:
+        state = "Passed"
     return environment.get_template("report.html.j2").render(
         run=run,
         v=verdict,
-        state="Failed" if failed else "Void" if verdict["void"] else "Passed",
+        state=state,
         sentence=sentence(verdict),
         style=Markup((_HERE / "style.css").read_text(encoding="utf-8")),
         cards=_system_cards(verdict) if "system" in verdict else _cards(verdict),

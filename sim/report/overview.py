@@ -42,7 +42,8 @@ def overview(story: Story, history: Sequence[Operation], facts: RunFacts) -> str
         left = at > WIDTH - 260
         axis.append(line(at, 4, at, top, "violation-line"))
         label = f"✕ {clean(story.violation.oracle, 60)}"
-        axis.append(text(at + (-5 if left else 5), 11, label, "violation-text", "end" if left else "start"))
+        label_x, anchor = (at - 5, "end") if left else (at + 5, "start")
+        axis.append(text(label_x, 11, label, "violation-text", anchor))
     return picture([HATCH, *parts, *axis], WIDTH, top + 26, "Overview of the run", "timeline")
 
 
@@ -64,11 +65,11 @@ def _power(story: Story, history: Sequence[Operation], facts: RunFacts, x: Scale
     for place, domain in enumerate(names):
         y = top + place * 16
         parts.append(text(8, y + 10, clean(domain, 20), "label") + rect(x.start, y, x.stop - x.start, 11, "power-on"))
-        dark = [
-            (begin, end, "power-off" if whole else "gap", f"{clean(domain)}: {'no' if whole else 'in part no'} power")
-            for name, begin, end, whole in story.power
-            if name == domain
-        ]
+        dark = []
+        for name, begin, end, whole in story.power:
+            if name == domain:
+                style, power = ("power-off", "no power") if whole else ("gap", "in part no power")
+                dark.append((begin, end, style, f"{clean(domain)}: {power}"))
         for left, right, style, title in _thin(dark, x):
             parts.append(rect(left, y, right - left, 11, style, title))
     return "".join(parts), 16.0 * len(names)
@@ -86,7 +87,8 @@ def _faults(story: Story, history: Sequence[Operation], facts: RunFacts, x: Scal
         parts.append(rect(left, y, right - left, 12, style, f"{band.text} (took effect {band.effects} times)"))
         name = f"#{band.number} {band.name}"
         fits = left < x.stop - 90
-        parts.append(text(left + 3 if fits else x.stop, y + 10, name[:40], "tick", "start" if fits else "end"))
+        label_x, anchor = (left + 3, "start") if fits else (x.stop, "end")
+        parts.append(text(label_x, y + 10, name[:40], "tick", anchor))
     if not parts:
         return "", 0
     return text(8, top + 10, "faults", "label") + "".join(parts), 16.0 * (max(rows) + 1)

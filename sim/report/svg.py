@@ -104,9 +104,15 @@ def text(x: float, y: float, content: str, classes: str = "", anchor: str = "sta
     return f'<text x="{number(x)}" y="{number(y)}"{named}{placed}>{escape.html(content)}</text>'
 
 
+def _letter_width(letter: str) -> float:
+    if letter in " .,:-fijlrt":
+        return 4.6
+    return 11.5 if letter in "mwMW" else 7.9
+
+
 def text_width(content: str) -> float:
     """Estimate the width of a text of 11 px. The reader's font is not known, so this assumes a wide one: DejaVu Sans, bold."""
-    return sum(4.6 if letter in " .,:-fijlrt" else 11.5 if letter in "mwMW" else 7.9 for letter in content)
+    return sum(_letter_width(letter) for letter in content)
 
 
 def fitting(width: float, *choices: str) -> str:

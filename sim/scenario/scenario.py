@@ -668,7 +668,12 @@ def _check_order(faults: tuple[ScenarioFault, ...], where: str) -> None:
     for place, fault in enumerate(faults, 1):
         # Groups are, for example, partitions or faults of processes. With two faults of one group at once, nobody could tell
         # which of them had an effect.
-        group = fault.kind if fault.kind in (*ON_LINKS, POISON) else "client" if fault.kind in BY_CLIENTS else "process"
+        if fault.kind in (*ON_LINKS, POISON):
+            group = fault.kind
+        elif fault.kind in BY_CLIENTS:
+            group = "client"
+        else:
+            group = "process"
         end, earlier = until.get(group, (0.0, 0))
         if fault.at_s < end:
             raise ScenarioError(

@@ -144,7 +144,11 @@ class KvWorkload:
             if self._sizes == "empty":
                 return put(key, b"")
             return put(key, token + bytes(20_000 if self._sizes == "huge" else below(rng, 60)))
-        return cas(key, None if draw < 0.85 else token, token) if draw < 0.9 else append(b"a" + key, token)
+        if draw < 0.85:
+            return cas(key, None, token)
+        if draw < 0.9:
+            return cas(key, token, token)
+        return append(b"a" + key, token)
 
     def query(self) -> bytes:
         """Returns a read of one of the keys."""

@@ -66,7 +66,12 @@ def _take(rng: Random, groups: list[list[int]], main: int, second: int, taken: s
     None if 32 attempts found none."""
     for _ in range(32):
         draw = rng.randrange(10)
-        group = groups[main if draw < 7 else second if draw < 9 else rng.randrange(len(groups))]
+        if draw < 7:
+            group = groups[main]
+        elif draw < 9:
+            group = groups[second]
+        else:
+            group = groups[rng.randrange(len(groups))]
         item = group[min(rng.randrange(len(group)), rng.randrange(len(group)), rng.randrange(len(group)))]
         if item not in taken:
             taken.add(item)

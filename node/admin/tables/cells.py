@@ -269,7 +269,8 @@ class Times:
                 f"say it with --time-format {DAY_FIRST} or --time-format {MONTH_FIRST}",
             )
         day, month = (one, two) if day_first else (two, one)
-        year += 0 if year > 99 else 1900 if year > 68 else 2000  # as POSIX does
+        if year <= 99:
+            year += 1900 if year > 68 else 2000  # as POSIX does
         if clock := _CLOCK.fullmatch(found[5] or "0:00"):
             return datetime(year, month, day, int(clock[1]), int(clock[2]), int(clock[3] or 0), tzinfo=UTC)
         return _written(f"{date(year, month, day)} {found[5]}")

@@ -52,7 +52,8 @@ class UnreadableTable(ValueError):
     """A file cannot be read as a table. `cause` says where and why; `flag` which option of `import` settles it, if any."""
 
     def __init__(self, cause: str, flag: str = "") -> None:
-        super().__init__(f"{cause}{'' if cause.endswith('?') else ';'} {flag}" if flag else cause)
+        separator = "" if cause.endswith("?") else ";"
+        super().__init__(f"{cause}{separator} {flag}" if flag else cause)
         self.cause = cause
         self.flag = flag
 

@@ -48,7 +48,11 @@ def table(required: Mapping[str, Any], optional: Mapping[str, Any] | None = None
 def array(items: Schema, least: int = 0, most: int | None = None) -> Schema:
     """Returns the schema of a list of `items` with at least `least` and at most `most` elements (None: any number)."""
     schema: Schema = {"type": "array", "items": items}
-    return schema | ({"minItems": least} if least else {}) | ({} if most is None else {"maxItems": most})
+    if least:
+        schema["minItems"] = least
+    if most is not None:
+        schema["maxItems"] = most
+    return schema
 
 
 def nullable(schema: Schema) -> Schema:

@@ -176,7 +176,11 @@ CONSISTENCY: Final = {
 def integer_schema(low: int, high: int, default: int | None = None, description: str = "") -> dict[str, Any]:
     """Returns the JSON schema of an integer from `low` to `high`."""
     schema: dict[str, Any] = {"type": "integer", "minimum": low, "maximum": high}
-    return schema | ({} if default is None else {"default": default}) | ({"description": description} if description else {})
+    if default is not None:
+        schema["default"] = default
+    if description:
+        schema["description"] = description
+    return schema
 
 
 # The next three functions make the fields of `RankParameters`. Their return type is Any, like that of `dataclasses.field`.

@@ -162,7 +162,9 @@ def _unpack(data: bytes, datatype: str, most: int, where: str) -> list[Any]:
         if len(data) > size * most:
             raise bad_request(too_many)
         numbers = struct.unpack(f"<{len(data) // size}{_FORMATS[datatype]}", data)
-        return list(numbers) if datatype in INTEGERS else [int(number) if number.is_integer() else number for number in numbers]
+        if datatype in INTEGERS:
+            return list(numbers)
+        return [int(number) if number.is_integer() else number for number in numbers]
     texts: list[str] = []
     place = 0
     while place < len(data):

@@ -53,7 +53,11 @@ class Reproduction:
     @property
     def verdict(self) -> str:
         """`yes` if the result is reproduced; otherwise `explained`, or `NO` without an explanation."""
-        return "yes" if self.within else "explained" if self.reason else "NO"
+        if self.within:
+            return "yes"
+        if self.reason:
+            return "explained"
+        return "NO"
 
     def as_json(self) -> dict[str, Any]:
         high = self.tolerance.high

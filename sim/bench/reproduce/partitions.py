@@ -148,13 +148,19 @@ class Experiment:
         return max(later - earlier for earlier, later in pairwise(times)) / 1e6
 
 
+def _variant(case: Case) -> str:
+    if case.lending:
+        return "with lent entries"
+    return "with pre-votes" if case.pre_votes else "without pre-votes"
+
+
 def reproduce(seed: int, cases: Sequence[Case] = PUBLISHED) -> list[Reproduction]:
     """Returns the downtime in each case, in seconds, beside what is published."""
     return [
         Reproduction(
             experiment=NAME,
             setting=f"{case.name}, {case.seconds} s",
-            variant="with lent entries" if case.lending else "with pre-votes" if case.pre_votes else "without pre-votes",
+            variant=_variant(case),
             published=case.published,
             ours=Experiment(case, seed).downtime_s(),
             tolerance=case.downtime_s,

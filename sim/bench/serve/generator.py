@@ -75,7 +75,12 @@ class Stream:
             return False
         data = connection.received = connection.received + more
         if is_whole(data):
-            error = f"status {data[9:12].decode()}" if data[9:12] != b"200" else "" if self._mark in data else DEGRADED
+            if data[9:12] != b"200":
+                error = f"status {data[9:12].decode()}"
+            elif self._mark in data:
+                error = ""
+            else:
+                error = DEGRADED
             self._finish(connection.intended, error)
             connection.intended, connection.received = None, b""
             self.idle.append(connection)

@@ -253,7 +253,11 @@ class _Reader:
         if kind == "invalid":
             raise EdnError(self.line(), "the text ends after a backslash" if found == "\\" else "a string has no closing quote")
         try:
-            return _atom(found) if kind == "atom" else _string(found) if kind == "string" else _character(found)
+            if kind == "atom":
+                return _atom(found)
+            if kind == "string":
+                return _string(found)
+            return _character(found)
         except (ValueError, OverflowError) as error:
             return Unreadable(self.line(), str(error))
 

@@ -157,7 +157,8 @@ def _add_times(loaded: LoadedHistory, events: list[Event], required: bool) -> No
         where = f"{loaded.source}:{event.line}"
         if event.time is None and required:
             raise FormatError(f"{where}: this event has no time, which --order time needs")
-        time = (times[-1] if times else float("-inf")) if event.time is None else stated
+        previous = times[-1] if times else float("-inf")
+        time = previous if event.time is None else stated
         if time is None:
             raise FormatError(
                 f"{where}: the time {event.time!r:.60} is neither a number nor an unambiguous date, so it cannot be compared "

@@ -52,7 +52,12 @@ def read_log(text: str, source: str) -> tuple[list[Event], int]:
     """Whether history.txt may have a line without an event here: at its top, and where the message of an error goes on."""
     for number, line, last in _lines(text, source):
         logger = None if bare else _LOGGER.search(line)
-        rest = line.strip() if bare else line[logger.end() :].strip() if logger else ""
+        if bare:
+            rest = line.strip()
+        elif logger:
+            rest = line[logger.end() :].strip()
+        else:
+            rest = ""
         where = f"{source}:{number}"
         event = _EVENT.match(rest)
         name, kind, f, written = event.groups() if event is not None else (None, "", "", None)

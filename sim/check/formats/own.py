@@ -27,7 +27,9 @@ def convert(operations: Iterable[Operation]) -> list[Op]:
     """
     made: list[Op] = []
     for number, operation in enumerate(operations, 1):
-        op = _write(operation) if operation.op == "write" else _query(operation) if operation.op == "query" else None
+        if operation.op not in ("write", "query"):
+            continue
+        op = _write(operation) if operation.op == "write" else _query(operation)
         if op is not None:
             op.line = number
             made.append(op)

@@ -248,7 +248,12 @@ def _seen_until(ops: Sequence[Op], considered: Sequence[int], positions: dict[in
     last = -1
     for number in considered:
         op = ops[number]
-        looked = op.value if op.kind == READ else op.expected if op.kind == CAS else None
+        if op.kind == READ:
+            looked = op.value
+        elif op.kind == CAS:
+            looked = op.expected
+        else:
+            looked = None
         if looked is not None and positions[number][1] > last and text in looked:
             last = positions[number][1]
     return last

@@ -91,7 +91,12 @@ def write_outages(
         raise ValueError("cuts must come in the order of time")
     invoked = np.sort(np.array([o.invoke for o in operations if o.op == "write"], dtype=np.int64))
     acks = acknowledgements(operations)
-    end = end_us if end_us is not None else (int(invoked[-1]) if len(invoked) else 0)
+    if end_us is not None:
+        end = end_us
+    elif len(invoked):
+        end = int(invoked[-1])
+    else:
+        end = 0
     outages = []
     for number, cut in enumerate(cuts_us):
         until = cuts_us[number + 1] if number + 1 < len(cuts_us) else max(end, cut)

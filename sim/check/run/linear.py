@@ -137,10 +137,16 @@ def _column(operations: Sequence[Operation], name: str) -> NDArray[np.int64]:
     return np.fromiter(map(attrgetter(name), operations), dtype=np.int64, count=len(operations))
 
 
+def _place(operation: Operation, missing: int) -> int:
+    if operation.op == "query":
+        return PLACES - 1
+    return missing if operation.place is None else operation.place
+
+
 def _places(operations: Sequence[Operation], missing: int) -> NDArray[np.int64]:
     """Return the place of each operation within its entry. A query comes after all commands of the entry. `missing`: the place
     of an open whose reply did not name it."""
-    places = (PLACES - 1 if o.op == "query" else missing if o.place is None else o.place for o in operations)
+    places = (_place(operation, missing) for operation in operations)
     return np.fromiter(places, dtype=np.int64, count=len(operations))
 
 

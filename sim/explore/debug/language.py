@@ -193,9 +193,9 @@ def condition(words: list[str], names: Names) -> Condition:
         node, what, relation, number = compared.groups(default="")
         if what not in FIELDS:
             raise CommandError(f"nodes have no number {shown(what)}; {suggest(what, FIELDS)}")
-        return FieldCondition(
-            what, "==" if relation == "=" else relation, int(number), _maybe_node([node] if node else [], names)
-        )
+        if relation == "=":
+            relation = "=="
+        return FieldCondition(what, relation, int(number), _maybe_node([node] if node else [], names))
     kind, *rest = words
     if kind not in (LEADER, *KINDS):
         raise CommandError(f"no condition {shown(kind)}; {suggest(kind, (*KINDS, LEADER, *FIELDS), '`help until` lists them')}")

@@ -194,7 +194,12 @@ class EntryLog:
         for name, host in self._run.world.hosts.items():
             stored = self._logs[name].get(index)
             last = host.replica.core.observe().last_index if host.replica is not None else 0
-            known = str(stored).partition(": ")[2] if stored else "it has an entry" if last >= index else "no entry"
+            if stored:
+                known = str(stored).partition(": ")[2]
+            elif last >= index:
+                known = "it has an entry"
+            else:
+                known = "no entry"
             found[name] = known if host.replica is not None else f"does not run; had: {known}"
         return found
 

@@ -435,7 +435,12 @@ class ForgeTimeouts(Strategy):
                 return
             self._timeouts[message.round, sender] = high, message.signature
             trim(self._timeouts, _KEPT)
-        encoded = message.high_tc if kind is Certificates else message.tc if kind in (Proposal, Timeout) else b""
+        if kind is Certificates:
+            encoded = message.high_tc
+        elif kind in (Proposal, Timeout):
+            encoded = message.tc
+        else:
+            encoded = b""
         if encoded and encoded not in self._tcs:
             try:
                 self._tcs[encoded] = decode_tc(encoded)

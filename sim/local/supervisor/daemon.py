@@ -435,7 +435,12 @@ def main() -> None:
     except Exception as error:
         failure = first(error)
         reason = str(failure)
-        code = failure.code if isinstance(failure, ClusterError) else USAGE if isinstance(failure, LinksError) else FAILED
+        if isinstance(failure, ClusterError):
+            code = failure.code
+        elif isinstance(failure, LinksError):
+            code = USAGE
+        else:
+            code = FAILED
         if not isinstance(failure, ClusterError | LinksError | OSError):
             reason = f"the supervisor failed with {type(failure).__name__}: {failure}"
             with contextlib.suppress(OSError):

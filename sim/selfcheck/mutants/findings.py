@@ -95,7 +95,13 @@ class Finding:
         by a test` if a unit test fails, and else `not caught`."""
         if self.caught:
             return CAUGHT
-        return CRASHES if self.crashes else HANGS if self.hangs else TESTED if self.test else NOT_CAUGHT
+        if self.crashes:
+            return CRASHES
+        if self.hangs:
+            return HANGS
+        if self.test:
+            return TESTED
+        return NOT_CAUGHT
 
     @property
     def found(self) -> bool:

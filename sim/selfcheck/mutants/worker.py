@@ -367,7 +367,8 @@ def _search(name: str, seconds: float) -> Row:
     from sim.explore.exhaust.search import Search
 
     found = Search(SCOPES[name]).run(seconds)
-    row = _row("violation" if found.violation else "ok", f"exhaust {name}" if found.violation else "", found.violation)
+    outcome, oracle = ("violation", f"exhaust {name}") if found.violation else ("ok", "")
+    row = _row(outcome, oracle, found.violation)
     row["details"] = {"states": found.states}
     return row
 

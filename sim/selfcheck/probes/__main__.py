@@ -43,7 +43,13 @@ def main() -> None:
         print(json.dumps({"objection": objection, "error": error}))
     else:
         print(f"the probe could not run: {error}" if error else objection or "no problem found")
-    sys.exit(COULD_NOT_RUN if error else PROBLEM if objection else NO_PROBLEM)
+    if error:
+        exit_code = COULD_NOT_RUN
+    elif objection:
+        exit_code = PROBLEM
+    else:
+        exit_code = NO_PROBLEM
+    sys.exit(exit_code)
 
 
 if __name__ == "__main__":

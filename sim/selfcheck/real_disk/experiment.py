@@ -130,7 +130,11 @@ class Experiment:
         self._lives += 1
         disks: dict[str, ObservedDisk] = {}
         # If nothing is recorded, nobody cuts the power again, and syncs would only take time.
-        without = (Sync, SyncDirectory) if not steps else () if self._syncs else (Sync,)
+        without: tuple[type, ...] = ()
+        if not steps:
+            without = (Sync, SyncDirectory)
+        elif not self._syncs:
+            without = (Sync,)
         with device.mounted(record=steps > 0), contextlib.ExitStack() as stack:
             found: dict[str, Files] = {name: _files(device.folder / name) for name in (NODE, RANDOM)}
             if cut is not None:

@@ -249,7 +249,11 @@ class ExpectedFiles:
             return Loss.END_GONE_IN_SECTOR
         if lost:
             return Loss.END_GONE
-        return Loss.GONE if "zeros" not in states else Loss.RESERVED if file.durable >= len(file.data) else Loss.ZEROS
+        if "zeros" not in states:
+            return Loss.GONE
+        if file.durable >= len(file.data):
+            return Loss.RESERVED
+        return Loss.ZEROS
 
     def _sector(self, file: File, found: bytes, start: int) -> str:
         """Returns a word for what the file contains from `start` to the end of this sector:
@@ -271,7 +275,11 @@ class ExpectedFiles:
 
         new, got = sector(file.data), sector(found)
         if got == new:
-            return "kept" if new else "cleared" if any(map(sector, self._of(file).versions)) else ""
+            if new:
+                return "kept"
+            if any(map(sector, self._of(file).versions)):
+                return "cleared"
+            return ""
         if not got:
             return "zeros" if start < len(found) else "gone"
         if new.startswith(got):

@@ -332,11 +332,12 @@ def _response_parameters(backend: Backend, rows: list[tuple[Answer, Ranking]]) -
     # A fallback row (popularity or static) counts as a lower tier than a stale row from the model.
     sources = [ranking.source for _, ranking in rows]
     source = max(sources, key=(MODEL, queries.POPULARITY, queries.STATIC).index)
+    node_tier = "stale" if stale else "fresh"
     parameters: dict[str, Any] = {
         "applied_index": oldest.index,
         "chain": oldest.chain.hex(),
-        "tier": ("stale" if stale else "fresh") if source == MODEL else source,
-        "node_tier": "stale" if stale else "fresh",
+        "tier": node_tier if source == MODEL else source,
+        "node_tier": node_tier,
         "source": source,
         "node": backend.node,
         "domain": backend.domain,
