@@ -486,7 +486,7 @@ class HttpServer:
         if identity.role != "client":
             return (
                 f"this is the certificate of a {identity.role}; HTTP needs one of a client "
-                "(ridethrough cluster certificates client)"
+                "(see clients/ in the cluster's folder)"
             )
         return ""
 

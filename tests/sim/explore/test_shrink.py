@@ -145,7 +145,7 @@ def test_a_real_run_is_shrunk_to_one_fault_and_compared_with_the_nearest_passing
     request = Request(Options(nodes=3, clients=2, kinds=("kill", "loss", "delay"), oracles=("picky_oracle:NobodyDies",)))
     plan = next(plan for plan in map(request.plan, range(50)) if {f.kind for f in plan.schedule} == {"kill", "loss", "delay"})
     assert play(request, plan)[0].outcome == VIOLATION
-    found = Shrinker(request, 4).shrink(plan)
+    found = Shrinker(request, 600).shrink(plan)
     assert (found.result.outcome, found.result.oracle) == (VIOLATION, "nobody dies")
     assert [fault.kind for fault in found.result.plan.schedule] == ["kill"]
     assert found.result.at < found.original.at
