@@ -15,7 +15,7 @@ from __future__ import annotations
 import dataclasses
 import ipaddress
 import shutil
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from importlib import metadata
 from pathlib import Path
@@ -27,8 +27,8 @@ from node.admin.folder import (
     CONFIG,
     DEFAULT_CLIENT,
     MODEL_LIMITS,
+    PRIVATE,
     ClusterFolder,
-    all_or_nothing,
     member_tables,
     require_empty,
     with_model,
@@ -38,7 +38,7 @@ from node.io.client import file as client_file
 from node.io.client.file import CLIENT_FILE
 from node.io.config import file as config_file
 from node.io.config.config import Address, ConfigError, Member, parse_address
-from node.io.durable_file import replace
+from node.io.durable_file import exclusive, new_folder, remove_folder, replace
 from node.io.security import certificates
 from node.io.security.certificates import AUTHORITY, CERTIFICATE, KEY, CertificateError
 from node.io.security.names import is_name
@@ -72,6 +72,12 @@ class Deployment(ClusterFolder):
     """The setting `storage.hash` of all nodes."""
     ranking: Mapping[str, Any] | None = None
     """The table `ranking` of all nodes: the model with which the cluster began."""
+    unfinished: Mapping[str, Path] = dataclasses.field(default_factory=dict)
+    """A node that is being added -> the hidden folder in which its files are written."""
+
+    def node_folder(self, name: str) -> Path:
+        """Return the folder with the files of a node."""
+        return self.unfinished.get(name) or ClusterFolder.node_folder(self, name)
 
 
 class Platform(Protocol):
@@ -106,7 +112,7 @@ def create(
     names = tuple(member.id for member in members)
     warnings: list[str] = []
     try:
-        with all_or_nothing(folder) as unfinished:
+        with new_folder(folder, last="clients", mode=PRIVATE) as unfinished:
             made = Deployment(
                 unfinished, certificates.new_cluster_id(), tuple(members), machine, http_port, names, ranking=ranking
             )
@@ -125,7 +131,7 @@ def create(
 def load(folder: Path) -> Deployment | None:
     """Return the cluster on several machines whose files are in this folder, or None. Raises ClusterError if they are damaged."""
     client = folder / "clients" / OPERATOR / CLIENT_FILE
-    configs = sorted((folder / "nodes").glob(f"*/{CONFIG}"))
+    configs = sorted((folder / "nodes").glob(f"[!.]*/{CONFIG}"))
     if not client.exists() or not configs:
         return None
     try:
@@ -145,20 +151,27 @@ def load(folder: Path) -> Deployment | None:
     )
 
 
-def add_node(made: Deployment, host: str, platform: Platform, replaced: str | None = None) -> Member:
+def add_node(
+    made: Deployment, host: str, platform: Platform, replaced: str | None = None, former: Collection[str] = ()
+) -> Member:
     """Write the files of a new node on `host` (ADDRESS=DOMAIN), and add it to the files that list all nodes. Returns the node.
     Raises ClusterError.
 
     `replaced`: the member whose place the new node will take. If both have the same host, the files list only the new node from
-    now on. Otherwise, they also list the old member until `drop_node`, because it votes until then."""
+    now on. Otherwise, they also list the old member until `drop_node`, because it votes until then.
+    `former`: nodes that the files list, but that are no members. The new node may take their host."""
     [new] = read_hosts([host], made.members[0].address.port)
-    if new.address in (member.address for member in made.members if member.id != replaced):
-        raise ClusterError(f"--host {host}: that host has a node already")
+    for member in made.members:
+        if member.address == new.address and member.id != replaced and member.id not in former:
+            raise ClusterError(f"--host {host}: that host has a node already, whose files are in {made.node_folder(member.id)}")
     new = dataclasses.replace(new, id=made.unused_name())
     changed = dataclasses.replace(made, members=(*(one for one in made.members if one.address != new.address), new))
     try:
-        changed.certify_node(new.id, platform.hosts(new))
-        _complete_node(changed, new, platform)
+        # The lock: a revocation must come before the list is copied, or find the node's folder.
+        with exclusive(made.authority), new_folder(made.node_folder(new.id)) as home:
+            making = dataclasses.replace(changed, unfinished={new.id: home})
+            making.certify_node(new.id, platform.hosts(new))
+            _complete_node(making, new, platform)
         _describe(changed, platform)
     except BaseException as error:
         undo_add(made, new.id, platform)
@@ -170,8 +183,10 @@ def add_node(made: Deployment, host: str, platform: Platform, replaced: str | No
 
 def undo_add(before: Deployment, name: str, platform: Platform) -> None:
     """Undo `add_node`. `before`: the cluster as it was."""
-    shutil.rmtree(before.node_folder(name), ignore_errors=True)
     _describe(before, platform)
+    with exclusive(before.authority):
+        if before.node_folder(name).exists():
+            remove_folder(before.node_folder(name))
 
 
 def drop_node(made: Deployment, name: str, platform: Platform) -> None:
@@ -181,7 +196,7 @@ def drop_node(made: Deployment, name: str, platform: Platform) -> None:
 
 def distribute(folder: Path) -> None:
     """Update the copies of the authority's certificate and of the list of revoked certificates in all node and client folders."""
-    for home in [*(folder / "nodes").iterdir(), *(folder / "clients").iterdir()]:
+    for home in [*(folder / "nodes").glob("[!.]*"), *(folder / "clients").iterdir()]:
         for name in (AUTHORITY, REVOKED):
             if (home / name).exists():
                 replace(home / name, (folder / "ca" / name).read_bytes(), 0o644)
@@ -221,9 +236,10 @@ def _node_config(made: Deployment, member: Member) -> dict[str, Any]:
 def _describe(made: Deployment, platform: Platform) -> None:
     """Write or overwrite the files that list all nodes."""
     text = documents.dump({"cluster": made.cluster, "tls": _TLS, "members": member_tables(made.members)})
-    for client in _CLIENTS:
-        (made.client_folder(client) / CLIENT_FILE).write_text(text, encoding="utf-8")
     platform.add_files(made)
+    # `load` reads the operator's file, so that one comes last. Until then, the change has not happened.
+    for client in (DEFAULT_CLIENT, OPERATOR):
+        replace(made.client_folder(client) / CLIENT_FILE, text.encode())
 
 
 # Addresses

@@ -15,6 +15,7 @@ from node.admin.progress import Watch
 from node.admin.table_files import TableWriter
 from node.io.client.client import Client
 from node.io.client.types import QueryResult
+from node.io.durable_file import new_files
 from node.protocol import Consistency
 from node.ranking import queries, switching
 from node.ranking.commands import LIVE, SERVING
@@ -60,10 +61,12 @@ class Exporter:
 
     async def write(self, folder: Path, formats: Sequence[str], watch: Watch, *, exact: bool = False) -> dict[str, Any]:
         """Write the tables and `model.json`, and return the content of `model.json`. `formats`: some of `table_files.FORMATS`.
-        `watch` is called with the progress. `exact`: see `TableWriter`. Existing files are replaced. Raises OSError, TableError
-        and QueryFailed."""
-        folder.mkdir(parents=True, exist_ok=True)
-        (folder / MODEL_FILE).unlink(missing_ok=True)  # it is written last, and shows that the export is complete
+        `watch` is called with the progress. `exact`: see `TableWriter`. Existing files are replaced, but only when all new
+        ones are durable. Raises OSError, TableError and QueryFailed."""
+        with new_files(folder, last=MODEL_FILE) as unfinished:
+            return await self._write(unfinished, formats, watch, exact)
+
+    async def _write(self, folder: Path, formats: Sequence[str], watch: Watch, exact: bool) -> dict[str, Any]:
         counts: dict[str, int] = {}
         for table in TABLES:
             paths = [folder / f"{table}.{ending}" for ending in formats]

@@ -20,6 +20,7 @@ from node.admin.tables.cells import BadCell, Ids
 from node.admin.tables.readers import Format, open_table
 from node.admin.tables.source import UnreadableTable, listed
 from node.io.client.feed import Feed
+from node.io.durable_file import is_half_replaced
 from node.ranking.batches import LARGEST_FACTOR
 from node.ranking.ids import Id
 
@@ -32,6 +33,8 @@ _VECTOR: Final = ("factors", "features", "embedding", "vector")
 
 def files_in(folder: Path) -> dict[str, Path]:
     """Return table -> file for a folder that `export` has written. Raises UnreadableTable if it has no such file."""
+    if is_half_replaced(folder):
+        raise UnreadableTable(f"{folder}: an export to this folder was interrupted, so its tables may not match", "export again")
     paths = {table: folder / f"{table}.{ending}" for ending in (CSV, PARQUET) for table in (USERS, ITEMS)
              if (folder / f"{table}.{ending}").is_file()}  # fmt: skip
     if not paths:

@@ -25,9 +25,11 @@ from node.io.config import file as config_file
 from node.io.config.config import RAFT, ConfigError, Member
 from node.io.disk.durability_marks import overwrite
 from node.io.disk.file_disk import FileDisk
+from node.io.durable_file import is_vacant, replace
 from node.io.security import certificates, keys
 from node.io.security.certificates import LONGEST_DAYS
 from node.io.security.names import ClusterId
+from node.io.security.revocation import REVOKED, read_revoked
 from node.ranking.settings import MODEL
 from node.ranking.switching import MODEL_KEY, first_command
 from node.storage.journal import Journal
@@ -38,6 +40,8 @@ CONFIG: Final = "config.toml"
 SIGNING_KEY: Final = "signing.pem"
 BATTERY: Final = "on-battery"
 """This file exists in a node's folder while the node runs on battery."""
+PRIVATE: Final = 0o700
+"""Permissions of a cluster's folder."""
 LOOPBACK: Final = ("127.0.0.1", "localhost")
 
 
@@ -63,9 +67,11 @@ class ClusterFolder:
         return self.folder / "clients" / name
 
     def unused_name(self, members: Iterable[str] = ()) -> str:
-        """Return a name that no node has had, by the nodes' folders and the present `members`. A node without data must not act
-        under a name that has voted before."""
-        known = [*(path.name for path in (self.folder / "nodes").iterdir()), *members]
+        """Return a name that no node has had, by the nodes' folders, the revocations and the present `members`. A node without
+        data must not act under a name that has voted before."""
+        revoked, _ = read_revoked(self.authority / REVOKED)
+        removed = [owner.removeprefix("node/") for owner in revoked if owner.startswith("node/")]
+        known = [*node_names(self.folder), *removed, *members]
         return f"n{max(int(name[1:]) for name in known if name[1:].isdigit()) + 1}"
 
     def create_certificates(self, nodes: Mapping[str, Sequence[str]], clients: Sequence[str]) -> None:
@@ -93,11 +99,15 @@ class ClusterFolder:
         key.save(self.node_folder(name) / SIGNING_KEY)
         return key.public.hex()
 
-    def create_journal(self, name: str, reserve_bytes: int, durability_record: Path | None = None) -> None:
+    def create_journal(
+        self, name: str, reserve_bytes: int, durability_record: Path | None = None, home: Path | None = None
+    ) -> None:
         """Write the first file of a node's journal. A node without this file does not start: its data may have been wiped.
-        `durability_record`: the folder that records which data is durable, if there is one. Raises ClusterError."""
+        `durability_record`: the folder that records which data is durable, if there is one. `home`: where the node's folder is
+        being made, if not in its final place. Raises ClusterError."""
+        home = home or self.node_folder(name)
         try:
-            with contextlib.closing(FileDisk(self.node_folder(name) / "data", durability_record)) as disk:
+            with contextlib.closing(FileDisk(home / "data", durability_record)) as disk:
                 reserve = disk.journal_reserve(reserve_bytes)
                 disk.perform(Journal.create_ops(Identity(self.cluster, name), reserve, secrets.randbits(32)))
         except DiskError as error:
@@ -106,16 +116,21 @@ class ClusterFolder:
     def write_config(self, name: str, values: Mapping[str, Any]) -> list[str]:
         """Write a node's config.toml, and return the warnings about it. Raises ClusterError if the node would reject it."""
         path = self.node_folder(name) / CONFIG
-        write_text(path, documents.dump(values))
+        replace(path, documents.dump(values).encode())
         try:
             return config_file.load(path)[1]
         except ConfigError as error:
             raise ClusterError("; ".join(error.problems)) from None
 
 
+def node_names(folder: Path) -> list[str]:
+    """Return the nodes that have a folder in a cluster's folder, also former members. A hidden one is unfinished."""
+    return sorted(path.name for path in (folder / "nodes").glob("[!.]*"))
+
+
 def require_empty(folder: Path) -> None:
     """Raises ClusterError if there is a file or a folder with contents."""
-    if folder.exists() and (not folder.is_dir() or any(folder.iterdir())):
+    if not is_vacant(folder):
         raise ClusterError(f"{folder}: not an empty folder; give another one, or empty it first")
 
 
@@ -171,7 +186,8 @@ def with_model(settings: Mapping[str, Mapping[str, Any]], machine: str, protocol
 
 
 def write_text(path: Path, text: str) -> None:
-    """Replace a file atomically: a reader sees either the old or the new text.
+    """Replace a file atomically: a reader sees either the old or the new text. It is not durable, so this is for the state of
+    running processes.
 
     Reuses the disk space that `withdraw` has kept, so that it also works on a full disk.
     """

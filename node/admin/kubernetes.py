@@ -21,6 +21,7 @@ from node.admin.folder import CONFIG
 from node.io.config.config import Address, Member
 from node.io.durable_file import replace
 from node.io.security.certificates import CERTIFICATE, KEY
+from node.io.security.tls_files import key_of
 from node.storage.journal import segment_name
 
 NAME: Final = "ridethrough"
@@ -104,7 +105,9 @@ def write_secrets(folder: Path, nodes: Sequence[str]) -> None:
     values: dict[str, str] = {}
     for node in nodes:
         files = {name: folder / "nodes" / node / name for name in (CONFIG, *CREDENTIALS)}
-        files |= {"probe.pem": probe / CERTIFICATE, "probe-key.pem": probe / KEY}
+        # After a renewal that was killed, a key may still have its temporary name.
+        files[KEY] = key_of(files[CERTIFICATE], files[KEY])
+        files |= {"probe.pem": probe / CERTIFICATE, "probe-key.pem": key_of(probe / CERTIFICATE, probe / KEY)}
         values |= {f"{node}.{name}": files[name].read_text(encoding="utf-8") for name in _NODE_FILES}
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": f"{NAME}-nodes"}, "stringData": values}
     replace(folder / SECRETS, json.dumps(secret, indent=1).encode(), 0o600)

@@ -9,6 +9,7 @@ from typing import Any, Final
 from node.admin.deployment import README, Deployment, copy_program, fill
 from node.admin.folder import BATTERY
 from node.io.config.config import Member
+from node.io.durable_file import replace
 
 UNIT: Final = "ridethrough.service"
 PROGRAM: Final = "/opt/ridethrough"
@@ -37,7 +38,7 @@ class Systemd:
 
     def add_files(self, deployment: Deployment) -> None:
         """Write a README.txt for the operator."""
-        (deployment.folder / README).write_text(_readme(deployment), encoding="utf-8")
+        replace(deployment.folder / README, _readme(deployment).encode())
 
 
 def copy_command(member: Member) -> str:

@@ -11,6 +11,7 @@ import errno
 import fcntl
 import os
 import shutil
+import stat
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -21,24 +22,19 @@ UNFINISHED: Final = ".unfinished"
 """Suffix of the hidden folder that `new_folder` fills."""
 _INSIDE: Final = ".ridethrough" + UNFINISHED
 """Name of that folder if it lies inside the target."""
+_REPLACEMENTS: Final = ".ridethrough-files" + UNFINISHED
+"""Name of the folder that `new_files` fills inside its target."""
 _MOVES: Final = ".moves"
-"""A file in `_INSIDE` with the names that are being moved from there to the target, in their order."""
+"""A file in one of these two folders, with the names that are being moved from there to the target, in their order."""
 
 
 def write_new(path: Path, data: bytes, mode: int) -> None:
-    """Create a file with the permissions `mode`, and make it durable. Raises FileExistsError if the file exists, or another
-    OSError. Then it leaves no new file behind."""
-    # O_EXCL: if two processes create the file at the same time, one of them fails. The mode is set before any data is written.
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(data)
-            file.flush()
-            os.fsync(descriptor)
-        sync_folder(path.parent)
-    except OSError:
-        remove(path)
-        raise
+    """Create a file with the permissions `mode`, completely or not at all. Raises FileExistsError if the file exists, or another
+    OSError."""
+    with exclusive(path.parent):
+        if os.path.lexists(path):
+            raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(path))
+        replace(path, data, mode)
 
 
 def remove(path: Path) -> None:
@@ -47,22 +43,51 @@ def remove(path: Path) -> None:
         path.unlink()
 
 
-def replace(path: Path, data: bytes, mode: int, owner_of: Path | None = None) -> None:
-    """Create a file, or replace it atomically and durably.
+def replace(path: Path, data: bytes, mode: int = 0o666, owner_of: Path | None = None) -> None:
+    """Create a file, or replace it atomically and durably. Processes that may write the same file must take turns (`exclusive`).
 
     If this process runs as root, the new file gets the owner of the old file, or of the file `owner_of`. So a node that runs as
     another user can still read it. Raises OSError."""
+    move(prepare(path, data, mode, owner_of), path)
+
+
+def prepare(path: Path, data: bytes, mode: int = 0o666, owner_of: Path | None = None) -> Path:
+    """The first half of `replace`: write and sync the new file beside `path`. Returns its path, for `move`. Raises OSError."""
     fresh = path.with_name(path.name + NEW)
     fresh.unlink(missing_ok=True)
-    write_new(fresh, data, mode)
     owned_file = owner_of or path
-    if os.geteuid() == 0 and owned_file.exists():
-        os.chown(fresh, owned_file.stat().st_uid, owned_file.stat().st_gid)
-    move(fresh, path)
+    # The mode is set before any data is written, which may be a key.
+    descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            if os.geteuid() == 0 and owned_file.exists():
+                os.fchown(descriptor, owned_file.stat().st_uid, owned_file.stat().st_gid)
+            file.write(data)
+            file.flush()
+            os.fsync(descriptor)
+    except OSError:
+        remove(fresh)
+        raise
+    return fresh
+
+
+@contextlib.contextmanager
+def exclusive(folder: Path) -> Iterator[None]:
+    """Wait until no other process or thread is in such a block for this folder, and keep them out. The lock ends with its
+    process. Blocks for the same folder must not be nested. Raises OSError."""
+    if folder.name.endswith(UNFINISHED):  # the caller's `new_folder` holds the lock already
+        yield
+        return
+    descriptor = os.open(folder, os.O_RDONLY)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
 
 
 def move(source: Path, target: Path) -> None:
-    """Rename a file within its folder, and make the new name durable. Raises OSError."""
+    """Rename a file or folder within its parent, and make the new name durable. Raises OSError."""
     os.replace(source, target)
     sync_folder(target.parent)
 
@@ -114,7 +139,7 @@ def new_folder(target: Path, *, last: str | None = None, mode: int = 0o777) -> I
     """Provide a hidden folder to fill. At the end of the `with` block it becomes `target`, durably. After an exception or a kill,
     `target` is as it was, and the next call removes the remains. The hidden folder's path must not be written into a file.
 
-    `target` must be vacant (`is_vacant`). If it is a link, the link stays. `mode`: the permissions if it does not exist yet.
+    `target` must be vacant (`is_vacant`). If it is a link, the link stays. `mode` limits its permissions.
 
     Some folders cannot be replaced, such as a mount point or the current folder. Their new content is moved in name by name, and
     `last` only when the others are durable. So name the file or folder without which readers refuse the whole.
@@ -124,8 +149,7 @@ def new_folder(target: Path, *, last: str | None = None, mode: int = 0o777) -> I
     _require_vacant(target)
     target.parent.mkdir(parents=True, exist_ok=True)
     in_place = target.exists() and not _can_be_replaced(target)
-    # The name is cut, so that it is not too long for the file system.
-    unfinished = target / _INSIDE if in_place else target.with_name(f".{target.name[:50]}{UNFINISHED}")
+    unfinished = target / _INSIDE if in_place else _beside(target)
     for earlier in (target / _INSIDE, unfinished):
         if earlier.exists():
             with _claimed(earlier, target):
@@ -136,10 +160,12 @@ def new_folder(target: Path, *, last: str | None = None, mode: int = 0o777) -> I
             _require_vacant(target)  # another process may have finished meanwhile
             if target.exists() and not in_place:
                 shutil.copystat(target, unfinished)
+                unfinished.chmod(stat.S_IMODE(target.stat().st_mode) & (mode | stat.S_ISGID | stat.S_ISVTX))
             yield unfinished
             sync_tree(unfinished)
             if in_place:
-                _move_up(unfinished, last)
+                _list_moves(unfinished, last)
+                _move_up(unfinished)
             else:
                 os.rename(unfinished, target)
         except BaseException:
@@ -147,6 +173,19 @@ def new_folder(target: Path, *, last: str | None = None, mode: int = 0o777) -> I
                 _discard(unfinished)
             raise
     sync_path(target.parent)
+
+
+def remove_folder(folder: Path) -> None:
+    """Undo `new_folder` in one step. Raises OSError."""
+    unfinished = _beside(folder)
+    shutil.rmtree(unfinished, ignore_errors=True)
+    move(folder, unfinished)
+    shutil.rmtree(unfinished)
+
+
+def _beside(target: Path) -> Path:
+    # The name is cut, so that it is not too long for the file system.
+    return target.with_name(f".{target.name[:50]}{UNFINISHED}")
 
 
 def is_vacant(folder: Path) -> bool:
@@ -169,6 +208,7 @@ def _can_be_replaced(folder: Path) -> bool:
     status = folder.stat()
     return (
         folder != folder.parent
+        and not folder.name.endswith(UNFINISHED)  # an enclosing `new_folder` has locked it
         and not os.path.samestat(status, os.stat("."))  # the user's shell would be left in a deleted folder
         and (status.st_uid, status.st_gid) == (os.geteuid(), os.getegid())
         and os.access(folder.parent, os.W_OK)
@@ -204,14 +244,31 @@ def _claimed(unfinished: Path, target: Path) -> Iterator[None]:
         os.close(descriptor)
 
 
-def _move_up(unfinished: Path, last: str | None) -> None:
-    """Move the content of a folder to its parent, and remove the folder. The move of the last name completes the parent."""
-    target = unfinished.parent
+def _list_moves(unfinished: Path, last: str | None) -> None:
+    """Record durably what `_move_up` is to move."""
     names = sorted(os.listdir(unfinished), key=lambda name: (name == last, name))
-    replace(unfinished / _MOVES, b"\0".join(map(os.fsencode, names)), 0o644)
-    sync_folder(target)
+    sync_folder(unfinished.parent)
+    replace(unfinished / _MOVES, b"\0".join(map(os.fsencode, names)))
+
+
+def _listed_moves(unfinished: Path) -> list[str]:
+    try:
+        names = os.fsdecode((unfinished / _MOVES).read_bytes())
+    except (FileNotFoundError, NotADirectoryError):
+        return []
+    return names.split("\0") if names else []
+
+
+def _move_up(unfinished: Path) -> None:
+    """Move the listed names that are still in a folder to its parent, and remove the folder."""
+    target = unfinished.parent
+    names = [name for name in _listed_moves(unfinished) if os.path.lexists(unfinished / name)]
+    if len(names) > 1:
+        # The last name vouches for the others, so an old file of that name must go first.
+        (target / names[-1]).unlink(missing_ok=True)
+        sync_folder(target)
     for name in names:
-        os.rename(unfinished / name, target / name)
+        os.replace(unfinished / name, target / name)
         sync_folder(target)
         sync_folder(unfinished)
     shutil.rmtree(unfinished)
@@ -219,11 +276,8 @@ def _move_up(unfinished: Path, last: str | None) -> None:
 
 def _unfinished_moves(unfinished: Path) -> list[str]:
     """Return the names that `_move_up` has moved, unless it has moved all of them: then they are no remains."""
-    try:
-        names = os.fsdecode((unfinished / _MOVES).read_bytes()).split("\0")
-    except FileNotFoundError:
-        return []
-    if not os.path.lexists(unfinished / names[-1]) or os.path.lexists(unfinished.parent / names[-1]):
+    names = _listed_moves(unfinished)
+    if not names or not os.path.lexists(unfinished / names[-1]) or os.path.lexists(unfinished.parent / names[-1]):
         return []
     return [name for name in os.listdir(unfinished.parent) if name in names]
 
@@ -239,3 +293,42 @@ def _discard(unfinished: Path) -> None:
                 path.unlink()
         sync_folder(unfinished.parent)  # before the list of these names goes
     shutil.rmtree(unfinished)
+
+
+# Several files in a folder that may have others
+
+
+@contextlib.contextmanager
+def new_files(target: Path, *, last: str | None = None) -> Iterator[Path]:
+    """Provide a hidden folder to fill with files. At the end of the `with` block they replace those of the same names in
+    `target`, durably. If `target` is vacant, this is `new_folder`. Raises OSError.
+
+    No old file is touched before all new ones are durable. While they are being renamed, the file `last` is absent and
+    `is_half_replaced` is true. If a kill interrupts that, the next call finishes it first."""
+    if is_vacant(target):
+        with new_folder(target, last=last) as unfinished:
+            yield unfinished
+        return
+    target.mkdir(exist_ok=True)  # for its error, if this is a file
+    unfinished = target.resolve() / _REPLACEMENTS
+    for earlier in (unfinished.with_name(_INSIDE), unfinished):
+        if earlier.exists():
+            with _claimed(earlier, target):
+                _move_up(earlier)
+    unfinished.mkdir()
+    with _claimed(unfinished, target):
+        try:
+            yield unfinished
+            sync_tree(unfinished)
+        except BaseException:
+            shutil.rmtree(unfinished, ignore_errors=True)
+            raise
+        _list_moves(unfinished, last)
+        _move_up(unfinished)
+    sync_path(target)
+
+
+def is_half_replaced(folder: Path) -> bool:
+    """Return whether `new_files` has begun to rename files into this folder, and has not finished. Raises OSError."""
+    hidden = (folder / _INSIDE, folder / _REPLACEMENTS)
+    return any(os.path.lexists(unfinished / name) for unfinished in hidden for name in _listed_moves(unfinished))

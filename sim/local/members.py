@@ -17,6 +17,7 @@ from consensus.quorum import is_quorum, spare
 from consensus.raft.membership import LEARNER, LEAVING, OLD, VOTER, Member, Membership, read_texts
 from node.admin import deployment, kubernetes, systemd
 from node.admin.errors import FAILED, ClusterError
+from node.admin.folder import node_names
 from node.io.client import file as client_file
 from node.io.client.client import Client
 from node.io.client.types import ClientError, NodeUnavailable
@@ -127,11 +128,12 @@ def invite(folder: Path, host: str, replaced: str | None, learner: bool = False,
         raise ClusterError(f"{folder}: --host is only for clusters that `deploy` has made; without it, the new node runs here")
     with _alone(folder):
         _check_name(folder, replaced)
+        deployed = deployment.load(folder) or deployed  # another command may have changed it before we had the lock
         if replaced is not None:
             old = _check_replaceable(folder, replaced)
             learner, votes = old.stage == LEARNER, old.votes
         connection = _connected(folder)
-        node = deployment.add_node(deployed, host, systemd.Systemd(), replaced)
+        node = deployment.add_node(deployed, host, systemd.Systemd(), replaced, _no_members(deployed, host, replaced))
         new = Member(node.id, LEARNER if learner else VOTER, contact(node), votes)
         asked = trio.Event()
 
@@ -159,6 +161,22 @@ def invite(folder: Path, host: str, replaced: str | None, learner: bool = False,
     }
 
 
+def _no_members(deployed: deployment.Deployment, host: str, replaced: str | None) -> list[str]:
+    """Return the nodes that the files list on `host`, but that the leader does not know. An `invite` that was killed leaves
+    such a node. Its name is not used again, because the files do not tell whether it has ever voted."""
+    [new] = deployment.read_hosts([host], deployed.members[0].address.port)
+    listed = [one.id for one in deployed.members if one.address == new.address and one.id != replaced]
+    if not listed:
+        return []
+    try:
+        shown = show(deployed.folder)
+    except ClusterError:
+        return []
+    if shown["leader"] is None:
+        return []
+    return [name for name in listed if name not in read_texts(shown["members"]).names]
+
+
 @contextlib.contextmanager
 def _alone(folder: Path) -> Iterator[None]:
     """Make sure that no other command changes the members at the same time. Raises ClusterError."""
@@ -176,7 +194,7 @@ def _alone(folder: Path) -> Iterator[None]:
 
 def _witnesses(folder: Path) -> set[str]:
     """Return the nodes that are witnesses according to their configurations, also those that are no longer members."""
-    found = (config_file.parse(path) for path in (folder / "nodes").glob("*/config.toml"))
+    found = (config_file.parse(path) for path in (folder / "nodes").glob("[!.]*/config.toml"))
     return {config["node"] for config in found if config.get("witness")}
 
 
@@ -202,7 +220,7 @@ def _check_name(folder: Path, name: str | None) -> None:
             cluster.node(name)
     elif (folder / kubernetes.SECRETS).exists():
         raise ClusterError(f"{folder}: the members of a cluster in Kubernetes cannot change yet")
-    elif name is not None and name not in (names := sorted(path.name for path in (folder / "nodes").iterdir())):
+    elif name is not None and name not in (names := node_names(folder)):
         raise ClusterError(f"there is no node {name!r}; there are: {', '.join(names)}")
 
 

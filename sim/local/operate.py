@@ -112,6 +112,7 @@ def up(
     cannot, or if no leader serves in time, all nodes are stopped and the error says why. `warnings` also names nodes that do not
     serve in time although there is a leader.
     """
+    layout.undo_unfinished_change(folder)
     cluster = layout.load(folder)
     warnings = layout.warnings(cluster)
     if cluster.machine == "ranking" and node_command is None:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from node.admin.table_files import TableWriter, check_formats
+from node.io.durable_file import new_files
 from sim.check.history import Operation, iterate_history
 from sim.check.verdict import RunVerdict
 from sim.report.figures import RunFigures, figures_of
@@ -245,13 +246,18 @@ TABLES: Final[Mapping[str, tuple[type[Any], Callable[[_Files], Iterable[Any]]]]]
 def export(
     folder: Path, to: Path, formats: Sequence[str], say: Callable[[str], None] = lambda message: None, *, exact: bool = False
 ) -> dict[str, int]:
-    """Write all tables of a finished run to the folder `to`, which is created if necessary. Older tables there are replaced.
+    """Write all tables of a finished run to the folder `to`, which is created if necessary. Older tables there are replaced,
+    but only when all new ones are durable.
 
     `formats`: some of `table_files.FORMATS`. `say` is called with the progress. `exact`: see `TableWriter`. Returns table ->
     number of its rows. Raises RunFolderError, HistoryError, TableError or OSError."""
     check_formats(formats)
     files = _Files(folder, read_verdict(folder), read_facts(folder))
-    to.mkdir(parents=True, exist_ok=True)
+    with new_files(to) as unfinished:
+        return _write_tables(files, unfinished, formats, say, exact)
+
+
+def _write_tables(files: _Files, to: Path, formats: Sequence[str], say: Callable[[str], None], exact: bool) -> dict[str, int]:
     counts = {}
     for name, (row, read) in TABLES.items():
         say(name)
@@ -262,6 +268,8 @@ def export(
                     if table.count % REPORT_EVERY == 0:
                         say(f"{name}: {table.count:,} rows")
             except KeyError as error:
-                raise RunFolderError(f"{folder} has no {error} for the table {name}; was it made by an older version?") from None
+                raise RunFolderError(
+                    f"{files.folder} has no {error} for the table {name}; was it made by an older version?"
+                ) from None
         counts[name] = table.count
     return counts

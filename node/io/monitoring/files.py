@@ -8,6 +8,7 @@ import json
 from pathlib import Path
 from typing import Any, Final
 
+from node.io.durable_file import new_files
 from node.io.monitoring.alarms import ALARMS, UP, Alarm
 from node.io.monitoring.metrics import FSYNC_BUCKETS, PREFIX
 
@@ -156,5 +157,6 @@ def dashboard() -> dict[str, Any]:
 
 def write(folder: Path) -> None:
     """Write the rules and the dashboard to `folder`. Raises OSError."""
-    (folder / RULES).write_text(rules(), encoding="utf-8")
-    (folder / DASHBOARD).write_text(json.dumps(dashboard(), indent=1) + "\n", encoding="utf-8")
+    with new_files(folder) as unfinished:
+        (unfinished / RULES).write_text(rules(), encoding="utf-8")
+        (unfinished / DASHBOARD).write_text(json.dumps(dashboard(), indent=1) + "\n", encoding="utf-8")

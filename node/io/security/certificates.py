@@ -24,7 +24,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from node.io.durable_file import remove, write_new
+from node.io.durable_file import NEW, exclusive, move, prepare, remove, replace, sync_folder, sync_path
 from node.io.security.names import CLUSTER_FORM, NAME_FORM, is_cluster_id, is_name
 
 Role = Literal["node", "client"]
@@ -325,20 +325,41 @@ def _write(
     folder: Path, certificate_name: str, key_name: str, certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey
 ) -> IssuedCertificate:
     issued = IssuedCertificate(folder / certificate_name, folder / key_name)
-    for path in (issued.key, issued.certificate):
-        if path.exists() or path.is_symlink():
-            raise CertificateError(f"{path} exists already and is not overwritten; choose another folder or remove it")
     try:
         folder.mkdir(parents=True, exist_ok=True)
-        write_new(issued.key, pem_of(key), 0o600)
-        try:
-            write_new(issued.certificate, certificate.public_bytes(serialization.Encoding.PEM), 0o644)
-        except OSError:
-            remove(issued.key)  # it would prevent the next attempt
-            raise
+        with exclusive(folder):
+            _remove_unfinished_key(issued)
+            for path in (issued.key, issued.certificate):
+                if path.exists() or path.is_symlink():
+                    raise CertificateError(f"{path} exists already and is not overwritten; choose another folder or remove it")
+            # The certificate is written first and gets its name last. In between, it shows that the key is unfinished.
+            fresh = prepare(issued.certificate, certificate.public_bytes(serialization.Encoding.PEM), 0o644)
+            try:
+                sync_folder(folder)
+                replace(issued.key, pem_of(key), 0o600)
+                move(fresh, issued.certificate)
+            except OSError:
+                for path in (issued.certificate, issued.key, fresh):
+                    remove(path)
+                raise
+        sync_path(folder)
     except OSError as error:
         raise CertificateError(f"cannot write {error.filename or folder}: {error.strerror}") from None
     return issued
+
+
+def _remove_unfinished_key(issued: IssuedCertificate) -> None:
+    """Remove the key of a `_write` that was killed before the certificate got its name. Nobody can have used that key."""
+    if issued.certificate.exists():
+        return
+    try:
+        certificate = load_certificate(issued.certificate.with_name(issued.certificate.name + NEW))
+        key = load_key(issued.key)
+    except CertificateError:
+        return
+    if key.public_key() == certificate.public_key():
+        issued.key.unlink()
+        sync_folder(issued.key.parent)
 
 
 def pem_of(key: ec.EllipticCurvePrivateKey) -> bytes:

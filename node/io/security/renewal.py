@@ -7,6 +7,8 @@ signed remain valid.
 Only a revoked certificate gets a new key, because an attacker may have the old one. Three steps replace both files: write the new
 key to a separate file, replace the certificate, replace the key. If a power cut interrupts them, `tls_files.key_of` finds the key
 that matches the certificate.
+
+Callers that may run at the same time lock the authority's folder (`durable_file.exclusive`) before they read the revocations.
 """
 
 from __future__ import annotations
@@ -19,9 +21,10 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from node.io.durable_file import NEW, move, replace
+from node.io.durable_file import NEW, move, replace, sync_folder
 from node.io.security import certificates
 from node.io.security.certificates import AUTHORITY, AUTHORITY_DAYS, CertificateError, CertificateInfo, Identity
+from node.io.security.revocation import ISSUED_AHEAD, read_revoked, write_issued_ahead
 from node.io.security.tls_files import key_of
 
 
@@ -32,6 +35,7 @@ def renew_authority(folder: Path, cluster: str, needed_until: datetime) -> bool:
     authority = certificates.load_authority(folder, cluster, expired_too=True)
     certificate, now = authority.certificate, certificates.clock()
     if certificate.not_valid_before_utc <= now and needed_until <= certificate.not_valid_after_utc:
+        sync_folder(folder)  # a renewal that was killed may have replaced it
         return False
     fresh = certificates.sign_authority(cluster, authority.key, *certificates.validity(AUTHORITY_DAYS))
     replace(folder / AUTHORITY, fresh.public_bytes(serialization.Encoding.PEM), 0o644)
@@ -71,11 +75,29 @@ def renew(
     names += certificates.host_names(old.name, [host for host in more_hosts if host not in old.hosts])
     identity = Identity(old.kind, old.cluster, old.name)
     fresh = certificates.sign(authority, identity, names, private.public_key(), start, end)
+    if start < old.not_before:
+        _note_issued_ahead(authority_folder, identity.owner, int(old.not_before.timestamp()))
     if new_key:
         replace(key.with_name(key.name + NEW), certificates.pem_of(private), 0o600, owner_of=key)
     replace(certificate, fresh.public_bytes(serialization.Encoding.PEM), 0o644)
     _finish_key_change(certificate, key)
     return certificates.inspect(certificate)
+
+
+def issued_ahead(authority_folder: Path) -> dict[str, int]:
+    """Return `role/name` -> the latest beginning of its former certificates, in Unix seconds. A name is missing if each of its
+    certificates began after the one before. Raises CertificateError if the list is damaged."""
+    beginnings, problems = read_revoked(authority_folder / ISSUED_AHEAD)
+    if problems:
+        raise CertificateError("; ".join(problems))
+    return beginnings
+
+
+def _note_issued_ahead(authority_folder: Path, owner: str, begins: int) -> None:
+    """Record the beginning of a certificate before it is overwritten. Copies of it stay valid, and a revocation must reach it."""
+    beginnings = issued_ahead(authority_folder)
+    beginnings[owner] = max(begins, beginnings.get(owner, begins))
+    write_issued_ahead(authority_folder / ISSUED_AHEAD, beginnings)
 
 
 def _finish_key_change(certificate: Path, key: Path) -> None:

@@ -20,8 +20,12 @@ from node.io.documents import UnreadableFile, decode
 from node.io.durable_file import replace
 
 REVOKED: Final = "revoked.txt"
+ISSUED_AHEAD: Final = "issued-ahead.txt"
+"""A list of the same form in the authority's folder. It has the latest beginning of a name's former certificates, if a renewal
+has gone back in time. That happens when a clock is corrected."""
 _LINE: Final = re.compile(r"((?:node|client)/[A-Za-z0-9][A-Za-z0-9._-]{0,62})\s+(\S+)")
 _HEAD: Final = "# Every certificate of this name whose validity began at or before this time is revoked. Copy to every machine.\n"
+_AHEAD_HEAD: Final = "# A former certificate of this name began at this time. `certificates revoke` needs this to cover it.\n"
 
 
 def read_revoked(path: Path) -> tuple[dict[str, int], list[str]]:
@@ -63,5 +67,14 @@ def read_revoked(path: Path) -> tuple[dict[str, int], list[str]]:
 
 def write_revoked(path: Path, revoked: Mapping[str, int]) -> None:
     """Replace the list atomically. Raises OSError."""
-    lines = [f"{name} {datetime.fromtimestamp(until, UTC):%Y-%m-%dT%H:%M:%SZ}\n" for name, until in sorted(revoked.items())]
-    replace(path, (_HEAD + "".join(lines)).encode(), 0o644)
+    _write_list(path, _HEAD, revoked)
+
+
+def write_issued_ahead(path: Path, beginnings: Mapping[str, int]) -> None:
+    """Replace the list `ISSUED_AHEAD` atomically. `read_revoked` reads it. Raises OSError."""
+    _write_list(path, _AHEAD_HEAD, beginnings)
+
+
+def _write_list(path: Path, head: str, times: Mapping[str, int]) -> None:
+    lines = [f"{name} {datetime.fromtimestamp(time, UTC):%Y-%m-%dT%H:%M:%SZ}\n" for name, time in sorted(times.items())]
+    replace(path, (head + "".join(lines)).encode(), 0o644)

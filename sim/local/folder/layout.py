@@ -10,7 +10,9 @@
 - `events.jsonl`: power and process events of all runs
 - `drill.json`: names the drill that uses the cluster; exists while this drill runs
 
-The nodes' configurations are derived from cluster.toml. `write_configs` may be called again at any time.
+The nodes' configurations are derived from cluster.toml. `write_configs` may be called again at any time. While it runs, or
+if it was killed, there is a `cluster.toml.next`, and the other files may not match cluster.toml. `undo_unfinished_change` mends
+that.
 """
 
 from __future__ import annotations
@@ -20,7 +22,6 @@ import dataclasses
 import json
 import os
 import re
-import shutil
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -37,14 +38,13 @@ from node.admin.folder import (
     CONFIG,
     DEFAULT_CLIENT,
     LOOPBACK,
+    PRIVATE,
     SIGNING_KEY,
     ClusterFolder,
-    all_or_nothing,
     member_tables,
     require_empty,
     with_hash,
     with_model,
-    write_text,
 )
 from node.io import documents
 from node.io.client.file import CLIENT_FILE
@@ -54,6 +54,7 @@ from node.io.config import file as config_file
 from node.io.config.config import BFT, RAFT, MachineName, ProtocolName
 from node.io.disk.file_system import data_warnings
 from node.io.documents import MissingFile, read_toml
+from node.io.durable_file import exclusive, move, new_folder, remove_folder, replace
 from node.io.schema import Reader, Whole, Word, must_be, one_of, shown, text_of_form
 from node.io.security import certificates
 from node.io.security.names import Name
@@ -69,6 +70,7 @@ from sim.scenario.scenario import MAX_NODES, committee_counts, deal
 
 VERSION: Final = 1
 CLUSTER_FILE: Final = "cluster.toml"
+CHANGED_FILE: Final = "cluster.toml.next"
 RELAY, NAMESPACES = "relay", "namespaces"
 NETWORKS: Final = (RELAY, NAMESPACES)
 """Implementations of the links between nodes: the supervisor forwards bytes (`sim.local.network.relay`), or each node has its own
@@ -350,7 +352,7 @@ def create(
     tables = with_model(with_hash(settings or {}), machine, protocol)
     require_unused(folder)
     base = _choose_ports(nodes, base_port)
-    with all_or_nothing(folder) as unfinished:
+    with new_folder(folder, last=CLUSTER_FILE, mode=PRIVATE) as unfinished:
         files = ClusterFolder(unfinished, certificates.new_cluster_id())
         places, links = _assign(deal(nodes, domains), base)
         places = _with_byzantine(places, byzantine or {}, lie if protocol == BFT else None)
@@ -374,7 +376,7 @@ def create(
         )
         cluster.create_certificates({place.id: LOOPBACK for place in places}, [DEFAULT_CLIENT])
         for place in places:
-            _create_journal(cluster, place.id)
+            _create_journal(cluster, place.id, cluster.node_folder(place.id))
         write_configs(cluster)
     return load(folder)
 
@@ -404,10 +406,11 @@ def require_unused(folder: Path) -> None:
     require_empty(folder)
 
 
-def _create_journal(cluster: Cluster, node: str) -> None:
-    record = cluster.node_folder(node) / "platter"
+def _create_journal(cluster: Cluster, node: str, home: Path) -> None:
+    record = home / "platter"
     record.mkdir()
-    cluster.create_journal(node, cluster.settings.get("storage", {}).get("reserve_bytes", config.Storage().reserve_bytes), record)
+    reserve_bytes = cluster.settings.get("storage", {}).get("reserve_bytes", config.Storage().reserve_bytes)
+    cluster.create_journal(node, reserve_bytes, record, home)
 
 
 def add_node(cluster: Cluster, domain: str, witness: bool = False, votes: int = 1) -> tuple[Cluster, Place]:
@@ -432,13 +435,14 @@ def add_node(cluster: Cluster, domain: str, witness: bool = False, votes: int = 
     links += [(other.id, place.id, port) for other, port in zip(cluster.nodes, between[count:], strict=True)]
     founders = cluster.founders or tuple(other.id for other in cluster.nodes)
     changed = dataclasses.replace(cluster, nodes=(*cluster.nodes, place), links=(*cluster.links, *links), founders=founders)
+    with new_folder(cluster.node_folder(name)) as home:
+        certificates.issue_node(cluster.authority, home, cluster.cluster, name, LOOPBACK)
+        _create_journal(cluster, name, home)
     try:
-        cluster.certify_node(name)
-        _create_journal(cluster, name)
         write_configs(changed)
     except BaseException:
         write_configs(cluster)
-        shutil.rmtree(cluster.node_folder(name), ignore_errors=True)
+        remove_folder(cluster.node_folder(name))
         raise
     return load(cluster.folder), place
 
@@ -489,6 +493,22 @@ def _with_byzantine(places: tuple[Place, ...], byzantine: Mapping[str, str], lie
 
 def write_configs(cluster: Cluster) -> None:
     """Write cluster.toml, client.toml and every node's config.toml. Raises ClusterError if a node would reject its file."""
+    with exclusive(cluster.folder / "nodes"):
+        _write_configs(cluster)
+
+
+def undo_unfinished_change(folder: Path) -> None:
+    """If `write_configs` was killed, make all files match cluster.toml again. Otherwise change nothing, because a user may have
+    edited a config.toml. Raises ClusterError."""
+    unfinished = folder / CHANGED_FILE
+    if not unfinished.exists():
+        return
+    with exclusive(folder / "nodes"):
+        if unfinished.exists():  # else the command was still running
+            _write_configs(load(folder))
+
+
+def _write_configs(cluster: Cluster) -> None:
     defaults = {item.name: item.default for item in dataclasses.fields(Place)}
     top: dict[str, Any] = {
         "version": VERSION,
@@ -506,10 +526,13 @@ def write_configs(cluster: Cluster) -> None:
         ],
         "links": [{"from": one, "to": other, "port": port} for one, other, port in cluster.links],
     }
+    # The sign of an unfinished change must be durable before any file changes, and stay until all have.
+    changed = cluster.folder / CHANGED_FILE
+    replace(changed, documents.dump(top).encode())
     for place in cluster.nodes:
         cluster.write_config(place.id, _node_config(cluster, place))
     write_client_file(cluster)
-    write_text(cluster.folder / CLUSTER_FILE, documents.dump(top))
+    move(changed, cluster.folder / CLUSTER_FILE)
 
 
 def write_client_file(cluster: Cluster) -> None:
@@ -526,7 +549,7 @@ def write_client_file(cluster: Cluster) -> None:
         },
         "members": member_tables(cluster.members()),
     }
-    write_text(cluster.folder / CLIENT_FILE, documents.dump(values))
+    replace(cluster.folder / CLIENT_FILE, documents.dump(values).encode())
 
 
 def warnings(cluster: Cluster) -> list[str]:

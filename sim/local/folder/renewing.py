@@ -4,6 +4,9 @@ machines.
 
 The functions raise ClusterError, except `first_end`. The cluster may be running or stopped, and certificates may have expired:
 only files are read and written. Running nodes notice the changes.
+
+Commands take turns, by a lock on the authority's folder. Otherwise one revocation could overwrite another, and a renewal could
+sign a key again that has just been revoked.
 """
 
 from __future__ import annotations
@@ -17,7 +20,8 @@ from typing import TypedDict
 
 from node.admin import deployment, kubernetes
 from node.admin.errors import FAILED, ClusterError
-from node.admin.folder import ClusterFolder
+from node.admin.folder import ClusterFolder, node_names
+from node.io.durable_file import exclusive
 from node.io.security import certificates, renewal
 from node.io.security.certificates import AUTHORITY, BACKDATED, CERTIFICATE, KEY, LONGEST_DAYS, CertificateError
 from node.io.security.credentials import WARN_DAYS
@@ -73,7 +77,7 @@ def _load(folder: Path, *, with_removed: bool = False) -> _Cluster:
     if found is not None:
         names = tuple(member.id for member in found.members)
         if with_removed:
-            names = tuple(sorted(path.name for path in (folder / "nodes").iterdir()))
+            names = tuple(node_names(folder))
         return _Cluster(folder.resolve(), found.cluster, names, elsewhere=True)
     local = layout.load(folder)
     return _Cluster(local.folder, local.cluster, tuple(place.id for place in local.nodes), elsewhere=False)
@@ -113,13 +117,18 @@ def renew(folder: Path, names: Sequence[str] = (), namespace: str | None = None,
     """Renew the certificates of nodes and clients (default: all). Also renews the authority's if it could expire before them.
     Pods in Kubernetes get the names that they lack; for `namespace` and `domain`, see `kubernetes.dns_names`."""
     cluster = _load(folder)
+    if not (cluster.folder / kubernetes.SECRETS).exists() and (namespace is not None or domain is not None):
+        raise ClusterError(f"--namespace and --cluster-domain are for Kubernetes, but {folder} has no {kubernetes.SECRETS}")
+    with exclusive(cluster.authority):
+        return _renew(cluster, names, namespace, domain)
+
+
+def _renew(cluster: _Cluster, names: Sequence[str], namespace: str | None, domain: str | None) -> Renewal:
     holders = _holders(cluster)
     wanted = [_find(name, holders) for name in names] or list(holders)
     places = list(holders)
     authority = cluster.authority
     pods = cluster.nodes if (cluster.folder / kubernetes.SECRETS).exists() else ()
-    if not pods and (namespace is not None or domain is not None):
-        raise ClusterError(f"--namespace and --cluster-domain are for Kubernetes, but {folder} has no {kubernetes.SECRETS}")
     try:
         hosts = {
             name: kubernetes.dns_names(pod, namespace, domain, certificates.inspect(holders[name]).hosts)
@@ -145,6 +154,11 @@ def renew(folder: Path, names: Sequence[str] = (), namespace: str | None = None,
 def revoke(folder: Path, name: str) -> Revocation:
     """Revoke all certificates that a node or client has had so far."""
     cluster = _load(folder, with_removed=True)
+    with exclusive(cluster.authority):
+        return _revoke(cluster, name)
+
+
+def _revoke(cluster: _Cluster, name: str) -> Revocation:
     holders = _holders(cluster)
     holder = _find(name, holders)
     path = _revocation_list(cluster)
@@ -152,9 +166,10 @@ def revoke(folder: Path, name: str) -> Revocation:
         revoked = _revoked(cluster)
         begins, _ = certificates.life_of(holders[holder])
         # Certificates are backdated by `BACKDATED`. So all that were issued until now normally begin at `latest` or earlier. If
-        # this machine's clock was ahead when it issued the current one, that one may begin later.
+        # this machine's clock was ahead when it issued the current one or a former one, these may begin later.
         latest = (certificates.clock() - BACKDATED).timestamp()
-        revoked[holder] = max(int(latest), int(begins), revoked.get(holder, 0))
+        former = renewal.issued_ahead(cluster.authority).get(holder, 0)
+        revoked[holder] = max(int(latest), int(begins), former, revoked.get(holder, 0))
         write_revoked(path, revoked)
     except CertificateError as error:
         raise ClusterError(str(error), FAILED) from None

@@ -12,9 +12,12 @@ from typing import Any, cast
 
 import pytest
 import trio
+from kills import killed_at_each_step
 from pyarrow import parquet
 
+from node.admin import factors
 from node.admin.exporting import Exporter, NoVersion
+from node.admin.tables.source import UnreadableTable
 from node.io.client.client import Client
 from node.ranking import RankingMachine, RankingSettings, commands, queries
 
@@ -25,10 +28,10 @@ SETTINGS = RankingSettings(factors=128, window=16)
 class Cluster:
     """Stands in for a client and its cluster. After each query, the model learns something new."""
 
-    def __init__(self) -> None:
-        self.machine = RankingMachine(SETTINGS)
+    def __init__(self, settings: RankingSettings = SETTINGS, items: int = 600) -> None:
+        self.machine = RankingMachine(settings)
         self.index = 0
-        for first in range(0, 600, 200):
+        for first in range(0, items, 200):
             self.apply(commands.observe([(f"user {user % 40}", user) for user in range(first, first + 200)]))
 
     def apply(self, command: bytes) -> None:
@@ -111,3 +114,32 @@ def test_an_unknown_version_is_refused_with_the_names_of_those_that_exist() -> N
 
     with pytest.raises(NoVersion, match="there is no version 'v9'; there are: live"):
         trio.run(main)
+
+
+def test_a_killed_export_leaves_the_old_one_or_the_new_one_or_one_that_load_refuses(tmp_path: Path) -> None:
+    def files(folder: Path) -> dict[str, bytes]:
+        return {path.name: path.read_bytes() for path in folder.iterdir() if path.is_file()}
+
+    def write(folder: Path, user: str) -> None:
+        cluster = Cluster(RankingSettings(factors=2), 0)
+        cluster.apply(commands.observe([(user, f"item of {user}")]))
+        export(cluster, folder)
+
+    old, new = tmp_path / "old", tmp_path / "new"
+    for folder in (old, new):
+        write(folder, folder.name)
+        (folder / "notes.txt").write_text("the user's")
+    outcomes = set()
+    for folder in killed_at_each_step(lambda folder: write(folder, "new"), tmp_path, old):
+        try:
+            factors.files_in(folder)
+        except UnreadableTable:
+            outcomes.add("refused")
+            assert "model.json" not in files(folder) or files(folder) == files(old)
+        else:
+            assert files(folder) in (files(old), files(new))
+            outcomes.add("old" if files(folder) == files(old) else "new")
+        write(folder, "new")
+        assert files(folder) == files(new)
+        assert len(list(folder.iterdir())) == len(files(new))
+    assert outcomes == {"old", "refused", "new"}

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from kills import killed_at_each_step
 
-from node.io.durable_file import is_vacant, new_folder
+from node.io.durable_file import is_vacant, new_files, new_folder
 
 CONTENT = {"a-manifest": "all", "data/one": "1", "two": "2"}
 
@@ -93,3 +93,22 @@ def test_a_second_writer_is_refused_and_does_not_disturb_the_first(tmp_path: Pat
         with pytest.raises(OSError, match="Another command is writing"):
             write(tmp_path / "new")
     assert content(tmp_path) == {"new/first": "1"}
+
+
+def test_a_new_folder_can_be_filled_by_another_call(tmp_path: Path) -> None:
+    with new_folder(tmp_path / "new") as folder:
+        write(folder)
+        with pytest.raises(OSError, match="Another command is writing"):
+            write(tmp_path / "new")
+    assert content(tmp_path / "new") == CONTENT
+
+
+def test_new_files_that_fail_leave_the_old_ones(tmp_path: Path) -> None:
+    def fail(folder: Path) -> None:
+        (folder / "two").write_text("half")
+        raise KeyboardInterrupt
+
+    write(tmp_path)
+    with pytest.raises(KeyboardInterrupt), new_files(tmp_path) as folder:
+        fail(folder)
+    assert content(tmp_path) == CONTENT

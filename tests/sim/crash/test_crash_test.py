@@ -120,3 +120,9 @@ def test_no_process_is_left_when_the_command_is_killed(number: signal.Signals, t
         command.send_signal(number)
         assert command.wait() == (-number if number == signal.SIGKILL else 130)
     wait_until(lambda: not processes(str(tmp_path)))  # the recorder ends only when the disk is not mounted any more
+
+
+def test_our_own_commands_are_all_or_nothing_and_durable():
+    program = shlex.join([sys.executable, str(Path(__file__).with_name("commands_under_test.py"))])
+    result = run_crash_test(run=f"{program} run", check=f"{program} check", cuts=30, seconds=60)
+    assert result.passed, result
