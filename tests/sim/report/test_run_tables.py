@@ -64,7 +64,7 @@ def test_a_damaged_history_is_named_and_leaves_no_table_that_looks_complete(run:
     (run / "history.jsonl").write_text("\n".join([*lines[:40], lines[40][:30]]))
     with pytest.raises(HistoryError, match=r"history.jsonl, line 41: .*the last line is cut short"):
         export(run, tmp_path, FORMATS)
-    assert (tmp_path / "cuts.csv").exists()
+    assert not (tmp_path / "cuts.csv").exists()
     assert not list(tmp_path.glob("operations.*"))
 
 
