@@ -580,7 +580,7 @@ class State:
         live = self.live()
         frozen: dict[str, FrozenColumn] = {}
         for table in self.tables.values():
-            frozen |= table.freeze([column for column in table.columns if column in live.columns])
+            frozen |= table.freeze_as_sources([column for column in table.columns if column in live.columns])
         columns = {column: Values(zeros(frozen[column].shape, frozen[column].dtype), frozen[column]) for column in live.columns}
         self._copying += [columns[column] for column in dict.fromkeys([*_RANKED_WHOLE, *columns]) if column in columns]
         self.versions[name] = PublishedVersion(columns, live.user_count, live.item_count, live.learned, deepcopy(live.extra))
@@ -594,7 +594,9 @@ class State:
     def reset(self, version: PublishedVersion) -> None:
         """Set the versioned columns to those of a published version. Rows that it lacks become like new ones, and columns
         that it lacks become zero."""
-        frozen = {name: column for table in version.tables.values() for name, column in table.freeze().items()}
+        frozen: dict[str, FrozenColumn] = {}
+        for table in version.tables.values():
+            frozen |= table.freeze_as_sources(list(table.columns))
         for column in _VERSIONED[self.model]:
             self.assign(column.name, frozen.get(column.name))
         self.initialise(version.item_count, self.item_count)

@@ -5,7 +5,8 @@
   or `touch` in a compiled loop), which saves the old row in each undo log. A frozen table can be read in any thread. Its undo
   log ends when nothing refers to it any more.
 - **Copying.** A column may have a *source*, a frozen column, from which it takes each row before that row is first used, and
-  the others in portions. How far this has come makes no difference to any reader."""
+  the others in portions. How far this has come makes no difference to any reader. A source may have a source itself, but such a
+  chain is cut at `MAX_DEPTH`. That is the one case in which a column is copied at once (`Table.freeze_as_sources`)."""
 
 from __future__ import annotations
 
@@ -31,6 +32,8 @@ RESERVED_ROWS: Final = 1 << 24
 """The maximum of the settings `max_users` and `max_items`."""
 PORTION_BYTES: Final = 256 << 10
 """Bytes that are copied or hashed in one step."""
+MAX_DEPTH: Final = 4
+"""Maximum length of a column's chain of sources. Each keeps a column and an undo log in memory, and every read passes it."""
 _NO_RESERVE: Final = getattr(mmap, "MAP_NORESERVE", 0x4000 if sys.platform == "linux" else 0)
 
 
@@ -84,11 +87,19 @@ class Values:
         self.source = source if source is not None and source.rows else None
         """None as soon as all its rows have been copied."""
         self.copied: Bytes = np.zeros(source.rows if source is not None else 0, np.uint8)
+        self.may_differ = False
+        """Whether rows of the source were handed out, so that they may have been changed here."""
         self._reached = 0
+
+    @property
+    def depth(self) -> int:
+        """The length of the chain of sources."""
+        return 0 if self.source is None else 1 + self.source.depth
 
     def some(self, rows: npt.ArrayLike) -> Array:
         """Return the column, of which only `rows` may be used."""
         if self.source is not None:
+            self.may_differ = True
             wanted = np.asarray(rows, np.int64)
             wanted = wanted[wanted < self.source.rows]
             wanted = wanted[self.copied[wanted] == 0]
@@ -147,6 +158,7 @@ class FrozenColumn:
         self.row_bytes = row_bytes(values.raw)
         self.portion = max(1, PORTION_BYTES // max(8, self.row_bytes))
         """Number of rows in a portion."""
+        self.depth: int = values.depth
         self._raw, self._source, self._copied = values.raw, values.source, values.copied.copy()
         self._lease, self._offset = lease, offset
 
@@ -235,6 +247,18 @@ class Table:
             frozen[name] = FrozenColumn(values, self.rows, lease, offset)
             offset += frozen[name].row_bytes
         return frozen
+
+    def freeze_as_sources(self, names: list[str]) -> dict[str, FrozenColumn]:
+        """Like `freeze`, for columns that become the sources of others. These can be frozen in turn, any number of times before
+        the first copy is complete."""
+        unchanged = {}
+        for name in names:
+            values = self.columns[name]
+            if values.source is not None and values.source.rows == self.rows and not values.may_differ:
+                unchanged[name] = values.source  # it has the same content, so the chain need not grow
+            elif values.depth >= MAX_DEPTH:
+                values.whole()
+        return unchanged | self.freeze([name for name in names if name not in unchanged])
 
     def tidy(self) -> None:
         """End the undo logs that nobody reads any more."""
