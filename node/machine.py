@@ -89,6 +89,15 @@ class HasCostlyCommands(Protocol):
         takes (`node.settings.Settings.snapshot_commands`)."""
 
 
+class HasSlowCommands(Protocol):
+    """Optional addition to `Machine`, for a machine in which a short command may take as long as a long one."""
+
+    def extra_bytes(self, commands: Sequence[bytes]) -> int:
+        """Return for how many bytes these commands count in addition to their length, towards `LargeMachine.block_bytes` and the
+        bytes that a turn applies. That is the sum for the single commands. It may depend on the state, and affects only how
+        commands are divided into entries and turns. Must not change the state, nor raise an error for a malformed command."""
+
+
 class HasCheaperQueries(Protocol):
     """Optional addition to `Machine`, for a machine that can give cheaper answers under overload."""
 
@@ -139,6 +148,7 @@ class MachineAbilities:
         self.gradual_digest: HasGradualDigest | None = offering(machine, "begin_digest")
         self.lazy_snapshots: HasLazySnapshots | None = offering(machine, "freeze_lazily")
         self.costly_commands: HasCostlyCommands | None = offering(machine, "cost")
+        self.slow_commands: HasSlowCommands | None = offering(machine, "extra_bytes")
         self.cheaper_queries: HasCheaperQueries | None = offering(machine, "cheaper")
         self.costly_queries: HasCostlyQueries | None = offering(machine, "queries_a_turn")
         self.formats: HasFormats | None = offering(machine, "format_of")

@@ -51,6 +51,10 @@ _KEY_AT: Final = 4
 """Where its key begins, after one byte for the key's length."""
 SHORT_BYTES: Final = 1024
 """Values up to this length are hashed in negligible time, so their size is not reported to `HashTree.keep_up`."""
+_LONG_BYTES: Final = 4096
+"""An append to a longer value is a slow command, because the whole value is copied and hashed again."""
+_HASHED_A_BYTE: Final = 16
+"""So many bytes of a value are copied and hashed in the time in which one byte of short commands is applied."""
 
 
 _encode: Final = msgpack.Packer(use_bin_type=True, autoreset=True).pack
@@ -136,7 +140,7 @@ def _value_at(data: bytes) -> int:
 
 
 class KvMachine:
-    """The key-value store. Implements `node.machine.Machine`, `LargeMachine` and `HasGradualDigest`."""
+    """The key-value store. Implements `node.machine.Machine`, `LargeMachine`, `HasSlowCommands` and `HasGradualDigest`."""
 
     block_bytes = 512 << 10
     """Maximum bytes of commands in a log entry."""
@@ -148,6 +152,7 @@ class KvMachine:
     def _clear(self) -> None:
         self._values: dict[bytes, bytes] = {}
         self._size = 0
+        self._longest = 0  # no value is longer, unless it is SHORT_BYTES
         # The tree distributes keys by their crc32, because Python's own hash differs between processes.
         self._tree = HashTree(crc32)
         self._changed = self._tree.changed
@@ -159,6 +164,18 @@ class KvMachine:
         results = apply_each(commands, self._apply_one, _failed)
         self._tree.keep_up(self._hash_of)
         return results
+
+    def extra_bytes(self, commands: Sequence[bytes]) -> int:
+        if self._longest <= _LONG_BYTES:
+            return 0
+        extra = 0
+        for data in commands:
+            command = None if _value_at(data) else _parse(data)
+            if command is not None and _problem(command) is None and command[0] == APPEND:
+                size = len(self._values.get(command[1], b""))
+                if size > _LONG_BYTES:
+                    extra += size // _HASHED_A_BYTE
+        return extra
 
     def limit(self, most: int) -> None:
         self._most = most
@@ -197,6 +214,7 @@ class KvMachine:
         counted = len(old) if size > SHORT_BYTES and old is not None and key in self._changed else 0
         self._changed[key] = None
         if size > SHORT_BYTES:
+            self._longest = max(self._longest, size)
             self._tree.keep_up(self._hash_of, size - counted)
         return None
 
@@ -231,4 +249,5 @@ class KvMachine:
             self._size += len(key) + len(value) + KEY_COST_BYTES
             self._values[key] = value
             self._changed[key] = None
+            self._longest = max(self._longest, len(value))
         self._tree.keep_up(self._hash_of, self._size)

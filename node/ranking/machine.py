@@ -12,7 +12,7 @@ import msgpack
 import numpy as np
 
 from node.machine import QueryError, apply_each
-from node.ranking import layout, recent, snapshots, switching
+from node.ranking import costs, layout, recent, snapshots, switching
 from node.ranking.commands import (
     FORMAT,
     LIVE,
@@ -60,7 +60,8 @@ class RankingMachine:
     commands, only on their order."""
 
     block_bytes = 4 << 10
-    """Maximum bytes of commands in a log entry. That is at most 2,000 interactions, and usually 500."""
+    """Maximum bytes of commands in a log entry. That is at most 2,000 interactions, and usually 500. Other commands count for
+    more than their length (`node.ranking.costs`)."""
 
     def __init__(self, settings: RankingSettings | None = None) -> None:
         self.settings = settings if settings is not None else RankingSettings()
@@ -125,8 +126,12 @@ class RankingMachine:
         return self._handlers[fields[0]](fields)
 
     def cost(self, commands: Sequence[bytes]) -> int:
-        """Return about how many rows these commands have (`node.machine.HasCostlyCommands`)."""
-        return sum(len(command) // _ROW_BYTES or 1 for command in commands)
+        """Return about how many interactions take as long as these commands (`node.machine.HasCostlyCommands`)."""
+        return sum(len(command) // _ROW_BYTES or 1 for command in commands) + self.extra_bytes(commands) // _ROW_BYTES
+
+    def extra_bytes(self, commands: Sequence[bytes]) -> int:
+        """Return for how many bytes these commands count in addition to their length (`node.machine.HasSlowCommands`)."""
+        return costs.extra_bytes(commands, self._state, self.settings, self.block_bytes)
 
     def limit(self, most: int) -> None:
         """Limit the state to about `most` bytes (`node.machine.LargeMachine`)."""
@@ -335,19 +340,17 @@ class RankingMachine:
         return encode_result(Status.OK, len(changing), slots.count(-1))
 
     def _delete(self, fields: list[Any]) -> bytes:
-        state, items = self._state, dict.fromkeys(fields[1])
-        known = [item for item in items if item in state.item_slots]
-        for item in known:
-            state.extra[_HIDDEN] -= int(state.hidden[state.item_slots[item]] == layout.HIDDEN)
-            state.remove_item(item)
+        state, items = self._state, list(dict.fromkeys(fields[1]))
+        known = _known(items, state.item_slots.find(items))
+        state.extra[_HIDDEN] -= state.hidden[list(known.values())].tolist().count(layout.HIDDEN)
+        state.remove_items(list(known))
         state.extra[_DELETED] += len(known)
         return encode_result(Status.OK, len(known), len(items) - len(known))
 
     def _forget(self, fields: list[Any]) -> bytes:
-        state, users = self._state, dict.fromkeys(fields[1])
-        known = [user for user in users if user in state.user_slots]
-        for user in known:
-            state.remove_user(user)
+        state, users = self._state, list(dict.fromkeys(fields[1]))
+        known = _known(users, state.user_slots.find(users))
+        state.remove_users(list(known))
         state.extra[_FORGOTTEN] += len(known)
         return encode_result(Status.OK, len(known), len(users) - len(known))
 
@@ -519,6 +522,11 @@ class RankingMachine:
     def _install(self, state: State) -> None:
         state.limit(self._most)
         self._use(state)
+
+
+def _known(ids: list[Id], slots: list[int]) -> dict[Id, int]:
+    """Return id -> slot for those of `ids` whose slot is not -1."""
+    return {identity: slot for identity, slot in zip(ids, slots, strict=True) if slot >= 0}
 
 
 def _unknown(ids: list[Id], slots: list[int]) -> list[Id]:

@@ -177,6 +177,11 @@ class PublishedVersion(Version):
         for name, values in columns.items():
             self.put(name, values)
         self.forget_hashes()
+        # Every command that adds a row asks for this. It stays true, because only columns without rows are ever replaced.
+        self._size = super().size()
+
+    def size(self) -> int:
+        return self._size
 
     def put(self, name: str, values: Values) -> None:
         table = self.tables.setdefault(BY_NAME[name].table, Table())
@@ -185,10 +190,14 @@ class PublishedVersion(Version):
         self.columns[name] = values
         self.__dict__.pop(name, None)
 
-    def erase(self, table: str, slot: int) -> None:
-        """Set a row to zero, if the version has it."""
-        if table in self.tables and slot < self.tables[table].rows:
-            self.tables[table].erase(slot)
+    def erase(self, name: str, slots: Int64s) -> None:
+        """Set those of some rows of a table to zero that the version has."""
+        table = self.tables.get(name)
+        if table is None:
+            return
+        present = slots[slots < table.rows]
+        if len(present):
+            table.erase(present)
             self.root = []
 
     def forget_hashes(self) -> None:
@@ -450,27 +459,29 @@ class State:
             self.tables[table].touch_all()  # the hashes of all blocks contain text ids as soon as there is one
         return slots.extend(ids)
 
-    def remove_user(self, user: Id) -> int:
-        """Erase a user's id, list of seen items and rows, also in published versions. Returns the slot, which stays empty."""
-        slot = self.user_slots.remove(user)
-        self.clear_seen(slot)
-        self._erase(USERS, slot)
-        self.user_ids[slot] = -1
-        return slot
+    def remove_users(self, users: Sequence[Id]) -> Int64s:
+        """Erase the ids, lists of seen items and rows of known users, who must differ, also in published versions. Returns their
+        slots, which stay empty."""
+        slots = np.array([self.user_slots.remove(user) for user in users], np.int64)
+        self._free_pages(slots)
+        self._erase(USERS, slots)
+        self.user_ids[slots] = -1
+        return slots
 
-    def remove_item(self, item: Id) -> int:
-        """Erase an item's id, title and rows, also in published versions. Returns the slot, which stays empty."""
-        slot = self.item_slots.remove(item)
-        self._erase(ITEMS, slot)
-        self._erase(NEIGHBOURS, slot)
-        self.titles[slot] = ""
-        self.item_ids[slot], self.hidden[slot] = -1, layout.DELETED
-        return slot
+    def remove_items(self, items: Sequence[Id]) -> None:
+        """Like `remove_users`, for the ids, titles and rows of items."""
+        slots = np.array([self.item_slots.remove(item) for item in items], np.int64)
+        self._erase(ITEMS, slots)
+        self._erase(NEIGHBOURS, slots)
+        for slot in slots.tolist():
+            self.titles[slot] = ""
+        self.item_ids[slots] = -1
+        self.hidden[slots] = layout.DELETED
 
-    def _erase(self, table: str, slot: int) -> None:
-        self.tables[table].erase(slot)
+    def _erase(self, table: str, slots: Int64s) -> None:
+        self.tables[table].erase(slots)
         for version in self.versions.values():
-            version.erase(table, slot)
+            version.erase(table, slots)
 
     def candidates(self, ids: list[Id] | None, has_texts: bool) -> tuple[Int64s, Int64s]:
         """Return (codes, slots) of some items. `ids`: their ids, or None for all items; `slots` is then ALL_ITEMS. An unknown
@@ -527,17 +538,21 @@ class State:
             compiled.list_seen(int(self.seen_last[user]), self.pages, items)
         return items
 
-    def clear_seen(self, user: int) -> None:
-        """Erase the list of a user, and give its pages back."""
-        page = int(self.seen_last[user])
-        for _ in range(-(-int(self.seen_count[user]) // PAGE_ITEMS)):
-            following = int(self.pages[page, 0])
-            self.touch(PAGES, page)
-            self.pages[page] = 0
-            self.pages[page, 0], self.pool[layout.FREE_PAGE] = self.pool[layout.FREE_PAGE], page
-            page = following
-        self.touch(USERS, user)
-        self.seen_last[user] = self.seen_count[user] = 0
+    def _free_pages(self, users: Int64s) -> None:
+        """Erase the pages of these users' lists, and put them one by one in front of the list of free pages. Their order there is
+        part of the state."""
+        links, found = self.pages[:, 0], []
+        for page, count in zip(self.seen_last[users].tolist(), self.seen_count[users].tolist(), strict=True):
+            for _ in range(0, count, PAGE_ITEMS):
+                found.append(page)
+                page = links.item(page)
+        if not found:
+            return
+        freed = np.array(found, np.int64)
+        self.tables[PAGES].erase(freed)
+        links[freed[0]] = self.pool[layout.FREE_PAGE]
+        links[freed[1:]] = freed[:-1]
+        self.pool[layout.FREE_PAGE] = freed[-1]
 
     # ------------------------------------------------------------------------------ whole columns and versions
 

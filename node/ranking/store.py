@@ -88,7 +88,7 @@ class Values:
         """None as soon as all its rows have been copied."""
         self.copied: Bytes = np.zeros(source.rows if source is not None else 0, np.uint8)
         self.may_differ = False
-        """Whether rows of the source were handed out, so that they may have been changed here."""
+        """Whether rows of the source were erased here, or handed out to somebody who may have changed them."""
         self._reached = 0
 
     @property
@@ -106,6 +106,13 @@ class Values:
             self.raw[wanted] = self.source.take(wanted)
             self.copied[wanted] = 1
         return self.raw
+
+    def erase(self, rows: Int64s) -> None:
+        """Set some rows to zero, without copying them first."""
+        self.raw[rows] = 0
+        if self.source is not None:
+            self.copied[rows[rows < self.source.rows]] = 1
+            self.may_differ = True
 
     def whole(self) -> Array:
         """Return the column, after copying all that is missing."""
@@ -216,11 +223,19 @@ class Table:
         """Announce that a row is about to change."""
         compiled.touch_row(self.guard, row)
 
-    def erase(self, row: int) -> None:
-        """Set a row to zero."""
-        self.touch(row)
+    def touch_each(self, rows: Int64s) -> None:
+        """Like `touch`, for many rows."""
+        if self._logs:
+            for row in rows.tolist():
+                compiled.touch_row(self.guard, row)
+        else:
+            self._marks[rows >> MARK_SHIFT] = 1
+
+    def erase(self, rows: Int64s) -> None:
+        """Set some rows to zero."""
+        self.touch_each(rows)
         for values in self.columns.values():
-            values.some([row])[row] = 0
+            values.erase(rows)
 
     def touch_all(self) -> None:
         """Let the next digest hash all rows. This does not permit changing them."""

@@ -618,8 +618,9 @@ class Replica:
                 self._handle(state.continue_digest(DIGEST_HASTE), now)
                 break
             entry = queue.popleft()
-            budget -= len(entry)
+            extra_before = state.extra_bytes_applied
             self._handle(state.apply(entry, backlog.note_next(entry)), now)
+            budget -= len(entry) + state.extra_bytes_applied - extra_before
         if budget <= 0 and queue:
             sometimes("more is committed than one turn applies")
 

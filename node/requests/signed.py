@@ -71,6 +71,7 @@ class SignedWrites:
             if refusal is not None:
                 return [(connection, Refused(0, session, seqs, int(refusal[0]), refusal[1], None))]
             size = sum(map(len, commands)) + _COMMAND_BYTES * len(commands) + _OVERHEAD_BYTES
+            size += self._state.extra_bytes(commands)
             self._writes.add_group(group, size, connection, 0, session, seqs)
         return [(connection, item) for item in known]
 

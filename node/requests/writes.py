@@ -46,8 +46,8 @@ Reply = tuple[Connection, Any]
 @dataclass(slots=True, eq=False)
 class _PendingGroup:
     """A group that has not been proposed yet. `connection`: who is told if it is refused; None if the client has disconnected, or
-    if this node made the request itself. `size`: approximate bytes. `request`, `session`, `seqs`: fields of the refusal. `nonce`:
-    number of a session opening, else 0."""
+    if this node made the request itself. `size`: approximate bytes, with the extra bytes of slow commands. `request`, `session`,
+    `seqs`: fields of the refusal. `nonce`: number of a session opening, else 0."""
 
     group: blocks.Group
     size: int
@@ -182,14 +182,33 @@ class WriteBatcher:
                 self._claimed[session] = owner
             else:
                 self._claimed.pop(session, None)
-            size = sum(map(len, commands)) + _COMMAND_BYTES * len(commands)
-            # Split a long request, because applying a long log entry would delay heartbeats.
-            part = len(seqs) if size <= self._block_bytes else max(1, self._block_bytes * len(seqs) // size)
-            for start in range(0, len(seqs), part):
-                stop = start + part
+            for start, stop, size in self._split(commands):
                 group = blocks.commands_group(session, message.low, seqs[start:stop], commands[start:stop], owner)
-                self._add(_PendingGroup(group, size * part // len(seqs), connection, 0, session, seqs[start:stop]))
+                self._add(_PendingGroup(group, size, connection, 0, session, seqs[start:stop]))
         return refused
+
+    def _split(self, commands: list[bytes]) -> list[tuple[int, int, int]]:
+        """Divide a request into parts that fit into a block, because applying a long log entry would delay heartbeats. Returns
+        (start, stop, size) of each part."""
+        if self._state.extra_bytes(commands):
+            return self._split_slow(commands)
+        count = len(commands)
+        size = sum(map(len, commands)) + _COMMAND_BYTES * count
+        part = count if size <= self._block_bytes else max(1, self._block_bytes * count // size)
+        return [(start, start + part, size * part // count) for start in range(0, count, part)]
+
+    def _split_slow(self, commands: list[bytes]) -> list[tuple[int, int, int]]:
+        """Like `_split`, if some commands count for more than their length. Equal parts could put all of these into one."""
+        parts: list[tuple[int, int, int]] = []
+        start = size = 0
+        for place, command in enumerate(commands):
+            more = len(command) + _COMMAND_BYTES + self._state.extra_bytes([command])
+            if size and size + more > self._block_bytes:
+                parts.append((start, place, size))
+                start, size = place, 0
+            size += more
+        parts.append((start, len(commands), size))
+        return parts
 
     def _foreign(self, session: int, owner: str) -> tuple[Code, str] | None:
         """Return a refusal if the session belongs to another owner, or does not exist although this state contains the entry that

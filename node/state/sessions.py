@@ -41,6 +41,8 @@ _FEW: Final = 64
 """A table with at most this many sessions and results is hashed as a whole, which is cheaper than a tree of pages."""
 _PAGE: Final = 8
 """Results are hashed in pages of 2 ** 8 sequence numbers. Only changed pages are hashed again."""
+_PAGE_BYTES: Final = 1024
+"""A changed page counts as this many bytes to hash, even with a single result, because all its numbers are looked up."""
 
 Owner = str | bytes
 """The name in the client's certificate, or the client's public key if requests are signed."""
@@ -435,6 +437,7 @@ class Sessions:
         session.last_index = index
         places = list(range(place, place + len(seqs)))
         before, excess = session.rows, session.excess
+        pages = max(1, len(session.changed_pages))  # the first is part of the session, and the tree limits the number of those
         if low > session.low and self._is_full(session, before):
             # Settle first, to free memory for the new results. But do not settle the commands of this group before they are
             # applied.
@@ -456,8 +459,10 @@ class Sessions:
         if low > session.low:
             self._excess -= session.settle(low)
         self._rows += session.rows - before
+        to_hash = SHORT_BYTES * len(seqs) + max(0, session.excess - excess)
+        to_hash += _PAGE_BYTES * max(0, len(session.changed_pages) - pages)
         self._tree.changed[name] = None
-        self._tree.keep_up(self._hash_of, SHORT_BYTES * len(seqs) + max(0, session.excess - excess))
+        self._tree.keep_up(self._hash_of, to_hash)
         return answers
 
     def _apply_new(

@@ -166,6 +166,8 @@ class ReplicatedState:
         self.commands_applied = 0
         self.work = 0
         """Like `commands_applied`, but a costly command counts for several (`node.machine.HasCostlyCommands`)."""
+        self.extra_bytes_applied = 0
+        """The sum of `extra_bytes` for all commands that were applied."""
         self.digest_parts = 1 << 30
         """How many changed parts of the state machine `apply` and `continue_digest` hash for a digest, at first (`_GROWTH`)."""
         self._unfinished: _PartialDigest | None = None
@@ -281,11 +283,17 @@ class ReplicatedState:
         self.commands_applied += len(commands)
         costly = self.abilities.costly_commands
         self.work += len(commands) if costly is None else costly.cost(commands)
+        self.extra_bytes_applied += self.extra_bytes(commands)
         try:
             return self.machine.apply(commands)
         except Exception as error:
             what = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
             raise ApplyFailed(f"entry {self.applied_index} could not be applied ({what})") from error
+
+    def extra_bytes(self, commands: Sequence[bytes]) -> int:
+        """Return for how many bytes commands count in addition to their length (`node.machine.HasSlowCommands`)."""
+        machine = self.abilities.slow_commands
+        return 0 if machine is None else machine.extra_bytes(commands)
 
     def query(self, query: bytes) -> bytes:
         """Answer a query from the current state. Raises QueryError."""

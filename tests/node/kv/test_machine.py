@@ -127,6 +127,15 @@ def test_equal_contents_have_equal_digests_whatever_was_written_before(rows: lis
     assert direct.digest() != indirect.digest()
 
 
+def test_an_append_to_a_long_value_counts_for_more_than_its_length_also_after_a_restore() -> None:
+    machine, restored = KvMachine(), KvMachine()
+    machine.apply([put(b"long", bytes(MAX_VALUE_BYTES - 100)), put(b"short", b"")])
+    restored.restore(machine.snapshot())
+    for one in (machine, restored):
+        assert 4 <= one.block_bytes // one.extra_bytes([append(b"long", b"x")]) <= 16
+        assert one.extra_bytes([append(b"short", b"x"), append(b"new", b"x"), put(b"long", b""), b"\xc1", b"\x91\x02"]) == 0
+
+
 def test_a_snapshot_with_long_values_has_chunks_of_limited_size() -> None:
     machine = KvMachine()
     machine.apply([put(b"%d" % n + bytes(MAX_KEY_BYTES - 1), bytes([n]) * MAX_VALUE_BYTES) for n in range(3)])

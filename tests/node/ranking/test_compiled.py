@@ -147,7 +147,7 @@ def use_every_loop() -> list[bytes]:
     for user in range(IN_DICTIONARY + 2):
         state.add_users([user])
     state.seen_count[0] = 1
-    found.append(bytes([state.remove_user(IN_DICTIONARY) % 256, *state.seen(0)]))
+    found.append(bytes([state.remove_users([IN_DICTIONARY])[0] % 256, *state.seen(0)]))
     machine.apply([commands.upsert_item(1, title="touched")])
     machine.apply([commands.configure(ModelSettings(factors=4)), commands.observe([(1, 20), (1, 21), (2, 20)])])
     for query in (

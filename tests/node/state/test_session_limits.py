@@ -200,6 +200,15 @@ def test_a_table_of_up_to_64_sessions_and_results_is_hashed_as_a_whole(results: 
     assert (table.digest() == sha256(table.dump()).digest()) == whole
 
 
+def test_results_with_numbers_far_apart_leave_few_pages_for_the_next_digest(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("node.hash_tree.MAX_BYTES", 64 << 10)
+    table = Sessions(Limits())
+    name = opened(table, 1)
+    for page in range(200):
+        answered(table, name, [1 + 256 * page])
+        assert len(table._table[name].changed_pages) <= 64
+
+
 def test_expired_sessions_and_their_owners_do_not_pile_up_in_memory() -> None:
     table = Sessions(Limits())
     names = [table.open(1, place, CHAIN, place, f"client/{place}").session for place in range(100)]

@@ -1,0 +1,77 @@
+"""Estimates the work of commands that take longer than interactions of the same length (`node.machine.HasSlowCommands`).
+
+The unit is the time that one byte of an OBSERVE command takes. The estimates decide how many commands share a log entry and a
+turn. They are no part of the replicated state, so they may differ between releases."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+from node.ranking.commands import Kind, decode
+from node.ranking.layout import PAGE_ITEMS
+from node.ranking.settings import RankingSettings
+from node.ranking.state import State
+
+_ORDINARY: Final = frozenset(
+    bytes((0x90 + elements, kind))
+    for kind in (Kind.OBSERVE, Kind.OBSERVE_SIGNED, Kind.IMPORT, Kind.IMPORT_SIGNED)
+    for elements in (4, 6)
+)
+"""The first two bytes of nearly all interactions: a short msgpack array, and the kind. These commands need not be decoded."""
+
+_ROW: Final = {Kind.DELTA: 4, Kind.SET: 4, Kind.UPSERT: 12}
+"""Kind -> work for each row, for commands that change their rows one by one."""
+_ERASE: Final = 24
+"""Work for erasing any rows from one version."""
+_ERASED_A_UNIT: Final = 2
+"""So many rows of one version, or pages of a list of seen items, are erased in a unit."""
+_VERSION: Final = 256
+"""Work for beginning a version, a reset or new settings."""
+_COPIED_A_UNIT: Final = 1024
+"""So many bytes of a version are copied in a unit."""
+
+
+def extra_bytes(commands: Sequence[bytes], state: State, settings: RankingSettings, block_bytes: int) -> int:
+    """Return the work of `commands` beyond their length. `settings`: those of model 1. No command counts for more than
+    `block_bytes`, which gives it an entry of its own."""
+    extra = 0
+    for command in commands:
+        if command[:2] in _ORDINARY:
+            continue
+        # A command that is malformed or triggers a bug gets its result when it is applied. It must not stop the replicas here.
+        with suppress(Exception):
+            extra += min(_work(decode(command, settings), state), block_bytes)
+    return extra
+
+
+def _work(fields: list[Any], state: State) -> int:
+    kind = fields[0]
+    if kind == Kind.UPSERT:
+        return _ROW[kind] * len(fields[1])
+    if kind in (Kind.DELTA, Kind.SET):
+        return _ROW[kind] * len(fields[2])
+    if kind in (Kind.PUBLISH, Kind.RESET):
+        # The copy is put off, but the very next command may need it.
+        return _VERSION + state.live().size() // _COPIED_A_UNIT
+    if kind == Kind.CONFIGURE:
+        return _VERSION
+    if kind == Kind.DELETE:
+        return _erasing(len(fields[1]), state)
+    if kind == Kind.FORGET:
+        return _erasing(len(fields[1]), state) + _pages_of(fields[1], state) // _ERASED_A_UNIT
+    return 0
+
+
+def _erasing(rows: int, state: State) -> int:
+    # All versions that there can be, because commands that are not applied yet may publish them.
+    return (1 + state.settings.max_versions) * (_ERASE + rows // _ERASED_A_UNIT)
+
+
+def _pages_of(users: list[Any], state: State) -> int:
+    """Return about how many pages the lists of seen items of these users have."""
+    if state.model == 1:
+        return 0
+    slots = [slot for slot in state.user_slots.find(users) if slot >= 0]
+    return int(state.seen_count[slots].sum()) // PAGE_ITEMS
