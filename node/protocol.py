@@ -1,5 +1,5 @@
 """All messages except those of Raft and BFT. Kinds 40-59 are sent on every connection or between replicas, and kinds 60-99
-between clients and nodes.
+between clients and nodes. For a backup, the operator also sends `StateWanted` and `ChunkRequest` (`node.replica.backups`).
 
 Three terms are used throughout:
 

@@ -15,22 +15,22 @@ from __future__ import annotations
 import dataclasses
 import ipaddress
 import shutil
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from importlib import metadata
 from pathlib import Path
 from typing import Any, Final, Protocol
 
-from consensus.hashing import BLAKE3, SHA256
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import (
     CONFIG,
     DEFAULT_CLIENT,
-    MODEL_LIMITS,
     PRIVATE,
+    SETTINGS,
     ClusterFolder,
     member_tables,
     require_empty,
+    with_hash,
     with_model,
 )
 from node.io import documents
@@ -68,10 +68,8 @@ class Deployment(ClusterFolder):
     http_port: int
     founders: tuple[str, ...]
     """Names of the members with which the cluster began."""
-    hash: str = BLAKE3
-    """The setting `storage.hash` of all nodes."""
-    ranking: Mapping[str, Any] | None = None
-    """The table `ranking` of all nodes: the model with which the cluster began."""
+    settings: Mapping[str, Mapping[str, Any]]
+    """The tables of config.toml that all nodes share (`SETTINGS`)."""
     unfinished: Mapping[str, Path] = dataclasses.field(default_factory=dict)
     """A node that is being added -> the hidden folder in which its files are written."""
 
@@ -103,23 +101,36 @@ def create(
     *,
     machine: str,
     http_port: int,
-    ranking: Mapping[str, Any] | None = None,
+    settings: Mapping[str, Mapping[str, Any]] | None = None,
+    add_state: Callable[[Deployment], object] | None = None,
 ) -> tuple[Deployment, list[str]]:
     """Create the folder of a new cluster, completely or not at all. Returns the cluster, and warnings for the operator. Raises
-    ClusterError if the folder is not empty, or if a node would reject its configuration. `ranking`: settings of the model."""
+    ClusterError if the folder is not empty, or if a node would reject its configuration.
+
+    `settings`: tables that are added to every node's configuration. `add_state` writes the state with which the nodes begin into
+    the unfinished folder."""
     require_empty(folder)
-    ranking = with_model({"ranking": ranking or {}}, machine).get("ranking")
+    # An empty table is left out, because older versions may not know it.
+    tables = {name: table for name, table in with_model(with_hash(settings or {}), machine).items() if table}
     names = tuple(member.id for member in members)
     warnings: list[str] = []
     try:
         with new_folder(folder, last="clients", mode=PRIVATE) as unfinished:
             made = Deployment(
-                unfinished, certificates.new_cluster_id(), tuple(members), machine, http_port, names, ranking=ranking
+                folder=unfinished,
+                cluster=certificates.new_cluster_id(),
+                members=tuple(members),
+                machine=machine,
+                http_port=http_port,
+                founders=names,
+                settings=tables,
             )
             made.create_certificates({member.id: platform.hosts(member) for member in members}, _CLIENTS)
             write_revoked(made.authority / REVOKED, {})
             for member in members:
                 warnings = _complete_node(made, member, platform)
+            if add_state is not None:
+                add_state(made)
             for client in _CLIENTS:
                 shutil.copy(made.authority / AUTHORITY, made.client_folder(client))
             _describe(made, platform)
@@ -135,7 +146,12 @@ def load(folder: Path) -> Deployment | None:
     if not client.exists() or not configs:
         return None
     try:
-        where, (config, _) = client_file.load(client), config_file.load(configs[0], check_files=False)
+        where = client_file.load(client)
+        # The folder of a removed node stays, but nobody keeps its settings up to date.
+        members = {member.id for member in where.members}
+        path = next((path for path in configs if path.parent.name in members), configs[0])
+        config, _ = config_file.load(path, check_files=False)
+        settings = {name: table for name, table in config_file.parse(path).items() if name in SETTINGS}
     except ConfigError as error:
         raise ClusterError(str(error)) from None
     assert config.http is not None
@@ -146,8 +162,7 @@ def load(folder: Path) -> Deployment | None:
         machine=config.machine,
         http_port=config.http.port,
         founders=config.founders,
-        hash=config.storage.hash,
-        ranking=config.ranking,
+        settings=settings,
     )
 
 
@@ -228,8 +243,7 @@ def _node_config(made: Deployment, member: Member) -> dict[str, Any]:
         "tls": _TLS,
         "http_tls": _TLS,
         "members": member_tables(made.members),
-        **({} if made.hash == SHA256 else {"storage": {"hash": made.hash}}),  # older versions do not know the key
-        **({} if made.ranking is None else {"limits": MODEL_LIMITS, "ranking": dict(made.ranking)}),
+        **{name: dict(table) for name, table in made.settings.items()},
     }
 
 

@@ -15,6 +15,7 @@ node.storage.durability_gate   journal writes and the ordering rules
 node.storage.compaction        snapshots on the disk, and their transfer
 node.storage.space             a full disk
 backlog                        committed entries that are not applied yet
+backups                        snapshots for the operator
 clients                        requests and replies
 snapshots                      when to take a snapshot, and whom to ask for one
 digests, repair                finding and replacing a diverged state
@@ -46,6 +47,7 @@ from node.protocol import (
     StatusRequest,
 )
 from node.replica.backlog import Backlog
+from node.replica.backups import Backups
 from node.replica.clients import Clients
 from node.replica.digests import PORTION_PAUSE, ByzantineDigestWatch, DigestWatch, MarkSchedule
 from node.replica.repair import Repair
@@ -168,6 +170,7 @@ class Replica:
             search=search,
             at_checkpoints=at_checkpoints,
         )
+        self._backups = Backups(settings, compaction, self._snapshots, repair, witness=state.witness, byzantine=signed)
         self._clients = clients = Clients(node, self.writes, self.signed, self.queries, repair, state.witness)
         clients.set_leader(view, self._effects)
         self._marks = MarkSchedule(settings.digest)
@@ -244,7 +247,9 @@ class Replica:
         """Handle a request from a client. `owner`: the client's `role/name` from its certificate. Session ownership and the
         limits for each client depend on it."""
         kind = type(message)
-        if kind is not StatusRequest and kind is not ChangeMembers:
+        if kind is StateWanted or kind is ChunkRequest:
+            self._effects.clients.append((connection, self._backups.answer(message, owner, now, self._effects)))
+        elif kind is not StatusRequest and kind is not ChangeMembers:
             self._clients.receive(connection, message, now, owner, self._effects)
         elif connection not in self._clients.dropped:
             if kind is StatusRequest:

@@ -11,17 +11,19 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from consensus.core import NodeId
+from consensus.core import NodeId, Record
+from consensus.raft import records
 from consensus.raft.log import Log
 from consensus.raft.membership import of_names
 from consensus.raft.persistent import PersistentState
-from node.disk import Disk, Op
+from node.disk import Disk
 from node.machine import Machine
 from node.replica import repair
 from node.state.state import ReplicatedState
 from node.storage import snapshot
 from node.storage.journal import choose_segment
 from node.storage.segment import Identity
+from node.storage.snapshot import Manifest
 
 
 @dataclass(slots=True)
@@ -31,6 +33,10 @@ class Remains:
     node: NodeId
     chunks: list[bytes]
     log: Log
+    commit_index: int = 0
+    """Up to where the node had written down that its log is committed."""
+    conflict_index: int = 0
+    """Not 0 if the node has found that the others have lost entries which it has committed."""
 
 
 def read(disk: Disk, identity: Identity) -> Remains:
@@ -45,12 +51,25 @@ def read(disk: Disk, identity: Identity) -> Remains:
     state.recover([record for batch in segment.batches for record in batch.records], newest[0] if newest else None)
     if state.lost != (0, 0):
         raise ValueError(f"entries up to {state.lost[1]} were lost with a damaged snapshot, and not all had been sent again")
-    return Remains(identity.node, newest[1] if newest else [], state.log)
+    return Remains(identity.node, newest[1] if newest else [], state.log, state.commit_index, state.conflict_index)
 
 
 def most_up_to_date(remains: Sequence[Remains]) -> Remains:
-    """Return the disk whose log ends in the latest term; of several, the one with the longest log."""
-    return max(remains, key=lambda one: (one.log.last_term, one.log.last_index))
+    """Return the disk whose log ends in the latest term; of several, the one with the longest log. A disk with a conflict
+    comes last, because the cluster has gone on without it."""
+    return max(remains, key=lambda one: (not one.conflict_index, one.log.last_term, one.log.last_index))
+
+
+def has_lost_entries(one: Remains, best: Remains) -> bool:
+    """Return whether the disk `one` is seen to have committed entries that the log of `best` lacks. Raft rules that out, unless a
+    node has run on an older copy of its disk."""
+    if one.conflict_index and not best.conflict_index:
+        return True
+    index = one.commit_index
+    if index > best.log.last_index:
+        return True
+    comparable = index > 0 and index >= max(one.log.base_index, best.log.base_index)
+    return comparable and not best.log.agrees(index, one.log.term_at(index))
 
 
 def rebuild(remains: Remains, machine: Machine) -> ReplicatedState:
@@ -64,8 +83,13 @@ def rebuild(remains: Remains, machine: Machine) -> ReplicatedState:
     return state
 
 
-def snapshot_ops(state: ReplicatedState, identity: Identity, members: Sequence[NodeId]) -> list[Op]:
-    """Return the operations that write this state as a snapshot into the data folder of a new node."""
+def first_records(state: ReplicatedState) -> list[Record]:
+    """Return the journal records of a new node that begins with a snapshot of this state. With them, the node refuses to start
+    if the snapshot is missing, as after an interrupted copy. It would otherwise begin with an empty state."""
+    return [records.hard_state(state.applied_term, None), records.base(state.applied_index, state.applied_term)]
+
+
+def snapshot_of(state: ReplicatedState, identity: Identity, members: Sequence[NodeId]) -> tuple[Manifest, Sequence[bytes]]:
+    """Return the manifest and the chunks of a snapshot of this state, for a backup or for the nodes of a new cluster."""
     chunks = state.snapshot()
-    manifest = snapshot.make_manifest(identity, state.applied_index, state.applied_term, state.chain, members, chunks)
-    return list(snapshot.write_ops(manifest, chunks))
+    return snapshot.make_manifest(identity, state.applied_index, state.applied_term, state.chain, members, chunks), chunks

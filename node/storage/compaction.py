@@ -330,14 +330,19 @@ class Compaction:
             sometimes("a quarantined replica sends no snapshot")
             piece = Chunk(request.index, request.piece, 0, b"")
         else:
-            piece = self._transfer.serve(peer, request, now)
-            if self._transfer.damaged:
-                # The snapshot on this disk is damaged, so take a new one soon. Otherwise the peer would have to wait until the
-                # log has grown enough for the next.
-                self._transfer.damaged = False
-                self.due_at_commands = -1
+            piece = self.piece_for(peer, request, now)
         if piece is not None:
             effects.bulk.append((peer, piece))
+
+    def piece_for(self, peer: NodeId, request: ChunkRequest, now: int) -> Chunk | None:
+        """Return the piece that a peer or the operator requests, as `Transfer.serve` does."""
+        piece = self._transfer.serve(peer, request, now)
+        if self._transfer.damaged:
+            # The snapshot on this disk is damaged, so take a new one soon. Otherwise the peer would have to wait until the log
+            # has grown enough for the next.
+            self._transfer.damaged = False
+            self.due_at_commands = -1
+        return piece
 
     def install(self, reached: int, effects: Effects) -> None:
         """If a snapshot has been fetched completely, write it to the disk. The replica restores it once it is durable. `reached`:

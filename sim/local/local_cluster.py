@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from consensus.raft.membership import MAX_VOTES
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
-from node.admin.folder import with_model
+from node.admin.folder import SETTINGS, with_model
 from node.io.client.client import Client, open_client
 from node.io.client.feed import Feed, SyncFeed, open_feed
 from node.io.client.file import CLIENT_FILE, ClusterAddress
@@ -32,7 +32,7 @@ from node.ranking.switching import MODEL_KEY
 from sim.faults.byzantine import naming
 from sim.local import blocking, janitor, members, operate, results
 from sim.local.folder import layout
-from sim.local.folder.layout import SETTINGS, Cluster
+from sim.local.folder.layout import Cluster
 from sim.local.members import WAIT_SECONDS as CHANGE_SECONDS
 from sim.local.members import Progress
 from sim.local.results import ClusterStatus

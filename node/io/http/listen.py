@@ -485,8 +485,7 @@ class HttpServer:
             return f"the certificate belongs to cluster {identity.cluster:.40}; this node belongs to {cluster}"
         if identity.role != "client":
             return (
-                f"this is the certificate of a {identity.role}; HTTP needs one of a client "
-                "(see clients/ in the cluster's folder)"
+                f"this is the certificate of a {identity.role}; HTTP needs one of a client (see clients/ in the cluster's folder)"
             )
         return ""
 

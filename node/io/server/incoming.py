@@ -38,6 +38,7 @@ from node.io.server.http_thread import MAX_CALLERS
 from node.protocol import (
     SPEAKS_FOR,
     ChangeMembers,
+    ChunkRequest,
     Goodbye,
     Hello,
     Introduce,
@@ -48,6 +49,7 @@ from node.protocol import (
     SharedSettings,
     SignedOpen,
     SignedSubmit,
+    StateWanted,
     StatusRequest,
     Submit,
     UnreachableMembers,
@@ -77,11 +79,11 @@ _PEER_KINDS: Final = frozenset({*range(1, 40), *range(45, 50)})
 see `consensus.wire`."""
 _PEER_FRAMES: Final = _PEER_KINDS | {40, 41, 42, 43, 44}
 """Message types that are decoded for a peer of a BFT cluster: the above, and Hello, SharedSettings, Ping, Pong, Goodbye."""
-_REQUESTS: Final = frozenset(
-    {OpenSession, Submit, Query, StatusRequest, Introduce, SignedOpen, SignedSubmit, UnreachableMembers, ChangeMembers}
-)
-_CLIENT_KINDS: Final = frozenset({*range(40, 44), *range(60, 70)})
-"""Message types that are decoded for a client: Hello, Ping, Pong, Goodbye, and requests."""
+_REQUESTS: Final = frozenset({OpenSession, Submit, Query, StatusRequest, Introduce, SignedOpen, SignedSubmit, UnreachableMembers})
+_OPERATOR_REQUESTS: Final = frozenset({ChangeMembers, StateWanted, ChunkRequest})
+"""Requests that change the members or fetch a backup. No node may pass them on (`ClientConnection.is_own`)."""
+_CLIENT_KINDS: Final = frozenset({*range(40, 44), 46, 48, *range(60, 70)})
+"""Message types that are decoded for a client: Hello, Ping, Pong, Goodbye, ChunkRequest, StateWanted, and requests."""
 
 log = structlog.get_logger()
 
@@ -440,7 +442,7 @@ class IncomingConnections:
             batch = []
             for message in messages:
                 kind = type(message)
-                if kind in _REQUESTS and (kind is not ChangeMembers or connection.is_own):
+                if kind in _REQUESTS or (kind in _OPERATOR_REQUESTS and connection.is_own):
                     batch.append(message)
                 elif kind is Ping:
                     connection.deliver(Pong(message.stamp))

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import shlex
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
 import click
 from click.core import ParameterSource
 
-from node.admin import deployment, kubernetes, systemd
+from node.admin import deployment, kubernetes, progress, systemd
 from node.admin.deployment import README, Platform
 from node.admin.errors import ClusterError
+from node.admin.folder import ClusterFolder
 from node.io.config.config import MACHINES, RAFT
 from sim.cli.cluster.model_settings import parse, set_option
 from sim.cli.cluster.options import common, hint, say, show, wants_json, warn
@@ -25,6 +27,9 @@ from sim.scenario.scenario import MAX_NODES
 SYSTEMD: Final = "systemd"
 KUBERNETES: Final = "kubernetes"
 NODES: Final = 3
+PORT: Final = 7101
+HTTP_PORT: Final = 8101
+_GIVE_HOSTS: Final = "give a --host for each node, such as --host 10.0.0.1=A --host 10.0.0.2=B --host 10.0.0.3=C"
 
 
 @click.command()
@@ -43,8 +48,8 @@ NODES: Final = 3
 @click.option("--cluster-domain", help=f"Kubernetes: its DNS domain, for certificates.  [default: {kubernetes.CLUSTER_DOMAIN}]")
 @click.option("--machine", type=click.Choice(MACHINES), default=MACHINES[0], show_default=True, help="State machine.")
 @set_option
-@click.option("--port", type=click.IntRange(1, 65535), default=7101, show_default=True, help="Port for nodes and clients.")
-@click.option("--http-port", type=click.IntRange(1, 65535), default=8101, show_default=True, help="Port for HTTP.")
+@click.option("--port", type=click.IntRange(1, 65535), default=PORT, show_default=True, help="Port for nodes and clients.")
+@click.option("--http-port", type=click.IntRange(1, 65535), default=HTTP_PORT, show_default=True, help="Port for HTTP.")
 @click.option("--protocol", default=RAFT, hidden=True, help="Only raft is accepted.")
 @common
 def deploy(
@@ -64,7 +69,7 @@ def deploy(
         if namespace is not None or cluster_domain is not None:
             raise ClusterError("--namespace and --cluster-domain are for `--to kubernetes`")
         if not hosts:
-            raise ClusterError("give a --host for each node, such as --host 10.0.0.1=A --host 10.0.0.2=B --host 10.0.0.3=C")
+            raise ClusterError(_GIVE_HOSTS)
         runs, members = systemd.Systemd(), deployment.read_hosts(hosts, port)
     else:
         if hosts:
@@ -72,7 +77,8 @@ def deploy(
         if not image:
             raise ClusterError("give the name of the container image, such as --image registry.example.org/ridethrough:1")
         runs, members = kubernetes.Kubernetes(image, namespace, cluster_domain), kubernetes.members(nodes or NODES, port)
-    made, warnings = deployment.create(target, members, runs, machine=machine, http_port=http_port, ranking=parse(assignments))
+    settings = {"ranking": parse(assignments)}
+    made, warnings = deployment.create(target, members, runs, machine=machine, http_port=http_port, settings=settings)
     say(f"{target}: cluster {made.cluster} with {len(members)} node{'s' * (len(members) > 1)}")
     for member in members if platform == SYSTEMD else ():
         say(f"  {made.node_folder(member.id)} is for the host {member.address.host} in domain {member.domain}")
@@ -163,56 +169,142 @@ def _remind(result: renewing.Renewal | renewing.Revocation) -> None:
 def backup(target: Path, folder: Path) -> dict[str, Any]:
     """Write the cluster's state to a new folder. The cluster may be running.
 
-    `recover` makes a new cluster from it. Raft only."""
-    about = disaster.backup(folder, target)
+    The state of a deployed cluster comes over the network, from one of its nodes. `recover` makes a new cluster from the backup.
+    Raft only."""
+    with progress.shown("backing up", 100, unit="%") as watch:
+        about = disaster.backup(folder, target, watch)
     command = f"`recover {shlex.quote(str(target))} NEW_FOLDER`"
     hint(f"{target}: the state after log entry {about['index']}; make a cluster of it with {command}")
     return about
 
 
 @click.command()
-@click.argument("source", type=click.Path(path_type=Path), help="A backup, or the folder of a stopped cluster.")
+@click.argument("source", type=click.Path(path_type=Path), help="A backup, or the folder of a cluster.")
 @click.argument("place", type=click.Path(path_type=Path), metavar="NEW_FOLDER", help="The folder of the new cluster.")
-@click.option("--nodes", type=int, help="Number of nodes of the new cluster.  [default: 5]")
+@click.option("--nodes", type=int, help="Number of nodes of a new local cluster.  [default: 5]")
 @click.option("--domains", type=int, help="Number of its power domains.  [default: 3]")
+@click.option("--to", "platform", type=click.Choice((SYSTEMD, KUBERNETES)), metavar=SYSTEMD, help="Deploy the new cluster.")
+@click.option(
+    "--host", "hosts", multiple=True, metavar="ADDRESS=DOMAIN", help="With --to: a host and its power domain. Once each."
+)
+@click.option("--port", type=click.IntRange(1, 65535), help=f"With --to: port for nodes and clients.  [default: {PORT}]")
+@click.option("--http-port", type=click.IntRange(1, 65535), help=f"With --to: port for HTTP.  [default: {HTTP_PORT}]")
+@click.option(
+    "--disk",
+    "disks",
+    multiple=True,
+    metavar="NODE[=FOLDER]",
+    help="Read only the disks that are named so. FOLDER is a copy of the node's data folder; a deployed cluster needs it.",
+)
 @click.option("--unsafe", is_flag=True, help="Go on although acknowledged writes may be lost.")
 @click.option("--yes", is_flag=True, help="Do not ask for consent.")
 @common
 def recover(
-    source: Path, place: Path, nodes: int | None, domains: int | None, unsafe: bool, yes: bool, folder: Path
-) -> dict[str, Any]:
+    source: Path, place: Path, nodes: int | None, domains: int | None, platform: str | None, hosts: tuple[str, ...],
+    port: int | None, http_port: int | None, disks: tuple[str, ...], unsafe: bool, yes: bool, folder: Path,
+) -> dict[str, Any]:  # fmt: skip
     """Create a new cluster with the state of SOURCE: a backup, or the folder of a stopped cluster.
+
+    The new cluster is a local one. With --to systemd, NEW_FOLDER has the files for several hosts instead, as after `deploy`.
 
     If less than a majority of the disks can still be read, some acknowledged writes may be lost. The command then lists what is
     left, and needs --unsafe and your consent. SOURCE is not changed.
 
     The new cluster has the settings of the old one. Warnings name what it cannot keep."""
-    if Control(source).running:
-        down = f"`down --folder {shlex.quote(str(source))}`"
-        raise ClusterError(f"{source}: the cluster is running; stop it with {down}, or the new one would lack its next writes")
-    found = disaster.survey(source)
-    for node, index in found.found.items():
-        say(f"{node}: readable, up to log entry {index}")
-    for node, reason in found.lost.items():
-        hint(f"{node}: LOST: {reason}")
-    entry = found.state.applied_index
+    _check_platform(platform, hosts, local_options=(nodes, domains), ports=(port, http_port))
+    members = deployment.read_hosts(hosts, port or PORT)
+    layout.require_unused(place)  # now, because reading a large state takes long
+    found = _survey(source, _read_disk_options(disks))
     if not found.complete:
-        disks = len(found.lost) + len(found.found)
-        message = (
-            f"{len(found.lost)} of {disks} disks are lost, a majority of the voters. The newest log that is left is that of "
-            f"{found.source}, up to entry {entry}. All writes after it are lost, even if they were acknowledged"
-        )
-        if not unsafe:
-            raise ClusterError(f"{message}. Try to repair a disk first; to go on with what is left, add --unsafe")
-        say(f"{message}.")
-        if not yes and (wants_json() or not click.confirm("Create a new cluster from what is left?")):
-            raise ClusterError("nothing was changed, because you did not consent; to consent in advance, add --unsafe --yes")
-    count, places = shape_of(nodes, domains, "raft")
-    made = disaster.recover(found, place, count, places)
-    _, not_kept = disaster.settings_for(found, places)
-    warn([*(f"not kept: {text}" for text in not_kept), *layout.warnings(made)])
-    hint(f"{place}: a new cluster with the state after entry {entry}, from {found.source}. Start it with `up`")
+        _ask_for_consent(found, bool(disks), unsafe, yes)
+    made: ClusterFolder
+    if members:
+        made, warnings = disaster.recover_deployment(found, place, members, http_port or HTTP_PORT)
+        domain_count = len({member.domain for member in members})
+        next_step = f"Next steps: {place / README}"
+    else:
+        node_count, domain_count = shape_of(nodes, domains, RAFT)
+        made = local = disaster.recover(found, place, node_count, domain_count)
+        warnings = layout.warnings(local)
+        next_step = "Start it with `up`"
+    _, not_kept = disaster.settings_for(found, domain_count)
+    warn([*(f"not kept: {text}" for text in not_kept), *warnings])
+    entry = found.state.applied_index
+    hint(f"{place}: a new cluster with the state after entry {entry}, from {found.source}. {next_step}")
     return {
         "folder": str(made.folder), "cluster": made.cluster, "index": entry, "from": found.source, "complete": found.complete,
         "readable": found.found, "lost": found.lost, "not_kept": not_kept,
     }  # fmt: skip
+
+
+def _check_platform(
+    platform: str | None, hosts: Sequence[str], *, local_options: Sequence[int | None], ports: Sequence[int | None]
+) -> None:
+    """Raises ClusterError unless the options of `recover` describe a local cluster, or one on hosts with systemd."""
+    if platform == KUBERNETES:
+        raise ClusterError(
+            "a cluster cannot be recovered to Kubernetes: a pod gets its first data from a ConfigMap, which holds at most 1 MiB."
+            " Recover it to hosts with --to systemd, or leave out --to for a local cluster"
+        )
+    if platform is None:
+        if hosts or any(ports):
+            raise ClusterError("--host, --port and --http-port need --to systemd")
+    elif any(option is not None for option in local_options):
+        raise ClusterError("--nodes and --domains are for a local cluster; with systemd, give a --host for each node")
+    elif not hosts:
+        raise ClusterError(_GIVE_HOSTS)
+
+
+def _read_disk_options(texts: Sequence[str]) -> dict[str, Path | None]:
+    """Return node -> the copy of its data folder, or None if the text names none. Raises ClusterError."""
+    disks: dict[str, Path | None] = {}
+    for text in texts:
+        node, equals, copy = text.partition("=")
+        if node in disks:
+            raise ClusterError(f"--disk {node} is given twice")
+        if equals and not (copy and Path(copy).is_dir()):
+            raise ClusterError(
+                f"--disk {text}: there is no such folder; write NODE=FOLDER, with a copy of the node's data folder"
+            )
+        disks[node] = Path(copy) if equals else None
+    return disks
+
+
+def _survey(source: Path, disks: dict[str, Path | None]) -> disaster.Survey:
+    """Read SOURCE, and print what is left of it. Raises ClusterError."""
+    running = Control(source).running
+    down = f"`down --folder {shlex.quote(str(source))}`"
+    refusal = ClusterError(f"{source}: the cluster is running; stop it with {down}, or the new one would lack its next writes")
+    if running and not disks:
+        raise refusal
+    # A minority of the disks promises nothing anyway. So what one node has can be rescued while the others serve.
+    found = disaster.survey(source, disks)
+    if running and found.complete:
+        raise refusal
+    for node, index in found.found.items():
+        say(f"{node}: readable, up to log entry {index}")
+    for node, reason in found.lost.items():
+        hint(f"{node}: LOST: {reason}")
+    return found
+
+
+def _ask_for_consent(found: disaster.Survey, chosen: bool, unsafe: bool, yes: bool) -> None:
+    """Raises ClusterError unless the user accepts that writes may be lost. `chosen`: --disk has named the disks."""
+    newest = f"that of {found.source}, up to entry {found.state.applied_index}"
+    if chosen:
+        message = (
+            f"The readable disks that --disk names are no majority of the voters. Their newest log is {newest}. The new cluster"
+            " lacks all other writes, even if they were acknowledged"
+        )
+        advice = "To go on, add --unsafe"
+    else:
+        message = (
+            f"{len(found.lost)} of {len(found.lost) + len(found.found)} disks are lost, a majority of the voters. The newest log"
+            f" that is left is {newest}. All writes after it are lost, even if they were acknowledged"
+        )
+        advice = "Try to repair a disk first; to go on with what is left, add --unsafe"
+    if not unsafe:
+        raise ClusterError(f"{message}. {advice}")
+    say(f"{message}.")
+    if not yes and (wants_json() or not click.confirm("Create a new cluster from what is left?")):
+        raise ClusterError("nothing was changed, because you did not consent; to consent in advance, add --unsafe --yes")

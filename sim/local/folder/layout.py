@@ -23,7 +23,7 @@ import json
 import os
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -39,6 +39,7 @@ from node.admin.folder import (
     DEFAULT_CLIENT,
     LOOPBACK,
     PRIVATE,
+    SETTINGS,
     SIGNING_KEY,
     ClusterFolder,
     member_tables,
@@ -75,8 +76,6 @@ RELAY, NAMESPACES = "relay", "namespaces"
 NETWORKS: Final = (RELAY, NAMESPACES)
 """Implementations of the links between nodes: the supervisor forwards bytes (`sim.local.network.relay`), or each node has its own
 network namespace."""
-SETTINGS: Final = ("timing", "limits", "storage", "serving", "log", "ranking")
-"""Tables of cluster.toml that are copied to every node's config.toml."""
 LEAST_PORT: Final = 1024
 _KEY: Final = re.compile(r"[0-9a-f]{64}")
 
@@ -323,6 +322,7 @@ def create(
     byzantine: Mapping[str, str] | None = None,
     founders: int = 0,
     witnesses: int = 0,
+    add_state: Callable[[Cluster], Origin] | None = None,
 ) -> Cluster:
     """Create a cluster's folder. The nodes n1, n2... are distributed over the power domains A, B....
     Of 5 nodes in 3 domains, n1 and n2 are in A, n3 and n4 in B, and n5 in C.
@@ -333,6 +333,7 @@ def create(
     Byzantine. `sim.scenario.scenario.committee_counts` describes the defaults. `byzantine`: Byzantine node -> how it misbehaves
     (a strategy of `sim.faults.byzantine`). `founders`: Raft only, how many of the nodes are members at first; 0: all.
     `witnesses`: Raft only, how many of the nodes vote and store the log but do not apply it; these are the last ones.
+    `add_state` writes the state with which the nodes begin into the unfinished folder.
 
     The folder is created completely or not at all. Raises ClusterError if it exists and is not empty, if a number is invalid, if
     a port is in use, or if the node's configuration rejects a setting.
@@ -377,6 +378,8 @@ def create(
         cluster.create_certificates({place.id: LOOPBACK for place in places}, [DEFAULT_CLIENT])
         for place in places:
             _create_journal(cluster, place.id, cluster.node_folder(place.id))
+        if add_state is not None:
+            cluster = dataclasses.replace(cluster, origin=add_state(cluster))
         write_configs(cluster)
     return load(folder)
 

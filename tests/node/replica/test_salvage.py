@@ -10,6 +10,7 @@ from node.disk import Create
 from node.kv import KvMachine
 from node.replica import repair, salvage
 from node.state.state import ReplicatedState
+from node.storage import snapshot
 from node.storage.journal import Journal
 from node.storage.segment import Identity
 from sim.virtual.disk.memory_disk import MemoryDisk
@@ -41,7 +42,7 @@ def test_without_a_snapshot_the_state_is_rebuilt_from_the_whole_log() -> None:
 
 def test_the_state_is_rebuilt_from_the_snapshot_and_the_entries_after_it() -> None:
     disk = disk_with(records.base(2, 1))
-    disk.perform(salvage.snapshot_ops(state_after(2), ME, ["n1"]))
+    disk.perform(snapshot.write_ops(*salvage.snapshot_of(state_after(2), ME, ["n1"])))
     state = salvage.rebuild(salvage.read(disk, ME), KvMachine())
     assert (state.applied_index, state.chain) == (3, state_after(3).chain)
 

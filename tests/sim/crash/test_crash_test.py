@@ -67,6 +67,12 @@ def test_a_sync_after_the_acknowledgement_is_found_and_the_printed_command_repea
         assert one.read(1 << 20) == other.read(1 << 20)
 
 
+def test_backup_and_recover_are_all_or_nothing_and_durable():
+    program = shlex.join([sys.executable, str(Path(__file__).with_name("backups_under_test.py"))])
+    result = run_crash_test(run=f"{program} run", check=f"{program} check", cuts=12, seconds=60)
+    assert result.passed, str(result)
+
+
 def test_a_program_that_syncs_first_and_never_ends_passes():
     result = run_crash_test(
         run="n=0; while n=$((n+1)); do echo $n >> log; sync log; echo $n; done", check=CHECK, cuts=15, seconds=1

@@ -15,7 +15,20 @@ from consensus.raft.messages import PreVote
 from node.io.security.certificates import Identity
 from node.io.server import incoming as module
 from node.io.server.incoming import PEER_SILENCE_S
-from node.protocol import SPEAKS_FOR, ChangeMembers, Chunk, Goodbye, Hello, Leader, Ping, Pong, SharedSettings, StatusRequest
+from node.protocol import (
+    SPEAKS_FOR,
+    ChangeMembers,
+    Chunk,
+    ChunkRequest,
+    Goodbye,
+    Hello,
+    Leader,
+    Ping,
+    Pong,
+    SharedSettings,
+    StateWanted,
+    StatusRequest,
+)
 
 
 @pytest.mark.parametrize(
@@ -203,3 +216,13 @@ async def test_a_node_cannot_change_the_members_in_the_operators_name(autojump_c
     await remote.greet(f"{SPEAKS_FOR}client/default")
     await remote.say(ChangeMembers(1, ["n2"], ["n1", "n2"]))
     assert await remote.refused() == "a client does not send ChangeMembers"
+
+
+@pytest.mark.parametrize("message", [StateWanted(1), ChunkRequest(1, 0)])
+async def test_a_node_cannot_fetch_a_backup_in_the_operators_name(
+    autojump_clock: MockClock, bench: IncomingBench, message: object
+) -> None:
+    remote = bench.connect(PEER)
+    await remote.greet(f"{SPEAKS_FOR}client/default")
+    await remote.say(message)
+    assert await remote.refused() == f"a client does not send {type(message).__name__}"

@@ -1,0 +1,196 @@
+"""Fetches the state of a running Raft cluster over the network, for a backup. `node.replica.backups` is the node's side.
+
+One node is enough, and it need not lead. There are three steps:
+
+1. Wait until the node has passed a read barrier that it requested after the backup began. Its state then has every write that was
+   acknowledged before. Nodes request barriers all the time, and their status tells when.
+2. Ask for a snapshot that is at least as recent. The node takes one if it has none.
+3. Fetch the pieces, and check each against the snapshot's root.
+
+If a node fails in any step, the next one is asked."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, TypeVar
+
+import trio
+
+from consensus import wire
+from consensus.core import SnapshotMeta
+from node.admin.errors import FAILED, ClusterError
+from node.admin.progress import Watch
+from node.io.client.file import ClusterAddress
+from node.io.config.config import Member
+from node.io.net import frames as framing
+from node.io.net.frames import FrameError, Frames, HandshakeError
+from node.io.security.certificates import CertificateError
+from node.io.security.credentials import Credentials
+from node.protocol import Chunk, ChunkRequest, Code, Goodbye, Hello, QueryRefused, StateOffer, StateWanted, Status, StatusRequest
+from node.storage.segment import Identity
+from node.storage.snapshot import Assembly, SnapshotError
+
+CONNECT_S: Final = 5.0
+ANSWER_S: Final = 30.0
+"""Longest wait for one answer, which may be a piece of 1 MiB."""
+BARRIER_S: Final = 10.0
+"""How long a node may need to pass a read barrier, in addition to the time between two of them."""
+BUSY_S: Final = 1800.0
+"""How long a node may answer that it is busy. A snapshot of a large state takes minutes on a slow disk."""
+POLL_S: Final = 0.05
+
+TOO_OLD: Final = "it runs a release before 0.4.0, which cannot send a backup"
+UPGRADE_ADVICE: Final = (
+    "Upgrade one node that is no witness; that does not change the model. Or stop each node in turn and copy its data folder;"
+    " a cluster can be recovered from such copies with --disk NODE=FOLDER"
+)
+
+Dial = Callable[[Member], Awaitable[Frames]]
+Reply = TypeVar("Reply")
+
+
+class _NodeUnusable(Exception):
+    """This node cannot send the backup. The text says why."""
+
+
+async def fetch(where: ClusterAddress, barrier_ms: int, progress: Watch) -> Assembly:
+    """Return a complete snapshot with every write that was acknowledged before this call. `where`: with the operator's
+    certificate. `barrier_ms`: the nodes' setting `timing.barrier_ms`. `progress` is called with the percentage that has arrived.
+
+    Raises ClusterError, with the reason of each node."""
+    try:
+        tls = Credentials(where.tls)
+    except CertificateError as error:
+        raise ClusterError(str(error), FAILED) from None
+
+    async def dial(member: Member) -> Frames:
+        host, port = member.address.host, member.address.port
+        return await framing.connect(host, port, tls, cluster=where.cluster, expect_node=member.id, timeout_s=CONNECT_S)
+
+    return await fetch_with(dial, where.members, where.cluster, BARRIER_S + barrier_ms / 1000, progress)
+
+
+async def fetch_with(dial: Dial, members: tuple[Member, ...], cluster: str, barrier_s: float, progress: Watch) -> Assembly:
+    """Like `fetch`, on the connections that `dial` opens. `barrier_s`: how long to wait for the read barrier of one node."""
+    candidates = deque(members)
+    postponed: set[str] = set()
+    reasons: dict[str, str] = {}
+    while candidates:
+        member = candidates.popleft()
+        try:
+            frames = await dial(member)
+            try:
+                source = _Source(member.id, frames, cluster, progress)
+                status = await source.greet()
+                if status["role"] == "leader" and candidates and member.id not in postponed:
+                    # The leader has the most work, so it is asked last.
+                    postponed.add(member.id)
+                    candidates.append(member)
+                    continue
+                index = await source.confirmed_index(status["uptime_us"], barrier_s)
+                return await source.snapshot(index)
+            finally:
+                await frames.aclose()
+        except (_NodeUnusable, HandshakeError, FrameError, SnapshotError, trio.BrokenResourceError) as error:
+            reasons[member.id] = str(error) or "the connection broke"
+    listed = ". ".join(f"{node}: {reason}" for node, reason in sorted(reasons.items()))
+    advice = f". {UPGRADE_ADVICE}" if TOO_OLD in reasons.values() else ""
+    raise ClusterError(f"there is no backup, because no node could send one. {listed}{advice}", FAILED)
+
+
+class _Source:
+    """The connection to one node. All methods raise _NodeUnusable, or the errors of `Frames`."""
+
+    def __init__(self, node: str, frames: Frames, cluster: str, progress: Watch) -> None:
+        self._node = node
+        self._frames = frames
+        self._cluster = cluster
+        self._progress = progress
+        self._percent = 0
+
+    async def greet(self) -> dict[str, Any]:
+        """Exchange `Hello`, and return the node's status."""
+        await self._frames.send([wire.encode(Hello(wire.VERSION, self._cluster, "client"))])
+        messages = await self._receive()
+        # A node that does not speak this version says so in its Hello.
+        if type(messages[0]) is Hello and messages[0].version < wire.VERSION:
+            raise _NodeUnusable(TOO_OLD)
+        _raise_goodbye(messages)
+        status = await self._status()
+        if "version" not in status:  # that field came with the same release as backups
+            raise _NodeUnusable(TOO_OLD)
+        if status.get("conflict_index"):
+            raise _NodeUnusable("it has raised CommittedEntriesLost, and no longer follows the others")
+        await self._ask(StateWanted(0), (StateOffer, QueryRefused))  # fails now, not after the barrier, if it is not allowed
+        return status
+
+    async def confirmed_index(self, began_us: int, barrier_s: float) -> int:
+        """Return a log index that covers every write that was acknowledged before the node's uptime was `began_us`."""
+        deadline = trio.current_time() + barrier_s
+        while trio.current_time() < deadline:
+            status = await self._status()
+            if status["age_us"] is not None and status["uptime_us"] - status["age_us"] > began_us:
+                return int(status["applied_index"])
+            self._progress(0, f"{self._node} asks a majority whether its state is up to date")
+            await trio.sleep(POLL_S)
+        raise _NodeUnusable(f"no majority has confirmed within {barrier_s:.0f} s that its state is up to date")
+
+    async def snapshot(self, index: int) -> Assembly:
+        """Fetch a snapshot of entry `index` or later. Raises SnapshotError if a piece does not match its hash."""
+        offer = await self._ask_until_done(StateWanted(index), StateOffer)
+        if offer.index < index:
+            raise _NodeUnusable(f"it offers the state after entry {offer.index}, but entry {index} is needed")
+        meta = SnapshotMeta(offer.index, offer.term, offer.chain, tuple(offer.members), offer.root, offer.size)
+        assembly = Assembly(meta, Identity(self._cluster, self._node), lazy=True)
+        received_bytes = 0
+        while (piece := assembly.wanted) is not None:
+            chunk = await self._ask_until_done(ChunkRequest(meta.index, piece), Chunk)
+            if not chunk.pieces:
+                raise _NodeUnusable(f"its snapshot of entry {meta.index} is damaged, or was removed for lack of space")
+            if assembly.add(chunk.piece, chunk.data) and piece > 0:  # piece 0 is the manifest
+                received_bytes += len(chunk.data)
+            self._percent = 100 * received_bytes // max(1, meta.size)
+            self._progress(self._percent, "")
+        return assembly
+
+    async def _status(self) -> dict[str, Any]:
+        answer: Status = await self._ask(StatusRequest(0), (Status,))
+        return answer.status
+
+    async def _ask_until_done(self, request: object, expected: type[Reply]) -> Reply:
+        """Repeat a request for as long as the node is busy."""
+        deadline = trio.current_time() + BUSY_S
+        while True:
+            answer = await self._ask(request, (expected, QueryRefused))
+            if isinstance(answer, expected):
+                return answer
+            if trio.current_time() >= deadline:
+                raise _NodeUnusable(f"after {BUSY_S:g} s, {answer.reason}")
+            self._progress(self._percent, f"{self._node}: {answer.reason}")
+            await trio.sleep(POLL_S)
+
+    async def _ask(self, request: object, expected: tuple[type, ...]) -> Any:
+        """Send a request, and return the first message of an `expected` type. A refusal is returned only if the node is busy."""
+        await self._frames.send([wire.encode(request)])
+        while True:
+            messages = await self._receive()
+            _raise_goodbye(messages)
+            for message in messages:
+                if type(message) is QueryRefused and message.code != Code.BUSY:
+                    raise _NodeUnusable(message.reason)
+                if type(message) in expected:
+                    return message
+
+    async def _receive(self) -> list[Any]:
+        with trio.move_on_after(ANSWER_S):
+            if messages := await self._frames.receive():
+                return messages
+            raise _NodeUnusable(f"the connection has ended: {self._frames.ended}")
+        raise _NodeUnusable(f"no answer within {ANSWER_S:g} s")
+
+
+def _raise_goodbye(messages: list[Any]) -> None:
+    for message in messages:
+        if type(message) is Goodbye:
+            raise _NodeUnusable(f"it has closed the connection: {message.reason}")
