@@ -18,6 +18,7 @@ from node.io.config.config import BFT, Address, TlsFiles
 from node.io.http.calls import Backend, Call, Handler, Request, Route, ServerState, mark_unverified
 from node.io.http.connection import Disconnected
 from node.io.http.direct import DirectRanking
+from node.io.http.ignored import report_unused
 from node.io.http.limits import Limits
 from node.io.http.listen import HttpServer
 from node.io.http.origin import Origins, host_names
@@ -102,6 +103,7 @@ class _BoundRoute:
     """The segments of `template`."""
     handler: Handler
     slots: RequestSlots
+    url_parameters: tuple[str, ...]
 
     def match(self, parts: list[str]) -> dict[str, str] | None:
         """Returns the values of the parameters in `template`, or None if the path does not match it."""
@@ -130,8 +132,8 @@ class App:
         slots = {"reads": state.reads, "waits": state.waits, "checks": state.checks}
         routes = [*_routes_of(backend), Route("GET", "/openapi.json", self._describe, "checks")]
         self._routes = [
-            _BoundRoute(method, template, tuple(template[1:].split("/")), handler, slots[limit])
-            for method, template, handler, limit in routes
+            _BoundRoute(method, template, tuple(template[1:].split("/")), handler, slots[limit], url_parameters)
+            for method, template, handler, limit, url_parameters in routes
         ]
         self._cache: dict[tuple[str, str], tuple[_BoundRoute, dict[str, str]]] = {}  # method and path -> route, path parameters
 
@@ -149,6 +151,7 @@ class App:
         state = self.state
         began = trio.current_time()
         template = "(none)"
+        route: _BoundRoute | None = None
         state.in_progress += 1
         try:
             self._origins.check(request.head.headers)
@@ -165,6 +168,8 @@ class App:
             response = HttpError(500, "internal error; see the log of this node", "internal").response()
         finally:
             state.in_progress -= 1
+        if request.head.query and route is not None:
+            report_unused(response, request.head.query, route.url_parameters)
         if state.backend.protocol == BFT:
             mark_unverified(response)
         accepted = request.head.headers.get("accept-encoding")

@@ -197,9 +197,14 @@ class Call:
         self._slots = slots
 
     @property
+    def query_string(self) -> str:
+        """What follows the `?` in the URL."""
+        return self._request.head.query
+
+    @property
     def url_parameters(self) -> dict[str, str]:
         """The parameters of the URL's query string."""
-        return dict(parse_qsl(self._request.head.query, keep_blank_values=True))
+        return dict(parse_qsl(self.query_string, keep_blank_values=True))
 
     @property
     def headers(self) -> Mapping[str, str]:
@@ -248,6 +253,8 @@ class Route(NamedTuple):
     handler: Handler
     slots: Literal["reads", "waits", "checks"]
     """The limit that its requests count towards (`Limits`)."""
+    url_parameters: tuple[str, ...] = ()
+    """The parameters that the handler reads from the URL. Others are reported as ignored."""
 
 
 # ---------------------------------------------------------------------------------------- requests to the replica

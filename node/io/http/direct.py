@@ -3,8 +3,8 @@
 Other requests get a task and a slot, and their queries go to the replica's thread and back. For a model of 10,000 items, that
 takes several times as long as the ranking. Here the HTTP thread computes the rankings itself, between two turns of the replica
 (`Backend.read_now`). Requests that have arrived together and differ only in the user share most work except the scoring. None
-waits for others to arrive. Whatever is unusual is left to the route's handler: errors, late requests, a busy replica, a large
-model. Both ways give the same response.
+waits for others to arrive. Whatever is unusual is left to the route's handler: errors, late requests, parameters in the URL, a
+busy replica, a large model. Both ways give the same response.
 """
 
 from __future__ import annotations
@@ -136,6 +136,8 @@ class DirectRanking:
         headers = head.headers
         if head.path != INFER_PATH or head.method != "POST" or len(body) > MAX_PARSED_BODY_BYTES or "content-encoding" in headers:
             return None
+        if head.query:
+            return None  # the handler reports its parameters as ignored
         try:
             self._origins.check(headers)
             found = None if HEADER_LENGTH in headers else _ID.search(body)

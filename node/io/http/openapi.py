@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from node.io.config.config import BFT
 from node.io.http.calls import UNMEASURED
+from node.io.http.ignored import IGNORED_HEADER, MAX_NAMES
 from node.io.http.parameters import CONSISTENCY, MAX_INDEX, SCHEMAS, integer_schema
 from node.io.http.routes import manage, ranking, test_model
 from node.io.http.routes.models import MODELS
@@ -169,7 +170,7 @@ INFERENCE_RESPONSE: Final = table(
             },
             {
                 "age_ms": {"type": "number", "minimum": 0},
-                "ignored": TEXT | {"description": "names of the request's parameters and keys that have no effect"},
+                "ignored": TEXT | {"description": "names of the parameters and keys in the URL and body that have no effect"},
             },
         ),
         "outputs": array(_OUTPUT, 1),
@@ -410,6 +411,9 @@ _MODEL_CONFIG: Final = _Operation("A model's inputs and outputs, in Triton's for
 _LIVE: Final = _Operation("Whether the process answers", ALIVE)
 _READY: Final = _Operation("Whether the node answers rank requests", READY)
 _KV_STATE: Final = {"x-applied-index": TEXT, "x-chain": CHAIN, "x-tier": TEXT, "x-age-ms": TEXT}
+_IGNORED: Final = {
+    IGNORED_HEADER: TEXT | {"description": f"up to {MAX_NAMES} parameters of the URL that have no effect, percent-encoded"}
+}
 
 _READ: Final = {
     "consistency": CONSISTENCY,
@@ -515,7 +519,8 @@ def render(routes: Iterable[tuple[str, str]], protocol: str) -> bytes:
                 "version": VERSION,
                 "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
                 "description": "Rank items, train the model, and check the health of a node. HEAD works where GET does. Inference"
-                " requests may have binary tensors, as in the Open Inference Protocol's extension.",
+                " requests may have binary tensors, as in the Open Inference Protocol's extension. A parameter in the URL that an"
+                f" operation does not list has no effect, and the response names it in the header {IGNORED_HEADER}.",
             },
             "paths": paths,
             "components": {"responses": {str(status): _error(status) for status in ERRORS}},
@@ -529,13 +534,12 @@ def _describe(method: str, template: str, operation: _Operation, unverified: boo
     schema = operation.response
     if unverified and "properties" in schema:
         schema = {**schema, "properties": {"unverified": {"const": True}, **schema["properties"]}}
-    headers = {**operation.headers, **({"x-unverified": {"const": "true"}} if unverified else {})}
+    headers = {**operation.headers, **_IGNORED, **({"x-unverified": {"const": "true"}} if unverified else {})}
     succeeded: dict[str, Any] = {
         "description": "done",
         "content": {kind: {"schema": schema if kind == JSON else {}} for kind in operation.response_types},
+        "headers": {name: {"schema": value} for name, value in headers.items()},
     }
-    if headers:
-        succeeded["headers"] = {name: {"schema": value} for name, value in headers.items()}
     statuses = sorted({*_EVERYWHERE, *operation.errors, *(() if operation.body is None else _WITH_BODY)})
     described: dict[str, Any] = {
         "operationId": re.sub(r"[^a-z0-9]+", "_", f"{method}{template}".lower()).strip("_"),

@@ -18,6 +18,7 @@ import trio
 
 from node.io.config.config import BFT
 from node.io.http.calls import Backend, ServerState, mark_unverified
+from node.io.http.ignored import report_unused
 from node.io.http.origin import Foreign, Origins
 from node.io.http.routes.ranking import INFER_PATH, Inference, read_inference, response_to
 from node.io.http.tensors import HEADER_LENGTH, split_body
@@ -88,7 +89,8 @@ class PopularItems:
         if self._latest is None or head.path != INFER_PATH or len(body) > MAX_PARSED_BODY_BYTES:
             return None
         try:
-            wanted = read_inference(*split_body(head.headers, unpack_body(head.headers, body, MAX_PARSED_BODY_BYTES)))
+            unpacked = unpack_body(head.headers, body, MAX_PARSED_BODY_BYTES)
+            wanted = read_inference(*split_body(head.headers, unpacked), query_string=head.query)
         except HttpError:
             return None
         users, k = len(wanted.users), wanted.parameters.k
@@ -205,6 +207,8 @@ class Overload:
             self._origins.check(head.headers)
             popular = self.popular_items(head, body)
             if popular is not None:
+                if head.query:
+                    report_unused(popular, head.query)
                 if self._state.backend.protocol == BFT:
                     mark_unverified(popular)
                 return popular.render(keep_alive=True)

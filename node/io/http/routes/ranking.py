@@ -11,6 +11,7 @@ from typing import Any, Final
 import trio
 
 from node.io.http.calls import Backend, Call, Handler, Route, ask, is_visible, submit
+from node.io.http.ignored import unused_parameters
 from node.io.http.parameters import (
     SCHEMAS,
     TEXT_IDS,
@@ -113,8 +114,9 @@ class Inference:
 # ---------------------------------------------------------------------------------------------- parsing requests
 
 
-def read_inference(table: dict[str, Any], binary: BinaryData | None = None) -> Inference:
-    """Parse and validate an inference request. `table`: its JSON object. `binary`: the data after it. Raises HttpError 400."""
+def read_inference(table: dict[str, Any], binary: BinaryData | None = None, *, query_string: str = "") -> Inference:
+    """Parse and validate an inference request. `table`: its JSON object. `binary`: the data after it. `query_string`: that of its
+    URL, which has no effect. Raises HttpError 400."""
     identity = read_identity(table)
     if misplaced := SCHEMAS.keys() & table.keys():
         # Other keys are ignored, but these would get an answer with another consistency or other items than the client meant.
@@ -129,6 +131,8 @@ def read_inference(table: dict[str, Any], binary: BinaryData | None = None) -> I
         text = f"{len(users)} users times k = {parameters.k} is more than {MAX_CELLS}; split it into several requests"
         raise bad_request(text)
     outputs = read_outputs(table.get("outputs"), _OUTPUT_NAMES, parameters.binary_data_output)
+    if query_string:
+        unknown = unused_parameters(query_string) + unknown
     ignored = tuple(islice(chain(unknown, ignored_keys(table, NAME)), MAX_IGNORED))
     exclude, session = inputs.get("exclude"), inputs.get("session")
     return Inference(identity, users, candidates, parameters, ignored, outputs, exclude, session, "item" in inputs)
@@ -196,7 +200,7 @@ async def _infer(call: Call) -> Response:
     require_model(call)
     began, users = trio.current_time(), 0
     try:
-        wanted = read_inference(*split_body(call.headers, call.body))
+        wanted = read_inference(*split_body(call.headers, call.body), query_string=call.query_string)
         rows = await _answer(call, wanted, call.path.get("version", SERVING))
         users = len(rows)
         return response_to(wanted, rows, call.backend)

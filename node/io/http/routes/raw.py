@@ -101,5 +101,13 @@ async def _query(call: Call) -> Response:
     return Response(answer.result, 200, _answer_headers(answer))
 
 
-KV_ROUTES: Final = (Route("GET", "/v1/kv/{key}", _get, "reads"), Route("PUT", "/v1/kv/{key}", _put, "waits"))
-PLUGIN_ROUTES: Final = (Route("POST", "/v1/query", _query, "reads"), Route("POST", "/v1/command", _command, "waits"))
+_OF_READS: Final = ("consistency", "min_index", "patience_ms")
+_OF_WRITES: Final = ("deadline_ms",)
+KV_ROUTES: Final = (
+    Route("GET", "/v1/kv/{key}", _get, "reads", _OF_READS),
+    Route("PUT", "/v1/kv/{key}", _put, "waits", _OF_WRITES),
+)
+PLUGIN_ROUTES: Final = (
+    Route("POST", "/v1/query", _query, "reads", _OF_READS),
+    Route("POST", "/v1/command", _command, "waits", _OF_WRITES),
+)

@@ -124,4 +124,4 @@ ROUTES: Final = (
     Route("GET", "/v2/health/live", _live, "checks"),
     Route("GET", "/v2/health/ready", _ready_to_serve, "checks"),
 )
-BFT_ROUTES: Final = (Route("GET", "/v1/proof", _proof, "reads"),)
+BFT_ROUTES: Final = (Route("GET", "/v1/proof", _proof, "reads", ("index",)),)

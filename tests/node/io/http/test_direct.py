@@ -248,3 +248,10 @@ async def test_empty_lines_do_not_keep_a_connection_open(nursery: trio.Nursery) 
     async with await trio.open_tcp_stream(address.host, address.port) as stream:
         with trio.fail_after(20), pytest.raises(trio.BrokenResourceError):
             await send_empty_lines()
+
+
+def test_a_request_with_parameters_in_its_url_is_left_to_the_handler_that_reports_them() -> None:
+    app = App(FreeNode())
+    head, body = posted(ask_for(1))
+    assert respond(app, head, body, 0.0)
+    assert not respond(app, replace(head, query="consistency=linearizable"), body, 0.0)

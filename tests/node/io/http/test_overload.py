@@ -246,3 +246,12 @@ async def test_a_request_that_waited_only_for_the_one_before_it_does_not_make_th
         await in_thread(lambda: talk(address))
     assert seen[0] == 7.0
     assert seen[-2:] == [0.0, 0.0]
+
+
+async def test_popular_items_name_the_ignored_parameters_of_their_own_url() -> None:
+    app = await _busy(FakeNode())
+    data = json.dumps(ask_for(1, k=2)).encode()
+    for query, ignored in (("consistency=linearizable", "consistency"), ("", None), ("k=3", "k")):
+        response = app.overload.response(Head("POST", INFER, query, {"host": "127.0.0.1"}, len(data)), data, 0.0, "")
+        assert _read(response)["parameters"].get("ignored") == ignored
+        assert (f"\r\nx-ignored-parameters: {ignored}\r\n".encode() in response) == bool(ignored)
