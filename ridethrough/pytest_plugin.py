@@ -6,6 +6,7 @@ Every run of pytest imports this file, so the rest of the project is imported on
 from __future__ import annotations
 
 import contextlib
+import os
 import shutil
 from collections.abc import Callable, Generator, Iterator
 from dataclasses import dataclass, field
@@ -30,6 +31,8 @@ class _Folders:
     """Made by the fixture, and removed unless the test fails."""
     given: list[Path] = field(default_factory=list)
     failed: bool = False
+    pid: int = field(default_factory=os.getpid)
+    """The process that runs the test. A child that the test has forked may reach the teardown, too."""
 
 
 _FOLDERS: Final = pytest.StashKey[_Folders]()
@@ -90,7 +93,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
         folders.failed = True
         used = [folder for folder in dict.fromkeys([*folders.own, *folders.given]) if (folder / "nodes").is_dir()]
         report.sections += [(_SECTION, _describe(folder)) for folder in used]
-    if report.when == "teardown" and not folders.failed:
+    if report.when == "teardown" and not folders.failed and folders.pid == os.getpid():
         for folder in folders.own:
             shutil.rmtree(folder, ignore_errors=True)
 

@@ -16,6 +16,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from node.io import fork
+
 NEW: Final = ".new"
 """Suffix of a new file that is about to replace the file without the suffix."""
 UNFINISHED: Final = ".unfinished"
@@ -229,8 +231,7 @@ def _mount_of(folder: Path) -> list[str]:
 @contextlib.contextmanager
 def _claimed(unfinished: Path, target: Path) -> Iterator[None]:
     """Lock an unfinished folder. The lock ends with its process, which tells remains from work in progress."""
-    descriptor = os.open(unfinished, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
-    try:
+    with fork.private_descriptor(unfinished, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW) as descriptor:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             # Its owner may have renamed it between our open and our lock.
@@ -240,8 +241,6 @@ def _claimed(unfinished: Path, target: Path) -> Iterator[None]:
         if not ours:
             raise OSError(errno.EBUSY, "Another command is writing this folder", str(target))
         yield
-    finally:
-        os.close(descriptor)
 
 
 def _list_moves(unfinished: Path, last: str | None) -> None:

@@ -6,7 +6,6 @@ import gc
 import os
 import signal
 import socket
-import threading
 import time
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
@@ -14,6 +13,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+from node.io import fork
 from sim import engine
 from sim.engine import Engine
 from sim.engine.sources import OtherSources, fingerprint
@@ -45,7 +45,7 @@ class Batch:
 
 _own_process = False
 """Whether `begin` has prepared this process. If not, it is the main process."""
-_one_at_a_time: Final = threading.Lock()
+_one_at_a_time: Final = fork.ProcessLocks()
 
 
 def processes(jobs: int, request: Request, method: str = "") -> AbstractContextManager[Engine]:
@@ -97,7 +97,7 @@ def run_batch(request: Request, runs: Sequence[int | Plan], code: str = "") -> B
     parent = os.getppid()
     batch = Batch()
     # Coverage marks belong to the process. Two runs in parallel threads would mix their counts.
-    with _one_at_a_time:
+    with _one_at_a_time.own():
         began = time.thread_time()
         for place, run in enumerate(runs):
             if engine.stopping():

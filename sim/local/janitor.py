@@ -30,6 +30,17 @@ _janitors: dict[Path, tuple[subprocess.Popen[bytes], int]] = {}
 """Folder -> its janitor, and the descriptor that holds the lock of its mark."""
 
 
+def _forget_in_child() -> None:
+    """The folders stay the parent's. A child neither removes them, nor keeps them from being removed."""
+    for janitor, mark in _janitors.values():
+        janitor.returncode = 0  # or Python would warn that it still runs
+        os.close(mark)
+    _janitors.clear()
+
+
+os.register_at_fork(after_in_child=_forget_in_child)
+
+
 def bare_python(module: str) -> list[str]:
     """Return the command line that calls `main` of one of our modules that needs only the standard library. It starts quickly."""
     code = ["import sys"]
@@ -59,7 +70,9 @@ def make(lock: Path | None = None) -> Path:
 
 
 def remove(folder: Path) -> None:
-    """Remove a folder that `make` has created, and end its janitor."""
+    """Remove a folder that `make` has created, and end its janitor. Does nothing in a forked child of its creator."""
+    if folder not in _janitors:
+        return
     _delete(folder)
     janitor, mark = _janitors.pop(folder)
     janitor.kill()

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 from consensus.raft.membership import MAX_VOTES
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.admin.folder import SETTINGS, with_model
+from node.io import fork
 from node.io.client.client import Client, open_client
 from node.io.client.feed import Feed, SyncFeed, open_feed
 from node.io.client.file import CLIENT_FILE, ClusterAddress
@@ -204,7 +205,8 @@ class LocalCluster:
     n1, n2..., the power domains A, B...
 
     The methods block, raise ClusterError, and may be called from any thread. They also work on a cluster that another program has
-    started in the folder.
+    started in the folder, and in a forked child. There, `close` and the end of the `with` block leave the parent's cluster and
+    its folder as they are.
     """
 
     def __init__(
@@ -254,6 +256,7 @@ class LocalCluster:
         self._temporary: Path | None = None
         self._attached = False
         self._supervisor: int | None = None  # the one that `close` must stop
+        self._starter: fork.Process | None = None  # the process that has started that supervisor
         self._open_clients: list[SyncClient] = []
         if not self.exists:
             self._options.check_new()
@@ -340,6 +343,7 @@ class LocalCluster:
                     raise
                 cluster = layout.move_ports(self.folder)
         self._supervisor = None if outlives else found["supervisor"]
+        self._starter = fork.this_process()
         nodes = [results.NodeAddress(**node) for node in found["nodes"]]
         return results.ClusterStarted(**{**found, "made": made, "folder": cluster.folder, "nodes": nodes})
 
@@ -372,7 +376,7 @@ class LocalCluster:
         try:
             while self._open_clients:
                 self._open_clients.pop().close()
-            if self._supervisor is not None:
+            if self._supervisor is not None and self._starter == fork.this_process():
                 supervisor = Control(self.folder)
                 if supervisor.running and supervisor.pid == self._supervisor:
                     self.down()

@@ -18,6 +18,7 @@ from consensus.raft.membership import LEARNER, LEAVING, OLD, VOTER, Member, Memb
 from node.admin import deployment, kubernetes, systemd
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import node_names
+from node.io import fork
 from node.io.client import file as client_file
 from node.io.client.client import Client
 from node.io.client.types import ClientError, NodeUnavailable
@@ -182,14 +183,12 @@ def _alone(folder: Path) -> Iterator[None]:
     """Make sure that no other command changes the members at the same time. Raises ClusterError."""
     if not folder.is_dir():
         raise ClusterError(f"{folder}: there is no such folder")
-    descriptor = os.open(folder, os.O_RDONLY)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    with fork.private_descriptor(folder, os.O_RDONLY) as descriptor:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise ClusterError(f"{folder}: another command is changing the members; wait until it has ended", FAILED) from None
         yield
-    except BlockingIOError:
-        raise ClusterError(f"{folder}: another command is changing the members; wait until it has ended", FAILED) from None
-    finally:
-        os.close(descriptor)
 
 
 def _witnesses(folder: Path) -> set[str]:

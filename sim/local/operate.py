@@ -6,7 +6,6 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import shutil
-import tempfile
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -21,6 +20,7 @@ from node.admin import deployment
 from node.admin.errors import FAILED, NOT_RUNNING, USAGE, ClusterError
 from node.admin.folder import DEFAULT_CLIENT
 from node.formats import NewerFormat
+from node.io import fork
 from node.io.client import file as client_file
 from node.io.client.client import Client, open_client
 from node.io.client.file import ClusterAddress
@@ -458,10 +458,10 @@ def verify(folder: Path, live: bool = False) -> AuditReport:
     try:
         if not live:
             return audit_folders(folders, source, len(cluster.nodes), origin)
-        with tempfile.TemporaryDirectory(prefix="ridethrough-verify-") as copy:
+        with fork.temporary_folder("ridethrough-verify-") as copy:
             for name, path in folders.items():
-                copy_folder(path, Path(copy) / name)
-            return audit_folders({name: Path(copy) / name for name in folders}, source, len(cluster.nodes), origin)
+                copy_folder(path, copy / name)
+            return audit_folders({name: copy / name for name in folders}, source, len(cluster.nodes), origin)
     except (JournalVersion, NewerFormat) as error:
         raise ClusterError(f"{cluster.folder}: {error}") from None
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 import secrets
 import socket
 import sys
-import threading
 from collections.abc import Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
@@ -20,7 +19,7 @@ import trio
 
 from node import kv
 from node.admin.folder import CONFIG, with_hash
-from node.io import documents
+from node.io import documents, fork
 from node.io.client import file as client_file
 from node.io.client.client import Client
 from node.io.client.sync import SyncClient
@@ -39,7 +38,7 @@ from sim.systems.system import TIMEOUT_S, Command, Node, Refused, System
 _CLUSTER: Final = "0" * 16
 """Always the same id, so that a kept disk image can be started again with new certificates."""
 _READS_AT_ONCE: Final = 100
-_configuring: Final = threading.Lock()
+_configuring: Final = fork.ProcessLocks()
 
 
 class SharedClient(SyncClient):
@@ -53,7 +52,7 @@ class SharedClient(SyncClient):
 
 
 _shared: Final[dict[Node, SharedClient]] = {}
-_sharing: Final = threading.Lock()
+_sharing: Final = fork.ProcessLocks()
 
 
 class Ridethrough(System):
@@ -68,20 +67,20 @@ class Ridethrough(System):
         return [[*module_command("sim.systems.ridethrough"), node.data / "ridethrough", node.name]]
 
     def command(self, node: Node, cluster: Sequence[Node]) -> Command:
-        with _configuring:
+        with _configuring.own():
             _configure(node, cluster)
         return [*module_command("node.io"), "--config", node.config / CONFIG]
 
     def connect(self, node: Node) -> SharedClient:
         socket.create_connection((node.host, node.port), TIMEOUT_S).close()  # the client itself would wait for the node
-        with _sharing:
+        with _sharing.own():
             if node not in _shared:
                 _shared[node] = SharedClient(node)
             _shared[node].users += 1
             return _shared[node]
 
     def close(self, connection: SharedClient) -> None:
-        with _sharing:
+        with _sharing.own():
             connection.users -= 1
             if connection.users:
                 return

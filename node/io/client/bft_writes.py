@@ -608,11 +608,12 @@ class BftWrites(Commands):
 
     def _give_up(self, pending: PendingCommand, why: str) -> None:
         problem = f"; latest problem: {pending.last_problem}" if pending.last_problem else ""
+        refused = self._refused_certificate()
         if pending.session is not None:
             self.bundles.settle(pending.seq)
         if pending.attempts:
             reports = f"; {len(pending.reports)} nodes reported on it, {self._need} must agree" if pending.reports else ""
-            pending.fail(OutcomeUnknown(f"{why}, {pending.attempts} copies sent{reports}{problem}"))
+            pending.fail(OutcomeUnknown(f"{why}, {pending.attempts} copies sent{reports}{refused}{problem}"))
             return
         where = ""
         if self.leader is None:
@@ -620,4 +621,4 @@ class BftWrites(Commands):
         elif self.session is None and self.opening.in_progress:
             where = f"; {self._need} nodes must confirm that the session is open, {self.opening.confirmations} did"
         no_space = len(self._no_space) >= self._need
-        pending.fail((NoDiskSpace if no_space else NotDone)(f"{why}{where}{problem}"))
+        pending.fail((NoDiskSpace if no_space else NotDone)(f"{why}{where}{refused}{problem}"))

@@ -16,12 +16,15 @@ from __future__ import annotations
 import itertools
 import random
 import ssl
+import threading
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import Any, Final, cast
 
 import trio
 
+from node.io import fork
+from node.io.client import forked_loop
 from node.io.client.bft_writes import BftWrites
 from node.io.client.commands import PendingCommand
 from node.io.client.link import Channel, Dial, Link, Links, Sender
@@ -93,10 +96,15 @@ __all__ = [
 
 REPORT_S: Final = 1.0
 """A member that was unreachable in two consecutive checks, this many seconds apart, is reported to the other nodes."""
+_FORKED: Final = (
+    "this client was opened before a fork, and works only in the parent process; open another one in the child, or use"
+    " SyncClient or SyncFeed, which reconnect there"
+)
 
 
 class Client:
-    """A client of one cluster; created by `open_client`. Call its methods only from the thread that runs trio."""
+    """A client of one cluster; created by `open_client`. Call its methods only from the thread that runs trio. In a forked
+    child, they raise ClientError."""
 
     def __init__(
         self,
@@ -112,6 +120,10 @@ class Client:
     ) -> None:
         self.name = name
         self.events: EventHook | None = events
+        self._forked = False
+        self._scope: trio.CancelScope | None = None
+        """Contains the `async with` block and the background tasks; None outside of that block."""
+        self._thread = threading.get_ident()
         self._numbers = itertools.count(1)
         self._statuses: dict[int, tuple[Channel, trio.Event, list[Any]]] = {}
         """Request number -> (connection, event, list with the answer). The event is set when the answer has arrived or the
@@ -218,6 +230,7 @@ class Client:
 
         Raises BadQuery if the query is malformed, and QueryFailed, with a reason for each node, if there is no answer within
         `patience_ms`."""
+        self._refuse_in_child()
         options = QueryOptions(query, consistency, max_age_ms, patience_ms, hedge_ms, fallback, fallback_after_ms, min_index)
         return await self.queries.query(options, prefer)
 
@@ -243,6 +256,7 @@ class Client:
 
     async def _request(self, node: str, message: Callable[[int], Any], timeout_s: float) -> Any:
         """Send a request to one node and return the answer. `message` makes the request from its number."""
+        self._refuse_in_child()
         link = self._links.by_name.get(node)
         if link is None:
             raise NodeUnavailable(f"{node} is not a member of the cluster")
@@ -282,12 +296,15 @@ class Client:
     @property
     def connected(self) -> tuple[str, ...]:
         """The nodes that this client is connected to."""
+        if self._forked:
+            return ()
         return tuple(link.member.id for link in self.links if link.channel is not None)
 
     async def wait_connected(self, count: int | None = None, *, leader: bool = False, timeout_s: float = 10.0) -> None:
         """Wait until this client is connected to `count` nodes (default: all), and with `leader` also to the leader.
 
         Raises NodeUnavailable after `timeout_s`, with the last error of each node that is not connected."""
+        self._refuse_in_child()
 
         def missing_count() -> int:
             return (len(self.links) if count is None else count) - len(self.connected)
@@ -305,6 +322,20 @@ class Client:
         raise NodeUnavailable(f"not connected to the leader {self.leader} after {timeout_s:g} s ({missing})")
 
     # ----------------------------------------------------------------------------------------------- internals
+
+    def after_fork(self) -> None:
+        """Put the child's copy out of use. It has the parent's session, so a command of one would count as a retry of the
+        other's."""
+        self._forked = True
+        self.events = None
+        self.writes.disown(_FORKED)
+        if self._thread == threading.get_ident() and self._scope is not None:
+            forked_loop.separate()
+            self._scope.cancel()
+
+    def _refuse_in_child(self) -> None:
+        if self._forked:
+            raise ClientError(_FORKED)
 
     def _emit(self, event: Event) -> None:
         if self.events is not None:
@@ -394,6 +425,8 @@ async def open_client(
     are sent; used by nodes that forward HTTP requests. `seed` and `name` determine the random delays. `dial` replaces TCP and
     TLS, for tests and simulated networks.
 
+    A child that is forked inside the block cannot use the client: there, the next `await` ends the block with ClientError.
+
     When the block ends, unsettled commands fail with NotDone or OutcomeUnknown. Raises CertificateError if the files cannot be
     used, and ValueError if `members` is empty or has duplicate ids, or if neither `tls` nor `dial` is given."""
     names = [member.id for member in members]
@@ -401,6 +434,7 @@ async def open_client(
         raise ValueError(f"`members` must have at least one node, and different ids; got {names}")
     settings = settings or Settings()
     watched: Credentials | None = None
+    has_sockets = dial is None
     if dial is None:
         if tls is None:
             raise ValueError("open_client needs `tls` (files or a context), or `dial`")
@@ -421,6 +455,9 @@ async def open_client(
     )
     failure: BaseException | None = None
     async with trio.open_nursery() as nursery:
+        client._scope = nursery.cancel_scope
+        if has_sockets:
+            fork.tell_in_children(client)
         if watched is not None:
             nursery.start_soon(watched.watch)
         client._links.run(nursery)
@@ -432,7 +469,12 @@ async def open_client(
         except (Exception, KeyboardInterrupt, SystemExit) as error:
             # Raised again after the nursery has ended, because the nursery would wrap it in an exception group.
             failure = error
+        except trio.Cancelled:
+            if client._forked:
+                failure = ClientError(_FORKED)
+            raise
         finally:
+            client._scope = None
             client.writes.close("the client was closed")
             nursery.cancel_scope.cancel()
     if failure is not None:

@@ -14,7 +14,18 @@ import trio
 
 from consensus import wire
 from node.io.client.link import Channel, Links, Sender
-from node.io.client.types import BadCommand, Budget, ClientError, EventHook, NotDone, Overloaded, Result, Settings, backoff
+from node.io.client.types import (
+    BadCommand,
+    Budget,
+    ClientError,
+    EventHook,
+    NotDone,
+    OutcomeUnknown,
+    Overloaded,
+    Result,
+    Settings,
+    backoff,
+)
 
 LONGEST_COMMAND: Final = wire.MAX_FRAME_BYTES // 2
 """Maximum length of a command in bytes. With a longer one, a node closes the connection, so all other commands would wait."""
@@ -88,8 +99,9 @@ class PendingCommand:
             self.callback(self)
 
     def fail(self, error: ClientError) -> None:
-        """Settle with an error."""
-        self.error = error
+        """Settle with an error, unless `Commands.disown` has set one."""
+        if self.error is None:
+            self.error = error
         self.settle()
 
 
@@ -177,6 +189,23 @@ class Commands:
         self._fresh.clear()
         for pending in waiting:
             self._give_up(pending, reason)
+
+    def disown(self, reason: str) -> None:
+        """In a forked child: accept no more commands. The unsettled ones are the parent's, which goes on sending them and calls
+        their callbacks. No task is woken, because their loop may not exist here."""
+        self._closed = reason
+        for pending in [*self._open.values(), *self._fresh]:
+            pending.callback = None
+            pending.error = OutcomeUnknown("the command was begun before a fork; only the parent process learns its outcome")
+            pending.done = True
+
+    def _refused_certificate(self) -> str:
+        """Returns the nodes that are not connected because of a certificate, as the continuation of an error message."""
+        nodes: dict[str, list[str]] = {}
+        for link in self._links.all:
+            if link.lacks_trust:
+                nodes.setdefault(link.last_error, []).append(link.member.id)
+        return "".join([f"; not connected to {', '.join(names)}: {reason}" for reason, names in nodes.items()])
 
     def _resend_wait(self, attempts: int) -> float:
         """Returns after how many seconds something that was refused is sent again."""

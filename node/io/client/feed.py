@@ -14,12 +14,12 @@ options.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Final, Self
+from typing import Any, Final, Self, TypeVar
 
 import trio
 
@@ -33,6 +33,8 @@ from node.ranking import commands, queries, switching
 from node.ranking.batches import batches, factor_batches, observe_batches
 from node.ranking.commands import SERVING, Status
 from node.ranking.ids import Id
+
+T = TypeVar("T")
 
 Ids = Id | Iterable[Id]
 """One id, or any number of them."""
@@ -279,7 +281,9 @@ async def open_feed(cluster: ClusterAddress | Path | str, *, read_own_writes: bo
 
 class SyncFeed:
     """The methods of `Feed` as blocking calls, which several threads may use. Use it in a `with` block, or call `close` at the
-    end. The arguments and errors are those of `open_feed`."""
+    end. The arguments and errors are those of `open_feed`.
+
+    It keeps working in a forked child, like `SyncClient`. The child's rankings include the parent's writes before the fork."""
 
     def __init__(self, cluster: ClusterAddress | Path | str, *, read_own_writes: bool = True) -> None:
         where = _address(cluster)
@@ -299,62 +303,69 @@ class SyncFeed:
     def close(self) -> None:
         self.client.close()
 
+    def _run(self, ask: Callable[[Feed], Awaitable[T]]) -> T:
+        async def with_own_client(client: Client) -> T:
+            self._feed.client = client  # a forked child has another one
+            return await ask(self._feed)
+
+        return self.client.run(with_own_client)
+
     def observe(self, user: Id, item: Id, value: int = 1) -> int:
         """See `Feed.observe`."""
-        return self.client.run(lambda _: self._feed.observe(user, item, value))
+        return self._run(lambda feed: feed.observe(user, item, value))
 
     def observe_many(self, interactions: Iterable[tuple[Id, Id] | tuple[Id, Id, int]]) -> int:
         """See `Feed.observe_many`."""
         rows = list(interactions)  # in the caller's thread, because it may take long
-        return self.client.run(lambda _: self._feed.observe_many(rows))
+        return self._run(lambda feed: feed.observe_many(rows))
 
     def set_titles(self, titles: Mapping[Id, str]) -> int:
         """See `Feed.set_titles`."""
-        return self.client.run(lambda _: self._feed.set_titles(titles))
+        return self._run(lambda feed: feed.set_titles(titles))
 
     def publish(self, version: str, *, expected: str | None = None) -> int:
         """See `Feed.publish`."""
-        return self.client.run(lambda _: self._feed.publish(version, expected=expected))
+        return self._run(lambda feed: feed.publish(version, expected=expected))
 
     def rollback(self, version: str, *, expected: str | None = None, reset: bool = False) -> int:
         """See `Feed.rollback`."""
-        return self.client.run(lambda _: self._feed.rollback(version, expected=expected, reset=reset))
+        return self._run(lambda feed: feed.rollback(version, expected=expected, reset=reset))
 
     def hide(self, items: Ids) -> Changed:
         """See `Feed.hide`."""
-        return self.client.run(lambda _: self._feed.hide(items))
+        return self._run(lambda feed: feed.hide(items))
 
     def unhide(self, items: Ids) -> Changed:
         """See `Feed.unhide`."""
-        return self.client.run(lambda _: self._feed.unhide(items))
+        return self._run(lambda feed: feed.unhide(items))
 
     def delete_items(self, items: Ids) -> Changed:
         """See `Feed.delete_items`."""
-        return self.client.run(lambda _: self._feed.delete_items(items))
+        return self._run(lambda feed: feed.delete_items(items))
 
     def forget_users(self, users: Ids) -> Changed:
         """See `Feed.forget_users`."""
-        return self.client.run(lambda _: self._feed.forget_users(users))
+        return self._run(lambda feed: feed.forget_users(users))
 
     def set_factors(self, table: str, rows: Mapping[Id, Sequence[float]]) -> int:
         """See `Feed.set_factors`."""
-        return self.client.run(lambda _: self._feed.set_factors(table, rows))
+        return self._run(lambda feed: feed.set_factors(table, rows))
 
     def configure(self, **changes: int) -> int:
         """See `Feed.configure`."""
-        return self.client.run(lambda _: self._feed.configure(**changes))
+        return self._run(lambda feed: feed.configure(**changes))
 
     def stats(self) -> dict[str, Any]:
         """See `Feed.stats`."""
-        return self.client.run(lambda _: self._feed.stats())
+        return self._run(lambda feed: feed.stats())
 
     def freeze(self) -> int:
         """See `Feed.freeze`."""
-        return self.client.run(lambda _: self._feed.freeze())
+        return self._run(lambda feed: feed.freeze())
 
     def unfreeze(self) -> int:
         """See `Feed.unfreeze`."""
-        return self.client.run(lambda _: self._feed.unfreeze())
+        return self._run(lambda feed: feed.unfreeze())
 
     def rank(
         self,
@@ -372,8 +383,8 @@ class SyncFeed:
         patience_ms: int = 2000,
     ) -> Ranking:
         """See `Feed.rank`."""
-        return self.client.run(
-            lambda _: self._feed.rank(
+        return self._run(
+            lambda feed: feed.rank(
                 user, k, candidates, exclude_seen=exclude_seen, version=version, consistency=consistency, min_index=min_index,
                 prefer=prefer, patience_ms=patience_ms, exclude=exclude, session=session,
             )
@@ -385,8 +396,8 @@ class SyncFeed:
         patience_ms: int = 2000,
     ) -> Ranking:  # fmt: skip
         """See `Feed.similar`."""
-        return self.client.run(
-            lambda _: self._feed.similar(
+        return self._run(
+            lambda feed: feed.similar(
                 item, k, candidates, exclude=exclude, version=version, consistency=consistency, min_index=min_index,
                 prefer=prefer, patience_ms=patience_ms,
             )

@@ -155,6 +155,11 @@ class Link:
         the connection until `Settings.silence_ms` has passed."""
         return self.channel is None or now - self.heard > self._settings.ping_ms * 1.6e-3
 
+    @property
+    def lacks_trust(self) -> bool:
+        """Whether the node is not connected because one side refuses the other's certificate. `last_error` says why."""
+        return self.channel is None and "certificate" in self.last_error  # `Goodbye` has only a text, also from older nodes
+
     def note_latency(self, seconds: float) -> None:
         """Add a measured round-trip time to the average."""
         self.latency = seconds if self.latency == 0.0 else self.latency + 0.2 * (seconds - self.latency)

@@ -363,8 +363,11 @@ class RaftWrites(Commands):
 
     def _give_up(self, pending: PendingCommand, why: str) -> None:
         problem = f"; latest problem: {pending.last_problem}" if pending.last_problem else ""
+        refused = self._refused_certificate()
         if pending.maybe_applied or pending.awaiting is not None:
-            pending.fail(OutcomeUnknown(f"{why}, {pending.attempts} copies sent{problem}"))
+            pending.fail(OutcomeUnknown(f"{why}, {pending.attempts} copies sent{refused}{problem}"))
+        elif refused and not self._links.channels():
+            pending.fail(NotDone(f"{why}{refused}{problem}"))  # without a guess about leaders, which would mislead
         else:
             where = ""
             if self.leader is None:
@@ -374,7 +377,7 @@ class RaftWrites(Commands):
             elif self.session is None:
                 where = self._opening_problem
             no_space = self._no_space and self._leader_channel() is not None
-            pending.fail((NoDiskSpace if no_space else NotDone)(f"{why}{where}{problem}"))
+            pending.fail((NoDiskSpace if no_space else NotDone)(f"{why}{where}{refused}{problem}"))
 
     def _due(self, now: float) -> Iterable[PendingCommand]:
         """Take all due retries off the heap. Yields their commands, except those that are settled or have been sent again in the

@@ -6,18 +6,86 @@ import contextlib
 import ssl
 import threading
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager
+from dataclasses import replace
+from functools import partial
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Final, Self, TypeVar
 
 import trio
 
+from node.io import fork
 from node.io.client.client import Client, open_client
 from node.io.client.types import ClientError, EventHook, QueryResult, Result, Settings, Signing
 from node.io.config.config import Member, TlsFiles
+from node.io.security.keys import SigningKey
 from node.protocol import Consistency
 from node.replica.status import StatusFields
 
 T = TypeVar("T")
+
+_CLOSED: Final = "this client is closed"
+
+
+class _ForksWhileIdle(trio.abc.Instrument):
+    """Lets other threads fork only while this loop waits. At other times it may hold a lock that the child will need."""
+
+    def before_io_wait(self, timeout: float) -> None:
+        fork.allow()
+
+    def after_io_wait(self, timeout: float) -> None:
+        fork.postpone()
+
+
+class _ClientThread:
+    """A `Client` in a background thread. The constructor returns when the client is running, or raises its error."""
+
+    def __init__(self, name: str, opened: AbstractAsyncContextManager[Client]) -> None:
+        self.client: Client
+        self._stop: trio.Event
+        self._token: trio.lowlevel.TrioToken | None = None
+        self._failure: BaseException | None = None
+        self._ready = threading.Event()
+        self._thread = threading.Thread(target=self._work, args=(opened,), name=f"ridethrough-client-{name}", daemon=True)
+        self._thread.start()
+        self._ready.wait()
+        if self._failure is not None:
+            raise self._failure
+
+    def _work(self, opened: AbstractAsyncContextManager[Client]) -> None:
+        try:
+            with fork.postponed():
+                trio.run(self._main, opened, instruments=[_ForksWhileIdle()])
+        except BaseException as error:
+            self._failure = error
+        finally:
+            self._token = None
+            self._ready.set()
+
+    async def _main(self, opened: AbstractAsyncContextManager[Client]) -> None:
+        async with opened as client:
+            self.client, self._stop = client, trio.Event()
+            self._token = trio.lowlevel.current_trio_token()
+            self._ready.set()
+            await self._stop.wait()
+
+    def run(self, ask: Callable[[Client], Awaitable[T]]) -> T:
+        """See `SyncClient.run`."""
+        token = self._token
+        if token is None:
+            raise ClientError(_CLOSED) from self._failure
+        try:
+            return trio.from_thread.run(ask, self.client, trio_token=token)
+        except (trio.RunFinishedError, trio.Cancelled):
+            raise ClientError("this client was closed during the call") from None
+
+    def close(self) -> None:
+        """See `SyncClient.close`."""
+        token = self._token
+        if token is not None:
+            with contextlib.suppress(trio.RunFinishedError):
+                token.run_sync_soon(self._stop.set)
+        self._thread.join()
 
 
 class SyncClient:
@@ -25,6 +93,9 @@ class SyncClient:
 
     Several threads may call methods at the same time. Ctrl-C ends a call with KeyboardInterrupt. The client stays usable, and a
     command that was sent before may still be applied. `events` is called in the background thread.
+
+    In a forked child, the first call opens new connections. The child has a session of its own, and with `signing` a new key.
+    Commands that were under way at the fork remain the parent's, and `close` affects only the process that calls it.
 
     The arguments are those of `open_client`. The constructor returns when the client is running. It raises the same errors as
     `open_client`."""
@@ -41,36 +112,13 @@ class SyncClient:
         events: EventHook | None = None,
         signing: Signing | None = None,
     ) -> None:
-        self._token: trio.lowlevel.TrioToken | None = None
-        self._client: Client | None = None
-        self._stop: trio.Event | None = None
-        self._failure: BaseException | None = None
-        ready = threading.Event()
-
-        async def main() -> None:
-            async with open_client(
-                members, tls, cluster=cluster, name=name, settings=settings, seed=seed, events=events,
-                signing=signing,
-            ) as client:  # fmt: skip
-                self._client, self._stop = client, trio.Event()
-                self._token = trio.lowlevel.current_trio_token()
-                ready.set()
-                await self._stop.wait()
-
-        def run() -> None:
-            try:
-                trio.run(main)
-            except BaseException as error:
-                self._failure = error
-            finally:
-                self._token = None
-                ready.set()
-
-        self._thread = threading.Thread(target=run, name=f"ridethrough-client-{name}", daemon=True)
-        self._thread.start()
-        ready.wait()
-        if self._failure is not None:
-            raise self._failure
+        self._open = partial(open_client, tuple(members), tls, cluster=cluster, name=name, settings=settings, events=events)
+        self._name = name
+        self._signing = signing
+        self._closed = False
+        self._locks = fork.ProcessLocks()
+        self._threads = {fork.this_process(): _ClientThread(name, self._open(seed=seed, signing=signing))}
+        """Process -> its thread. Those of ancestors do not run here, and are never touched."""
 
     def __enter__(self) -> Self:
         return self
@@ -80,11 +128,11 @@ class SyncClient:
 
     def close(self) -> None:
         """Close the connections and end the background thread. Does nothing if the client is closed already."""
-        token, stop = self._token, self._stop
-        if token is not None and stop is not None:
-            with contextlib.suppress(trio.RunFinishedError):
-                token.run_sync_soon(stop.set)
-        self._thread.join()
+        with self._locks.own():
+            self._closed = True
+            thread = self._threads.get(fork.this_process())
+        if thread is not None:
+            thread.close()
 
     def submit(self, command: bytes, *, deadline_s: float = 30.0) -> Result:
         """See `Client.submit`."""
@@ -126,20 +174,36 @@ class SyncClient:
     @property
     def leader(self) -> str | None:
         """See `Client.leader`."""
-        return None if self._client is None else self._client.leader
+        thread = self._own_thread()
+        return None if thread is None else thread.client.leader
 
     @property
     def connected(self) -> tuple[str, ...]:
         """See `Client.connected`."""
-        return () if self._client is None else self._client.connected
+        thread = self._own_thread()
+        return () if thread is None else thread.client.connected
 
     def run(self, ask: Callable[[Client], Awaitable[T]]) -> T:
         """Run `ask(client)` in the background thread, and return its result or raise its error. Raises ClientError if the client
         is closed."""
-        token, client = self._token, self._client
-        if token is None or client is None:
-            raise ClientError("this client is closed") from self._failure
-        try:
-            return trio.from_thread.run(ask, client, trio_token=token)
-        except (trio.RunFinishedError, trio.Cancelled):
-            raise ClientError("this client was closed during the call") from None
+        thread = self._own_thread()
+        if thread is None:
+            raise ClientError(_CLOSED)
+        return thread.run(ask)
+
+    def _own_thread(self) -> _ClientThread | None:
+        """Returns the thread of this process, after starting it in a forked child. None if the client was closed before that."""
+        process = fork.this_process()
+        if process not in self._threads:
+            with self._locks.own():
+                if process not in self._threads and not self._closed:
+                    self._threads[process] = self._start_in_child()
+        return self._threads.get(process)
+
+    def _start_in_child(self) -> _ClientThread:
+        signing = self._signing
+        if signing is not None:
+            # Sessions belong to a key. With the parent's, the two would end each other's sessions, or share one.
+            signing = replace(signing, key=SigningKey())
+        # Without the seed, or all children would retry at the same moments.
+        return _ClientThread(self._name, self._open(seed=None, signing=signing))

@@ -18,6 +18,8 @@ from typing import Final
 
 import trio
 
+from node.io import fork
+
 FRESH_S: Final = 0.05
 """How long an attempt waits for a new lookup although it knows addresses. A healthy name server answers within this time, so a
 host that has moved is found at once."""
@@ -127,18 +129,31 @@ async def wait_for_any(hosts: Iterable[str], timeout_s: float) -> None:
             nursery.start_soon(look_up, host)
 
 
+async def _connect(address: str, port: int) -> trio.SocketStream:
+    """Like `trio.open_tcp_stream` for an IP address, but forked children do not keep the connection open."""
+    with fork.postponed():
+        sock = trio.socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET)
+        fork.keep_from_children(sock)
+    try:
+        await sock.connect((address, port))
+    except BaseException:
+        sock.close()
+        raise
+    return trio.SocketStream(sock)
+
+
 async def open_stream(host: str, port: int, lookup_s: float) -> trio.SocketStream:
     """Connect to the first address of a host that answers. `lookup_s`: the longest wait for a name whose addresses are not known
     yet. Raises OSError."""
     addresses = await _resolver.addresses(host, lookup_s)
     if len(addresses) == 1:
-        return await trio.open_tcp_stream(addresses[0], port)
+        return await _connect(addresses[0], port)
     opened: list[trio.SocketStream] = []
     errors: list[OSError] = []
 
     async def attempt(address: str, failed: trio.Event) -> None:
         try:
-            opened.append(await trio.open_tcp_stream(address, port))
+            opened.append(await _connect(address, port))
             nursery.cancel_scope.cancel()
         except OSError as error:
             errors.append(error)

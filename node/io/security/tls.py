@@ -19,6 +19,7 @@ from typing import Any, Final
 
 import trio
 
+from node.io import fork
 from node.io.security.certificates import CertificateError, Identity, identity_from_uris
 from node.io.security.direct import PORTION_BYTES, READ_BYTES, RECORD_BYTES, Direct
 from node.io.security.tls_files import key_of
@@ -74,11 +75,13 @@ def _load(context: ssl.SSLContext, ca: Path, certificate: Path, key: Path, check
         if not path.is_file():
             raise CertificateError(f"{path}: no such file")
     try:
-        context.load_verify_locations(ca)
+        with fork.postponed():
+            context.load_verify_locations(ca)
     except (ssl.SSLError, OSError) as error:
         raise CertificateError(f"{ca}: not a certificate in PEM form ({error})") from None
     try:
-        context.load_cert_chain(certificate, key)
+        with fork.postponed():
+            context.load_cert_chain(certificate, key)
     except (ssl.SSLError, OSError) as error:
         raise CertificateError(f"{certificate} and {key}: not a certificate and its key in PEM form ({error})") from None
     return context
@@ -103,7 +106,8 @@ class TlsStream(trio.abc.HalfCloseableStream):
         ssl.SSLError."""
         while True:
             try:
-                self._tls.do_handshake()
+                with fork.postponed():  # OpenSSL holds locks that a child needs for its own handshakes
+                    self._tls.do_handshake()
             except ssl.SSLWantReadError:
                 await self._flush()
                 await self._fill()
@@ -328,7 +332,7 @@ def _explain_verification(error: ssl.SSLCertVerificationError) -> str:
 _REASONS: Final = {
     "TLSV1_ALERT_UNKNOWN_CA": "the other side does not know the authority of our certificate (wrong CA)",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "the other side refuses our certificate: it has expired; issue a new one",
-    "SSLV3_ALERT_BAD_CERTIFICATE": "the other side refuses our certificate as bad",
+    "SSLV3_ALERT_BAD_CERTIFICATE": "the other side refuses our certificate as bad; perhaps it is not valid yet",
     "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": "the other side refuses our certificate: it is not made for this use",
     "TLSV1_ALERT_DECRYPT_ERROR": "the other side refuses our certificate: its authority has our cluster's name but"
     " another key (wrong CA)",

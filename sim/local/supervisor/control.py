@@ -16,6 +16,7 @@ from typing import Any, Final
 import trio
 
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
+from node.io import fork
 from node.io.config import plugins
 from node.io.schema import shown
 from sim.installation import module_command
@@ -50,6 +51,16 @@ def _reap_children() -> None:
         child.poll()
 
 
+def _forget_in_child() -> None:
+    """Only the parent can reap its supervisors, and one of its threads may hold their locks."""
+    for child in _children.values():
+        child.returncode = 0  # or Python would warn that it still runs
+    _children.clear()
+
+
+os.register_at_fork(after_in_child=_forget_in_child)
+
+
 def start(
     folder: Path, *, die_with_parent: bool = False, parent: int | None = None, node_command: Sequence[str] | None = None,
     plugin_folders: Sequence[str] = (),
@@ -63,25 +74,26 @@ def start(
     """
     if not folder.is_dir():
         raise ClusterError(f"{folder}: no such folder")
-    read_end, write_end = os.pipe()
-    command = [*module_command("sim.local.supervisor.daemon"), str(folder), "--ready-fd", str(write_end)]
+    command = [*module_command("sim.local.supervisor.daemon"), str(folder)]
     if die_with_parent:
         command += ["--die-with-parent", str(parent or os.getpid())]
     if node_command is not None:
         command += ["--node-command", json.dumps(list(node_command))]
     environment = {**os.environ, plugins.PATH_VARIABLE: os.pathsep.join([*plugins.more_folders(), *plugin_folders])}
-    try:
-        with (folder / LOG_FILE).open("ab") as log:
-            log_start = log.tell()
-            child = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, pass_fds=[write_end], start_new_session=True,
-                env=environment,
-            )  # fmt: skip
-    except BaseException:
-        os.close(read_end)
-        raise
-    finally:
-        os.close(write_end)
+    with fork.postponed():  # a fork by another thread would keep the pipe open, and with it the wait for its end
+        read_end, write_end = os.pipe()
+        try:
+            with (folder / LOG_FILE).open("ab") as log:
+                log_start = log.tell()
+                child = subprocess.Popen(
+                    [*command, "--ready-fd", str(write_end)], stdin=subprocess.DEVNULL, stdout=log, stderr=log,
+                    pass_fds=[write_end], start_new_session=True, env=environment,
+                )  # fmt: skip
+        except BaseException:
+            os.close(read_end)
+            raise
+        finally:
+            os.close(write_end)
     _children[child.pid] = child
     try:
         with open(read_end, "rb") as answer:

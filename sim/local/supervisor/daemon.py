@@ -34,6 +34,7 @@ import trio
 
 from node.admin.errors import FAILED, USAGE, ClusterError
 from node.admin.folder import withdraw, write_text
+from node.io import fork
 from node.io.config import plugins
 from node.io.server.tuning import ask_for_short_slices
 from sim.exception_groups import first
@@ -176,7 +177,7 @@ def folder_lock(folder: Path) -> Iterator[None]:
 
 def is_locked(folder: Path) -> bool:
     """Return whether a supervisor holds the folder's lock. Raises OSError if the folder has never had one."""
-    with (folder / LOCK_FILE).open("rb") as lock:
+    with fork.private_descriptor(folder / LOCK_FILE, os.O_RDONLY) as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except BlockingIOError:

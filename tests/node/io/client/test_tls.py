@@ -2,26 +2,51 @@
 
 from __future__ import annotations
 
+import os
+import re
+import select
 import signal
 import sys
 import threading
 from collections.abc import Iterator
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 import trio
 from client_peer import CLUSTER, World
+from forking import HANG_S, WITH_THREADS, child, in_child
+from real_node import wait_until
 from refusals import wait_for_refusal
 
-from node.io.client.client import ClientError, NodeUnavailable, NotDone, OutcomeUnknown, open_client
+from node.io import fork
+from node.io.client.client import (
+    Client,
+    ClientError,
+    Event,
+    NodeUnavailable,
+    NotDone,
+    OutcomeUnknown,
+    PendingCommand,
+    QueryFailed,
+    Settings,
+    Signing,
+    open_client,
+)
 from node.io.client.sync import SyncClient
 from node.io.config.config import Address, Member, TlsFiles
 from node.io.net import frames
 from node.io.net.reactor import HOST, run_hosted
 from node.io.security import certificates
 from node.io.security.certificates import CertificateError
+from node.io.security.credentials import Credentials
+from node.io.security.revocation import REVOKED, write_revoked
 from node.protocol import Consistency, Submit
+
+PATIENT = Settings(dial_ms=60_000, silence_ms=60_000)
+"""With these, a busy machine does not replace the reason of a refusal by a timeout."""
+CHILDS_DESCRIPTOR = 900
 
 
 class Served:
@@ -33,6 +58,7 @@ class Served:
         self.tls = TlsFiles(folder / "ca" / "ca.pem", client.certificate, client.key)
         self.world = World("A", "B")
         self.members: list[Member] = []
+        self.credentials: list[Credentials] = []
         self._folder = folder
         self._ready = threading.Event()
         self._thread = threading.Thread(target=trio.run, args=(self._main,))
@@ -43,7 +69,8 @@ class Served:
         async with trio.open_nursery() as nursery:
             for member in self.world.members:
                 issued = certificates.issue_node(self._folder / "ca", self._folder / member.id, CLUSTER, member.id)
-                context = frames.server_context(self._folder / "ca" / "ca.pem", issued.certificate, issued.key)
+                context = Credentials(TlsFiles(self.tls.ca, issued.certificate, issued.key))
+                self.credentials.append(context)
                 peer = self.world.peers[member.id]
 
                 async def handle(stream: trio.SocketStream, context=context, peer=peer) -> None:  # type: ignore[no-untyped-def]
@@ -215,3 +242,133 @@ def test_ctrl_c_ends_a_call_and_leaves_the_client_usable(served: Served) -> None
         thread.join()
         served.world.peers["n1"].scripts.clear()
         assert client.submit(b"b").result == b"did b"
+
+
+# ------------------------------------------------------------------------------------------- refused certificates
+
+
+@pytest.mark.parametrize("signing", [None, Signing(lie=0)], ids=["raft", "bft"])
+@pytest.mark.parametrize("reason", ["is revoked", "expired at", "wrong CA"])
+async def test_writes_and_queries_say_that_the_certificate_is_refused(
+    served: Served, tmp_path: Path, reason: str, signing: Signing | None
+) -> None:
+    authority, now = tmp_path / "ca", datetime.now(UTC)
+    if reason == "wrong CA":
+        authority = tmp_path / "other"
+        certificates.create_authority(authority, CLUSTER)
+    begins = now - timedelta(days=2)
+    days = 1 if reason == "expired at" else 30
+    issued = certificates.issue_client(authority, tmp_path / "x", CLUSTER, "x", days=days, not_before=begins)
+    if reason == "is revoked":
+        write_revoked(authority / REVOKED, {"client/x": int(now.timestamp())})
+        for credentials in served.credentials:
+            credentials.refresh()
+    files = TlsFiles(served.tls.ca, issued.certificate, issued.key)
+    async with open_client(served.members, files, cluster=CLUSTER, signing=signing, settings=PATIENT) as client:
+        await wait_for_refusal(client, reason)
+        with pytest.raises(NotDone, match=reason) as caught:
+            await client.submit(b"a", deadline_s=0.02)
+        assert "majority" not in str(caught.value)
+        with pytest.raises(QueryFailed, match=reason):
+            await client.query(b"q", patience_ms=20)
+
+
+# ---------------------------------------------------------------------------------------------------------- forks
+
+
+@WITH_THREADS
+def test_a_write_that_is_under_way_at_a_fork_stays_the_parents(served: Served) -> None:
+    async def begin(client: Client) -> PendingCommand:
+        return client.begin(b"under way", deadline_s=HANG_S)
+
+    with SyncClient(served.members, served.tls, cluster=CLUSTER) as client:
+        client.submit(b"before")
+        served.world.peers["n1"].scripts[Submit] = lambda peer, message: [] if message.session == 101 else None
+        pending = client.run(begin)
+        assert in_child(lambda: client.submit(b"child").result) == b"did child"
+        with pytest.raises(OutcomeUnknown, match="only the parent process learns"):
+            in_child(lambda: trio.run(pending.wait))
+        served.world.peers["n1"].scripts.clear()
+        assert client.run(lambda _: pending.wait()).result == b"did under way"
+    assert served.world.log == [(101, 1, b"before"), (102, 1, b"child"), (101, 2, b"under way")]
+
+
+@WITH_THREADS
+def test_closing_concerns_only_the_process_that_does_it(served: Served) -> None:
+    def close_and_use() -> None:
+        client.close()
+        client.submit(b"never")
+
+    with SyncClient(served.members, served.tls, cluster=CLUSTER) as client:
+        with pytest.raises(ClientError, match="this client is closed"):
+            in_child(close_and_use)
+        client.submit(b"parent")
+    with pytest.raises(ClientError, match="this client is closed"):
+        in_child(lambda: client.submit(b"never"))
+    assert served.world.log == [(101, 1, b"parent")]
+
+
+@WITH_THREADS
+def test_a_child_does_not_keep_its_parents_connections_open(served: Served) -> None:
+    client = SyncClient(served.members, served.tls, cluster=CLUSTER)
+    client.wait_connected()
+    with child(lambda: None) as started:
+        started()
+        client.close()
+        wait_until(lambda: not any(peer.streams for peer in served.world.peers.values()), "the end of the connections")
+
+
+@WITH_THREADS
+def test_a_fork_waits_until_the_background_thread_is_idle(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
+    lock, waited_for = threading.Lock(), threading.Event()
+
+    def hold_a_lock(event: Event) -> None:
+        with lock:
+            waited_for.wait(HANG_S)
+
+    with SyncClient(served.members, served.tls, cluster=CLUSTER, events=hold_a_lock):
+        wait_until(lock.locked, "the first event")
+        monkeypatch.setattr(fork, "LONGEST_DELAY_S", HANG_S)
+        monkeypatch.setattr(fork.time, "sleep", lambda _: waited_for.set())
+        locked = in_child(lock.locked)
+        waited_for.set()
+    assert not locked
+
+
+@WITH_THREADS
+def test_a_trio_client_raises_in_a_child_whose_loop_is_separated_from_the_parents(served: Served) -> None:
+    parent, errors = os.getpid(), []
+
+    async def use_in_child(client: Client) -> None:
+        for call in (client.submit(b"child"), client.query(b"q"), client.status("n1"), client.wait_connected()):
+            try:
+                await call
+            except ClientError as error:
+                errors.append(str(error))
+        await trio.sleep_forever()  # ends the block
+
+    async def main() -> None:
+        async with open_client(served.members, served.tls, cluster=CLUSTER) as client:
+            await client.submit(b"before")
+            epoll = trio._core._run.GLOBAL_RUN_CONTEXT.runner.io_manager._epoll.fileno()
+            pid = os.fork()
+            if pid == 0:
+                signal.signal(signal.SIGALRM, signal.SIG_DFL)
+                signal.alarm(HANG_S)
+                # As a task of the child's would do. It lasts as long as the parent has this descriptor.
+                select.epoll.fromfd(os.dup(epoll)).register(os.dup2(watched, CHILDS_DESCRIPTOR), select.EPOLLONESHOT)
+                await use_in_child(client)
+            assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 5, "four calls and the block raise"
+            assert not re.search(rf"tfd: +{CHILDS_DESCRIPTOR} ", Path(f"/proc/self/fdinfo/{epoll}").read_text())
+            await client.submit(b"after")
+
+    watched = os.eventfd(0)
+    try:
+        trio.run(main)
+    except ClientError as error:
+        errors.append(str(error))
+    finally:
+        if os.getpid() != parent:
+            os._exit(sum("opened before a fork" in error for error in errors))
+        os.close(watched)
+    assert served.world.log == [(101, 1, b"before"), (101, 2, b"after")]

@@ -90,7 +90,7 @@ async def test_all_addresses_of_a_name_are_tried(server: NameServer) -> None:
         port = listener.getsockname()[1]
         async with await host_names.open_stream("n1.test", port, 20) as stream:
             assert stream.socket.getpeername() == ("127.0.0.1", port)
-    with pytest.raises(OSError, match="failed"):
+    with pytest.raises(OSError, match="Connection refused"):
         await host_names.open_stream("n1.test", port, 20)
 
 
