@@ -80,12 +80,9 @@ def exclusive(folder: Path) -> Iterator[None]:
     if folder.name.endswith(UNFINISHED):  # the caller's `new_folder` holds the lock already
         yield
         return
-    descriptor = os.open(folder, os.O_RDONLY)
-    try:
+    with fork.private_descriptor(folder, os.O_RDONLY) as descriptor:
         fcntl.flock(descriptor, fcntl.LOCK_EX)
         yield
-    finally:
-        os.close(descriptor)
 
 
 def move(source: Path, target: Path) -> None:
