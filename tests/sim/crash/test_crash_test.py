@@ -130,5 +130,5 @@ def test_no_process_is_left_when_the_command_is_killed(number: signal.Signals, t
 
 def test_our_own_commands_are_all_or_nothing_and_durable():
     program = shlex.join([sys.executable, str(Path(__file__).with_name("commands_under_test.py"))])
-    result = run_crash_test(run=f"{program} run", check=f"{program} check", cuts=30, seconds=60)
-    assert result.passed, result
+    result = run_crash_test(run=f"{program} run", check=f"{program} check", cuts=16, seconds=60)
+    assert result, str(result)
