@@ -96,6 +96,10 @@ def replace(folder: Path, name: str, domain: str | None, wait: float, progress: 
 def remove(folder: Path, name: str, wait: float, progress: Progress) -> dict[str, Any]:
     """Remove a node, and revoke its certificate. Its folder stays. Returns the members. Raises ClusterError."""
     with _alone(folder):
+        if _runs_although_removed(folder, name):
+            Control(folder.resolve()).call("reload")
+            progress(f"{name} is removed")
+            return show(folder) | {"removed": name}
         _check_name(folder, name)
         result = blocking.run(
             _change, folder, lambda members: [member for member in members if member.name != name], wait, progress
@@ -289,6 +293,16 @@ def _join(
         control.call("reload")
         raise
     return {"node": place.id, **result}
+
+
+def _runs_although_removed(folder: Path, name: str) -> bool:
+    """Return whether only the last step of `_forget` is left, because its command was killed."""
+    if deployment.load(folder) is not None:
+        return False
+    cluster = _load(folder)
+    if any(place.id == name for place in cluster.nodes):
+        return False
+    return name in Control(cluster.folder).call("status")["nodes"]
 
 
 def _forget(folder: Path, name: str, progress: Progress) -> dict[str, Any]:

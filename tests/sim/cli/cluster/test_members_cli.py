@@ -74,6 +74,15 @@ def test_status_leaves_out_a_removed_node_that_the_supervisor_is_still_stopping(
         layout.write_configs(whole)
 
 
+def test_repeating_a_removal_that_was_killed_before_its_last_step_stops_the_node(cluster: Cluster) -> None:
+    control = Control(cluster.folder)
+    changed, place = layout.add_node(layout.load(cluster.folder), "B")
+    control.call("reload")
+    layout.drop_node(changed, place.id)
+    assert f"{place.id} is removed" in cluster.run("remove", place.id)
+    assert place.id not in control.call("status")["nodes"]
+
+
 def test_a_cluster_starts_again_after_an_interrupted_change(cluster: Cluster) -> None:
     _, place = layout.add_node(layout.load(cluster.folder), "B")  # and then the command was killed
     cluster.run("down")
