@@ -10,9 +10,7 @@ from __future__ import annotations
 import contextlib
 import os
 import secrets
-import shutil
-import tempfile
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -134,19 +132,6 @@ def require_empty(folder: Path) -> None:
     """Raises ClusterError if there is a file or a folder with contents."""
     if not is_vacant(folder):
         raise ClusterError(f"{folder}: not an empty folder; give another one, or empty it first")
-
-
-@contextlib.contextmanager
-def all_or_nothing(folder: Path) -> Iterator[Path]:
-    """Provide a new folder to fill. It becomes `folder` at the end of the `with` block, or is removed after an error."""
-    folder.parent.mkdir(parents=True, exist_ok=True)
-    unfinished = Path(tempfile.mkdtemp(prefix=f".{folder.name}.", dir=folder.parent))
-    try:
-        yield unfinished
-        unfinished.rename(folder)
-    except BaseException:
-        shutil.rmtree(unfinished, ignore_errors=True)
-        raise
 
 
 def member_tables(members: Iterable[Member]) -> list[dict[str, str]]:
