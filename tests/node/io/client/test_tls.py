@@ -294,6 +294,18 @@ def test_a_write_that_is_under_way_at_a_fork_stays_the_parents(served: Served) -
 
 
 @WITH_THREADS
+def test_each_child_signs_with_a_key_of_its_own(served: Served) -> None:
+    async def key_of(client: Client) -> bytes:
+        return client.writes._key.public
+
+    signing = Signing(lie=0)
+    with SyncClient(served.members, served.tls, cluster=CLUSTER, signing=signing) as client:
+        of_children = [in_child(lambda: client.run(key_of)) for _ in range(2)]
+        assert client.run(key_of) == signing.key.public
+    assert len({signing.key.public, *of_children}) == 3
+
+
+@WITH_THREADS
 def test_closing_concerns_only_the_process_that_does_it(served: Served) -> None:
     def close_and_use() -> None:
         client.close()
@@ -337,7 +349,7 @@ def test_a_fork_waits_until_the_background_thread_is_idle(served: Served, monkey
 
 @WITH_THREADS
 def test_a_trio_client_raises_in_a_child_whose_loop_is_separated_from_the_parents(served: Served) -> None:
-    parent, errors = os.getpid(), []
+    errors: list[str] = []
 
     async def use_in_child(client: Client) -> None:
         for call in (client.submit(b"child"), client.query(b"q"), client.status("n1"), client.wait_connected()):
@@ -351,6 +363,7 @@ def test_a_trio_client_raises_in_a_child_whose_loop_is_separated_from_the_parent
         async with open_client(served.members, served.tls, cluster=CLUSTER) as client:
             await client.submit(b"before")
             epoll = trio._core._run.GLOBAL_RUN_CONTEXT.runner.io_manager._epoll.fileno()
+            watched = os.eventfd(0)
             pid = os.fork()
             if pid == 0:
                 signal.signal(signal.SIGALRM, signal.SIG_DFL)
@@ -362,13 +375,15 @@ def test_a_trio_client_raises_in_a_child_whose_loop_is_separated_from_the_parent
             assert not re.search(rf"tfd: +{CHILDS_DESCRIPTOR} ", Path(f"/proc/self/fdinfo/{epoll}").read_text())
             await client.submit(b"after")
 
-    watched = os.eventfd(0)
-    try:
-        trio.run(main)
-    except ClientError as error:
-        errors.append(str(error))
-    finally:
-        if os.getpid() != parent:
-            os._exit(sum("opened before a fork" in error for error in errors))
-        os.close(watched)
+    def be_the_parent() -> None:
+        parent = os.getpid()
+        try:
+            trio.run(main)
+        except ClientError as error:
+            errors.append(str(error))
+        finally:
+            if os.getpid() != parent:
+                os._exit(sum("opened before a fork" in error for error in errors))
+
+    in_child(be_the_parent)  # a loop that has lost events hangs, and must not be that of pytest
     assert served.world.log == [(101, 1, b"before"), (101, 2, b"after")]
