@@ -141,6 +141,7 @@ class RaftCore:
     def start(self, now: int, out: Out) -> None:
         self.state.start(now, out)
         self.election.started_at = now
+        self.election.announce(out)
         self.election.reset(now)
         out.changed = True
         self._set_deadline(now)

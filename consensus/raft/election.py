@@ -12,6 +12,7 @@ from consensus.marks import sometimes
 from consensus.raft.lending import lend
 from consensus.raft.messages import PreVote, PreVoteReply, RequestVote, RequestVoteReply
 from consensus.raft.persistent import PersistentState
+from consensus.raft.rollback import Announcements
 from consensus.raft.timing import Timing
 
 FOLLOWER: Final = Role.FOLLOWER
@@ -33,6 +34,7 @@ class Election:
         "_state",
         "_timing",
         "_votes",
+        "announcements",
         "deadline",
         "heard_leader_at",
         "holds_back_until",
@@ -48,6 +50,7 @@ class Election:
         self._timing = timing
         self._rng = rng
         self._votes: dict[NodeId, bool] = {}  # voter -> granted, in the current pre-vote or election
+        self.announcements = Announcements(timing)
         self.heard_leader_at = -NEVER  # time of the leader's last message
         self.started_at = 0
         self.holds_back_until = 0
@@ -153,8 +156,17 @@ class Election:
         self.leader = None
         self._votes = {self._node: True}
         out.changed = True
-        self._send_pre_votes(self._other_voters(), out)
+        voters = self._other_voters()
+        # A server that is no voter may be the only one that can lend the entries which it has announced.
+        lenders = [peer for peer in self.announcements.against(state.position, now) if peer not in voters]
+        self._send_pre_votes(voters + lenders, out)
         self._count_pre_votes(now, out)
+
+    def announce(self, out: Out) -> None:
+        """Tell the voters how far the log is committed, after a start. The answers are not counted."""
+        state = self._state
+        if state.commit_index and not state.conflict_index and self._node in state.log.membership.names:
+            self._send_pre_votes(self._other_voters(), out)
 
     def _send_pre_votes(self, peers: list[NodeId], out: Out) -> None:
         state = self._state
@@ -163,7 +175,7 @@ class Election:
 
     def _count_pre_votes(self, now: int, out: Out) -> None:
         """With a majority of pre-votes, become a candidate: enter the next term and request votes."""
-        if self._has_quorum():
+        if self._has_quorum(now):
             self._request_votes(False, now, out)
 
     def succeed(self, now: int, out: Out) -> None:
@@ -196,9 +208,12 @@ class Election:
         # The vote requests are sent only now, and each voter must write its vote to disk before it answers. If the timeout also
         # included this server's own write, it could be too short: the server would start term after term and never see an answer.
         self.reset(now)
-        return self._has_quorum()
+        return self._has_quorum(now)
 
-    def _has_quorum(self) -> bool:
+    def _has_quorum(self, now: int) -> bool:
+        if self.announcements.against(self._state.position, now):
+            sometimes("a server does not count its votes: it lacks an announced entry")
+            return False
         granted = [voter for voter, yes in self._votes.items() if yes]
         return quorum.is_quorum(self._state.log.membership.quorums, granted)
 
@@ -224,6 +239,7 @@ class Election:
         """Tell the sender whether this server would vote for it. If the sender's log is behind, also send the missing entries
         (`lending`), but only if this server has resigned or has heard no leader for a while."""
         term = self._state.term
+        self.announcements.heard[sender] = (now, message)
         granted = False
         if message.term <= term:
             sometimes("a pre-vote is refused: its term is not a new one")
@@ -236,6 +252,8 @@ class Election:
             # entries.
             if self.resigned or now - max(self.heard_leader_at, self.started_at) > 3 * self._timing.election:
                 out.now.append((sender, lend(self._state, message)))
+        elif self.announcements.against((message.last_term, message.last_index), now):
+            sometimes("a pre-vote is refused: the log lacks an announced entry")
         else:
             granted = True
         # This reply need not wait for the disk, because it does not bind this server. It only decides whether the sender goes on
@@ -244,6 +262,15 @@ class Election:
         if self._must_ask_for_entries(sender, message, now):
             sometimes("a server that does not campaign asks for the entries that it lacks")
             self._send_pre_votes([sender], out)
+        elif self._must_announce(sender, message, now):
+            self._send_pre_votes([sender], out)
+
+    def _must_announce(self, sender: NodeId, message: PreVote, now: int) -> bool:
+        """Return whether the sender of a pre-vote must be told that it lacks committed entries. The announcement at the start
+        reaches only servers that run and are connected by then."""
+        if message.last_index >= self._state.commit_index or self.hears_leader(now):
+            return False
+        return self.announcements.may_answer(sender, now)
 
     def _must_ask_for_entries(self, sender: NodeId, message: PreVote, now: int) -> bool:
         """Return whether the sender of a pre-vote has entries that this server may need to be elected, and would not ask for."""
@@ -274,6 +301,8 @@ class Election:
             sometimes("a vote is refused: another candidate has it")
         elif not self._log_is_current(message.last_index, message.last_term):
             sometimes("a vote is refused: the log is behind")
+        elif self.announcements.against((message.last_term, message.last_index), now):
+            sometimes("a vote is refused: the log lacks an announced entry")
         else:
             granted = True
         if granted:
@@ -294,7 +323,7 @@ class Election:
             return False
         if message.granted:
             self._votes[sender] = True
-            return self._has_quorum()
+            return self._has_quorum(now)
         # The vote probably went to a rival. If neither candidate gets a majority, waiting longer does not help.
         if False not in self._votes.values():
             sometimes("a candidate is refused a vote and will try again sooner")

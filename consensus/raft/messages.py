@@ -11,7 +11,8 @@ from consensus.wire import register
 @dataclass(slots=True)
 class PreVote:
     """Asks whether the receiver would vote for the sender in `term`, which the sender has not entered yet (thesis 9.6).
-    `last_index` and `last_term` are those of its last log entry, `commit` is its commit index."""
+    `last_index` and `last_term` are those of its last log entry, `commit` is its commit index. A server also sends it
+    just to announce that index (`consensus.raft.rollback`)."""
 
     term: int
     last_index: int

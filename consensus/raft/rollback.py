@@ -5,7 +5,10 @@ But a server that leads or has led remembers which entries each peer has acknowl
 reminder (`Confirmed`). The peer's message may just have been late, so the peer decides, by looking at its log. If the entry is
 missing, it acts like a server with a damaged journal: until it has the entry again, it does not lead, and votes as if it had it.
 
-If no such server is reachable in time, the old copy can help to elect a leader that lacks a committed entry. A server that has
+After a blackout, nobody remembers acknowledgements. But servers have their commit indexes on disk, and announce them
+(`Announcements`). Whoever hears one helps to elect no log that lacks the entry.
+
+If neither reaches a voter in time, the old copy can help to elect a leader that lacks a committed entry. A server that has
 the entry notices this (`conflict`, `snapshot_conflict`), writes that into its journal, and never takes part again: its disk may
 hold the only copy of acknowledged writes.
 """
@@ -13,13 +16,18 @@ hold the only copy of acknowledged writes.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import Final
 
 from consensus.core import NodeId, Out
 from consensus.raft.log import Log
-from consensus.raft.messages import AppendEntries, Confirmed
+from consensus.raft.messages import AppendEntries, Confirmed, PreVote
 from consensus.raft.persistent import PersistentState
 from consensus.raft.progress import Progress
 from consensus.raft.records import Position
+from consensus.raft.timing import Timing
+
+ANNOUNCEMENT_TIMEOUTS: Final = 20
+"""An announcement counts for this many election timeouts. A server that is there repeats it much sooner."""
 
 
 class Acknowledgements:
@@ -56,6 +64,44 @@ class Acknowledgements:
         """Remind every member, before an election in which it may vote."""
         for peer in self.of:
             self.remind(peer, (0, 0), out)
+
+
+class Announcements:
+    """What the peers have said to be committed. Every pre-vote request announces its sender's commit index.
+
+    They only make a server refuse votes, so they cannot harm the log. If no disk has forgotten anything, a majority refuses those
+    candidates anyway (paper, 5.4.1), so they delay no election either. They are kept in memory only, and not for long: a peer
+    that announces entries and then fails for good must not stop the cluster."""
+
+    __slots__ = ("_timing", "heard", "sent_at")
+
+    def __init__(self, timing: Timing) -> None:
+        self._timing = timing
+        self.heard: dict[NodeId, tuple[int, PreVote]] = {}
+        """Peer -> (time, message) of its latest announcement."""
+        self.sent_at: dict[NodeId, int] = {}
+        """Peer -> when this server last answered it with an announcement."""
+
+    def against(self, end: Position, now: int) -> list[NodeId]:
+        """Return the peers that have committed an entry which a log that ends at `end` lacks."""
+        since = now - ANNOUNCEMENT_TIMEOUTS * self._timing.election
+        return [peer for peer, (at, message) in self.heard.items() if at > since and _lacks_committed(end, message)]
+
+    def may_answer(self, peer: NodeId, now: int) -> bool:
+        """Return whether to answer a peer's pre-vote request with an announcement, and note it if so. That is a request, too, so
+        without a pause two servers could answer each other for ever."""
+        if peer in self.sent_at and now - self.sent_at[peer] < self._timing.election:
+            return False
+        self.sent_at[peer] = now
+        return True
+
+
+def _lacks_committed(end: Position, announced: PreVote) -> bool:
+    if end >= (announced.last_term, announced.last_index):
+        # If this log lacks the entry, a leader has been elected without it already. The announcer could not win against it.
+        return False
+    # The term of the committed entry is known only if it is the announcer's last one.
+    return end[1] < announced.commit or announced.commit == announced.last_index
 
 
 def has_forgotten(state: PersistentState, message: Confirmed) -> bool:

@@ -142,8 +142,8 @@ def draw(seed: int, options: Options = Options(), mixed_share: float = MIXED_SHA
     plan = _with_older_disk(_with_lonely_hub(plan), topology)
     rng = Streams(seed).fresh("mixed")
     if rng.random() < mixed_share:
-        return _mixed(plan, rng, options.members)
-    return _with_changes_of_members(_with_witnesses(_with_other_quorums(plan)), options.members, True)
+        return _with_blackout(_mixed(plan, rng, options.members))
+    return _with_blackout(_with_changes_of_members(_with_witnesses(_with_other_quorums(plan)), options.members, True))
 
 
 def drawable(options: Options) -> list[str]:
@@ -342,6 +342,8 @@ NO_REBOOT_SHARE: Final = 0.6
 """Share of the failing writes and fsyncs after which only the process is restarted."""
 OLDER_DISK_SHARE: Final = 0.08
 """Share of the runs in which a follower restarts on an older copy of its disk, besides the other faults."""
+BLACKOUT_SHARE: Final = 0.1
+"""Of the runs without damage and with fixed members, the share with an older disk after a blackout."""
 
 
 def _with_process_restarts(plan: Plan) -> Plan:
@@ -354,6 +356,25 @@ def _with_process_restarts(plan: Plan) -> Plan:
         for fault in plan.schedule
     ]
     return replace(plan, schedule=tuple(schedule))
+
+
+def _with_blackout(plan: Plan) -> Plan:
+    """In a share of the runs, give a node an older disk after a blackout. Mostly, the nodes with the entries that it forgets
+    return in time to save them."""
+    rng = Streams(plan.seed).fresh("older disk after a blackout")
+    if rng.random() >= BLACKOUT_SHARE or plan.founders not in (0, plan.nodes):
+        return plan
+    if any(KINDS[fault.kind].damages or fault.kind == MEMBERS for fault in plan.schedule):
+        return plan
+    params = {
+        "node": rng.choice(plan.node_names),
+        "age": rng.choice((10_000, 200_000, 600_000)),
+        "rest": rng.choice((1_000, 100_000)),
+        "blackout": True,
+        "late": rng.choice((0, 0, 150_000, 700_000, 700_000)),
+    }
+    fault = Fault(_unused_number(plan), OLDER_DISK, CALM_US, plan.duration, params)
+    return replace(plan, schedule=_in_order(*plan.schedule, fault))
 
 
 def _with_older_disk(plan: Plan, topology: Topology) -> Plan:

@@ -372,8 +372,14 @@ ENTRIES: Final = (
     ),
     Entry(
         "older disk", "disk", "a follower restarts on an older copy of its disk (Raft only)",
-        params={"node": NAME, "age": required(WAIT, "the least age of the copy"), "rest": _UNTIL_STARTED},
-        damages=True, note="See [below](#an-older-disk). Drawn besides other faults in 8 % of the runs",
+        params={
+            "node": NAME,
+            "age": required(WAIT, "the least age of the copy"),
+            "rest": _UNTIL_STARTED,
+            "blackout": optional(FLAG, "all nodes lose power, and committed entries are at risk"),
+            "late": optional(WAIT, "how much later the nodes with those entries return"),
+        },
+        damages=True, note="See [below](#an-older-disk). Drawn besides other faults in 8 % of the runs, with `blackout` in 5 %",
     ),
 )
 # fmt: on

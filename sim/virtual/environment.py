@@ -90,6 +90,10 @@ class Environment:
         use."""
         self.divergence_noticed = False
         """Whether the nodes have found states to differ since `diverged` was last empty."""
+        self.at_risk: tuple[int, int] | None = None
+        """(term, index) of the last committed entry before a blackout, if an older disk has left it on too few nodes."""
+        self.loss_excused = False
+        """Whether a leader was elected without that entry, and no node could have prevented it."""
         self.snapshots: dict[str, int] = {}
         """Node -> index of its last log entry when its newest snapshot became durable."""
         self.byzantine: dict[str, str] = {}

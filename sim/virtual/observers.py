@@ -70,6 +70,17 @@ class Observers:
                     for kind in kinds:
                         table.setdefault(kind, []).append(getattr(oracle, name))
 
+    def silence(self) -> None:
+        """Call no hook any more, not even the remaining ones of the event that is being reported."""
+        for hooks in (
+            self.formatted, self.restored, self.recovered, self.lost, self.recorded, self.written, self.synced, self.went_down,
+            self.crashed, self.changed, self.overdue, self.turned, self.applied, self.entered, self.event, self.replied,
+            self.queried, self.sent_in_vain, self.invoked, self.returned, self.finished,
+        ):  # fmt: skip
+            hooks.clear()
+        for table in (self.said, self.overheard, self.heard):
+            table.clear()
+
 
 def _hooks(oracles: Sequence[Observer], name: str) -> list[Any]:
     """Returns the bound method `name` of every oracle that overrides it."""

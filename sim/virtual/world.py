@@ -22,6 +22,7 @@ from sim.virtual.final_checks import check_run
 from sim.virtual.healing import Healing, Stuck
 from sim.virtual.host import Host
 from sim.virtual.lasting_rounds import LastingRounds
+from sim.virtual.lost_entries import check_evidence_is_kept, wait_for_fate_of_entries
 from sim.virtual.network import Network
 from sim.virtual.observers import Observer, Observers
 from sim.virtual.oracles.oracle import Violation
@@ -106,6 +107,11 @@ class World(BaseWorld):
         self.timeline.run(self.plan.duration)
         for running in self.running:
             self.end_fault(running)
+        if self.at_risk is not None:
+            wait_for_fate_of_entries(self)
+        if self.loss_excused:
+            check_evidence_is_kept(self)
+            return
         healing = Healing(self)
         if self.has_lost_too_many():
             healing.check_lost_quorum()
@@ -141,6 +147,11 @@ class World(BaseWorld):
     def settle(self) -> None:
         """End every fault, repair everything, wait until all nodes have the same state, and check the whole run. Raises one of
         `verdicts` if a check fails."""
+        if self.at_risk is not None:
+            wait_for_fate_of_entries(self)
+        if self.loss_excused:
+            check_evidence_is_kept(self)
+            return
         self._make_all_members()
         Healing(self).check_full_recovery()
         self._check_run()

@@ -9,11 +9,15 @@ so the fault makes sure of them, and no oracle has to excuse anything that follo
 
 Other faults may end the leader, or delay the reminder, at any time. So until then the node hears only what can remind it, and its
 log cannot change. If the reminder does not come, it gets its newest disk back.
+
+With `blackout`, only the first condition holds, and entries can really be lost. The nodes that the leader does not need lose
+power first, so that a bare majority commits entries. Then all lose power, and the follower returns without those entries. The
+nodes that still have them return `late` microseconds after the others. `sim.virtual.oracles.raft_evidence` judges what follows.
 """
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Collection, Generator, Iterable
 from dataclasses import dataclass
 from random import Random
 from typing import Any, Final
@@ -27,11 +31,14 @@ from sim.virtual.disk.memory_disk import Image
 from sim.virtual.environment import ActiveFault, Course
 from sim.virtual.faults.kind import built_in
 from sim.virtual.host import Host
-from sim.virtual.oracles.raft_quorums import is_quorum, voters_of
+from sim.virtual.oracles.raft_evidence import entry_at_risk
+from sim.virtual.oracles.raft_quorums import can_commit, is_quorum, voters_of
 
 OLDER_DISK: Final = "older disk"
 _POLL_US: Final = 3_000
 """Microseconds between two looks at the node and its leader."""
+_COMMIT_WAIT_US: Final = 1_000_000
+"""How long a bare majority gets to commit an entry, after `age`. Then the other nodes return, and the fault begins again."""
 
 
 @dataclass(slots=True, frozen=True)
@@ -93,6 +100,88 @@ def _copy_and_wait(world: BaseWorld, host: Host, age: int) -> Generator[int, Non
 
 def _older_disk(world: BaseWorld, running: ActiveFault) -> Course:
     """`age`: the least age of the copy. `rest`: how long the node is down. Both in microseconds."""
+    if running.fault.params.get("blackout"):
+        return _after_a_blackout(world, running)
+    return _under_a_leader(world, running)
+
+
+def _bare_majority(world: BaseWorld, host: Host, follower: _Follower) -> list[str]:
+    """Returns the follower, its leader, and as few other nodes as they need to commit."""
+    voters = voters_of(follower.members)
+    chosen = [host.name, follower.leader]
+    for name in world.names:
+        if name not in chosen and world.hosts[name].running and not can_commit(voters, chosen, world.plan):
+            chosen.append(name)
+    return chosen
+
+
+def _committed_since(world: BaseWorld, then: _Follower, majority: list[str]) -> Position | None:
+    """Returns the last committed entry, if the leader of `then` has committed it since, and no later leader can exist."""
+    leader = _leading_core(world, then.leader, then.term)
+    in_term = [name for name in majority if (view := world.hosts[name].view) is not None and view.term == then.term]
+    if leader is None or not is_quorum(voters_of(then.members), in_term):
+        return None
+    index = leader.state.commit_index
+    is_new = index > then.position[1] and leader.state.log.agrees(index, then.term)
+    return (then.term, index) if is_new else None
+
+
+def _after_a_blackout(world: BaseWorld, running: ActiveFault) -> Course:
+    params = running.fault.params
+    host = world.hosts[params["node"]]
+    dark: list[Host] = []
+
+    def cut(names: Iterable[str]) -> None:
+        for name in names:
+            if world.hosts[name].running:
+                world.hosts[name].cut_power(running)
+                dark.append(world.hosts[name])
+
+    def start(names: Collection[str]) -> None:
+        for one in [one for one in dark if one.name in names]:
+            dark.remove(one)
+            one.boot()
+
+    try:
+        while True:
+            yield _POLL_US
+            then = _settled(world, host)
+            if then is None or entry_at_risk(world) is not None:
+                continue
+            older, majority = host.disk.image(), _bare_majority(world, host, then)
+            cut(name for name in world.names if name not in majority)
+            yield params["age"]
+            found = yield from _wait_for_commit(world, host, then, majority)
+            if found is not None:
+                break
+            start(world.names)
+        world.at_risk, acknowledged = found
+        cut(world.names)
+        host.restore(older, (then.leader, then.term, acknowledged))
+        running.took_effect("restored in a blackout")
+        yield params["rest"]
+        start([name for name in world.names if name == host.name or name not in majority])
+        yield params.get("late", 0)
+    finally:
+        start(world.names)
+
+
+def _wait_for_commit(
+    world: BaseWorld, host: Host, then: _Follower, majority: list[str]
+) -> Generator[int, None, tuple[Position, int] | None]:
+    """Wait until an entry is committed that the node lacked `then`. Returns that entry, and the last index that the node has
+    acknowledged. Returns None if the term ends first, or if it takes too long."""
+    for _ in range(_COMMIT_WAIT_US // _POLL_US):
+        if _leading_core(world, then.leader, then.term) is None:
+            break
+        now, entry = _settled(world, host), _committed_since(world, then, majority)
+        if now is not None and entry is not None and now.has_only_added_entries(then):
+            return entry, now.position[1]
+        yield _POLL_US
+    return None
+
+
+def _under_a_leader(world: BaseWorld, running: ActiveFault) -> Course:
     params = running.fault.params
     host = world.hosts[params["node"]]
     older, then, now = yield from _copy_and_wait(world, host, params["age"])

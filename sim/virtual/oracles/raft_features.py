@@ -212,7 +212,7 @@ class _Rollback:
 
 class RollbackAlarms(Oracle):
     """A node on an older copy of its disk reports `rolled_back` if the leader with its acknowledgements reaches it, and gets its
-    entries back. No other node reports that. No node reports `log_conflict`, because no fault may lose a committed entry."""
+    entries back. No other node reports that. No node reports `log_conflict`: if a loss is excused, this oracle has stopped."""
 
     name = "rollback alarms"
 

@@ -10,6 +10,7 @@ from consensus.core import Core, NodeId
 from consensus.raft import RaftCore, Timing
 from consensus.raft.records import ENTRY
 from sim.virtual.oracles.raft import RaftLog
+from sim.virtual.oracles.raft_evidence import AnnouncedCommits
 from sim.virtual.oracles.raft_features import LatestMembers, LeaderStability, PromptReads, RemovedServers, RollbackAlarms
 from sim.virtual.oracles.raft_rules import RULES
 from sim.virtual.oracles.standard import DivergenceIsFound
@@ -34,7 +35,17 @@ def _raft(node: NodeId, members: Sequence[NodeId], rng: Random, plan: Plan) -> C
 RAFT: Final = ProtocolSubject(
     "raft",
     RaftCore,
-    oracles=(RaftLog, *RULES, LeaderStability, PromptReads, DivergenceIsFound, LatestMembers, RemovedServers, RollbackAlarms),
+    oracles=(
+        AnnouncedCommits,  # first, because it may excuse a loss that the others would report
+        RaftLog,
+        *RULES,
+        LeaderStability,
+        PromptReads,
+        DivergenceIsFound,
+        LatestMembers,
+        RemovedServers,
+        RollbackAlarms,
+    ),
     planned=_raft,
     changes_members=True,
     entry_record=ENTRY,

@@ -14,10 +14,13 @@ from consensus.bft.pacemaker import Pacemaker
 from consensus.bft.payload import Payloads
 from consensus.bft.tree import Tree, TreeBlock
 from consensus.raft import reads
+from consensus.raft.election import Election
 from consensus.raft.leader import LeaderState
+from consensus.raft.rollback import Announcements
 from sim.faults.fault import Fault
 from sim.virtual import plan
 from sim.virtual.environment import ActiveFault
+from sim.virtual.oracles.raft_evidence import AnnouncedCommits
 from sim.virtual.result import LIVENESS, OK, RunResult
 from sim.virtual.world import observed
 
@@ -52,10 +55,14 @@ def run(name: str) -> RunResult:
 
 
 def run_as_it_failed(name: str) -> RunResult:
-    """Run a plan with every read round sent to all peers, as it was when the plan failed. With fewer messages, the same seed
-    leads to other events."""
+    """Run a plan with every read round sent to all peers, and no commit index announced, as it was when the plan failed. With
+    other messages, the same seed leads to other events."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(reads, "FREQUENT", 0)
+        patch.setattr(Election, "announce", lambda self, out: None)
+        patch.setattr(Election, "_must_announce", lambda self, sender, message, now: False)
+        patch.setattr(Announcements, "against", lambda self, end, now: [])
+        patch.setattr(AnnouncedCommits, "_check_start", lambda self, started: None)
         return run.__wrapped__(name)
 
 

@@ -5,14 +5,19 @@ from __future__ import annotations
 import pytest
 
 from consensus.raft import core as raft_core
+from consensus.raft import records, rollback
 from sim.explore.swarm import Options, draw
 from sim.faults.fault import Fault
 from sim.virtual.faults.older_disk import OLDER_DISK
 from sim.virtual.oracles.oracle import Violation
 from sim.virtual.plan import Load, Plan
+from sim.virtual.result import RunResult
 from sim.virtual.world import observed
 
 pytestmark = pytest.mark.simulation
+
+SEED = 1
+"""With this seed, n1 follows before the blackout, and would help to elect a log without its entries."""
 
 
 class Run:
@@ -81,4 +86,36 @@ def test_general_campaigns_draw_older_disks_for_raft_only_and_restarts_without_a
     for options, older_disks in ((Options(), True), (Options(protocol="bft", nodes=4), False)):
         faults = [fault for seed in range(100) for fault in draw(seed, options).schedule]
         assert any(fault.kind == OLDER_DISK for fault in faults) is older_disks
+        assert any(fault.params.get("blackout") for fault in faults) is older_disks
         assert {fault.params.get("reboot", True) for fault in faults if fault.kind == "sync error"} == {True, False}
+
+
+def blackout(seed: int, late: int, nodes: int = 3) -> RunResult:
+    params = {"node": "n1", "age": 200_000, "rest": 1_000, "blackout": True, "late": late}
+    faults = (Fault(1, OLDER_DISK, 600_000, 3_000_000, params),)
+    load = Load(pause=(30_000, 60_000), queries=0.0)
+    return observed(Plan(seed, nodes=nodes, clients=2, load=load, duration=3_000_000, schedule=faults, quorum=0)).run()
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_after_a_blackout_an_older_disk_loses_nothing_if_all_nodes_return_together(nodes: int) -> None:
+    result = blackout(SEED, 0, nodes)
+    assert (result.outcome, result.details["older disk: restored in a blackout"]) == ("ok", 1)
+    assert not {"log_conflict", "rolled_back", "runs with a loss that no node could notice"} & set(result.notes)
+
+
+def test_a_loss_is_excused_if_the_node_with_the_entries_is_late_and_that_node_keeps_them() -> None:
+    result = blackout(SEED, 700_000)
+    assert (result.outcome, result.notes["runs with a conflict of logs"]) == ("ok", 1)
+
+
+def test_a_loss_is_not_excused_if_the_voters_had_been_told(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rollback, "_lacks_committed", lambda end, announced: False)
+    result = blackout(SEED, 0)
+    assert (result.oracle, "too short" in result.text) == ("announced commits", True)
+
+
+def test_the_check_notices_a_conflict_that_a_restart_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(records, "conflict", lambda index: records.commit(0))
+    result = blackout(SEED, 700_000)
+    assert (result.oracle, "forgotten" in result.text) == ("kept evidence", True)
