@@ -112,7 +112,7 @@ def test_a_run_reaches_marks_and_is_the_same_without_them(monkeypatch: pytest.Mo
     assert len(reached) > 30
     assert set(reached) <= set(places())
     # Every module has imported the function by name. Replace it everywhere by one that does nothing: only the counts may change.
-    for module in [m for m in sys.modules.values() if getattr(m, "sometimes", None) is marks.sometimes]:
+    for module in [m for m in [*sys.modules.values()] if vars(m).get("sometimes") is marks.sometimes]:
         monkeypatch.setattr(module, "sometimes", lambda name: None)
     marks.clear()
     bare = World(6)
