@@ -297,7 +297,7 @@ def _peculiarities(cluster: Cluster | Deployment, members: Membership) -> list[s
         "witnesses ({}); `add --witness` adds one": witnesses,
         "learners ({}); `add --learner` adds one": [one.name for one in members.members if one.stage == LEARNER],
         "members with several votes ({}); `add --votes` adds one": [one.name for one in members.members if one.votes > 1],
-        "certificates of clients ({}); `certificates client` issues new ones": clients,
+        "certificates of clients ({}); the new cluster has a client of its own": clients,
         **local_only,
     }
     return [text.format(", ".join(names)) for text, names in lists.items() if names]

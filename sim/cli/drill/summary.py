@@ -8,7 +8,7 @@ from typing import Final
 
 from rich.text import Text
 
-from sim.check.verdict import CheckJson, RunVerdict, sentence
+from sim.check.verdict import BUSY_MACHINE, CheckJson, RunVerdict, sentence
 from sim.report.data import later_gaps
 from sim.report.difference import Row
 
@@ -43,7 +43,9 @@ def _findings(verdict: RunVerdict, all_checks: bool) -> Iterator[tuple[str, str]
     """Yield pairs of a mark and a text, the worst first."""
     checks, not_made = verdict["checks"], verdict.get("not_made", [])
     yield from (("FAILED", _described(check, all_checks)) for check in checks if not check["passed"])
-    yield from (("VOID", reason) for reason in verdict["void_reasons"])
+    # A busy machine comes first, because it explains the other reasons.
+    for reason in sorted(verdict["void_reasons"], key=lambda reason: not reason.startswith(BUSY_MACHINE)):
+        yield "VOID", reason
     if all_checks:
         yield from (("holds", _described(check, counted=True)) for check in checks if check["passed"])
         yield from (("not made", f"{check['name']}: {check['reason']}") for check in not_made)
