@@ -75,10 +75,15 @@ def test_a_node_that_returns_with_a_write_which_an_older_disk_has_cost_the_other
     client.submit(put(b"later", b"value"))
     assert cluster.start(keeper).ready_at is not None
     assert "older copy of its disk" in wait_for_alarm(cluster, "CommittedEntriesLost", keeper)
-    cluster.down()
+    for node in cluster.nodes:
+        cluster.stop(node)
     cluster.start(keeper)  # alone, so that only its disk can tell it
     assert "older copy of its disk" in wait_for_alarm(cluster, "CommittedEntriesLost", keeper)
     cluster.down()
+    assert not cluster.verify().passed
+    cluster.up()
+    cluster.replace(keeper)
+    cluster.wait_caught_up()
+    assert keeper not in cluster.nodes
     journals = (cluster.folder / "nodes" / keeper / "data").glob("journal-*")
     assert any(b"precious" in journal.read_bytes() for journal in journals)
-    assert not cluster.verify().passed
