@@ -29,6 +29,7 @@ from sim.drill.load import KvLoad, Load, OperationRecorder, RankingLoad
 from sim.drill.outages import Outages
 from sim.drill.poison import Poisoner
 from sim.drill.readiness import wait_until_ready
+from sim.drill.shown_alarms import ShownAlarms
 from sim.drill.systems.load import SystemLoad
 from sim.drill.systems.observer import Observer
 from sim.drill.systems.world import SystemWorld
@@ -167,6 +168,7 @@ class Drill:
         self._not_caught_up = ["the run was stopped before the end"]
         """Descriptions of the honest nodes that were behind others at the end. The initial text stays if the run was stopped."""
         self._alarms = Watch()
+        self._shown_alarms = ShownAlarms()
         self._stall_meter = StallMeter(cluster.parent_pids) if isinstance(cluster, RealProcesses) else None
         self._statuses: dict[str, dict[str, Any]] = {}
         self._evidence: dict[str, list[dict[str, Any]]] = {}
@@ -386,10 +388,8 @@ class Drill:
             changes = self._alarms.look(member.id, status, self.cluster.now())
         for alarm, raised in changes:
             write_row({"t": self.cluster.now(), "event": "alarm", "node": member.id, "alarm": alarm.name, "raised": raised})
-        new = [alarm for alarm, raised in changes if raised]
-        # Show an alarm only if no older one is active. All of them are in metrics.jsonl.
-        if new and len(new) == len(self._alarms.raised):
-            self._note(f"alarm: {new[0].name} ({member.id}). {new[0].means}")
+        if shown := self._shown_alarms.choose(member.id, changes, len(self._alarms.raised), self.cluster.now()):
+            self._note(f"alarm: {shown.name} ({member.id}). {shown.means}")
 
     def _record_sample(self, member: DrillNode, status: dict[str, Any] | None, write_row: Callable[..., None]) -> None:
         power = "dark" if member.domain in self.live.dark else "lit"

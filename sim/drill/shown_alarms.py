@@ -1,0 +1,33 @@
+"""Chooses the alarms that a drill prints: the first of each incident. All alarms are in metrics.jsonl and in the report."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from node.io.monitoring.alarms import Alarm
+
+UNREACHABLE: Final = "NodeUnreachable"
+BEHIND: Final = ("StateGrowsOld", "StateIsStale")
+"""Alarms that a node may raise while it catches up."""
+CATCH_UP_US: Final = 3_000_000
+"""For this long after a node has returned, these belong to the incident that took it away."""
+
+
+class ShownAlarms:
+    """Remembers when nodes have returned."""
+
+    def __init__(self) -> None:
+        self._returned_us: dict[str, int] = {}
+
+    def choose(self, node: str, changes: Sequence[tuple[Alarm, bool]], active: int, now_us: int) -> Alarm | None:
+        """Return the alarm to print, if any. `changes`: what `Watch.look` has returned for this node. `active`: how many alarms
+        are raised now, on all nodes."""
+        if any(alarm.name == UNREACHABLE and not raised for alarm, raised in changes):
+            self._returned_us[node] = now_us
+        new = [alarm for alarm, raised in changes if raised]
+        if len(new) < active:  # an older one is still active
+            return None
+        if node in self._returned_us and now_us - self._returned_us[node] < CATCH_UP_US:
+            new = [alarm for alarm in new if alarm.name not in BEHIND]
+        return new[0] if new else None
