@@ -33,8 +33,8 @@ HERE = topology(Plan(1))
 WRITTEN_ONLY = {"full disk": {"stays"}}
 """Kind -> parameters that only hand-written schedules contain. With them, a run could not meet the requirements for runs with
 drawn faults."""
-ADDED_LATER = {"write error": {"reboot"}, "sync error": {"reboot"}, "members": {"learners"}}
-"""Kind -> parameters that `sim.explore.swarm` or `sim.explore.swarm` adds to a drawn schedule."""
+ADDED_LATER = {"write error": {"reboot"}, "sync error": {"reboot"}, "members": {"learners"}, "older disk": {"blackout", "late"}}
+"""Kind -> parameters that `sim.explore.swarm` adds to a drawn schedule."""
 
 
 @pytest.mark.parametrize("name", KINDS)
