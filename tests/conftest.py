@@ -48,6 +48,7 @@ def pytest_collection() -> Generator[None, object, object]:
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
     """A hook, because a fixture would not cover the set-up of a module's fixtures."""
+    os.environ.pop(skips.VARIABLE, None)  # a test may start pytest, and expect that to skip something
     with item.config.stash[CORES].shared():
         return (yield)
 

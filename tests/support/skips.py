@@ -10,6 +10,7 @@ import pytest
 
 VARIABLE = "FAIL_SKIPPED_TESTS"
 """`.ci/run` sets this environment variable."""
+ENFORCED = bool(os.environ.get(VARIABLE))
 
 ALLOWED = {
     r"nats-server \S+ cannot sync before it acknowledges": "Debian 12 has NATS 2.9, conda-forge has none, and 2.10 is needed"
@@ -19,7 +20,7 @@ ALLOWED = {
 
 def fail_if_skipped(report: pytest.TestReport | pytest.CollectReport) -> None:
     """Turn the report of a test or a file into a failure if it was skipped without being allowed to."""
-    if not os.environ.get(VARIABLE) or not report.skipped or hasattr(report, "wasxfail"):
+    if not ENFORCED or not report.skipped or hasattr(report, "wasxfail"):
         return
     _, _, message = report.longrepr
     if any(re.search(rule, message) for rule in ALLOWED):

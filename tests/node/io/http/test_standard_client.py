@@ -96,7 +96,7 @@ async def test_options_of_other_servers_are_accepted_and_those_without_effect_ar
 
     result = await using(node, work)
     ignored = result.get_response()["parameters"]["ignored"]
-    assert sorted(ignored.split(", ")) == ["colour", "priority", "sequence_end", "sequence_id", "sequence_start"]
+    assert sorted(ignored.split(", ")) == ["colour", "priority", "sequence_end", "sequence_id", "sequence_start", "test"]
     assert 0 < node.asked[0][3] <= 70_000, "the time-out in microseconds reaches the replica"
 
 
