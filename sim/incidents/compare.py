@@ -220,7 +220,7 @@ Task = tuple[Incident, Configuration, int, Path, float]
 
 def _task(task: Task) -> Outcome:
     incident, configuration, seed, folder, after_s = task
-    return run_one(incident, configuration, seed, folder, drills.VIRTUAL, after_s)
+    return run_one(incident, configuration, seed, folder, world=drills.VIRTUAL, after_s=after_s)
 
 
 def compare_all(

@@ -62,7 +62,8 @@ class AnnouncedCommits(Oracle):
             return
         if host.name not in view.members:
             return  # a removed node stays silent
-        untold = [name for name in names_of(voters_of(view.membership)) if name not in (host.name, *self._told[host.name])]
+        told = self._told[host.name]
+        untold = [name for name in names_of(voters_of(view.membership)) if name != host.name and name not in told]
         if untold:
             text = f"{host.name} starts with commit index {view.commit_index}, and does not tell {', '.join(untold)}"
             self.violated(text, host.name)
