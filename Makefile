@@ -60,7 +60,7 @@ WORKERS ?= auto
 TESTS ?= tests
 PYTEST = $(BIN)/pytest -n $(WORKERS) --maxprocesses 8 --dist loadfile -rfEs
 
-test-unit: $(READY) ## the tests that start no process and simulate little (about a minute)
+test-unit: $(READY) ## the tests that start no process and simulate little
 	$(PYTEST) -m "not (process or simulation or slow)" $(TESTS)
 
 test: check ## lint, types, import rules, and all tests except the slow ones (CONTRIBUTING.md has the durations)

@@ -82,12 +82,14 @@ def test_the_leader_moves_when_its_domain_is_switched_off_and_a_cut_link_is_show
                 "document.querySelector('tr.leader').parentElement.querySelector('[data-power]').dataset.power"
             )
             page.click(f"[data-power={domain}]")
-            second = page.wait_for(f"{LEADER} !== {json.dumps(first)} && {LEADER}")
+            page.wait_for(f"{LEADER} !== {json.dumps(first)} && {LEADER}")
             page.wait_for(f"document.querySelector('[data-power={domain}]').getAttribute('aria-checked') === 'false'")
             page.wait_for("document.querySelector('#events').textContent.includes('lost its power')")
 
             # With the keyboard: cut the link between the new leader and another node.
-            page.evaluate(f"document.querySelector('.link[aria-label~={second}]:not(:has(.dead))').focus()")
+            # On a busy machine the leader may change again, or its links may be shown as dead for a moment.
+            link = f"document.querySelector(`.link[aria-label~=${{{LEADER}}}]:not(:has(.dead))`)"
+            page.wait_for(f"(link => link && (link.focus(), true))({link})")
             page.press("Enter", "\r")
             page.wait_for("document.querySelectorAll('.link line.cut').length === 2")
             page.press("Enter", "\r")
