@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import inspect
+import math
 import sys
 from pathlib import Path
 from typing import Final
@@ -112,6 +113,11 @@ def _check_attributes(system: System) -> None:
         raise SystemUnavailable(f"`nodes` must be a whole number from 1, not {system.nodes!r}")
     if not hasattr(system.programs, "items"):
         raise SystemUnavailable(f"`programs` must be a dictionary such as {{'etcd': 'etcd-server'}}, not {system.programs!r}")
+    limit_s = system.recovery_s
+    if limit_s is not None and (type(limit_s) not in (int, float) or not 0 < limit_s < math.inf):
+        raise SystemUnavailable(f"`recovery_s` must be a number of seconds above 0, or None, not {limit_s!r}")
+    if not isinstance(system.reads_own_copy, bool):
+        raise SystemUnavailable(f"`reads_own_copy` must be True or False, not {system.reads_own_copy!r}")
     for name in ("promise", "settings"):
         if not isinstance(getattr(system, name), str):
             raise SystemUnavailable(f"`{name}` must be a string")

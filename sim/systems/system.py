@@ -75,6 +75,12 @@ class System(ABC):
     linearizable = True
     """Whether the promise is that a read on any node sees every write that was acknowledged before. If this is false, only drills
     with a partition check it, and the report calls a stale read a documented trade-off."""
+    reads_own_copy = False
+    """Whether `read_many` is answered from the data of the connection's own node, and never passed on to a leader. Only then can
+    a drill show that every replica is complete."""
+    recovery_s: float | None = None
+    """How long the program may need to serve again and to catch up after a failure. To need longer fails a test. None: the
+    harness waits for a time of its own choice, and a test in which that runs out is void."""
 
     def check(self) -> None:
         """Raise SystemUnavailable if the system cannot be tested on this machine. Called before anything is started."""
