@@ -58,8 +58,9 @@ class Node:
 class System(ABC):
     """A program that stores values under keys. A subclass says how to start a node, and how to write and read.
 
-    Keys and values are short strings of letters, digits and `-`. The client's methods block. Several threads call them, each with
-    a connection of its own. After an exception, the harness closes the connection and makes a new one."""
+    Keys and values are strings of letters, digits and `-`. They are short, but see `max_value_bytes`. The client's methods block.
+    Several threads call them, each with a connection of its own. After an exception, the harness closes the connection and makes a
+    new one."""
 
     programs: Mapping[str, str] = {}
     """Each program that must be installed, and the package that provides it."""
@@ -81,6 +82,9 @@ class System(ABC):
     recovery_s: float | None = None
     """How long the program may need to serve again and to catch up after a failure. To need longer fails a test. None: the
     harness waits for a time of its own choice, and a test in which that runs out is void."""
+    max_value_bytes: int | None = None
+    """The size of the largest value that the crash test may write. 0: only short ones, below 100 bytes. None: the test finds out,
+    without any power cut, what size the program and this class can store. Drills write only short values."""
 
     def check(self) -> None:
         """Raise SystemUnavailable if the system cannot be tested on this machine. Called before anything is started."""
