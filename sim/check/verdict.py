@@ -15,6 +15,8 @@ from pathlib import Path
 from typing import Annotated, Any, Final, NotRequired, TypedDict
 
 from node.io.schema import Number, Share, Whole
+from sim.check.records import FaultRecord
+from sim.check.records import SystemJson as SystemJson
 
 PASSED: Final = 0
 FAILED: Final = 1
@@ -140,21 +142,6 @@ class NotMade(TypedDict):
     reason: str
 
 
-class SystemJson(TypedDict):
-    """The other program that a drill has tested. `sim.systems.System` explains most fields."""
-
-    name: str
-    version: str
-    settings: str
-    promise: str
-    durable: bool
-    linearizable: bool
-    no_loss: str
-    """Why cuts dropped no unsynced data; empty if they did."""
-    time_limits: list[str]
-    """The keys of [require] about times that were checked."""
-
-
 class GoodputJson(TypedDict):
     """A `sim.check.run.goodput.Goodput`."""
 
@@ -203,7 +190,7 @@ class RunVerdict(TypedDict):
     """The fields of each `sim.check.run.availability.Outage`."""
     cuts: list[dict[str, Any]]
     """The fields of each `Cut`."""
-    faults: list[dict[str, Any]]
+    faults: list[FaultRecord]
     unsynced_bytes_dropped: int | None
     hr_at_10: dict[str, Any] | None
     """The fields of a `Quality`, as in `ndcg_at_10`."""

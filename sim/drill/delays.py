@@ -7,13 +7,14 @@ Only the checks in `lateness_of` can be excused by a stall. All others, above al
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from sim.check.history import Operation
+from sim.check.records import FaultRecord, RunRecord
 from sim.check.run.availability import RANK_LIMIT_US, acknowledgements, failure, gaps, watched_faults, watched_heals, windows_of
 from sim.check.run.goodput import MILLION, WELL, Goodput
 from sim.check.run.stalls import Delay, Lateness, excuse, name_busy_machine, read_stalls
@@ -29,13 +30,11 @@ ALARM_US: Final = 1_000_000
 TRAP_US: Final = 1_000_000
 """The time before a cut in which the drill tries to catch a node between a write and its fsync."""
 
-_Facts = Mapping[str, Any]
-
 
 def weigh_stalls(
     verdict: RunVerdict,
     folder: Path,
-    facts: _Facts,
+    facts: RunRecord,
     operations: Sequence[Operation],
     scenario: Scenario,
     served: Goodput,
@@ -72,7 +71,7 @@ class _Run:
     """The record of a run, with a method for each check of real time."""
 
     def __init__(
-        self, verdict: RunVerdict, folder: Path, facts: _Facts, operations: Sequence[Operation], scenario: Scenario
+        self, verdict: RunVerdict, folder: Path, facts: RunRecord, operations: Sequence[Operation], scenario: Scenario
     ) -> None:
         self._verdict = verdict
         self._folder = folder
@@ -211,7 +210,7 @@ class _Run:
         # A node catches up within a small part of the time that the drill waits. So stalls must have taken nearly all of it.
         return Lateness([Delay(self._end_us, end_us, (end_us - self._end_us) // 10, ended=False)])
 
-    def _faults(self, kind: str) -> list[_Facts]:
+    def _faults(self, kind: str) -> list[FaultRecord]:
         return [fault for fault in self._facts["faults"] if fault["kind"] == kind and "elections" in fault]
 
     def _slow_under_attack(self) -> Lateness:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import contextlib
 import random
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -15,15 +16,15 @@ from node.admin.errors import ClusterError
 from node.io.client.client import Client
 from node.io.client.types import ClientError, NodeUnavailable
 from node.io.config.plugins import ProtocolDescription
+from sim.check.records import FaultRecord, OpenFaultRecord, close_fault
 from sim.drill.live import Live
-from sim.drill.outages import leader_of
 from sim.drill.poison import Poisoner
-from sim.drill.systems.observer import Observer
+from sim.drill.view import NodeView
 from sim.drill.world import Attacks, DiskDamage, HangingDisks, SlowDisks, SlowLinks, Upgrades, World, require
 from sim.faults.shapes import Pair, reach
 from sim.report.svg import duration
 from sim.scenario import targets
-from sim.scenario.scenario import BY_CLIENTS, MEMBERS, ON_LINKS, POISON, ScenarioError, ScenarioFault
+from sim.scenario.scenario import MEMBERS, ON_LINKS, POISON, ScenarioError, ScenarioFault
 from sim.scenario.targets import stopped_by_partition
 from sim.workload.hostile import idle_ways
 
@@ -37,6 +38,16 @@ _Operation = Callable[[str], Awaitable[int]]
 """An operation of a world on a node."""
 
 
+@dataclass(slots=True, frozen=True)
+class ActiveFault:
+    """A fault that is due."""
+
+    plan: ScenarioFault
+    record: OpenFaultRecord
+    rng: random.Random
+    """Chooses its targets."""
+
+
 class Faults:
     """Starts and ends faults as the scenario plans them. `records` contains what happened.
 
@@ -47,21 +58,21 @@ class Faults:
         self,
         *,
         world: World,
-        client: Client | Observer,
+        view: NodeView,
         live: Live,
         seed: int,
         quorum: Callable[[ScenarioFault], bool] | None = None,
         protocol: ProtocolDescription | None = None,
         poisoner: Poisoner | None = None,
     ) -> None:
-        """`client`: is asked for the leader. `live`: the progress display, which shows the active faults. `quorum(plan)` returns
+        """`view`: is asked for the leader. `live`: the progress display, which shows the active faults. `quorum(plan)` returns
         whether a fault leaves a quorum, whatever targets are chosen. If `quorum` is None, a majority counts as a quorum.
         `protocol`: the plugin protocol, if the nodes run one. It tells which faults stop it. `poisoner`: None if the load
         does not train a ranking model."""
-        self.records: list[dict[str, Any]] = []
+        self.records: list[OpenFaultRecord] = []
         self._world = world
         self._domains = {node.id: node.domain for node in world.nodes}
-        self._client = client
+        self._view = view
         self._live = live
         self._seed = seed
         self._quorum = quorum
@@ -71,23 +82,39 @@ class Faults:
         """Nodes that an operator has removed, or is removing. Their processes end."""
         self._busy = 0.0
         """Share of a CPU core that the last hostile client used. A fault of kind `busy` uses the same, for comparison."""
-
-    @property
-    def _own_client(self) -> Client:
-        if isinstance(self._client, Observer):
-            raise ScenarioError("this fault needs nodes that run Ridethrough")
-        return self._client
+        self.handlers: dict[str, Callable[[ActiveFault], Awaitable[None]]] = {
+            "partition": self._partition,
+            "delay": self._delay,
+            "rate": self._rate,
+            "kill": self._kill,
+            "pause": self._pause,
+            "throttle": self._throttle,
+            "upgrade": self._upgrade,
+            "hang": self._hang,
+            "damage": self._damage,
+            "erase": self._erase,
+            "hostile": self._hostile,
+            "busy": self._keep_busy,
+            MEMBERS: self._change_members,
+            POISON: self._poison,
+        }
+        """Kind of fault -> what begins it, waits, ends it and fills in its record."""
 
     @property
     def end_times(self) -> list[int]:
         """Times at which faults ended (us)."""
         return [record["until_us"] for record in self.records if record["until_us"] is not None]
 
+    def final_records(self) -> list[FaultRecord]:
+        """Return the records for run.json. If the run was stopped, active faults end now, and those not begun are left out."""
+        closed = (close_fault(record, self._world.now()) for record in self.records)
+        return sorted(filter(None, closed), key=lambda record: record["number"])
+
     async def run(self, number: int, plan: ScenarioFault) -> None:
         """Execute fault `number` of the scenario (`plan`), beginning `plan.at_s` seconds from now. Raises ClusterError if the
         world cannot carry it out, and Undrawable if no node or link fits its description."""
         await trio.sleep(plan.at_s)
-        leader = await leader_of(self._client)
+        leader = await self._view.find_leader()
         rng = targets.stream(self._seed, number)
         record = targets.new_record(number, plan, leader, self._quorum(plan) if self._quorum else None)
         label = record["label"]
@@ -95,18 +122,7 @@ class Faults:
         self._live.faults[label] = message
         self.records.append(record)
         try:
-            if plan.kind in ON_LINKS:
-                await self._on_links(plan, record, rng)
-            elif plan.kind in BY_CLIENTS:
-                await self._by_clients(plan, record)
-            elif plan.kind == POISON:
-                if self._poisoner is None:
-                    raise ScenarioError("poison needs the ranking model")
-                await self._poisoner.run(plan, record, rng)
-            elif plan.kind == MEMBERS:
-                await self._change_members(plan, record)
-            else:
-                await self._on_node(plan, record, rng)
+            await self.handlers[plan.kind](ActiveFault(plan, record, rng))
         finally:
             self._live.faults.pop(label, None)
         self._note(f"healed {message}: {self._describe_counts(record)}")
@@ -122,18 +138,18 @@ class Faults:
             if record["kind"] in ON_LINKS:
                 await self._count_effects(record)
 
-    def _describe_counts(self, record: dict[str, Any]) -> str:
+    def _describe_counts(self, record: OpenFaultRecord) -> str:
         counts = []
         for name, count in record["counts"].items():
             amount = duration(count) if name.endswith("_us") else f"{count:,}"
             counts.append(f"{name.removesuffix('_us').replace('_', ' ')} {amount}")
         return ", ".join(counts) or "no data was dropped or delayed"
 
-    async def _count_effects(self, record: dict[str, Any]) -> None:
+    async def _count_effects(self, record: OpenFaultRecord) -> None:
         """Copy the counted effects of a fault on links to its record, and set the field `bit`: whether the fault had an
         effect."""
         found = await self._world.effects(record["label"])
-        record["counts"], record["by_direction"] = found.counts, found.by_direction
+        record["counts"], record["by_direction"] = dict(found.counts), list(found.by_direction)
         lost = ("dropped_bytes", "dropped_packets", "dropped_messages") if record["kind"] == "partition" else ()
         wanted = lost or ("delayed_bytes", "delayed_messages", "dropped_packets")
         # A connection opened during a one-way partition is dead in both directions. Count only the requested direction.
@@ -144,7 +160,7 @@ class Faults:
             for name in wanted
         )
 
-    def _may_stop(self, record: dict[str, Any], reason: str) -> None:
+    def _may_stop(self, record: OpenFaultRecord, reason: str) -> None:
         """Note why the protocol makes no progress during a fault. Does nothing if `reason` is empty."""
         if reason:
             record["progress"], record["stops"] = False, reason
@@ -157,87 +173,112 @@ class Faults:
 
     # Faults on links
 
-    async def _on_links(self, plan: ScenarioFault, record: dict[str, Any], rng: random.Random) -> None:
-        pairs = targets.directions(plan, self._domains, record["leader"], rng)
+    async def _partition(self, fault: ActiveFault) -> None:
+        pairs = self._choose_links(fault)
+        fault.record["progress"] &= self._leaves_majority(cut=pairs)
+        if self._protocol is not None:
+            self._may_stop(fault.record, stopped_by_partition(self._protocol, list(self._domains), pairs))
+        await self._hold_links(fault, partial(self._world.partition, pairs=pairs))
+
+    async def _delay(self, fault: ActiveFault) -> None:
+        links, pairs = require(self._world, SlowLinks), self._choose_links(fault)
+        delay_us, jitter_us = int(fault.plan.delay_ms * 1000), int(fault.plan.jitter_ms * 1000)
+        await self._hold_links(fault, lambda label: links.delay(label, pairs, delay_us, jitter_us, self._seed))
+
+    async def _rate(self, fault: ActiveFault) -> None:
+        links, pairs = require(self._world, SlowLinks), self._choose_links(fault)
+        bytes_per_s = max(1, int(fault.plan.kbytes_per_s * 1000))
+        await self._hold_links(fault, lambda label: links.rate(label, pairs, bytes_per_s))
+
+    def _choose_links(self, fault: ActiveFault) -> list[Pair]:
+        record = fault.record
+        pairs = targets.directions(fault.plan, self._domains, record["leader"], fault.rng)
         record["pairs"] = [f"{a}>{b}" for a, b in pairs]
-        record["progress"] = record["progress"] and self._leaves_majority(cut=pairs if plan.kind == "partition" else ())
-        if self._protocol is not None and plan.kind == "partition":
-            self._may_stop(record, stopped_by_partition(self._protocol, list(self._domains), pairs))
-        label = record["label"]
+        record["progress"] &= self._leaves_majority()
+        return pairs
+
+    async def _hold_links(self, fault: ActiveFault, begin: Callable[[str], Awaitable[int]]) -> None:
+        """Call `begin` with the fault's label, and heal the links when its time is over."""
+        plan, record = fault.plan, fault.record
         self._note(f"{plan.kind} {plan.what}: {_list_pairs(record['pairs'])}")
         # Without the shield, the run could be cancelled after the fault begins and before the `try` below. The fault would then
         # never end.
         with trio.CancelScope(shield=True):
-            record["at_us"] = await self._begin_on_links(plan, label, pairs)
+            record["at_us"] = await begin(record["label"])
         try:
             await trio.sleep(plan.for_s)
         finally:
             with trio.CancelScope(shield=True):
-                record["until_us"] = await self._world.heal(label)
+                record["until_us"] = await self._world.heal(record["label"])
         await self._count_effects(record)
-
-    async def _begin_on_links(self, plan: ScenarioFault, label: str, pairs: Sequence[Pair]) -> int:
-        if plan.kind == "partition":
-            return await self._world.partition(label, pairs)
-        links = require(self._world, SlowLinks)
-        if plan.kind == "delay":
-            return await links.delay(label, pairs, int(plan.delay_ms * 1000), int(plan.jitter_ms * 1000), self._seed)
-        return await links.rate(label, pairs, max(1, int(plan.kbytes_per_s * 1000)))
 
     # Faults by clients
 
-    async def _by_clients(self, plan: ScenarioFault, record: dict[str, Any]) -> None:
-        world, attacks = self._world, require(self._world, Attacks)
-        before, memory = await self._term(), attacks.memory()
+    async def _hostile(self, fault: ActiveFault) -> None:
+        attacks, record = require(self._world, Attacks), fault.record
+        before = attacks.memory()
+        await self._run_beside_nodes(fault, attacks, partial(attacks.attack, self._seed))
+        record["bit"] = not idle_ways(record["counts"])
+        self._busy = record["cpu_s"] / fault.plan.for_s
+        record["memory"] = {
+            node: {"more": use.peak - before[node].now, "budget": use.budget}
+            for node, use in attacks.memory().items()
+            if node in before  # a node without power at the start has nothing to compare with
+        }
+
+    async def _keep_busy(self, fault: ActiveFault) -> None:
+        attacks = require(self._world, Attacks)
+        await self._run_beside_nodes(fault, attacks, lambda: attacks.burn(self._busy))
+        fault.record["bit"] = True
+
+    async def _run_beside_nodes(self, fault: ActiveFault, attacks: Attacks, start: Callable[[], Awaitable[None]]) -> None:
+        """Let the program that `start` starts run for the fault's time, and record what it did."""
+        plan, record = fault.plan, fault.record
+        term_before = await self._term()
         self._note(f"{plan.kind} {plan.what}")
-        record["at_us"] = world.now()
+        record["at_us"] = self._world.now()
         with trio.CancelScope(shield=True):
-            if plan.kind == "hostile":
-                await attacks.attack(self._seed)
-            else:
-                await attacks.burn(self._busy)
+            await start()
         try:
             await trio.sleep(plan.for_s)
         finally:
             with trio.CancelScope(shield=True):
                 done = await attacks.end_attack()
-                record["until_us"] = world.now()
-        record["elections"] = await self._term() - before
+                record["until_us"] = self._world.now()
+        record["elections"] = await self._term() - term_before
         record["counts"] = done.counts
         record["cpu_s"] = done.cpu_s
-        record["bit"] = plan.kind == "busy" or not idle_ways(done.counts)
-        if plan.kind == "hostile":
-            self._busy = done.cpu_s / plan.for_s
-            record["memory"] = {
-                node: {"more": use.peak - memory[node].now, "budget": use.budget}
-                for node, use in attacks.memory().items()
-                if node in memory  # a node without power at the start has nothing to compare with
-            }
+
+    async def _poison(self, fault: ActiveFault) -> None:
+        if self._poisoner is None:
+            raise ScenarioError("poison needs the ranking model")
+        await self._poisoner.run(fault.plan, fault.record, fault.rng)
 
     async def _term(self) -> int:
         """Return the highest term that any node knows."""
         terms = [0]
-        for node in self._own_client.connected:
+        for node in self._view.client.connected:
             with contextlib.suppress(NodeUnavailable):
-                terms.append((await self._own_client.status(node, timeout_s=0.5))["term"])
+                terms.append((await self._view.client.status(node, timeout_s=0.5))["term"])
         return max(terms)
 
     # Changes of the members
 
-    async def _change_members(self, plan: ScenarioFault, record: dict[str, Any]) -> None:
+    async def _change_members(self, fault: ActiveFault) -> None:
         """Change the members of the cluster. Gives up after `plan.for_s`. If the change is committed earlier, waits for the rest
         of this time."""
+        plan, record = fault.plan, fault.record
         world, names = self._world, plan.members
         self._note(f"the members change to {', '.join(names)}")
         for name in names:
             if name in self.removed:
                 await self._start_again(name)
                 self.removed.discard(name)
-        record["at_us"] = world.now()
+        began = record["at_us"] = world.now()
         with trio.move_on_after(plan.for_s) as scope:
-            await change_members(self._own_client, names, self.removed)
+            await change_members(self._view.client, names, self.removed)
             record["bit"], self._live.outside = True, set(self._domains) - set(names)
-            record["counts"] = {"members": len(names), "change_us": world.now() - record["at_us"]}
+            record["counts"] = {"members": len(names), "change_us": world.now() - began}
             await trio.sleep_until(scope.deadline)  # so that the checks see whether writes continue after the change
         record["until_us"] = world.now()
 
@@ -251,55 +292,83 @@ class Faults:
                     return
                 await trio.sleep(0.1)
 
-    # Faults on processes
+    # Faults on processes and disks
 
-    async def _on_node(self, plan: ScenarioFault, record: dict[str, Any], rng: random.Random) -> None:
+    async def _kill(self, fault: ActiveFault) -> None:
+        await self._hold_node(fault, "killed_us", begin=self._world.kill, end=self._world.start)
+
+    async def _pause(self, fault: ActiveFault) -> None:
+        await self._hold_node(fault, "paused_us", begin=self._world.pause, end=self._world.resume)
+
+    async def _upgrade(self, fault: ActiveFault) -> None:
+        upgrades = require(self._world, Upgrades)
+
+        async def upgrade(node: str) -> int:
+            began = self._world.now()  # the node is missing from its stop on, not from its new start
+            await upgrades.upgrade(node)
+            return began
+
+        await self._hold_node(fault, "started_us", begin=upgrade)
+
+    async def _hang(self, fault: ActiveFault) -> None:
+        if fault.plan.delay_ms:
+            slow = require(self._world, SlowDisks)
+            delay_us = int(fault.plan.delay_ms * 1000)
+            await self._hold_node(fault, "slow_us", begin=partial(slow.slow, delay_us=delay_us), end=slow.unhang)
+        else:
+            disks = require(self._world, HangingDisks)
+            await self._hold_node(fault, "hung_us", begin=disks.hang, end=disks.unhang)
+
+    async def _damage(self, fault: ActiveFault) -> None:
+        damage = partial(require(self._world, DiskDamage).damage, seed=self._seed)
+        await self._hold_node(fault, "killed_us", begin=self._world.kill, destroy=damage, end=self._world.start)
+
+    async def _erase(self, fault: ActiveFault) -> None:
+        await self._hold_node(fault, "killed_us", begin=self._world.kill, destroy=require(self._world, DiskDamage).erase)
+
+    def _choose_node(self, fault: ActiveFault) -> str:
+        record = fault.record
         running = [name for name, at in self._domains.items() if not self._live.is_gone(name) and at not in self._live.dark]
-        record["node"] = node = targets.victim(plan, running, record["leader"], rng)
-        record["progress"] = record["progress"] and self._leaves_majority(lost=node)
-        if self._protocol is not None and plan.kind != "throttle":
+        record["node"] = node = targets.victim(fault.plan, running, record["leader"], fault.rng)
+        record["progress"] &= self._leaves_majority(lost=node)
+        return node
+
+    async def _hold_node(
+        self,
+        fault: ActiveFault,
+        count: str,
+        *,
+        begin: _Operation,
+        destroy: Callable[[str], Awaitable[None]] | None = None,
+        end: _Operation | None = None,
+    ) -> None:
+        """Take a node out of service for the fault's time. `count`: the name under which that time is counted. `destroy`: what is
+        done to its disk after `begin`."""
+        plan, record = fault.plan, fault.record
+        node = self._choose_node(fault)
+        if self._protocol is not None:
             self._may_stop(record, self._protocol.stopped_without(list(self._domains), [node]))
-        if plan.kind == "throttle":
-            await self._throttle(node, plan, record)
-            return
-        begin, end, count = self._operations(plan)
         cuts = self._live.cuts
         self._note(f"{plan.kind} {node}")
         with trio.CancelScope(shield=True):
-            began = self._world.now()
+            at_us = self._world.now()
             begun = await self._unless_cut(cuts, begin, node)
             if begun is None:
-                record["at_us"] = record["until_us"] = began
+                record["at_us"] = record["until_us"] = at_us
                 return
-            record["at_us"] = began if plan.kind == "upgrade" else begun
-            if plan.kind in ("damage", "erase"):
+            record["at_us"] = at_us = begun
+            if destroy is not None:
                 self._live.damaged[node] = plan.kind
-                disks = require(self._world, DiskDamage)
-                await (disks.damage(node, self._seed) if plan.kind == "damage" else disks.erase(node))
+                await destroy(node)
         try:
             await trio.sleep(plan.for_s)
         finally:
             with trio.CancelScope(shield=True):
                 ended = await self._unless_cut(cuts, end, node) if end else None
-                record["until_us"] = self._world.now() if ended is None else ended
+                until_us = self._world.now() if ended is None else ended
+                record["until_us"] = until_us
         record["bit"] = True
-        record["counts"] = {count: record["until_us"] - record["at_us"]}
-
-    def _operations(self, plan: ScenarioFault) -> tuple[_Operation, _Operation | None, str]:
-        """Return the operation that begins a fault on a node, the one that ends it, and the name under which its duration is
-        counted. A disk is damaged or erased after its node was killed."""
-        world, kind = self._world, plan.kind
-        if kind == "hang" and plan.delay_ms:
-            slow = require(world, SlowDisks)
-            return partial(slow.slow, delay_us=int(plan.delay_ms * 1000)), slow.unhang, "slow_us"
-        if kind == "pause":
-            return world.pause, world.resume, "paused_us"
-        if kind == "hang":
-            disks = require(world, HangingDisks)
-            return disks.hang, disks.unhang, "hung_us"
-        if kind == "upgrade":
-            return require(world, Upgrades).upgrade, None, "started_us"
-        return world.kill, None if kind == "erase" else world.start, "killed_us"
+        record["counts"] = {count: until_us - at_us}
 
     async def _unless_cut(self, cuts: int, operation: _Operation, node: str) -> int | None:
         """Execute an operation on a node. Returns None if it fails and the power was cut: a node without power has no process,
@@ -311,9 +380,10 @@ class Faults:
                 raise
             return None
 
-    async def _throttle(self, node: str, plan: ScenarioFault, record: dict[str, Any]) -> None:
+    async def _throttle(self, fault: ActiveFault) -> None:
         """Stop a process periodically, so that it gets only part of its CPU time."""
-        world = self._world
+        world, plan, record = self._world, fault.plan, fault.record
+        node = self._choose_node(fault)
         began = record["at_us"] = world.now()
         self._note(f"throttle {node}: {plan.share:.0%} of its CPU time is taken away")
         taken, cuts = 0, self._live.cuts

@@ -23,6 +23,7 @@ from sim.check.audit.sources import source_of
 from sim.check.formats import convert
 from sim.check.general import Outcome, check_history, describe
 from sim.check.history import Operation, read_history
+from sim.check.records import FaultRecord, RunRecord
 from sim.check.run import alarms
 from sim.check.run.all_checks import CheckResults, assemble, check_everything
 from sim.check.run.availability import (
@@ -60,7 +61,7 @@ thousand operations on a few keys take far less."""
 class RecordedRun:
     """The record of a finished run."""
 
-    facts: dict[str, Any]
+    facts: RunRecord
     """The contents of run.json. docs/reference/run-folder.md describes them."""
     operations: list[Operation]
     """All requests of the clients, with their outcomes."""
@@ -80,8 +81,8 @@ class RecordedRun:
     @property
     def final_digests(self) -> dict[str, tuple[int, bytes]]:
         """Honest node -> the index of the last log entry at which it computed a digest (a hash of its state), and that digest."""
-        digests = self.facts["digests"]
-        return {node: (int(digests[node][0]), bytes.fromhex(digests[node][1])) for node in digests if node not in self.byzantine}
+        honest = {node: pair for node, pair in self.facts["digests"].items() if node not in self.byzantine}
+        return {node: (int(index), bytes.fromhex(str(digest))) for node, (index, digest) in honest.items()}
 
     @property
     def first_limits(self) -> Limits:
@@ -178,7 +179,7 @@ def judge(
     return verdict
 
 
-def members_at_end(facts: Mapping[str, Any]) -> Sequence[str]:
+def members_at_end(facts: RunRecord) -> Sequence[str]:
     """Returns the nodes that were members when the run ended. The logs of the others may end earlier."""
     return [name for name, node in facts["nodes"].items() if node.get("member", True)]
 
@@ -452,7 +453,7 @@ def reasons_for_void(run: RecordedRun, scenario: Scenario) -> list[str]:
     ]
 
 
-def faults_without_effect(faults: Sequence[Mapping[str, Any]], planned: int) -> list[str]:
+def faults_without_effect(faults: Sequence[FaultRecord], planned: int) -> list[str]:
     """Returns a text for each fault that had no effect, and one if fewer faults happened than were planned."""
     effects = {"partition": "no byte or packet was dropped", MEMBERS: "the change was not finished in time"}
     effects[POISON] = "no interaction of a fake user was acknowledged"

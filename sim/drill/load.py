@@ -12,7 +12,7 @@ import random
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 import trio
 
@@ -22,6 +22,7 @@ from node.io.client.types import EventHook, NotDone
 from node.protocol import Consistency
 from node.ranking import commands, queries
 from sim.check.history import HistoryWriter, Operation
+from sim.check.records import LoadRecord
 from sim.drill.world import Cluster, Oracles, World
 from sim.scenario.scenario import Ranking, Scenario, Workload, WriteLoad
 from sim.virtual import subjects
@@ -79,7 +80,7 @@ class Load(Protocol):
     def progress_text(self) -> str:
         """Return the numbers of operations so far, in one line."""
 
-    def facts(self) -> dict[str, Any]:
+    def facts(self) -> LoadRecord:
         """Return `writes_begun`, `writes_unsettled` and `interactions_sent` for run.json."""
 
 
@@ -311,7 +312,7 @@ class RankingLoad:
             f"rank requests {ranks.answered:,} answered ({tiers}), {ranks.failed} failed"
         )
 
-    def facts(self) -> dict[str, Any]:
+    def facts(self) -> LoadRecord:
         """Return the numbers of updates for run.json."""
         return {
             "writes_begun": self.writer.begun,
@@ -388,7 +389,7 @@ class KvLoad:
             f"reads {self.answered:,} answered of {self.reads:,}"
         )
 
-    def facts(self) -> dict[str, Any]:
+    def facts(self) -> LoadRecord:
         """Return the numbers of writes for run.json."""
         return {
             "writes_begun": self.writes,

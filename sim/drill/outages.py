@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-import contextlib
 import math
 import random
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 import trio
 
-from node.io.client.bft_writes import BftWrites
-from node.io.client.client import Client
-from node.io.client.types import NodeUnavailable
+from sim.check.records import CutRecord
 from sim.drill.live import Live
-from sim.drill.systems.observer import Observer
+from sim.drill.view import NodeView
 from sim.drill.world import Batteries, NetworkOutages, World, require
 from sim.faults.effects import CutEffects
 from sim.scenario import targets
@@ -28,18 +25,16 @@ FIND_LEADER_S: Final = 0.02
 """Longest search for the current leader before a cut that does not wait for recovery (`PowerCut.after_recovery`)."""
 LEADER_ATTEMPTS: Final = 200
 """Maximum number of attempts to find a leader whose domain has no Byzantine node."""
-MAX_LAG: Final = 200
-"""The nodes have caught up with each other if their applied indexes differ by less than this."""
 
 
 class Outages:
     """Cuts and restores the power of domains as the scenario plans it. `records` contains what happened."""
 
-    def __init__(self, world: World, client: Client | Observer, live: Live, rng: random.Random) -> None:
-        self.records: list[dict[str, Any]] = []
+    def __init__(self, world: World, view: NodeView, live: Live, rng: random.Random) -> None:
+        self.records: list[CutRecord] = []
         self._world = world
         self._domains = {node.id: node.domain for node in world.nodes}
-        self._client = client
+        self._view = view
         self._live = live
         self._rng = rng
         self._cut_domains: list[str] = []
@@ -98,7 +93,7 @@ class Outages:
             with trio.CancelScope(shield=True), self._live.holding_notes():
                 await self._restore(plan, domains, record)
 
-    async def _cut(self, plan: PowerCut, domain: str, domains: Sequence[str], leading: str | None) -> dict[str, Any]:
+    async def _cut(self, plan: PowerCut, domain: str, domains: Sequence[str], leading: str | None) -> CutRecord:
         """Cut the power, and return the cut's record. `domain` may be `ALL`; `domains` are the names that it stands for."""
         live, world = self._live, self._world
         nodes = {name: [node for node, at in self._domains.items() if at == name] for name in domains}
@@ -112,7 +107,7 @@ class Outages:
         else:
             cut = await world.cut(domain, plan.trap, seed)
             await self._battery(replace(plan, domain=domain), on=False)
-        record: dict[str, Any] = {
+        record: CutRecord = {
             "domain": domain,
             "at_us": cut.at_us,
             "battery_us": int(plan.battery_s * 1e6),
@@ -133,7 +128,7 @@ class Outages:
             live.note(cut.at_us, f"cut {domain}{leader}: {count} unsynced bytes dropped{trapped}")
         return record
 
-    async def _restore(self, plan: PowerCut, domains: Sequence[str], record: dict[str, Any]) -> None:
+    async def _restore(self, plan: PowerCut, domains: Sequence[str], record: CutRecord) -> None:
         live, world = self._live, self._world
         restore = require(world, NetworkOutages).unsilence if plan.network else world.restore
         for name in domains:
@@ -149,17 +144,8 @@ class Outages:
         """Wait until all honest nodes run and have caught up with each other, but not longer than `RECOVERY_S`."""
         honest = [node.id for node in self._world.nodes if not node.lies and not self._live.is_gone(node.id)]
         with trio.move_on_after(RECOVERY_S):
-            while not await self._recovered(honest):
+            while not await self._view.recovered(honest):
                 await trio.sleep(0.1)
-
-    async def _recovered(self, nodes: Sequence[str]) -> bool:
-        if isinstance(self._client, Observer):
-            return self._client.recovered
-        try:
-            applied = [(await self._client.status(node, timeout_s=0.5))["applied_index"] for node in nodes]
-        except NodeUnavailable:
-            return False
-        return max(applied) - min(applied) < MAX_LAG
 
     async def _choose(self, plan: PowerCut) -> tuple[str, str | None]:
         """Return two things: the domain to cut, or `ALL`; and the leader's domain, or None if no leader was found."""
@@ -169,7 +155,7 @@ class Outages:
             # A cut that does not wait for recovery must not wait for a leader either: there may be none while other domains
             # are down.
             with trio.move_on_after(math.inf if plan.after_recovery else FIND_LEADER_S):
-                leader = await leader_of(self._client)
+                leader = await self._view.find_leader()
             leading = self._domains[leader] if leader is not None else None
             # The leader's domain is not cut if it has a Byzantine node. With BFT, the leader changes with every block, so look
             # again.
@@ -183,24 +169,3 @@ class Outages:
         names = list(dict.fromkeys(self._domains.values()))
         domain = targets.domain_to_cut(plan, names, leading, self._live.dark, self._cut_domains, spared)
         return domain, leading
-
-
-async def leader_of(client: Client | Observer) -> str | None:
-    """Return the leader's name, or None if there is none within about five seconds.
-
-    With BFT, each round has its own leader, which proposes one block. The result is then the leader of the round that the asked
-    node was in.
-    """
-    for _ in range(100):
-        if not isinstance(client, Observer) and isinstance(client.writes, BftWrites):
-            for node in client.connected:
-                with contextlib.suppress(NodeUnavailable):
-                    leader: str | None = (await client.status(node, timeout_s=0.5))["facts"]["leader"]
-                    if leader is not None:
-                        return leader
-            await trio.sleep(0.05)
-            continue
-        if client.leader is not None:
-            return client.leader
-        await trio.sleep(0.05)
-    return None

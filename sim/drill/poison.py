@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -18,6 +18,7 @@ from node.io.monitoring.alarms import SURGE
 from node.protocol import Consistency
 from node.ranking import commands, queries
 from sim.check.history import Operation
+from sim.check.records import FaultRecord, OpenFaultRecord, PoisonRecord
 from sim.check.verdict import Check, Requirements
 from sim.drill.load import OperationRecorder, Writer
 from sim.scenario.scenario import ScenarioFault
@@ -49,13 +50,13 @@ class Poisoner:
     _fake: int = 0
     """The id of the latest fake user."""
 
-    async def run(self, plan: ScenarioFault, record: dict[str, Any], rng: random.Random) -> None:
+    async def run(self, plan: ScenarioFault, record: OpenFaultRecord, rng: random.Random) -> None:
         """Publish a version, attack for `plan.for_s`, and roll back if the alarm was raised. Fills in the fault's `record`."""
         version, taken = f"before {record['label']}", Counter(self.stream.items)
         promoted = sorted((item for item, _ in self.stream.catalogue), key=taken.__getitem__)[:DEPTH]
-        facts: dict[str, Any] = {"items": promoted, "alarm": False, "rollback_index": None, "refused": []}
+        facts = PoisonRecord(items=promoted, alarm=False, rollback_index=None, refused=[], first=0, last=0)
         await self._operate(facts, commands.publish(version), commands.rollback(commands.LIVE))
-        record.update(at_us=self.recorder.now(), poison=facts, counts={"fake_users": 0})
+        record.update({"at_us": self.recorder.now(), "poison": facts, "counts": {"fake_users": 0}})
         facts["first"] = facts["last"] = self.writer.interactions
         self.note(f"{plan.users:,} fake users promote {len(promoted)} items")
         began = trio.current_time()
@@ -84,13 +85,13 @@ class Poisoner:
                 yield self._fake, rng.choice(bait)
                 yield self._fake, item
 
-    async def _attack(self, interactions: list[Pair], record: dict[str, Any]) -> None:
+    async def _attack(self, interactions: list[Pair], record: OpenFaultRecord) -> None:
         operation = await client_operations.write(self.client, self.recorder, commands.observe(interactions), DEADLINE_S)
         if operation.outcome == "ok":
             record["bit"] = True
             record["counts"]["fake_users"] += len({user for user, _ in interactions})
 
-    async def _operate(self, facts: dict[str, Any], *orders: bytes) -> int | None:
+    async def _operate(self, facts: PoisonRecord, *orders: bytes) -> int | None:
         """Send an operator's commands, one after the other. Returns the log index of the last one."""
         for command in orders:
             operation = await client_operations.write(self.client, self.recorder, command, DEADLINE_S)
@@ -101,7 +102,7 @@ class Poisoner:
 
 
 def check_recovery(
-    faults: Sequence[Mapping[str, Any]], operations: Sequence[Operation], replays: Replays, required: Requirements
+    faults: Sequence[FaultRecord], operations: Sequence[Operation], replays: Replays, required: Requirements
 ) -> tuple[list[Check], list[str]]:
     """Return the checks of a run with a fault of kind `poison`, and the reasons why it proves nothing."""
     from sim.workload.quality import FullRanking  # compiles the model, which a drill of another machine does not need
@@ -136,7 +137,7 @@ def check_recovery(
     return checks, [f"the poison did no harm: NDCG@10 among all items is {during}"] if harmless else []
 
 
-def _check_answers(facts: Mapping[str, Any], operations: Sequence[Operation]) -> Check:
+def _check_answers(facts: PoisonRecord, operations: Sequence[Operation]) -> Check:
     """Check what clients really received after the rollback."""
     if facts["refused"] or facts["rollback_index"] is None:
         return Check("poison_gone", False, f"there was no rollback: {'; '.join(facts['refused']) or 'no alarm'}", 1)

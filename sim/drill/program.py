@@ -23,6 +23,7 @@ from node.io.config import plugins
 from node.io.monitoring.alarms import Watch
 from node.version import VERSION
 from sim.check.history import HistoryWriter, Operation
+from sim.check.records import EarlyEndRecord, LoadRecord, NodeRecord, RunRecord
 from sim.drill.faults import Faults
 from sim.drill.live import Live, Watcher
 from sim.drill.load import KvLoad, Load, OperationRecorder, RankingLoad
@@ -33,6 +34,7 @@ from sim.drill.shown_alarms import ShownAlarms
 from sim.drill.systems.load import SystemLoad
 from sim.drill.systems.observer import Observer
 from sim.drill.systems.world import SystemWorld
+from sim.drill.view import ClientView, ObserverView
 from sim.drill.world import Cluster, DrillNode, RealProcesses
 from sim.local.stall_meter import StallMeter
 from sim.report import run_folder
@@ -54,7 +56,7 @@ LOAD_AFTER_CUT_S: Final = 1.5
 """How long the load continues after the last power cut ended."""
 LOAD_AFTER_FAULT_MS: Final = 500
 """How long the load continues after the last fault ended, in addition to the time allowed for writes to resume."""
-NO_LOAD: Final = {"writes_begun": 0, "writes_unsettled": 0, "interactions_sent": 0}
+NO_LOAD: Final[LoadRecord] = {"writes_begun": 0, "writes_unsettled": 0, "interactions_sent": 0}
 """`Load.facts` of a run that ended before its load began."""
 CHECK_S: Final = 0.1
 """Interval of the checks."""
@@ -258,7 +260,8 @@ class Drill:
         self.live.load_s = scenario.seconds
         if not self.live.load_s and self._stream is not None:
             self.live.load_s = len(self._stream) / scenario.writes.batch / scenario.writes.per_s
-        outages = self._outages = Outages(cluster, client, self.live, random.Random(f"{self.seed}/drill"))
+        view = ObserverView(client) if isinstance(client, Observer) else ClientView(client)
+        outages = self._outages = Outages(cluster, view, self.live, random.Random(f"{self.seed}/drill"))
         poisoner = None
         if isinstance(load, RankingLoad) and self._stream is not None and not isinstance(client, Observer):
             poisoner = Poisoner(
@@ -271,7 +274,7 @@ class Drill:
             )
         faults = self._faults = Faults(
             world=cluster,
-            client=client,
+            view=view,
             live=self.live,
             seed=self.seed,
             quorum=lambda fault: fault.leaves_quorum(scenario),
@@ -442,15 +445,23 @@ class Drill:
             await trio.sleep(0.1)
         return behind
 
+    def _node_record(self, member: DrillNode, data: str) -> NodeRecord:
+        record = NodeRecord(domain=member.domain, data=data)
+        if member.lies:
+            record["lies"] = member.lies
+        if member.id in self.live.damaged:
+            record["disk"] = self.live.damaged[member.id]
+        if member.id in self.live.outside:
+            record["member"] = False
+        return record
+
     def _write_facts(self) -> None:
         cluster = self.cluster
         data = cluster.data_folders()
         more = cluster.facts()
-        # If the run was stopped, active faults end now. Faults that had not begun are left out.
-        faults = [record for record in (self._faults.records if self._faults else ()) if "at_us" in record]
-        for record in faults:
-            record["until_us"] = record["until_us"] or cluster.now()
-        facts = {
+        load = self._load.facts() if self._load else NO_LOAD
+        early_end: EarlyEndRecord = {"ended_early_us": self._guard.ended_us} if self._guard and self._guard.ended_us else {}
+        facts: RunRecord = {
             "format": run_folder.FORMAT,
             "version": VERSION,
             "scenario": self.scenario.name,
@@ -462,20 +473,11 @@ class Drill:
             "duration_s": round((cluster.now() - cluster.begin_us) / 1e6, 1),
             "started_at": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
             "cuts": sorted(self._outages.records if self._outages else (), key=itemgetter("at_us")),
-            "faults": sorted(faults, key=itemgetter("number")),
-            "nodes": {
-                member.id: {
-                    "domain": member.domain,
-                    "data": data[member.id],
-                    **({"lies": member.lies} if member.lies else {}),
-                    **({"disk": self.live.damaged[member.id]} if member.id in self.live.damaged else {}),
-                    **({"member": False} if member.id in self.live.outside else {}),
-                }
-                for member in cluster.nodes
-            },
+            "faults": self._faults.final_records() if self._faults else [],
+            "nodes": {member.id: self._node_record(member, data[member.id]) for member in cluster.nodes},
             "unsteady": self._guard.unsteady if self._guard else "",
             "stopped": self._guard.stopped if self._guard else "",
-            **({"ended_early_us": self._guard.ended_us} if self._guard and self._guard.ended_us else {}),
+            **early_end,
             "settings": dataclasses.asdict(self.scenario),
             "data": self._stream.report.source if self._stream is not None else "",
             "links": cluster.links,
@@ -483,7 +485,7 @@ class Drill:
             "protocol": self.scenario.cluster.protocol,
             "evidence": self._evidence,
             "limits": {name: status["limits"] for name, status in self._statuses.items() if "limits" in status},
-            **(self._load.facts() if self._load else NO_LOAD),
+            **load,
             "caught_up": not self._not_caught_up,
             "behind": self._not_caught_up,
             "surprises": [*self.surprises, *more.pop("surprises", ())],

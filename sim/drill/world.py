@@ -18,6 +18,7 @@ from typing import Any, Protocol, TypeVar, cast, runtime_checkable
 from node.io.client.client import Client
 from node.io.client.types import EventHook
 from sim.check.history import Operation
+from sim.check.records import WorldRecord
 from sim.faults.effects import AttackEffects, CutEffects, LinkEffects, MemoryUse
 from sim.faults.shapes import Pair
 from sim.scenario.scenario import ScenarioError
@@ -64,7 +65,7 @@ class World(Protocol):
         """Provide the events of nodes and links from now on, as rows for metrics.jsonl (docs/reference/run-folder.md). A drill
         itself reads only the event `exit`, with `node`, `code`, `expected` and `tail`."""
 
-    def facts(self) -> dict[str, Any]:
+    def facts(self) -> WorldRecord:
         """Return what only this kind of world adds to run.json. Called at the end of the run."""
 
     # Power

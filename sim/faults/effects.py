@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+DirectionCounts = Mapping[str, str | int]
+"""`sender`, `receiver` and the counts of one direction of a link."""
+
 
 @dataclass(slots=True, frozen=True)
 class CutEffects:
@@ -25,8 +28,8 @@ class LinkEffects:
     `delayed_messages`, and leaves out counts that are 0."""
 
     counts: Mapping[str, int]
-    by_direction: Sequence[Mapping[str, str | int]]
-    """`sender`, `receiver` and the counts of each direction that has any."""
+    by_direction: Sequence[DirectionCounts]
+    """Each direction that has any counts."""
 
 
 @dataclass(slots=True, frozen=True)

@@ -18,6 +18,7 @@ from node.io.client.client import Client, open_client
 from node.io.client.types import EventHook
 from node.io.config import config
 from node.ranking.switching import MODEL_KEY
+from sim.check.records import WorldRecord
 from sim.faults.byzantine.naming import strategy_name
 from sim.faults.effects import CutEffects, LinkEffects, MemoryUse
 from sim.local.attackers import Attackers
@@ -176,7 +177,7 @@ class DrillCluster:
         folders = {name: path.resolve() for name, path in self._cluster.data_folders().items()}
         return {name: str(path.relative_to(run) if path.is_relative_to(run) else path) for name, path in folders.items()}
 
-    def facts(self) -> dict[str, Any]:
+    def facts(self) -> WorldRecord:
         """Return the facts for run.json that only a local cluster has."""
         return {"cluster": str(self._cluster.folder.resolve()), "attached": self._attached}
 

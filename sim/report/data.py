@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from node.io.documents import UnreadableFile, read_text
 from sim.check.history import Operation, read_history
+from sim.check.records import FaultRecord
 from sim.check.run.availability import NEW_GAP_US
 from sim.check.verdict import RunVerdict
 from sim.report.run_folder import iterate_metrics, read_verdict
@@ -54,7 +55,7 @@ class Run:
     end_us: int
     scenario: str
     """Text of the scenario file; empty if the folder has none."""
-    faults: list[dict[str, Any]] = field(default_factory=list)
+    faults: list[FaultRecord] = field(default_factory=list)
     """Network and process faults, as in `verdict.json`."""
 
 

@@ -10,6 +10,7 @@ from typing import Any, Final, cast
 
 from node.formats import check_version
 from node.io.documents import MAX_JSON_BYTES, UnreadableFile, read_json
+from sim.check.records import RunRecord
 from sim.check.verdict import RunVerdict
 
 FORMAT: Final = 1
@@ -36,14 +37,14 @@ def read_verdict(folder: Path) -> RunVerdict:
     return cast(RunVerdict, verdict)
 
 
-def read_facts(folder: Path) -> dict[str, Any]:
+def read_facts(folder: Path) -> RunRecord:
     """Returns the content of `run.json`. Raises RunFolderError."""
     facts = _read_object(folder / "run.json")
     try:
         check_version(f"the run in {folder}", facts.get("format", 1), FORMAT)
     except ValueError as error:
         raise RunFolderError(str(error)) from None
-    return facts
+    return cast(RunRecord, facts)
 
 
 def check_format(folder: Path) -> None:

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import random
 from collections.abc import Collection, Container, Mapping, Sequence
-from typing import Any
 
 from node.io.config import plugins
 from node.io.config.plugins import ProtocolDescription
+from sim.check.records import OpenFaultRecord
 from sim.faults import shapes
 from sim.scenario.scenario import PowerCut, ScenarioFault
 
@@ -27,7 +27,7 @@ def stream(seed: int, number: int) -> random.Random:
     return random.Random(f"{seed}/fault/{number}")
 
 
-def new_record(number: int, fault: ScenarioFault, leader: str | None, quorum: bool | None = None) -> dict[str, Any]:
+def new_record(number: int, fault: ScenarioFault, leader: str | None, quorum: bool | None = None) -> OpenFaultRecord:
     """Returns the initial record of a fault in a run's folder (the keys are in docs/reference/run-folder.md). `quorum`: whether a
     quorum remains during the fault. If it is None, a majority counts as a quorum (`ScenarioFault.quorum`)."""
     return {
@@ -39,6 +39,7 @@ def new_record(number: int, fault: ScenarioFault, leader: str | None, quorum: bo
         "node": None,
         "pairs": [],
         "progress": fault.progress and (fault.quorum if quorum is None else quorum),
+        "at_us": None,
         "until_us": None,
         "bit": False,
         "counts": {},

@@ -28,6 +28,7 @@ from node.io.config import plugins
 from node.io.server.applied_log import AppliedLog
 from sim.check.audit.bft_promises import Signatures
 from sim.check.history import Operation
+from sim.check.records import WorldRecord
 from sim.faults.byzantine.committee import CLUSTER, EPOCH, notary
 from sim.faults.byzantine.lie_counts import LIES_FILE
 from sim.faults.byzantine.naming import strategy_name
@@ -510,7 +511,7 @@ class VirtualCluster:
         """Returns for each node where its files are, as a path below the folder of the run."""
         return {node.id: f"cluster/nodes/{node.id}/data" for node in self.nodes}
 
-    def facts(self) -> dict[str, Any]:
+    def facts(self) -> WorldRecord:
         """Returns what only a simulated cluster can report about the run, such as the violation. Also writes the nodes' disks to
         the folder of the run."""
         world = self.world

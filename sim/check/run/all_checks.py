@@ -6,11 +6,12 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Final, cast
 
 from sim.check.audit.audit import ArchivedLog, AuditReport, NodeLog
 from sim.check.audit.folders import Source
 from sim.check.history import Operation
+from sim.check.records import FaultRecord
 from sim.check.run.acknowledged_writes import Replay, ReplayState, replay_history
 from sim.check.run.availability import Availability, Outage, check_outages, check_ranking
 from sim.check.run.claims import check_ages_true, check_bounded, check_sessions, check_tiers
@@ -212,7 +213,7 @@ def assemble(
     required: Requirements | None = None,
     more: Sequence[Check] = (),
     reads: Check | None = None,
-    faults: Sequence[Mapping[str, Any]] = (),
+    faults: Sequence[FaultRecord] = (),
     void_reasons: Sequence[str] = (),
     stopping: Mapping[int, str] | None = None,
 ) -> RunVerdict:
@@ -263,7 +264,7 @@ def bare_verdict(
     availability: Availability,
     outages: Sequence[Outage],
     cuts: Sequence[Cut],
-    faults: Sequence[Mapping[str, Any]],
+    faults: Sequence[FaultRecord],
     required: Requirements,
     void_reasons: Sequence[str],
 ) -> RunVerdict:
@@ -284,7 +285,7 @@ def bare_verdict(
         "write_outage_ms": [round(outage.gap_ms, 1) for outage in outages],
         "write_outages": [asdict(outage) for outage in outages],
         "cuts": [asdict(cut) for cut in cuts],
-        "faults": [dict(fault) for fault in faults],
+        "faults": [fault.copy() for fault in faults],
         "unsynced_bytes_dropped": None if None in dropped else sum(filter(None, dropped)),
         "hr_at_10": None,
         "ndcg_at_10": None,

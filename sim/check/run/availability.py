@@ -13,6 +13,7 @@ from typing import Any, Final
 import numpy as np
 
 from sim.check.history import SYSTEM, Operation
+from sim.check.records import FaultRecord
 from sim.check.verdict import Check, Cut, Requirements
 
 RANK_LIMIT_US: Final = 500_000
@@ -61,7 +62,7 @@ class Outage:
         return self.gap_us / 1000
 
 
-def ends_of_effects(cuts: Sequence[Cut], faults: Sequence[Mapping[str, Any]]) -> list[int | None]:
+def ends_of_effects(cuts: Sequence[Cut], faults: Sequence[FaultRecord]) -> list[int | None]:
     """Return for each cut until when it may cause a gap: `REJOIN_US` after the power is back, or until a fault begins within
     that time. None if the power did not come back."""
     ends: list[int | None] = []
@@ -309,12 +310,12 @@ class Window:
     """True if writes must continue during the fault: a majority stays connected, and the scenario does not say otherwise."""
 
 
-def describe_fault(fault: Mapping[str, Any]) -> str:
+def describe_fault(fault: FaultRecord) -> str:
     """Name a fault. `fault`: its record, as in run.json."""
     return f"{fault['label']} ({fault['kind']} {fault['what']})"
 
 
-def windows_of(faults: Iterable[Mapping[str, Any]]) -> list[Window]:
+def windows_of(faults: Iterable[FaultRecord]) -> list[Window]:
     """Return the window of each fault. `faults`: their records, as in run.json."""
     return [Window(describe_fault(fault), fault["at_us"], fault["until_us"], fault["progress"]) for fault in faults]
 

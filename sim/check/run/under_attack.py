@@ -3,19 +3,19 @@ time. The harmless program is needed for comparison, because all nodes run on on
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Sequence
 
 import numpy as np
 
 from sim.check.history import Operation
+from sim.check.records import FaultRecord
 from sim.check.verdict import Check
 
 HOSTILE = "hostile"
 BUSY = "busy"
 
 
-def check_under_attack(operations: Sequence[Operation], faults: Sequence[Mapping[str, Any]], max_ratio: float) -> list[Check]:
+def check_under_attack(operations: Sequence[Operation], faults: Sequence[FaultRecord], max_ratio: float) -> list[Check]:
     """Compare the effects of the faults `hostile` (attacks) with those of the faults `busy` (the harmless program).
 
     Compares latency and elections if the run had both kinds, and checks the nodes' memory use if it was measured.
@@ -45,7 +45,7 @@ def check_under_attack(operations: Sequence[Operation], faults: Sequence[Mapping
     memory = [(node, use) for attack in attacks for node, use in attack.get("memory", {}).items()]
     if memory:
         over = [f"{node} used {use['more'] >> 20} MiB more memory" for node, use in memory if use["more"] > use["budget"]]
-        _, most = max(memory, key=lambda item: int(item[1]["more"]))
+        _, most = max(memory, key=lambda item: item[1]["more"])
         checks.append(
             Check(
                 "memory_under_attack",
@@ -59,7 +59,7 @@ def check_under_attack(operations: Sequence[Operation], faults: Sequence[Mapping
     return checks
 
 
-def operations_during(operations: Sequence[Operation], faults: Sequence[Mapping[str, Any]]) -> list[Operation]:
+def operations_during(operations: Sequence[Operation], faults: Sequence[FaultRecord]) -> list[Operation]:
     """Return the successful operations that began during one of the faults."""
     return [
         o

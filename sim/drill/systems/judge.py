@@ -6,7 +6,7 @@ from bisect import bisect_right
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import msgpack
 
@@ -194,7 +194,7 @@ def _check_times(run: RecordedRun, scenario: Scenario, outages: Check) -> Iterat
 
 
 def _out_of_reach(run: RecordedRun, scenario: Scenario) -> Iterator[NotMade]:
-    system: Mapping[str, Any] = run.facts["system"]
+    system = run.facts["system"]
     if scenario.cuts and system["no_loss"]:
         yield _not_made("loss_of_unsynced_data", f"no unsynced data was dropped: {system['no_loss']}")
     if any(cut.trap for cut in scenario.cuts):

@@ -12,14 +12,15 @@ import itertools
 import random
 from collections import Counter
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
-from dataclasses import asdict, dataclass, field
-from typing import Any, Final
+from dataclasses import dataclass, field
+from typing import Final
 
 import msgpack
 import trio
 
 from node.kv import machine as kv
 from sim.check.history import SYSTEM, Operation
+from sim.check.records import LoadRecord, ReadBackRecord
 from sim.drill.load import OperationRecorder
 from sim.drill.systems.connection import CallFailed, NodeConnection
 from sim.drill.systems.observer import Observer
@@ -62,6 +63,18 @@ class ReadBack:
     error: str = ""
     refuses: bool = False
     """Whether the node is ready but refuses reads, as a standby may."""
+
+    def record(self) -> ReadBackRecord:
+        """Return it for run.json."""
+        return ReadBackRecord(
+            missing=self.missing,
+            complete=self.complete,
+            current=self.current,
+            wrong=self.wrong,
+            refused_found=self.refused_found,
+            error=self.error,
+            refuses=self.refuses,
+        )
 
 
 def value_of(key: str) -> str:
@@ -281,13 +294,13 @@ class SystemLoad:
             f"refused   reads {count['query', 'ok']:,} answered, {count['query', 'failed']} failed"
         )
 
-    def facts(self) -> dict[str, Any]:
+    def facts(self) -> LoadRecord:
         """Return the numbers of writes, and what was read back, for run.json."""
         return {
             "writes_begun": self._begun,
             "writes_unsettled": self._begun - sum(count for (op, _), count in self._outcomes.items() if op == "write"),
             "interactions_sent": 0,
-            "read_back": {node: asdict(found) for node, found in self._read_back.items()},
+            "read_back": {node: found.record() for node, found in self._read_back.items()},
         }
 
     def behind(self) -> list[str]:

@@ -17,6 +17,7 @@ import trio
 
 from node import escape
 from node.admin.errors import ClusterError
+from sim.check.records import WorldRecord
 from sim.check.verdict import SystemJson
 from sim.drill.systems.plan import Subject
 from sim.faults.effects import CutEffects, LinkEffects
@@ -194,7 +195,7 @@ class SystemWorld:
         """Return an empty path for each node: the disks are not kept."""
         return dict.fromkeys(self._domains, "")
 
-    def facts(self) -> dict[str, Any]:
+    def facts(self) -> WorldRecord:
         """Return what was tested, for run.json."""
         subject, system = self.subject, self.subject.system
         about = SystemJson(

@@ -18,9 +18,10 @@ from node.admin.errors import ClusterError
 from sim.drill.faults import Faults, change_members
 from sim.drill.judge import check_reads, faults_without_effect, inactive_byzantine_nodes
 from sim.drill.live import Live
+from sim.drill.view import ClientView
 from sim.faults.effects import LinkEffects
 from sim.faults.shapes import Pair
-from sim.scenario.scenario import ScenarioError, ScenarioFault, deal
+from sim.scenario.scenario import KINDS, ScenarioError, ScenarioFault, deal
 from sim.scenario.targets import Undrawable, directions
 from sim.virtual.cluster import Machine
 
@@ -112,7 +113,7 @@ class Operator(Led):
 
 
 def faults(switch: Any, seed: int = 1) -> Faults:
-    return Faults(world=switch, client=Led(), live=Live(), seed=seed)  # type: ignore[arg-type]
+    return Faults(world=switch, view=ClientView(Led()), live=Live(), seed=seed)  # type: ignore[arg-type]
 
 
 def plan(kind: str, **keys: Any) -> ScenarioFault:
@@ -171,13 +172,13 @@ async def test_a_follower_or_any_node_is_a_member_that_has_its_files_and_power(
 ) -> None:
     live = Live(outside={"n1"}, damaged={"n3": "erase"}, dark={"C": "n5"})
     for seed in range(10):
-        made = Faults(world=Switch({}), client=Led(), live=live, seed=seed)  # type: ignore[arg-type]
+        made = Faults(world=Switch({}), view=ClientView(Led()), live=live, seed=seed)  # type: ignore[arg-type]
         await made.run(1, plan("kill", node=node))
         assert made.records[0]["node"] in ({"n4"} if node == "follower" else {"n2", "n4"})
     live.outside.add("n4")
     live.damaged["n2"] = "erase"
     with pytest.raises(Undrawable, match="that runs, so the fault kill cannot"):
-        await Faults(world=Switch({}), client=Led(), live=live, seed=1).run(1, plan("kill", node=node))  # type: ignore[arg-type]
+        await Faults(world=Switch({}), view=ClientView(Led()), live=live, seed=1).run(1, plan("kill", node=node))  # type: ignore[arg-type]
 
 
 async def test_writes_may_stop_if_a_fault_leaves_no_majority_of_the_members(autojump_clock: trio.testing.MockClock) -> None:
@@ -187,14 +188,14 @@ async def test_writes_may_stop_if_a_fault_leaves_no_majority_of_the_members(auto
         ({"n4", "n5"}, {"n3": "erase"}, False),
         ({"n3", "n4", "n5"}, {}, False),
     ):
-        made = Faults(world=Switch({}), client=Led(), live=Live(outside=outside, damaged=damaged), seed=1)  # type: ignore[arg-type]
+        made = Faults(world=Switch({}), view=ClientView(Led()), live=Live(outside=outside, damaged=damaged), seed=1)  # type: ignore[arg-type]
         await made.run(1, plan("kill", node="n1"))
         assert made.records[0]["progress"] is left
 
 
 async def test_writes_may_stop_if_a_partition_and_erased_disks_leave_no_majority(autojump_clock: trio.testing.MockClock) -> None:
     for erased, left in (("n1", True), ("n5", False)):
-        made = Faults(world=Switch({}), client=Led(), live=Live(damaged={erased: "erase"}), seed=1)  # type: ignore[arg-type]
+        made = Faults(world=Switch({}), view=ClientView(Led()), live=Live(damaged={erased: "erase"}), seed=1)  # type: ignore[arg-type]
         await made.run(1, plan("partition", shape="halves"))  # n1 and n2 cannot communicate with the others
         assert made.records[0]["progress"] is left
 
@@ -206,7 +207,7 @@ async def test_the_power_of_a_node_may_fail_during_a_fault_of_its_process_or_dis
 ) -> None:
     live = Live()
     supply = Supply(live)
-    made = Faults(world=supply, client=Led(), live=live, seed=1)  # type: ignore[arg-type]
+    made = Faults(world=supply, view=ClientView(Led()), live=live, seed=1)  # type: ignore[arg-type]
     async with trio.open_nursery() as nursery:
         nursery.start_soon(supply.cut, 2.01, dark_s)
         await made.run(1, plan(kind, node="n1", share=0.5 if kind == "throttle" else 0))
@@ -221,7 +222,7 @@ async def test_a_fault_of_a_node_without_power_has_no_effect_and_does_not_end_th
 ) -> None:
     live = Live()
     supply = Supply(live)
-    made = Faults(world=supply, client=Led(), live=live, seed=1)  # type: ignore[arg-type]
+    made = Faults(world=supply, view=ClientView(Led()), live=live, seed=1)  # type: ignore[arg-type]
     async with trio.open_nursery() as nursery:
         nursery.start_soon(supply.cut, 0, 9)
         await made.run(1, plan(kind, node="n1", share=0.5 if kind == "throttle" else 0))
@@ -231,7 +232,7 @@ async def test_a_fault_of_a_node_without_power_has_no_effect_and_does_not_end_th
 
 
 async def test_an_operation_that_fails_although_there_is_power_ends_the_drill(autojump_clock: trio.testing.MockClock) -> None:
-    made = Faults(world=Supply(Live(dark={"A": "n1, n2"})), client=Led(), live=Live(), seed=1)  # type: ignore[arg-type]
+    made = Faults(world=Supply(Live(dark={"A": "n1, n2"})), view=ClientView(Led()), live=Live(), seed=1)  # type: ignore[arg-type]
     with pytest.raises(ClusterError, match="kill is not possible"):
         await made.run(1, plan("kill", node="n1"))
 
@@ -259,7 +260,7 @@ async def test_a_removed_node_that_runs_again_after_a_power_cut_can_return(autoj
             raise ClusterError("node n5 is already running")
 
     switch, live = Running({}), Live()
-    made = Faults(world=switch, client=Operator(), live=live, seed=1)  # type: ignore[arg-type]
+    made = Faults(world=switch, view=ClientView(Operator()), live=live, seed=1)  # type: ignore[arg-type]
     await made.run(1, plan("members", members=("n1", "n2", "n3")))
     assert live.outside == made.removed == {"n4", "n5"}
     await made.run(2, plan("members", members=("n1", "n2", "n5")))
@@ -324,7 +325,7 @@ def test_only_reads_with_consistency_any_must_be_answered(tmp_path: Path) -> Non
 async def test_the_caller_can_decide_whether_a_fault_leaves_a_quorum(autojump_clock: trio.testing.MockClock) -> None:
     given = plan("partition", shape="one")
     for left in (True, False):
-        made = Faults(world=Switch({}), client=Led(), live=Live(), seed=1, quorum=lambda fault, left=left: left)  # type: ignore[arg-type, misc]
+        made = Faults(world=Switch({}), view=ClientView(Led()), live=Live(), seed=1, quorum=lambda fault, left=left: left)  # type: ignore[arg-type, misc]
         await made.run(1, given)
         assert made.records[0]["progress"] is left
 
@@ -348,5 +349,11 @@ async def test_a_fault_is_noted_before_the_alarms_that_it_causes(
                 live.note(self.now(), "alarm")
             return super().called(op, **arguments)
 
-    await Faults(world=Alarming({}), client=Led(), live=live, seed=1).run(1, plan(kind, **keys))  # type: ignore[arg-type]
+    await Faults(world=Alarming({}), view=ClientView(Led()), live=live, seed=1).run(1, plan(kind, **keys))  # type: ignore[arg-type]
     assert [note.text.split()[0] for note in live.notes] == [kind, "alarm", "healed"]
+
+
+def test_each_kind_of_fault_has_a_handler_of_its_own() -> None:
+    handlers = Faults(world=Switch({}), view=ClientView(Led()), live=Live(), seed=1).handlers  # type: ignore[arg-type]
+    assert set(handlers) == set(KINDS)
+    assert len(set(handlers.values())) == len(KINDS)

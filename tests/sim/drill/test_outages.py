@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 import trio.testing
 
-from sim.drill import outages
 from sim.drill.live import Live
 from sim.drill.outages import Outages
+from sim.drill.view import ClientView
 from sim.faults.effects import CutEffects
 from sim.scenario.scenario import PowerCut
 from sim.scenario.targets import Undrawable
@@ -49,8 +49,8 @@ def outages_with(switch: Switch, leaders: list[str], monkeypatch: pytest.MonkeyP
     async def leader_of(client: Any) -> str:
         return next(names, leaders[-1])
 
-    monkeypatch.setattr(outages, "leader_of", leader_of)
-    return Outages(switch, None, Live(), random.Random(1))  # type: ignore[arg-type]
+    monkeypatch.setattr(ClientView, "find_leader", leader_of)
+    return Outages(switch, ClientView(None), Live(), random.Random(1))  # type: ignore[arg-type]
 
 
 def cut(domain: str) -> PowerCut:
@@ -119,8 +119,8 @@ async def test_a_cut_is_noted_with_its_own_time_and_before_the_alarms_that_it_ca
     async def leader_of(client: Any) -> str:
         return "n1"
 
-    monkeypatch.setattr(outages, "leader_of", leader_of)
-    await Outages(Slow(), None, live, random.Random(1)).run(cut("C"))  # type: ignore[arg-type]
+    monkeypatch.setattr(ClientView, "find_leader", leader_of)
+    await Outages(Slow(), ClientView(None), live, random.Random(1)).run(cut("C"))  # type: ignore[arg-type]
     assert [str(note).strip() for note in live.notes] == [
         "0.0 s  alarm before",
         "0.1 s  cut C: 0 unsynced bytes dropped",

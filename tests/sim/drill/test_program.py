@@ -74,7 +74,7 @@ async def test_only_erased_and_removed_nodes_may_end_by_themselves(tmp_path: Pat
     cluster = VirtualCluster(plan, 1, tmp_path, trace_messages=False)
     drill = Drill(cluster=cluster, scenario=plan, stream=None, folder=tmp_path, seed=1, command="", watcher=lambda live: None)
     drill.live.damaged |= {"n1": "erase", "n2": "damage"}
-    drill._faults = Faults(world=cluster, client=None, live=drill.live, seed=1)  # type: ignore[arg-type]
+    drill._faults = Faults(world=cluster, view=None, live=drill.live, seed=1)  # type: ignore[arg-type]
     drill._faults.removed |= {"n3", "n4"}
 
     async def events() -> AsyncIterator[dict[str, Any]]:

@@ -16,8 +16,8 @@ from virtual_drills import explained, run
 from consensus.bft import core as cores
 from node.admin.errors import ClusterError
 from sim.check.verdict import FAILED, PASSED, VOID, exit_code, sentence
-from sim.drill import outages
 from sim.drill.run import LANES
+from sim.drill.view import ClientView
 from sim.faults.byzantine.client_lies import STRATEGIES
 from sim.faults.byzantine.strategy import Strategy
 from sim.scenario import scenario
@@ -256,7 +256,7 @@ def test_a_cut_of_the_leader_waits_for_an_honest_leader_and_the_drill_ends_if_th
     async def n2(client: object) -> str:
         return "n2"
 
-    monkeypatch.setattr(outages, "leader_of", n2)
+    monkeypatch.setattr(ClientView, "find_leader", n2)
     with pytest.raises(ClusterError, match="all recent leaders were in domains with a Byzantine node"):
         run(plan, tmp_path / "never")
 
