@@ -59,8 +59,8 @@ class System(ABC):
     """A program that stores values under keys. A subclass says how to start a node, and how to write and read.
 
     Keys and values are strings of letters, digits and `-`. They are short, but see `max_value_bytes`. The client's methods block.
-    Several threads call them, each with a connection of its own. After an exception, the harness closes the connection and makes a
-    new one."""
+    Several threads call them, each with a connection of its own. After an exception, the harness closes the connection and makes
+    a new one."""
 
     programs: Mapping[str, str] = {}
     """Each program that must be installed, and the package that provides it."""
