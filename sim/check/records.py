@@ -172,13 +172,24 @@ class WorldRecord(_WorldKeys, total=False):
     """Are added to those that the drill has seen."""
 
 
+class StateRecord(TypedDict):
+    """What Ridethrough's nodes have reported about their replicated state. Empty in a drill of another program."""
+
+    evidence: Mapping[str, Sequence[Mapping[str, object]]]
+    """BFT: node -> the pairs of contradicting signed messages that it has reported."""
+    limits: NotRequired[Mapping[str, Mapping[str, int]]]
+    """Node -> the limits of its replicated state, and their `revision`."""
+    digests: Mapping[str, Sequence[int | str]]
+    """Node -> a log index, and the digest of its state at that index in hexadecimal digits."""
+
+
 class EarlyEndRecord(TypedDict, total=False):
     """When [steady] or [stop] ended the run, if they did."""
 
     ended_early_us: int
 
 
-class RunRecord(LoadRecord, EarlyEndRecord, _WorldKeys):
+class RunRecord(LoadRecord, StateRecord, EarlyEndRecord, _WorldKeys):
     """The content of `run.json`."""
 
     format: NotRequired[int]
@@ -205,15 +216,9 @@ class RunRecord(LoadRecord, EarlyEndRecord, _WorldKeys):
     links: str
     machine: str
     protocol: str
-    evidence: Mapping[str, Sequence[Mapping[str, object]]]
-    """BFT: node -> the pairs of contradicting signed messages that it has reported."""
-    limits: NotRequired[Mapping[str, Mapping[str, int]]]
-    """Node -> the limits of its replicated state, and their `revision`."""
     caught_up: bool
     behind: list[str]
     surprises: list[str]
-    digests: Mapping[str, Sequence[int | str]]
-    """Node -> a log index, and the digest of its state at that index in hexadecimal digits."""
 
 
 def close_fault(record: OpenFaultRecord, now_us: int) -> FaultRecord | None:

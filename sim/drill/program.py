@@ -2,56 +2,42 @@
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import json
 import random
 import time
+from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import AsyncIterable, Callable, Sequence
+from collections.abc import AsyncIterable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from operator import itemgetter
 from pathlib import Path
-from typing import Any, Final, TextIO
+from typing import Any, Final, Generic, TextIO, TypeVar
 
 import trio
 
-from consensus.raft.membership import read_texts
-from node.io.client.client import Client
-from node.io.client.types import Event, EventHook, NodeUnavailable
+from node.io.client.types import Event, EventHook
 from node.io.config import plugins
-from node.io.monitoring.alarms import Watch
 from node.version import VERSION
 from sim.check.history import HistoryWriter, Operation
-from sim.check.records import EarlyEndRecord, LoadRecord, NodeRecord, RunRecord
+from sim.check.records import EarlyEndRecord, LoadRecord, NodeRecord, RunRecord, StateRecord
 from sim.drill.faults import Faults
 from sim.drill.live import Live, Watcher
-from sim.drill.load import KvLoad, Load, OperationRecorder, RankingLoad
+from sim.drill.load import Load, OperationRecorder
 from sim.drill.outages import Outages
 from sim.drill.poison import Poisoner
-from sim.drill.readiness import wait_until_ready
-from sim.drill.shown_alarms import ShownAlarms
-from sim.drill.systems.load import SystemLoad
-from sim.drill.systems.observer import Observer
-from sim.drill.systems.world import SystemWorld
-from sim.drill.view import ClientView, ObserverView
-from sim.drill.world import Cluster, DrillNode, RealProcesses
+from sim.drill.view import NodeView
+from sim.drill.world import DrillNode, RealProcesses, World
 from sim.local.stall_meter import StallMeter
 from sim.report import run_folder
 from sim.report.run_folder import sample
-from sim.scenario.scenario import MEMBERS, Scenario, ServiceThreshold, plugin_of
+from sim.scenario.scenario import Scenario, ServiceThreshold, plugin_of
 from sim.workload.stream import Stream
 
 SAMPLE_S: Final = 0.25
 """Interval between the samples of a node's status in metrics.jsonl."""
-POLLS_PER_SAMPLE: Final = 3
-"""How often a node's status is polled within `SAMPLE_S`. Every status is examined for alarms, but only one is written."""
 UNDER_LOAD: Final = "under load"
 """The phase of a drill in which the load, the cuts and the faults happen."""
-CATCH_UP_S: Final = 30.0
-"""Longest wait for the nodes to catch up after the load."""
-START_S: Final = 30.0
-"""Longest wait for the first leader."""
 LOAD_AFTER_CUT_S: Final = 1.5
 """How long the load continues after the last power cut ended."""
 LOAD_AFTER_FAULT_MS: Final = 500
@@ -62,6 +48,8 @@ CHECK_S: Final = 0.1
 """Interval of the checks."""
 MIN_ANSWERS: Final = 5
 """If fewer requests than this ended within a time window, the threshold counts as missed."""
+
+AnyWorld = TypeVar("AnyWorld", bound=World)
 
 
 class Guard:
@@ -130,34 +118,40 @@ class Guard:
         return f"{share:.1%} of requests were answered in time in {wanted.seconds:g} s, {wanted.in_time:.1%} are required"
 
 
-class Drill:
+@dataclasses.dataclass(slots=True, frozen=True, kw_only=True)
+class DrillOrder:
+    """What a drill is asked to do, whatever its world."""
+
+    scenario: Scenario
+    stream: Stream | None
+    """The training data of the ranking model; None if the nodes run another state machine."""
+    folder: Path
+    seed: int
+    command: str
+    """The command line that reproduces the run, for run.json."""
+    watcher: Watcher
+    """Is called with the progress."""
+
+
+class Drill(ABC, Generic[AnyWorld]):
     """One run on a started cluster. `run` writes three files to `folder`: `history.jsonl` (the clients' operations),
     `metrics.jsonl` (samples of each node's status, and events) and `run.json` (facts about the run). With real processes,
-    it also writes `stalls.jsonl` (when they could not run)."""
+    it also writes `stalls.jsonl` (when they could not run).
 
-    def __init__(
-        self,
-        *,
-        cluster: Cluster | SystemWorld,
-        scenario: Scenario,
-        stream: Stream | None,
-        folder: Path,
-        seed: int,
-        command: str,
-        watcher: Watcher,
-    ) -> None:
-        """`stream`: the training data of the ranking model; None if the nodes run another state machine than this model.
-        `command`: the command line that reproduces the run, for run.json. `watcher` is called with the progress."""
+    A subclass adds what depends on the program that the nodes run: `ClusterDrill` and `SystemDrill`."""
+
+    def __init__(self, cluster: AnyWorld, order: DrillOrder) -> None:
+        scenario, stream = order.scenario, order.stream
         self.cluster = cluster
         self.scenario = scenario
-        self.folder = folder
-        self.seed = seed
-        self.command = command
+        self.folder = order.folder
+        self.seed = order.seed
+        self.command = order.command
         names = [node.id for node in cluster.nodes]
         self.live = Live(begin_us=cluster.begin_us, outside=set(names[scenario.cluster.founders or len(names) :]))
         self.surprises: list[str] = []
         """Unexpected events on nodes, such as a process that ended by itself."""
-        self._watcher = watcher
+        self._watcher = order.watcher
         if stream is not None:
             stream = stream.head(min(scenario.writes.interactions or len(stream), len(stream)))
         self._stream = stream
@@ -169,13 +163,8 @@ class Drill:
         """When the load began and ended (us)."""
         self._not_caught_up = ["the run was stopped before the end"]
         """Descriptions of the honest nodes that were behind others at the end. The initial text stays if the run was stopped."""
-        self._alarms = Watch()
-        self._shown_alarms = ShownAlarms()
-        self._stall_meter = StallMeter(cluster.parent_pids) if isinstance(cluster, RealProcesses) else None
-        self._statuses: dict[str, dict[str, Any]] = {}
-        self._evidence: dict[str, list[dict[str, Any]]] = {}
-        """BFT: node -> the evidence that it has ever reported, which is pairs of contradicting messages signed by one node. Nodes
-        keep it in memory only, so a power cut deletes it."""
+        world: World = cluster  # mypy does not narrow a type variable to a protocol
+        self._stall_meter = StallMeter(world.parent_pids) if isinstance(world, RealProcesses) else None
 
     def run(self) -> None:
         """Execute the scenario. Raises ClientError, ClusterError or LinksError, and Undrawable if
@@ -206,72 +195,33 @@ class Drill:
                 if event.kind in ("leader", "resend", "session", "session_lost"):
                     write_row({"t": cluster.now(), "event": f"client_{event.kind}", "node": event.node, "detail": event.detail})
 
-            async with cluster.watching() as events, self._connect(record_client_event) as client, trio.open_nursery() as nursery:
+            async with cluster.watching() as events, self._connect(record_client_event) as view, trio.open_nursery() as nursery:
                 if self._stall_meter is not None:
                     nursery.start_soon(self._stall_meter.run, self.folder)
                 nursery.start_soon(self._record_events, events, write_row)
-                nursery.start_soon(self._sample_nodes, client, write_row, (metrics, history))
+                nursery.start_soon(self._sample_nodes, view, write_row, (metrics, history))
                 recorder = OperationRecorder(cluster, history)
-                load = self._load = self.live.load = await self._new_load(client, recorder, record_client_event)
+                load = self._load = self.live.load = await self._new_load(recorder, record_client_event)
                 self._show_progress("getting ready")
                 async with load.opened():
-                    await self._wait_until_ready(client)
+                    await self._wait_until_ready()
                     await trio.sleep(self.scenario.cluster.cold_s)  # nodes are slower just after their start
-                    await self._run_load(client, load, recorder)
+                    await self._run_load(view, load, recorder)
                     self._show_progress("waiting until every node has caught up")
                     await load.settle()
-                    if isinstance(load, SystemLoad):
-                        self._not_caught_up = load.behind()
-                    elif not isinstance(client, Observer):
-                        self._not_caught_up = await self._catch_up(client)
+                    self._not_caught_up = await self._catch_up()
                     assert self._faults is not None
                     await self._faults.collect()
                 nursery.cancel_scope.cancel()
 
-    def _connect(self, events: EventHook) -> AbstractAsyncContextManager[Client | Observer]:
-        if isinstance(self.cluster, SystemWorld):
-            return Observer(self.cluster).polling()
-        return self.cluster.open_client("load", self.seed, events)
-
-    async def _new_load(self, client: Client | Observer, recorder: OperationRecorder, events: EventHook) -> Load:
-        """Wait until the nodes serve, and return the load for them."""
-        if isinstance(client, Observer):
-            self._show_progress("waiting until every node is ready")
-            await client.prepare()
-            return SystemLoad(self.scenario.workload, client, recorder, self.seed)
-        assert not isinstance(self.cluster, SystemWorld)
-        self._show_progress("waiting for a leader")
-        await client.wait_connected(leader=True, timeout_s=START_S)
-        if self._stream is None:
-            return KvLoad(self.scenario, self.cluster, recorder, self.seed, events)
-        return RankingLoad(self.scenario, self._stream, client, recorder, self.seed)
-
-    async def _wait_until_ready(self, client: Client | Observer) -> None:
-        # Simulated nodes start together and apply entries in no time. Those of another program were awaited in `_new_load`.
-        if self.cluster.links == "virtual" or isinstance(client, Observer):
-            return
-        members = [node.id for node in self.cluster.nodes if not node.lies and not self.live.is_gone(node.id)]
-        await wait_until_ready(client, members)
-
-    async def _run_load(self, client: Client | Observer, load: Load, recorder: OperationRecorder) -> None:
+    async def _run_load(self, view: NodeView, load: Load, recorder: OperationRecorder) -> None:
         """Run the load, the cuts and the faults."""
         scenario, cluster = self.scenario, self.cluster
         self._load_us = [cluster.now(), cluster.now()]
         self.live.load_s = scenario.seconds
         if not self.live.load_s and self._stream is not None:
             self.live.load_s = len(self._stream) / scenario.writes.batch / scenario.writes.per_s
-        view = ObserverView(client) if isinstance(client, Observer) else ClientView(client)
         outages = self._outages = Outages(cluster, view, self.live, random.Random(f"{self.seed}/drill"))
-        poisoner = None
-        if isinstance(load, RankingLoad) and self._stream is not None and not isinstance(client, Observer):
-            poisoner = Poisoner(
-                client=client,
-                recorder=recorder,
-                writer=load.writer,
-                stream=self._stream,
-                alarmed=self._alarms.is_raised,
-                note=self._note,
-            )
         faults = self._faults = Faults(
             world=cluster,
             view=view,
@@ -279,7 +229,7 @@ class Drill:
             seed=self.seed,
             quorum=lambda fault: fault.leaves_quorum(scenario),
             protocol=plugin_of(scenario.cluster),
-            poisoner=poisoner,
+            poisoner=self._new_poisoner(recorder),
         )
         self._show_progress(UNDER_LOAD)
         disturbed = trio.CancelScope()
@@ -343,107 +293,24 @@ class Drill:
                 self.surprises.append(f"{node} ended unexpectedly (code {event.get('code')}): {tail[:300]}")
 
     async def _sample_nodes(
-        self, client: Client | Observer, write_row: Callable[..., None], files: Sequence[TextIO | HistoryWriter]
+        self, view: NodeView, write_row: Callable[..., None], files: Sequence[TextIO | HistoryWriter]
     ) -> None:
         """Poll the status of all nodes until cancelled, and show the progress. Also flushes the run's `files` regularly, so that
         `ridethrough cluster dashboard` can follow the run."""
         async with trio.open_nursery() as nursery:
             for member in self.cluster.nodes:
-                if isinstance(client, Observer):
-                    nursery.start_soon(self._sample_role, member, client, write_row)
-                else:
-                    nursery.start_soon(self._sample_node, member, client, write_row)
+                nursery.start_soon(self._sample_node, member, write_row)
             while True:
-                self.live.leader = client.leader
+                self.live.leader = view.leader
                 self._show_progress()
                 for file in files:
                     file.flush()
                 await trio.sleep(SAMPLE_S)
 
-    async def _sample_role(self, member: DrillNode, observer: Observer, write_row: Callable[..., None]) -> None:
-        """Write the role of a node of another program to metrics.jsonl until cancelled. Nothing else is known of it."""
-        while True:
-            power = "dark" if member.domain in self.live.dark else "lit"
-            write_row(sample(member.id, member.domain, power, None, self.cluster.now()) | {"role": observer.role(member.id)})
-            await trio.sleep(SAMPLE_S)
-
-    async def _sample_node(self, member: DrillNode, client: Client, write_row: Callable[..., None]) -> None:
-        """Poll a node's status until cancelled. Looks for alarms each time, but writes only some of the statuses to
-        metrics.jsonl."""
-        rounds = 0
-        while True:
-            began = trio.current_time()
-            status = None
-            with contextlib.suppress(NodeUnavailable):
-                status = dict(await client.status(member.id, timeout_s=SAMPLE_S))
-            self._record_alarms(member, status, write_row)
-            if status is None or rounds % POLLS_PER_SAMPLE == 0:
-                self._record_sample(member, status, write_row)
-            rounds += 1
-            await trio.sleep_until(began + SAMPLE_S / POLLS_PER_SAMPLE)
-
-    def _record_alarms(self, member: DrillNode, status: dict[str, Any] | None, write_row: Callable[..., None]) -> None:
-        if member.lies or self.live.phase != UNDER_LOAD:
-            return
-        if member.id in self.live.outside:  # nobody monitors a node that has not joined yet, or was removed
-            changes = self._alarms.forget(member.id)
-        else:
-            changes = self._alarms.look(member.id, status, self.cluster.now())
-        for alarm, raised in changes:
-            write_row({"t": self.cluster.now(), "event": "alarm", "node": member.id, "alarm": alarm.name, "raised": raised})
-        if shown := self._shown_alarms.choose(member.id, changes, len(self._alarms.raised), self.cluster.now()):
-            self._note(f"alarm: {shown.name} ({member.id}). {shown.means}")
-
-    def _record_sample(self, member: DrillNode, status: dict[str, Any] | None, write_row: Callable[..., None]) -> None:
+    def _sample(self, member: DrillNode, status: Mapping[str, Any] | None) -> dict[str, Any]:
+        """Return a node's row for metrics.jsonl."""
         power = "dark" if member.domain in self.live.dark else "lit"
-        write_row(sample(member.id, member.domain, power, status, self.cluster.now()))
-        if status is None:
-            return
-        self._remember_status(member.id, status)
-        if status["quarantined"] and not member.lies:
-            note = f"{member.id}: {status['quarantined']}"
-            if note not in self.surprises:
-                self.surprises.append(note)
-
-    def _remember_status(self, node: str, status: dict[str, Any]) -> None:
-        """Remember a node's latest status, and all evidence that it has reported."""
-        self._statuses[node] = status
-        held = self._evidence.setdefault(node, [])
-        held += [piece for piece in status.get("facts", {}).get("evidence", ()) if piece not in held]
-
-    def _running_time_s(self) -> float:
-        """A clock that stops while the drill stands still. A replica without time to catch up would seem to lack writes."""
-        return trio.current_time() - (self._stall_meter.stood_still_s if self._stall_meter else 0.0)
-
-    async def _catch_up(self, client: Client) -> list[str]:
-        """Wait until all honest members have applied the same log entries and report the hash (digest) of their state after the
-        last one. Witnesses report no hash, because they have no state. Gives up after `CATCH_UP_S`. Returns descriptions of the
-        nodes that are behind."""
-        until = self._running_time_s() + CATCH_UP_S
-        behind: list[str] = ["nobody answered"]
-        while self._running_time_s() < until and behind:
-            if any(fault.kind == MEMBERS for fault in self.scenario.faults):
-                with contextlib.suppress(NodeUnavailable):  # a change may have been finished after its fault had ended
-                    status = await client.status(client.leader or "", timeout_s=1)
-                    self.live.outside = {node.id for node in self.cluster.nodes}.difference(read_texts(status["members"]).names)
-            statuses: dict[str, dict[str, Any]] = {}
-            for member in self.cluster.nodes:
-                if member.lies or self.live.is_gone(member.id):
-                    continue
-                try:
-                    statuses[member.id] = dict(await client.status(member.id, timeout_s=1))
-                    self._remember_status(member.id, statuses[member.id])
-                except NodeUnavailable as error:
-                    statuses[member.id] = {"error": str(error)}
-            self._statuses = statuses
-            top = max((status.get("applied_index", 0) for status in statuses.values()), default=0)
-            behind = [
-                f"{name}: {status.get('error') or status['applied_index']} of {top}, digest at {status.get('digest_index')}"
-                for name, status in statuses.items()
-                if status.get("applied_index") != top or (status.get("digest_index") != top and not status.get("witness"))
-            ]
-            await trio.sleep(0.1)
-        return behind
+        return sample(member.id, member.domain, power, status, self.cluster.now())
 
     def _node_record(self, member: DrillNode, data: str) -> NodeRecord:
         record = NodeRecord(domain=member.domain, data=data)
@@ -483,17 +350,40 @@ class Drill:
             "links": cluster.links,
             "machine": self.scenario.workload.machine,
             "protocol": self.scenario.cluster.protocol,
-            "evidence": self._evidence,
-            "limits": {name: status["limits"] for name, status in self._statuses.items() if "limits" in status},
+            **self._state_record(),
             **load,
             "caught_up": not self._not_caught_up,
             "behind": self._not_caught_up,
             "surprises": [*self.surprises, *more.pop("surprises", ())],
-            "digests": {
-                name: [status["digest_index"], status["digest"]]
-                for name, status in self._statuses.items()
-                if status.get("digest")
-            },
             **more,
         }
         (self.folder / "run.json").write_text(json.dumps(facts, indent=2) + "\n", encoding="utf-8")
+
+    # What depends on the program that the nodes run
+
+    @abstractmethod
+    def _connect(self, events: EventHook) -> AbstractAsyncContextManager[NodeView]:
+        """Begin to talk to the nodes. The methods below are called after this."""
+
+    @abstractmethod
+    async def _new_load(self, recorder: OperationRecorder, events: EventHook) -> Load:
+        """Wait until the nodes serve, and return the load for them."""
+
+    async def _wait_until_ready(self) -> None:
+        """Wait until the nodes have taken in what the load wrote when it was opened."""
+
+    def _new_poisoner(self, recorder: OperationRecorder) -> Poisoner | None:
+        """Return what carries out a fault of kind `poison`, or None if the load trains no model."""
+        return None
+
+    @abstractmethod
+    async def _sample_node(self, member: DrillNode, write_row: Callable[..., None]) -> None:
+        """Write samples of a node to metrics.jsonl until cancelled."""
+
+    @abstractmethod
+    async def _catch_up(self) -> list[str]:
+        """Let the nodes catch up after the load has settled. Returns descriptions of those that are behind."""
+
+    def _state_record(self) -> StateRecord:
+        """Return what the nodes have reported about their replicated state."""
+        return {"evidence": {}, "limits": {}, "digests": {}}

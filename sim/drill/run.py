@@ -21,13 +21,14 @@ from node.io.client.types import ClientError
 from sim import invocation
 from sim.check.run.stalls import stalls_before_abort
 from sim.check.verdict import PASSED, Check, RunVerdict, exit_code, sentence
+from sim.drill.cluster_drill import ClusterDrill
 from sim.drill.judge import judge
 from sim.drill.live import Live, Watcher
-from sim.drill.program import Drill
+from sim.drill.program import AnyWorld, Drill, DrillOrder
+from sim.drill.system_drill import SystemDrill
 from sim.drill.systems.judge import judge as judge_system
 from sim.drill.systems.plan import Subject, fit, subject_of
 from sim.drill.systems.world import SystemWorld
-from sim.drill.world import Cluster
 from sim.exception_groups import leaves
 from sim.local.cluster import attached, started
 from sim.local.folder.layout import NAMESPACES, NETWORKS, RELAY
@@ -89,44 +90,27 @@ def run(
     command = command or f"{invocation.command('drill')} run {scenario.name} --seed {seed} --world {world}"
     if stream is not None:
         ranking.warm()  # after an installation, every node would otherwise compile the model while the drill waits for it
+    order = DrillOrder(scenario=scenario, stream=stream, folder=folder, seed=seed, command=command, watcher=watcher)
     if subject is not None:
-        _carry_out(
-            running=SystemWorld(subject, scenario, folder),
-            scenario=scenario,
-            stream=None,
-            folder=folder,
-            seed=seed,
-            command=command,
-            watcher=watcher,
-        )
+        _carry_out(SystemDrill, SystemWorld(subject, scenario, folder), order)
         return judge_system(folder, scenario, say)
     if world == VIRTUAL:
         made = VirtualCluster(scenario, seed, folder, trace_messages=stream is None)
-        _carry_out(running=made, scenario=scenario, stream=stream, folder=folder, seed=seed, command=command, watcher=watcher)
+        _carry_out(ClusterDrill, made, order)
         draw(made, scenario, seed, command, folder)
         return judge(folder, scenario, stream, say, made.signatures)
     running = started(scenario, folder, links, before) if against is None else attached(against, folder)
-    _carry_out(running=running, scenario=scenario, stream=stream, folder=folder, seed=seed, command=command, watcher=watcher)
+    _carry_out(ClusterDrill, running, order)
     return judge(folder, scenario, stream, say)
 
 
-def _carry_out(
-    running: AbstractContextManager[Cluster | SystemWorld],
-    scenario: Scenario,
-    stream: Stream | None,
-    folder: Path,
-    seed: int,
-    command: str,
-    watcher: Watcher,
-) -> None:
+def _carry_out(kind: type[Drill[AnyWorld]], running: AbstractContextManager[AnyWorld], order: DrillOrder) -> None:
     """Run the scenario on a cluster. Raises KeyboardInterrupt after an interruption, and ClusterError if the run failed."""
-    watcher(Live())
-    drill: Drill | None = None
+    order.watcher(Live())
+    drill: Drill[AnyWorld] | None = None
     try:
         with running as cluster:
-            drill = Drill(
-                cluster=cluster, scenario=scenario, stream=stream, folder=folder, seed=seed, command=command, watcher=watcher
-            )
+            drill = kind(cluster, order)
             drill.run()
     except BaseException as error:
         found = list(leaves(error))
@@ -137,7 +121,7 @@ def _carry_out(
         known = [leaf for leaf in found if isinstance(leaf, ClientError | ClusterError | LinksError | Undrawable | OSError)]
         if len(known) < len(found):
             raise
-        hints = [*drill.surprises, *stalls_before_abort(folder, drill.cluster.begin_us)] if drill else []
+        hints = [*drill.surprises, *stalls_before_abort(order.folder, drill.cluster.begin_us)] if drill else []
         message = "; ".join([str(known[0]), *hints])
         raise ClusterError(f"the run was not possible: {message}") from None
 

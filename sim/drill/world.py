@@ -68,6 +68,10 @@ class World(Protocol):
     def facts(self) -> WorldRecord:
         """Return what only this kind of world adds to run.json. Called at the end of the run."""
 
+    def data_folders(self) -> Mapping[str, str]:
+        """Return the data folder of each node at the end of the run. Paths below the run's folder are relative to it, others are
+        absolute."""
+
     # Power
 
     async def cut(self, domain: str, trap: bool, seed: int) -> CutEffects:
@@ -214,9 +218,8 @@ class Cluster(World, Batteries, NetworkOutages, SlowLinks, HangingDisks, DiskDam
         """Open a client that is connected to all nodes. `seed`: for its random numbers. `events` is called when something
         happens, such as a lost connection."""
 
-    def data_folders(self) -> Mapping[str, str]:
-        """Return the data folder of each node at the end of the run. Paths below the run's folder are relative to it, others are
-        absolute."""
+    def nodes_can_lag(self) -> bool:
+        """Return whether nodes take time to start and to apply entries, so that a load has to wait for the slowest."""
 
 
 def require(world: World, ability: Callable[..., Ability]) -> Ability:

@@ -171,6 +171,10 @@ class DrillCluster:
         """Return the id of the supervisor."""
         return self._parent_pids
 
+    def nodes_can_lag(self) -> bool:
+        """Real processes can."""
+        return True
+
     def data_folders(self) -> Mapping[str, str]:
         """Return node -> path of its data folder. The path is relative if the data folder is within the run's folder."""
         run = self._run.resolve()

@@ -507,6 +507,10 @@ class VirtualCluster:
 
     # Files of the run
 
+    def nodes_can_lag(self) -> bool:
+        """Simulated nodes start together, and apply entries in no time."""
+        return False
+
     def data_folders(self) -> Mapping[str, str]:
         """Returns for each node where its files are, as a path below the folder of the run."""
         return {node.id: f"cluster/nodes/{node.id}/data" for node in self.nodes}

@@ -5,10 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from consensus.hashing import BLAKE3
-from consensus.raft import Timing
 from node.io.config import config, plugins
 from node.io.schema import bounds
-from node.io.server.protocols import bft_times
+from node.io.server.protocols import bft_times, raft_times
 from sim.scenario.scenario import Scenario, ScenarioError, serving_of
 from sim.virtual.plan import Plan
 
@@ -67,19 +66,9 @@ def _core_times(scenario: Scenario, timing: dict[str, int], storage: dict[str, i
     """Returns the time-outs and limits of the protocol. Empty for a plugin protocol."""
     if plugins.is_plugin(scenario.cluster.protocol):
         return {}
-    return _raft_times(timing, storage) if scenario.cluster.committee is None else _bft_times(timing, storage)
-
-
-def _raft_times(timing: dict[str, int], storage: dict[str, int]) -> dict[str, int]:
-    """Returns the fields of Raft's `Timing`, computed as `node.io.server.protocols` does for a real node."""
-    return {
-        "heartbeat": timing["heartbeat_ms"] * 1000,
-        "election": timing["election_ms"] * 1000,
-        "stall": max(4 * timing["election_ms"] * 1000, Timing().stall),
-        "settle": timing["settle_s"] * 1_000_000,
-        "uncommitted_bytes": config.Limits().max_inflight_bytes,
-        "commit_domains": storage["commit_domains"],
-    }
+    if scenario.cluster.committee is not None:
+        return _bft_times(timing, storage)
+    return raft_times(config.Timing(**timing), config.Limits(), config.Storage(commit_domains=storage["commit_domains"]))
 
 
 def _bft_times(timing: dict[str, int], storage: dict[str, int]) -> dict[str, int]:

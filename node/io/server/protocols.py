@@ -8,7 +8,7 @@ from consensus.core import Core, CoreAbilities
 from consensus.raft import RaftCore
 from consensus.raft import Timing as RaftTiming
 from node.io.config import plugins
-from node.io.config.config import BFT, NodeConfig
+from node.io.config.config import BFT, Limits, NodeConfig, Storage, Timing
 from node.io.security import keys
 from node.machine import Machine, MachineAbilities
 from node.replica.finality import NoProof, Proof, first_index, prove
@@ -27,17 +27,23 @@ def make_core(config: NodeConfig, machine: Machine, rng: random.Random) -> tuple
         if (timeouts := CoreAbilities(core).timeouts) is not None:
             timeouts.set_timeouts(config.timing.heartbeat_ms * 1000, config.timing.election_ms * 1000)
         return core, None
-    timing = RaftTiming(
-        heartbeat=config.timing.heartbeat_ms * 1000,
-        election=config.timing.election_ms * 1000,
-        stall=max(4 * config.timing.election_ms * 1000, 500_000),
-        settle=config.timing.settle_s * 1_000_000,
-        uncommitted_bytes=config.limits.max_inflight_bytes,
-        commit_domains=config.storage.commit_domains,
-    )
+    timing = RaftTiming(**raft_times(config.timing, config.limits, config.storage))
     domains = {member.id: member.domain for member in config.members}
     founders = config.founders or tuple(member.id for member in config.members)
     return RaftCore(config.node, founders, rng, timing, domains), None
+
+
+def raft_times(timing: Timing, limits: Limits, storage: Storage) -> dict[str, int]:
+    """Returns the fields of `consensus.raft.Timing` that follow from these sections of a configuration. Simulated drills use it,
+    too."""
+    return {
+        "heartbeat": timing.heartbeat_ms * 1000,
+        "election": timing.election_ms * 1000,
+        "stall": max(4 * timing.election_ms * 1000, RaftTiming().stall),
+        "settle": timing.settle_s * 1_000_000,
+        "uncommitted_bytes": limits.max_inflight_bytes,
+        "commit_domains": storage.commit_domains,
+    }
 
 
 def bft_times(round_ms: int, idle_ms: int) -> dict[str, int]:

@@ -246,7 +246,7 @@ def test_the_verdict_is_made_again_from_the_samples_in_the_folder(tmp_path: Path
 def test_a_run_that_was_not_possible_names_the_machine_if_that_was_busy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, waiting: float
 ) -> None:
-    def give_up(drill: Drill) -> None:
+    def give_up(drill: Drill[Any]) -> None:
         record(drill.folder, samples(waiting=waiting))
         raise ClusterError("no leader")
 

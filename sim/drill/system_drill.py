@@ -1,0 +1,45 @@
+"""The part of a drill that is special if the nodes run another program (`sim.systems.System`)."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Callable
+
+import trio
+
+from node.io.client.types import EventHook
+from sim.drill.load import Load, OperationRecorder
+from sim.drill.program import SAMPLE_S, Drill
+from sim.drill.systems.load import SystemLoad
+from sim.drill.systems.observer import Observer
+from sim.drill.systems.world import SystemWorld
+from sim.drill.view import NodeView, ObserverView
+from sim.drill.world import DrillNode
+
+
+class SystemDrill(Drill[SystemWorld]):
+    """A drill of another program. All that it knows about the nodes comes from the program's adapter."""
+
+    _observer: Observer
+    _system_load: SystemLoad
+
+    @contextlib.asynccontextmanager
+    async def _connect(self, events: EventHook) -> AsyncIterator[NodeView]:
+        async with Observer(self.cluster).polling() as self._observer:
+            yield ObserverView(self._observer)
+
+    async def _new_load(self, recorder: OperationRecorder, events: EventHook) -> Load:
+        self._show_progress("waiting until every node is ready")
+        await self._observer.prepare()
+        self._system_load = SystemLoad(self.scenario.workload, self._observer, recorder, self.seed)
+        return self._system_load
+
+    async def _sample_node(self, member: DrillNode, write_row: Callable[..., None]) -> None:
+        """Only a node's role is known."""
+        while True:
+            write_row(self._sample(member, None) | {"role": self._observer.role(member.id)})
+            await trio.sleep(SAMPLE_S)
+
+    async def _catch_up(self) -> list[str]:
+        """The load has already waited for the nodes, when it read the writes back."""
+        return self._system_load.behind()
