@@ -16,7 +16,9 @@ from sim.cli import command_line
 from sim.cli.command_line import Finite, Names
 from sim.cli.system_option import system_option
 from sim.crash import run as crash
+from sim.crash.result import CrashTestInterrupted
 from sim.crash.subject import CrashTestError
+from sim.local.recorded_disk.file_systems import DEFAULT, FILE_SYSTEMS
 from sim.local.recorded_disk.recording import LOSSES
 
 TOOL: Final = "crash-test"
@@ -39,22 +41,30 @@ EVERY_S: Final = 5.0
 @click.option("--seconds", type=Finite(), help=f"How long a program writes at most.  [default: {crash.SECONDS:g}]")
 @click.option("--timeout", type=Finite(), help=f"Seconds for a program's start, and for --check.  [default: {crash.TIMEOUT_S:g}]")
 @click.option("--losses", type=Names(tuple(LOSSES)), help=f"What cuts take of unflushed writes.  [default: {','.join(LOSSES)}]")
+@click.option(
+    "--file-system", type=click.Choice(list(FILE_SYSTEMS)), help=f"Each hides other mistakes.  [default: {DEFAULT.name}]"
+)
+@click.option("--mount-options", metavar="OPTIONS", help="As for mount -o, such as data=writeback,noauto_da_alloc.")
+@click.option(
+    "--no-write-back", "write_back", flag_value=False, default=None, help="Leave out the second run, the one with write-back."
+)
 @click.option("--size", type=int, metavar="MIB", help=f"Size of a program's disk.  [default: {crash.SIZE_MIB}]")
 @click.option("--out", type=click.Path(path_type=Path), help="Folder for a program's results.  [default: runs/<time>-crash-...]")
 @click.option("--recording", type=click.Path(path_type=Path), help="Cut the run that a failed test has kept in this folder.")
 @click.option("--cut", type=int, metavar="NUMBER", help="With --recording: only this cut.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object on standard output.")
 def main(as_json: bool, **options: Any) -> None:
-    """Crash-test a program: cut the power of a real ext4 file system under it. Needs root, FUSE and loop devices.
+    """Crash-test a program: cut the power of a real file system under it. Needs root, FUSE and loop devices.
 
-    With --system, one run of that program is recorded. After each cut it must start again, and have all that it had acknowledged.
+    The program is recorded twice, each time on a new disk. During the second run, the kernel's write-back is provoked. With
+    --system, the program must start again after each cut, and have all that it had acknowledged.
 
     --run and --check are shell commands. Both start in the data folder, $RIDETHROUGH_DATA, so name your own files with their full
     path. --check gets the lines that --run had printed before the cut, also in the file $RIDETHROUGH_ACKNOWLEDGED. Any exit code
     but 0 is a failure; 10 means a lost write, 11 that the program does not start, 12 wrong data.
 
-    Exit codes: 0 no promise was broken, 1 a promise was broken, 2 bad input, no write was acknowledged, or this machine lacks
-    something."""
+    Exit codes: 0 no promise was broken, 1 a promise was broken, 2 bad input, the test proves nothing, or this machine lacks
+    something. After Ctrl-C, the failures so far are reported, and the recording is kept."""
     if all(options[name] is None for name in ("system", "run", "check")):
         command_line.fail(TOOL, BAD_INPUT, "name the program: --system, such as --system sqlite, or --run and --check", as_json)
     plugins.search_current_folder()
@@ -81,6 +91,8 @@ def crash_test_and_exit(tool: str, as_json: bool, system: str | None, **options:
         result = crash.run_crash_test(system, progress=progress, **given)
     except CrashTestError as error:
         command_line.fail(tool, BAD_INPUT, str(error), as_json)
+    except CrashTestInterrupted as interrupt:
+        result = interrupt.result
     for line in str(result).splitlines():
         echo(line, err=as_json)
     if as_json:

@@ -3,36 +3,28 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import math
-import os
-import shlex
 import shutil
-import subprocess
 import sys
 import time
-from collections import Counter
-from collections.abc import Callable, Generator, Iterator, Sequence
-from dataclasses import asdict, dataclass, field, replace
-from multiprocessing import Pipe
-from multiprocessing.connection import Connection, wait
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-import cloudpickle
-
 from sim import invocation
 from sim.crash import recorded_run
-from sim.crash.recorded_run import RecordedRun, choose
+from sim.crash.processes import CLIENT_OUTPUT, in_workers
+from sim.crash.recorded_run import WRITE_BACK, NumberedCut, RecordedRun, choose
+from sim.crash.result import MAX_HANGS, RESULT, CrashFailure, CrashResult, CrashTestInterrupted, Evidence, TriedRun, verdict
 from sim.crash.shell_subject import ShellSubject
-from sim.crash.subject import CrashTestError, Kind, Subject, with_output
-from sim.crash.surroundings import surroundings
+from sim.crash.subject import CrashTestError, Subject
+from sim.crash.surroundings import surroundings, unsynced_files
 from sim.crash.system_subject import INSTALL_S, SystemSubject
-from sim.crash.worker import Outcome, Record, TryCuts
+from sim.crash.worker import Record, TryCuts
 from sim.engine import cores
-from sim.installation import module_command
-from sim.local.process import tail
-from sim.local.recorded_disk.device import Unsupported, mke2fs
+from sim.local.recorded_disk.device import Unsupported, mkfs
+from sim.local.recorded_disk.file_systems import DEFAULT, FILE_SYSTEMS, FileSystem
 from sim.local.recorded_disk.images import Images, copy_sparse
 from sim.local.recorded_disk.recording import LOSSES, Log
 from sim.local.system_calls import memory_file
@@ -47,105 +39,6 @@ LIMITS: Final = {
     "cuts": (1, 100_000), "cut": (1, 100_000), "jobs": (1, 64), "seconds": (0.1, 600), "timeout": (0.1, 3600),
     "size": (16, 65_536), "seed": (0, math.inf),
 }  # fmt: skip
-MAX_HANGS: Final = 2
-"""The test ends when so many cuts have taken the whole timeout."""
-RESULT, CLIENT_OUTPUT = "result.json", "client.log"
-
-KINDS: Final = {
-    Kind.LOST: "lost an acknowledged write",
-    Kind.NO_START: "did not start again",
-    Kind.WRONG: "had wrong data",
-    Kind.CHECK_FAILED: "failed the check",
-}
-_TOOK: Final = {
-    "nothing": "kept all unflushed writes",
-    "everything": "took all unflushed writes",
-    "writes": "took some unflushed writes",
-    "blocks": "took some unflushed 4 KiB blocks",
-    "sectors": "took some unflushed 512-byte sectors",
-}
-
-
-@dataclass(slots=True, frozen=True, kw_only=True)
-class CrashFailure:
-    """A cut after which something was wrong."""
-
-    cut: int
-    kind: str
-    """`lost`, `no-start`, `wrong` or `check-failed`."""
-    text: str
-    details: tuple[str, ...]
-    """Some of the keys concerned, or the last lines of the program's output."""
-    aim: str
-    loss: str
-    command: str
-    """The shell command that repeats exactly this cut."""
-    surroundings: tuple[str, ...] = ()
-    """What happened before and after the cut. Only the first failure of each kind has this, and an image."""
-    image: Path | None = None
-    """The disk as the cut has left it."""
-
-    def lines(self) -> Iterator[str]:
-        yield f"cut {self.cut}, {self.aim}, {_TOOK[self.loss]}: {self.text}"
-        yield from (f"  | {line}" for line in self.details)
-        yield "  around the cut:"
-        yield from (f"    {line}" for line in self.surroundings)
-        if self.image is not None:
-            yield f"  see the disk:   mount -o loop {shlex.quote(str(self.image))} /mnt  # the files are in /mnt/data"
-        yield f"  repeat the cut: {self.command}"
-
-
-@dataclass(slots=True, frozen=True, repr=False)
-class CrashResult:
-    """A finished crash test."""
-
-    passed: bool
-    """No cut failed, and the test is not void."""
-    summary: str
-    """The verdict in a sentence."""
-    cuts: int
-    """How many were judged."""
-    acknowledged_writes: int
-    failures: tuple[CrashFailure, ...]
-    void_reasons: tuple[str, ...]
-    """Why the test proves nothing."""
-    notes: tuple[str, ...]
-    seed: int
-    folder: Path
-    """Has `result.json`, and after a failure the recording and the images."""
-    system: dict[str, Any] = field(default_factory=dict)
-    """Its name, version, settings and promise."""
-
-    def __bool__(self) -> bool:
-        """`passed`, so that `assert run_crash_test(...)` means what it says."""
-        return self.passed
-
-    def __repr__(self) -> str:
-        return f"<CrashResult {self.summary}; see {self.folder}>"
-
-    def __str__(self) -> str:
-        """The report for people."""
-        lines = [f"{name}: {self.system[name]}" for name in ("version", "settings", "promise") if self.system.get(name)]
-        for failure in self.failures:
-            if failure.surroundings:
-                lines += ["", *failure.lines()]
-        if self.failures:
-            numbers = ", ".join(str(failure.cut) for failure in self.failures[:20])
-            lines += ["", f"failed cuts: {numbers}{', ...' if len(self.failures) > 20 else ''}; see {self.folder / RESULT}"]
-        return "\n".join([*lines, *(f"note: {note}" for note in self.notes), self.summary]).lstrip("\n")
-
-    @property
-    def exit_code(self) -> int:
-        if self.failures:
-            return 1
-        if self.void_reasons:
-            return 2
-        return 0
-
-    def as_json(self) -> str:
-        kinds = Counter(failure.kind for failure in self.failures)
-        more = {"failed": {kind.value: kinds[kind] for kind in Kind}, "exit_code": self.exit_code}
-        return json.dumps({**asdict(self), **more}, default=str)
 
 
 def run_crash_test(
@@ -163,70 +56,171 @@ def run_crash_test(
     out: str | Path | None = None,
     recording: str | Path | None = None,
     cut: int | None = None,
+    file_system: str | None = None,
+    mount_options: str | None = None,
+    write_back: bool = True,
     progress: Callable[[str], None] = lambda message: None,
 ) -> CrashResult:
-    """Record one run of a system, or of the shell command `run`, and try power cuts of it. The arguments are the options of
-    `ridethrough crash-test`. Needs root. All work is done in other processes. Raises CrashTestError."""
+    """Record two runs of a system, or of the shell command `run`, and try power cuts of them. During the second run, the kernel's
+    write-back is provoked. The arguments are the options of `ridethrough crash-test`. Needs root. All work is done in other
+    processes. Raises CrashTestError. After Ctrl-C, the KeyboardInterrupt has what was found so far as its `result`."""
     _check_input(losses, cuts=cuts, cut=cut, jobs=jobs, seconds=seconds, timeout=timeout, size=size, seed=seed)
     if cut is not None and recording is None:
         raise CrashTestError("--cut repeats a cut of an earlier test; give its folder with --recording")
     subject, words, about = _subject(system, run, check, timeout)
+    if recording is None:
+        mounted_as = _new_file_system(file_system, mount_options, size)
+    else:
+        mounted_as = _recorded_file_system(file_system, mount_options, _load(Path(recording), subject)[0])
     try:
-        mke2fs()
+        mkfs(mounted_as if recording is None else DEFAULT)
     except Unsupported as error:
         raise CrashTestError(str(error)) from None
-    if recording is not None:
-        _load(Path(recording), subject)
     folder = _make_folder(out, f"crash-{'run' if system is None else subject.name.rpartition(':')[2]}-{seed}")
     source = folder if recording is None else Path(recording)
     words += ["--recording", source, "--seed", seed]
     words += [] if timeout == TIMEOUT_S else ["--timeout", f"{timeout:g}"]
     words += [] if set(losses) == set(LOSSES) else ["--losses", ",".join(losses)]
-    silence = 3 * INSTALL_S + 4 * timeout + 20 * seconds
+    words += [] if write_back else ["--no-write-back"]
+    if not mounted_as.mounts_copies():
+        jobs = 1
+    elif jobs is None:
+        # Commands may share files outside the data folder, so they run side by side only if the user says so.
+        jobs = 1 if system is None else min(cores(), 8)
+    numbers = range(1, cuts + 1) if cut is None else [cut]
+    test = _CrashTest(
+        subject=subject,
+        evidence=Evidence(planned_cuts=len(numbers), file_system=mounted_as, seed=seed, folder=folder, system=about),
+        source=source,
+        records=recording is None,
+        size_mib=size,
+        seconds=seconds,
+        losses=losses,
+        jobs=jobs,
+        silence_s=3 * INSTALL_S + 4 * timeout + 20 * seconds,
+        progress=progress,
+    )
     result = None
     try:
-        if recording is None:
-            progress(f"recording {subject.name}")
-            (recorded,) = _work([Record(subject, folder.absolute(), size << 20, seconds, seed)], folder, silence)
-            if not recorded.acknowledgements():
-                summary = "VOID: no write was acknowledged, so the test proves nothing"
-                void = ("no write was acknowledged",)
-                return (
-                    result := CrashResult(
-                        passed=False,
-                        summary=summary,
-                        cuts=0,
-                        acknowledged_writes=0,
-                        failures=(),
-                        void_reasons=void,
-                        notes=tuple(recorded.notes),
-                        seed=seed,
-                        folder=folder,
-                        system=about,
-                    )
-                )
-        recorded, log = _load(source, subject)
-        chosen = choose(recorded, log, seed, range(1, cuts + 1) if cut is None else [cut], losses)
-        # Commands may share files outside the data folder, so they run side by side only if the user says so.
-        jobs = min(jobs or (1 if system is None else min(cores(), 8)), len(chosen))
-        shares = [TryCuts(subject, source.absolute(), chosen[start::jobs]) for start in range(jobs)]
-        outcomes = _collect(_work(shares, folder, silence), len(chosen), progress)
-        failures = _failures(outcomes, recorded, log, source, folder, words)
-        return (
-            result := _verdict(
-                outcomes=outcomes,
-                planned=len(chosen),
-                failures=failures,
-                recorded=recorded,
-                seed=seed,
-                folder=folder,
-                about=about,
-            )
-        )
+        test.try_cuts(numbers, write_back)
+        result = verdict(test.evidence, _failures(test.evidence, words))
     except OSError as error:
         raise CrashTestError(f"{folder} cannot hold the results: {error}; give another --out") from None
     finally:
-        _tidy(folder, result)
+        _tidy(folder, result, keep_recording=test.evidence.interrupted or test.evidence.findings() > 0)
+    if result.interrupted:
+        raise CrashTestInterrupted(result)
+    return result
+
+
+@dataclass(slots=True, kw_only=True)
+class _CrashTest:
+    """Gathers the evidence."""
+
+    subject: Subject
+    evidence: Evidence
+    source: Path
+    """The folder of the recording."""
+    records: bool
+    """Whether the recording must be made first."""
+    size_mib: int
+    seconds: float
+    losses: Sequence[str]
+    jobs: int
+    silence_s: float
+    progress: Callable[[str], None]
+
+    def try_cuts(self, numbers: Sequence[int], write_back: bool) -> None:
+        """Odd cuts are of the first run, and even cuts of the one with write-back, if there is one."""
+        if write_back and (self.records or (self.source / WRITE_BACK).exists()):
+            shares = [[number for number in numbers if number % 2 == rest] for rest in (1, 0)]
+        else:
+            shares = [list(numbers), []]
+        try:
+            # All cuts of a run come before the next run, which may change files that --check reads outside the data folder.
+            for provoked, share in zip((False, True), shares, strict=True):
+                if share and not self.evidence.obstacle and self.evidence.hangs() < MAX_HANGS:
+                    self._try_run(share, provoked)
+        except KeyboardInterrupt:
+            self.evidence.interrupted = True
+        except CrashTestError as error:
+            if not self.evidence.findings():
+                raise
+            self.evidence.obstacle = f"the test could not go on: {error}"
+
+    def _try_run(self, numbers: Sequence[int], write_back: bool) -> None:
+        evidence = self.evidence
+        folder = self.source / WRITE_BACK if write_back else self.source
+        if self.records:
+            recorded = self._record(folder, write_back)
+            if not recorded.acknowledgements():
+                self._discard(folder)
+                evidence.runs.append(TriedRun(recorded, folder, write_back))
+                evidence.obstacle = f"no write was acknowledged{' in the second run' * write_back}"
+                return
+        recorded, log = _load(folder, self.subject)
+        tried = TriedRun(recorded, folder, write_back)
+        evidence.runs.append(tried)
+        chosen = choose(recorded, log, evidence.seed, numbers, self.losses)
+        jobs = min(self.jobs, len(chosen))
+        shares = [TryCuts(self.subject, folder.absolute(), chosen[start::jobs]) for start in range(jobs)]
+        done, failed, hangs = len(evidence.outcomes()), evidence.findings(), evidence.hangs()
+        with contextlib.closing(in_workers(shares, evidence.folder, self.silence_s)) as outcomes:
+            for outcome in outcomes:
+                tried.outcomes.append(outcome)
+                done += 1
+                if outcome.finding:
+                    failed += 1
+                    hangs += outcome.finding.hung
+                self.progress(f"{done:,} of {evidence.planned_cuts:,} power cuts, {failed:,} failed")
+                if hangs >= MAX_HANGS:
+                    break
+
+    def _record(self, folder: Path, write_back: bool) -> RecordedRun:
+        self.progress(f"recording {self.subject.name}{' again, with write-back' * write_back}")
+        folder.mkdir(exist_ok=True)
+        job = Record(
+            subject=self.subject,
+            folder=folder.absolute(),
+            size=self.size_mib << 20,
+            seconds=self.seconds,
+            seed=self.evidence.seed,
+            file_system=self.evidence.file_system,
+            write_back=write_back,
+        )
+        recorded: RecordedRun
+        try:
+            (recorded,) = in_workers([job], self.evidence.folder, self.silence_s)
+        except BaseException as error:
+            self._discard(folder)
+            if write_back and isinstance(error, CrashTestError):
+                advice = "If the program can run only once, give --no-write-back"
+                raise CrashTestError(f"in the second run, on a new disk: {error}\n{advice}") from None
+            raise
+        return recorded
+
+    def _discard(self, folder: Path) -> None:
+        """A useless second recording would keep the first from being cut again."""
+        _remove_recording(folder)
+        if folder != self.source:
+            folder.rmdir()
+
+
+def _new_file_system(name: str | None, options: str | None, size_mib: int) -> FileSystem:
+    kind = FILE_SYSTEMS.get(DEFAULT.name if name is None else name)
+    if kind is None:
+        raise CrashTestError(f"--file-system must be one of {', '.join(FILE_SYSTEMS)}, not {name!r}")
+    if size_mib < kind.min_size_mib:
+        raise CrashTestError(f"--size must be at least {kind.min_size_mib} for {kind.name}, not {size_mib}")
+    if not isinstance(options, str | None):
+        raise CrashTestError(f"--mount-options must be one text, such as 'noatime,data=writeback', not {options!r}")
+    return kind(options or "")
+
+
+def _recorded_file_system(name: str | None, options: str | None, recorded: RecordedRun) -> FileSystem:
+    if name not in (None, recorded.file_system) or options not in (None, recorded.mount_options):
+        raise CrashTestError(f"the recording is of {recorded.mounted_as()}; for another file system, leave out --recording")
+    return recorded.mounted_as()
 
 
 def _check_input(losses: Sequence[str], **numbers: float | None) -> None:
@@ -270,7 +264,9 @@ def _load(folder: Path, subject: Subject) -> tuple[RecordedRun, Log]:
     try:
         recorded, log = recorded_run.load(folder)
     except (OSError, ValueError) as error:
-        raise CrashTestError(f"{folder} has no usable recording; only a test that failed keeps one: {error}") from None
+        raise CrashTestError(
+            f"{folder} has no usable recording; only a test that failed or was interrupted keeps one: {error}"
+        ) from None
     if (recorded.subject == ShellSubject.name) != (subject.name == ShellSubject.name):
         raise CrashTestError(f"{folder} is a recording of {recorded.subject}, not of {subject.name}")
     if recorded.subject != subject.name:
@@ -296,13 +292,11 @@ def _make_folder(out: str | Path | None, label: str) -> Path:
         raise CrashTestError(f"{folder} cannot hold the results: {error}; give another --out") from None
 
 
-def _tidy(folder: Path, result: CrashResult | None) -> None:
-    """Only a failure is worth its recording."""
+def _tidy(folder: Path, result: CrashResult | None, keep_recording: bool) -> None:
     with contextlib.suppress(OSError):
-        if result is None or not result.failures:
-            shutil.rmtree(folder / recorded_run.CONFIG, ignore_errors=True)
-            for name in (recorded_run.RUN, recorded_run.BEFORE, recorded_run.LOG):
-                (folder / name).unlink(missing_ok=True)
+        if not keep_recording:
+            shutil.rmtree(folder / WRITE_BACK, ignore_errors=True)
+            _remove_recording(folder)
         if result is not None:
             (folder / RESULT).write_text(result.as_json() + "\n")
         if not (folder / CLIENT_OUTPUT).stat().st_size:
@@ -310,71 +304,21 @@ def _tidy(folder: Path, result: CrashResult | None) -> None:
         folder.rmdir()  # if it is empty
 
 
-def _work(jobs: Sequence[Record | TryCuts], folder: Path, silence: float) -> Generator[Any, None, None]:
-    """Run each job in a worker, and yield what they yield. `silence`: seconds after which they must be stuck."""
-    try:
-        pickles = [cloudpickle.dumps(job) for job in jobs]  # also takes a class that a test function or a script has defined
-    except Exception as error:
-        raise CrashTestError(f"the system cannot be copied to another process: {error}; keep connections out of it") from None
-    with contextlib.ExitStack() as stack:
-        output = stack.enter_context(open(folder / CLIENT_OUTPUT, "ab"))
-        workers: dict[Any, subprocess.Popen[bytes]] = {}
-        for _ in jobs:
-            ours, theirs = Pipe()
-            stack.enter_context(ours)
-            with theirs:
-                command = [*module_command("sim.crash"), str(theirs.fileno()), str(os.getpid())]
-                workers[ours] = worker = subprocess.Popen(
-                    command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, pass_fds=[theirs.fileno()],
-                    start_new_session=True,
-                )  # fmt: skip
-            stack.callback(worker.wait)
-            stack.callback(worker.kill)
-        for ours, job in zip(workers, pickles, strict=True):
-            with contextlib.suppress(ConnectionError):  # reported below
-                ours.send((sys.path, job))
-        while workers:
-            ready = wait(list(workers), silence)
-            if not ready:
-                raise CrashTestError(f"nothing has happened for {silence:g} s; does install() or command() hang?")
-            for connection in ready:
-                assert isinstance(connection, Connection)
-                try:
-                    message = connection.recv()
-                except (EOFError, ConnectionError):
-                    text = f"a worker process ended with code {workers[connection].wait()}"
-                    raise CrashTestError(with_output(text, tail(folder / CLIENT_OUTPUT, 0, 10))) from None
-                if isinstance(message, CrashTestError):
-                    raise message
-                if message is None:
-                    del workers[connection]
-                else:
-                    yield message
+def _remove_recording(folder: Path) -> None:
+    shutil.rmtree(folder / recorded_run.CONFIG, ignore_errors=True)
+    for name in (recorded_run.RUN, recorded_run.BEFORE, recorded_run.LOG):
+        (folder / name).unlink(missing_ok=True)
 
 
-def _collect(coming: Generator[Outcome, None, None], total: int, progress: Callable[[str], None]) -> list[Outcome]:
-    outcomes, failed, hangs = [], 0, 0
-    with contextlib.closing(coming):
-        for outcome in coming:
-            outcomes.append(outcome)
-            if outcome.finding:
-                failed += 1
-                hangs += outcome.finding.hung
-            progress(f"{len(outcomes):,} of {total:,} power cuts, {failed:,} failed")
-            if hangs >= MAX_HANGS:
-                break
-    return sorted(outcomes, key=lambda outcome: outcome.cut.number)
-
-
-def _failures(
-    outcomes: Sequence[Outcome], recorded: RecordedRun, log: Log, source: Path, folder: Path, words: Sequence[object]
-) -> list[CrashFailure]:
+def _failures(evidence: Evidence, words: Sequence[object]) -> list[CrashFailure]:
+    """`words`: the options that repeat the test."""
+    logs = {run.folder: recorded_run.load(run.folder)[1] for run in evidence.runs if run.outcomes}
+    outcomes = [(outcome, run) for run in evidence.runs for outcome in run.outcomes]
     failures, explained = [], set()
-    for outcome in outcomes:
+    for outcome, run in sorted(outcomes, key=lambda pair: pair[0].cut.number):
         if (finding := outcome.finding) is None:
             continue
-        cut = outcome.cut
-        command = invocation.line("crash-test", *words, "--cut", cut.number)
+        cut, log = outcome.cut, logs[run.folder]
         failure = CrashFailure(
             cut=cut.number,
             kind=finding.kind.value,
@@ -382,68 +326,24 @@ def _failures(
             details=finding.details,
             aim=cut.aim,
             loss=cut.cut.loss,
-            command=command,
+            command=invocation.line("crash-test", *words, "--cut", cut.number),
+            write_back=run.write_back,
+            unsynced=tuple(unsynced_files(run.recorded, log, cut.cut.position)),
         )
         if finding.kind not in explained:
             explained.add(finding.kind)
-            image = folder / f"cut-{cut.number}.img"
-            with (
-                open(source / recorded_run.BEFORE, "rb") as before,
-                open(memory_file("durable"), "r+b") as durable,
-                open(image, "wb") as target,
-            ):
-                copy_sparse(before.fileno(), durable.fileno())
-                Images(log, durable.fileno()).make(cut.cut, cut.rng(), target.fileno())
-            failure = replace(failure, surroundings=tuple(surroundings(recorded, log, cut)), image=image)
+            image = evidence.folder / f"cut-{cut.number}.img"
+            _save_image(run.folder, log, cut, image)
+            failure = replace(failure, surroundings=tuple(surroundings(run.recorded, log, cut)), image=image)
         failures.append(failure)
     return failures
 
 
-def _verdict(
-    outcomes: Sequence[Outcome],
-    planned: int,
-    failures: Sequence[CrashFailure],
-    recorded: RecordedRun,
-    seed: int,
-    folder: Path,
-    about: dict[str, Any],
-) -> CrashResult:
-    notes, acknowledged = list(recorded.notes), len(recorded.acknowledgements())
-    unmountable = [outcome for outcome in outcomes if outcome.unmountable]
-    judged = len(outcomes) - len(unmountable)
-    void: tuple[str, ...] = ()
-    if unmountable:
-        notes.append(f"{len(unmountable):,} cuts were not judged, because ext4 refused the disk: {unmountable[0].unmountable}")
-        void = () if 2 * judged > len(outcomes) else ("ext4 refused most of the disks",)
-    if len(outcomes) < planned:
-        notes.append(f"{planned - len(outcomes):,} cuts were not tried, because {MAX_HANGS} had taken the whole --timeout")
-    if recorded.bursts and not failures:
-        how = "all at once" if recorded.bursts == 1 else f"in only {recorded.bursts:,} bursts"
-        notes.append(
-            f"the {acknowledged:,} lines of --run arrived {how}. If it buffers its output, this test misses lost writes: "
-            "flush after each line"
-        )
-    if failures and all(failure.loss == "sectors" for failure in failures) and judged > 1:
-        notes.append("only torn 4 KiB blocks failed; for a disk that writes those atomically, leave `sectors` out of --losses")
-    of = f"{judged:,} power cut{'s' * (judged != 1)} of a run with {acknowledged:,} acknowledged write{'s' * (acknowledged != 1)}"
-    if failures:
-        kinds = Counter(failure.kind for failure in failures)
-        counts = ", ".join(f"{kinds[kind]:,} {text}" for kind, text in KINDS.items() if kinds[kind])
-        summary = f"FAILED: {len(failures):,} of {of}: {counts}"
-        if not about.get("durable", True) and kinds[Kind.LOST]:
-            summary += "; with these settings, a loss is a documented trade-off"
-    else:
-        summary = f"VOID: {void[0]}, so the test proves nothing" if void else f"PASSED: nothing was wrong after {of}"
-    passed = not failures and not void
-    return CrashResult(
-        passed=passed,
-        summary=summary,
-        cuts=judged,
-        acknowledged_writes=acknowledged,
-        failures=tuple(failures),
-        void_reasons=void,
-        notes=tuple(notes),
-        seed=seed,
-        folder=folder,
-        system=about,
-    )
+def _save_image(recording: Path, log: Log, cut: NumberedCut, image: Path) -> None:
+    with (
+        open(recording / recorded_run.BEFORE, "rb") as before,
+        open(memory_file("durable"), "r+b") as durable,
+        open(image, "wb") as target,
+    ):
+        copy_sparse(before.fileno(), durable.fileno())
+        Images(log, durable.fileno()).make(cut.cut, cut.rng(), target.fileno())

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections import Counter
 from dataclasses import dataclass
 from itertools import groupby
 from typing import Final
 
 from sim.crash.recorded_run import NumberedCut, RecordedRun
-from sim.local.recorded_disk.files import JOURNAL
+from sim.local.recorded_disk.files import journal_name
 from sim.local.recorded_disk.recording import Entry, Log
 
 BEFORE, AFTER = 10, 5
@@ -16,6 +17,7 @@ BEFORE, AFTER = 10, 5
 _ENTRIES: Final = 500
 """Entries of the log that are looked at on each side."""
 _WIDTH: Final = 60
+_FILES: Final = 5
 
 
 @dataclass(slots=True, frozen=True)
@@ -59,6 +61,8 @@ def surroundings(run: RecordedRun, log: Log, cut: NumberedCut) -> list[str]:
         for write in run.writes
         if write.acknowledged is not None and write.acknowledged >= since
     ]
+    events += [_Event(at, "provoked", "(a commit of the journal was provoked)") for at in run.kernel.commits if at >= since]
+    events += [_Event(at, "provoked", "(write-back was provoked)") for at in run.kernel.write_backs if at >= since]
     events.sort(key=lambda event: event.position)
     before = _lines([event for event in events if event.position <= position])
     after = _lines([event for event in events if event.position > position])
@@ -69,10 +73,33 @@ def surroundings(run: RecordedRun, log: Log, cut: NumberedCut) -> list[str]:
     ]
 
 
+def unsynced_files(run: RecordedRun, log: Log, position: int) -> list[str]:
+    """Returns a line for each file that had data which was not durable at a cut."""
+    lines = []
+    if place := bisect_right(run.kernel.dirty, position, key=lambda sample: sample.position):
+        sample = run.kernel.dirty[place - 1]
+        lines += [f"{name}: {size / 1024:g} KiB only in memory" for name, size in sample.sizes.items()]
+        if sample.total > len(sample.sizes):
+            lines.append(f"{sample.total - len(sample.sizes):,} more files with data only in memory")
+    unflushed: Counter[str] = Counter()
+    for entry in log.entries[log.flushed(position) : log.count(position)]:
+        name, at = _file(run, entry)
+        if at is not None:
+            unflushed[name] += entry.end - entry.start
+    lines += [f"{name}: {size / 1024:g} KiB written, but not flushed" for name, size in unflushed.most_common(_FILES)]
+    if len(unflushed) > _FILES:
+        lines.append(f"{len(unflushed) - _FILES:,} more files with writes that were not flushed")
+    if not run.kernel.shows_dirty_pages:
+        lines.append("(the recording does not show data that was only in memory, which needs Linux 6.5 or newer)")
+    return lines
+
+
 def _file(run: RecordedRun, entry: Entry) -> tuple[str, int | None]:
     place = bisect_right(run.extents, entry.offset, key=lambda extent: extent.offset)
     if place and entry.offset < (extent := run.extents[place - 1]).offset + extent.size:
-        return extent.name, None if extent.name == JOURNAL else extent.offset_in_file + entry.offset - extent.offset
+        if extent.name == journal_name(run.file_system):
+            return extent.name, None
+        return extent.name, extent.offset_in_file + entry.offset - extent.offset
     return "metadata, or a file that is gone at the end", None
 
 

@@ -24,15 +24,19 @@ from typing import Final
 from sim.crash import recorded_run
 from sim.crash.recorded_run import NumberedCut
 from sim.crash.subject import CONFIG, DATA, MOUNT, OUTPUT, PLACE, CrashTestError, Finding, Session, Subject
+from sim.crash.write_back import kernel_activity
 from sim.local import sandbox
 from sim.local import system_calls as calls
 from sim.local.recorded_disk.device import Unsupported, device
+from sim.local.recorded_disk.file_systems import FileSystem
 from sim.local.recorded_disk.files import NameChanges, extents
 from sim.local.recorded_disk.images import Images, copy_sparse
 
 FLUSH_S: Final = 0.01
 """How long a flush takes while a run is recorded, as on a hard disk. A program that acknowledges while its sync is still under
 way would mostly win that race on a fast disk."""
+FIRST_WRITE_S: Final = 0.003
+"""How long the first write of a sync takes while write-back is provoked, so that a write-back can get in before its flush."""
 _RELEASE_S: Final = 30
 _SET_FLAGS, _UP = 0x8914, 1
 
@@ -44,7 +48,9 @@ class Outcome:
     cut: NumberedCut
     finding: Finding | None
     unmountable: str = ""
-    """Why ext4 refused the disk. The subject was not asked then."""
+    """Why the file system refused the disk. The subject was not asked then."""
+    disk: bytes = b""
+    """The `Log.fingerprint` of what the cut has left."""
 
 
 @dataclass(slots=True, frozen=True)
@@ -56,11 +62,15 @@ class Record:
     size: int
     seconds: float
     seed: int
+    file_system: FileSystem
+    write_back: bool
+    """Whether to provoke it while the subject runs."""
 
     def __call__(self) -> Iterator[object]:
         CONFIG.mkdir()
         sandbox.give(CONFIG)
-        with device(PLACE, self.size, FLUSH_S) as disk:
+        first_write_s = FIRST_WRITE_S if self.write_back else 0
+        with device(PLACE, self.size, FLUSH_S, file_system=self.file_system, first_write_s=first_write_s) as disk:
             with disk.mounted(record=False):
                 DATA.mkdir(0o700)
                 sandbox.give(DATA)
@@ -73,11 +83,14 @@ class Record:
                 def tick() -> None:
                     changes.extend((disk.position(), text) for text in watch.read())
 
-                run = self.subject.record(Session(self.seconds, self.seed, disk.position, tick))
-                tick()
+                with kernel_activity(disk, self.seed, provoke=self.write_back) as finish:
+                    run = self.subject.record(Session(self.seconds, self.seed, disk.position, tick))
+                    tick()
+                    run.kernel = finish()
+                run.file_system, run.mount_options = self.file_system.name, self.file_system.options
                 run.end = disk.position()
                 run.name_changes = [(position, text) for position, text in changes if position <= run.end]
-                run.extents = extents(DATA, disk.image)
+                run.extents = extents(DATA, disk.image, self.file_system)
                 (self.folder / recorded_run.LOG).write_bytes(disk.log(run.end))
                 _copy_config(CONFIG, self.folder / recorded_run.CONFIG)
                 if run.acknowledgements():
@@ -107,7 +120,7 @@ class TryCuts:
                 images.make(cut.cut, cut.rng(), image)
                 loop.forget()
                 try:
-                    calls.mount(loop.path, str(MOUNT), "ext4", options="noinit_itable")
+                    run.mounted_as().mount(loop.path, MOUNT)
                 except OSError as error:
                     yield Outcome(cut, None, str(error.strerror))
                     continue
@@ -119,7 +132,7 @@ class TryCuts:
                 finding = self.subject.judge(run, cut.cut.position)
                 calls.unmount(str(MOUNT), lazily=True)
                 _wait_for_release(loop.path)
-                yield Outcome(cut, finding)
+                yield Outcome(cut, finding, disk=log.fingerprint(cut.cut, cut.rng()))
 
 
 def _copy_config(source: Path, target: Path) -> None:

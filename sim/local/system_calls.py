@@ -8,9 +8,10 @@ import errno
 import fcntl
 import os
 import signal
+import stat
 import struct
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import BinaryIO, Final
 
 _libc: Final = ctypes.CDLL(None, use_errno=True)
 NEW_MOUNTS, NEW_IPC, _NEW_USER, NEW_PID, NEW_NETWORK = 0x20000, 0x8000000, 0x10000000, 0x20000000, 0x40000000
@@ -21,6 +22,7 @@ _MNT_DETACH, _SHUT_RDWR = 2, 2
 
 _LOOP_GET_FREE, _LOOP_CONFIGURE, _FLUSH_BUFFERS = 0x4C82, 0x4C0A, 0x1261
 _AUTOCLEAR, _DIRECT_IO = 4, 16
+_LOOP_MAJOR: Final = 7
 _LOOP_CONFIG: Final = struct.Struct("<II52xI240x")
 """File descriptor, block size, flags; the rest is zero."""
 
@@ -193,14 +195,31 @@ class Loop:
         fcntl.ioctl(self._device, _FLUSH_BUFFERS)
 
 
+def _open_loop(path: str, number: int) -> BinaryIO:
+    """A container has a copy of /dev from the time of its start. A loop device that the kernel made later has no node there."""
+    try:
+        if not os.path.exists(path):
+            major, minor = _LOOP_MAJOR, number
+            # The minor number is another one if loop devices may have partitions.
+            with contextlib.suppress(FileNotFoundError), open(f"/sys/block/loop{number}/dev", "rb") as numbers:
+                major, minor = map(int, numbers.read().split(b":"))
+            with contextlib.suppress(FileExistsError):  # another process has just made it
+                os.mknod(path, stat.S_IFBLK | 0o600, os.makedev(major, minor))
+        return open(path, "r+b", 0)
+    except OSError as error:
+        advice = "start a container with --privileged, or with the host's devices (-v /dev:/dev)"
+        raise OSError(error.errno, f"cannot make or open the loop device {path} ({error.strerror}); {advice}") from error
+
+
 @contextlib.contextmanager
 def loop_device(file: str) -> Iterator[Loop]:
     """Attach a free loop device to a file. The kernel detaches it when it is neither open nor mounted any more, also if this
     process was killed. Raises OSError."""
     with open("/dev/loop-control", "rb") as control, open(file, "r+b", 0) as backing:
         while True:
-            path = f"/dev/loop{fcntl.ioctl(control, _LOOP_GET_FREE)}"
-            with open(path, "r+b", 0) as device:
+            number = fcntl.ioctl(control, _LOOP_GET_FREE)
+            path = f"/dev/loop{number}"
+            with _open_loop(path, number) as device:
                 try:
                     fcntl.ioctl(device, _LOOP_CONFIGURE, _LOOP_CONFIG.pack(backing.fileno(), 512, _AUTOCLEAR | _DIRECT_IO))
                 except OSError as error:

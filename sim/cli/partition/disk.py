@@ -46,12 +46,16 @@ def disk(cuts: int | None, seed: int, jobs: int | None, without_fdatasync: bool,
     given = [name for name, value in options.items() if value is not None]
     if not {"system", "run", "check"}.intersection(given):
         if given:
-            fail(f"--{given[0]} needs --system, or --run and --check", as_json)
+            fail(f"{_flag(given[0])} needs --system, or --run and --check", as_json)
         _own_storage(cuts or OWN_CUTS, seed, jobs, without_fdatasync, as_json)
     elif without_fdatasync:
         fail("--without-fdatasync is only for Ridethrough's own storage; try --system sqlite-no-sync", as_json)
     else:
         crash_test.crash_test_and_exit("partition", as_json, cuts=cuts or crash.CUTS, seed=seed, jobs=jobs, **options)
+
+
+def _flag(name: str) -> str:
+    return next(option.opts[0] for option in disk.params if option.name == name)
 
 
 def _accept_options_of_crash_test() -> None:

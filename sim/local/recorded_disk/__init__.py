@@ -1,4 +1,4 @@
-"""A real ext4 file system on a disk whose writes are recorded, and the images that power cuts would leave of it.
+"""A real file system on a disk whose writes are recorded, and the images that power cuts would leave of it.
 
 Start with `device.py`.
 """

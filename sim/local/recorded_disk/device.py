@@ -1,4 +1,4 @@
-"""A real ext4 file system on a disk whose writes are recorded, and whose content can be replaced between two mounts."""
+"""A real file system on a disk whose writes are recorded, and whose content can be replaced between two mounts."""
 
 from __future__ import annotations
 
@@ -13,7 +13,9 @@ from pathlib import Path
 from typing import Final
 
 from sim.installation import module_command
-from sim.local.system_calls import Loop, loop_device, memory_file, mount, private_mounts, unmount
+from sim.local.recorded_disk.file_systems import DEFAULT, FileSystem, why_refused
+from sim.local.recorded_disk.images import punch_zeros
+from sim.local.system_calls import Loop, loop_device, memory_file, private_mounts, unmount
 
 SIZE: Final = 16 << 20
 """Default size of the disk in bytes. ext4 needs about 8 MiB to have a journal."""
@@ -24,28 +26,34 @@ class Unsupported(Exception):
 
 
 def mke2fs(fuse: bool = True) -> str:
-    """Returns the path of `mke2fs`. Raises Unsupported if it is missing, if there is no access to FUSE or loop devices, or if the
-    user is not root. `fuse`: whether FUSE is needed."""
+    """`mkfs` for ext4."""
+    return mkfs(DEFAULT, fuse)
+
+
+def mkfs(file_system: FileSystem, fuse: bool = True) -> str:
+    """Returns the path of the program that makes a file system. Raises Unsupported if it is missing, if there is no access to
+    FUSE or loop devices, or if the user is not root. `fuse`: whether FUSE is needed."""
     if os.geteuid() != 0:
         raise Unsupported("a real file system can only be mounted by root; run this command with sudo")
     for path, module in (("/dev/fuse", "fuse"), ("/dev/loop-control", "loop")):
         if (fuse or module != "fuse") and not os.access(path, os.R_OK | os.W_OK):
             raise Unsupported(f"{path} is missing; try `modprobe {module}`, or pass this device to the container")
-    found = shutil.which("mke2fs", path=f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin")
+    found = shutil.which(file_system.program, path=f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin")
     if found is None:
-        raise Unsupported("mke2fs is missing; on Debian: apt-get install e2fsprogs")
+        raise Unsupported(f"{file_system.program} is missing; on Debian: apt-get install {file_system.package}")
     return found
 
 
 class Device:
     """The disk. `content`: all its bytes, which may be changed while it is not mounted. `folder`: where it is mounted."""
 
-    def __init__(self, image: int, log: int, recorded: Loop, direct: Loop, folder: Path) -> None:
+    def __init__(self, image: int, log: int, recorded: Loop, direct: Loop, folder: Path, file_system: FileSystem) -> None:
         """`image`: file with the content of the disk. `log`: file with the recording. `recorded`: a loop device whose writes go
         through the recorder. `direct`: a loop device on `image` itself, without a recording."""
         self.image = image
         self.content = memoryview(mmap.mmap(image, 0))
         self.folder = folder
+        self.file_system = file_system
         self._log = log
         self._recorded = recorded
         self._direct = direct
@@ -61,12 +69,12 @@ class Device:
 
     @contextlib.contextmanager
     def mounted(self, record: bool) -> Iterator[None]:
-        """Mount the file system, as after a power cut: ext4 replays its own journal first. `record`: begin a new recording.
+        """Mount the file system, as after a power cut: it replays its own journal first. `record`: begin a new recording.
         Without one, everything is faster. Raises OSError."""
         loop = self._recorded if record else self._direct
         loop.forget()
         os.ftruncate(self._log, 0)
-        mount(loop.path, str(self.folder), "ext4", options="noinit_itable")  # else a large disk is zeroed in the background
+        self.file_system.mount(loop.path, self.folder)
         try:
             yield
         finally:
@@ -74,11 +82,13 @@ class Device:
 
 
 @contextlib.contextmanager
-def device(folder: Path, size: int = SIZE, flush_s: float = 0) -> Iterator[Device]:
-    """Make a disk with an empty ext4 file system. `folder`: an empty folder for mount points. `size`: in bytes; only what is
-    written takes memory. `flush_s`: how long a recorded flush takes. The calling process gets a mount namespace of its own.
-    Raises Unsupported, OSError."""
-    program = mke2fs()
+def device(
+    folder: Path, size: int = SIZE, flush_s: float = 0, *, file_system: FileSystem = DEFAULT, first_write_s: float = 0
+) -> Iterator[Device]:
+    """Make a disk with an empty file system. `folder`: an empty folder for mount points. `size`: in bytes; only what is written
+    takes memory. `flush_s`: how long a recorded flush takes, and `first_write_s` the first write after it. The calling process
+    gets a mount namespace of its own. Raises Unsupported, OSError."""
+    program = mkfs(file_system)
     try:
         private_mounts()
     except PermissionError:
@@ -93,10 +103,9 @@ def device(folder: Path, size: int = SIZE, flush_s: float = 0) -> Iterator[Devic
             log = os.open(f"/proc/self/fd/{log}", os.O_RDWR | os.O_APPEND)
         stack.callback(os.close, log)
         os.ftruncate(image, size)
-        # Without blocks that are reserved for root (-m 0), the disk can be filled completely.
-        options = ["-q", "-F", "-t", "ext4", "-b", "4096", "-m", "0"]
-        subprocess.run([program, *options, f"/proc/self/fd/{image}"], pass_fds=[image], check=True)
-        command = [*module_command("sim.local.recorded_disk.recorder"), str(image), str(log), str(disk), str(flush_s)]
+        _format(program, file_system, image)
+        arguments = [image, log, disk, flush_s, first_write_s]
+        command = [*module_command("sim.local.recorded_disk.recorder"), *map(str, arguments)]
         recorder = subprocess.Popen(command, pass_fds=[image, log])
         stack.callback(recorder.wait)
         while disk.stat().st_size != size:
@@ -105,4 +114,26 @@ def device(folder: Path, size: int = SIZE, flush_s: float = 0) -> Iterator[Devic
             time.sleep(0.01)
         stack.callback(unmount, str(disk))
         recorded = stack.enter_context(loop_device(str(disk)))
-        yield Device(image, log, recorded, stack.enter_context(loop_device(f"/proc/self/fd/{image}")), mounts)
+        direct = stack.enter_context(loop_device(f"/proc/self/fd/{image}"))
+        if file_system != DEFAULT:
+            _try_mount(file_system, direct, mounts)
+        yield Device(image, log, recorded, direct, mounts, file_system)
+
+
+def _format(program: str, file_system: FileSystem, image: int) -> None:
+    command = [program, *file_system.arguments, f"/proc/self/fd/{image}"]
+    made = subprocess.run(command, pass_fds=[image], capture_output=True, text=True, errors="replace", check=False)
+    if made.returncode != 0:
+        raise Unsupported(f"{file_system.program} has failed: {made.stderr.strip()}")
+    punch_zeros(image)  # xfs fills its journal with 64 MiB of them, which each cut would copy
+
+
+def _try_mount(file_system: FileSystem, loop: Loop, folder: Path) -> None:
+    try:
+        file_system.mount(loop.path, folder)
+    except OSError as error:
+        raise Unsupported(why_refused(file_system, error)) from None
+    read_only = os.statvfs(folder).f_flag & os.ST_RDONLY
+    unmount(str(folder))
+    if read_only:
+        raise Unsupported(f"no program can write to {file_system}; give other --mount-options")

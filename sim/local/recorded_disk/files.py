@@ -11,15 +11,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from sim.local.recorded_disk.file_systems import FileSystem
+
 _libc: Final = ctypes.CDLL(None, use_errno=True)
 
 _FIEMAP, _FIEMAP_SYNC, _MAX_EXTENTS = 0xC020660B, 1, 512
 _MAP: Final = struct.Struct("=QQIIII")
 _EXTENT: Final = struct.Struct("=QQQ32x")
-_JOURNAL_EXTENTS: Final = 1024 + 0x10C
-"""Where the superblock has a copy of the extents of ext4's journal."""
-_BLOCK: Final = 4096
-JOURNAL: Final = "ext4's journal"
 
 _MOVED_FROM, _MOVED_TO, _CREATE, _DELETE, _IS_FOLDER = 0x40, 0x80, 0x100, 0x200, 1 << 30
 _EVENT: Final = struct.Struct("=iIII")
@@ -34,9 +32,19 @@ class Extent(NamedTuple):
     offset_in_file: int
 
 
-def extents(folder: Path, image: int) -> list[Extent]:
+def journal_name(file_system: str) -> str:
+    """Returns the name of the extents that are a file system's own journal."""
+    return f"{file_system}'s journal"
+
+
+def extents(folder: Path, image: int, file_system: FileSystem) -> list[Extent]:
     """Returns where the files below a folder and the journal lie, in the order of the disk. `image`: the content of the disk."""
-    found = list(_journal(image))
+    found = [Extent(offset, size, journal_name(file_system.name), 0) for offset, size in file_system.journal(image)]
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        on_disk = file_system.address_map(descriptor)
+    finally:
+        os.close(descriptor)
     for parent, _, names in os.walk(folder):
         for path in (Path(parent, name) for name in names):
             if path.is_symlink() or not path.is_file():
@@ -45,17 +53,10 @@ def extents(folder: Path, image: int) -> list[Extent]:
             with contextlib.suppress(OSError), open(path, "rb") as file:
                 fcntl.ioctl(file, _FIEMAP, answer)
             for number in range(_MAP.unpack_from(answer)[3]):
-                in_file, offset, size = _EXTENT.unpack_from(answer, _MAP.size + number * _EXTENT.size)
-                found.append(Extent(offset, size, str(path.relative_to(folder)), in_file))
+                in_file, address, size = _EXTENT.unpack_from(answer, _MAP.size + number * _EXTENT.size)
+                if offset := on_disk(address):  # a small file may lie within the metadata
+                    found.append(Extent(offset, size, str(path.relative_to(folder)), in_file))
     return sorted(found)
-
-
-def _journal(image: int) -> Iterator[Extent]:
-    tree = os.pread(image, 60, _JOURNAL_EXTENTS)
-    _, count, _, depth = struct.unpack_from("<HHHH", tree)
-    for number in range(0 if depth else min(count, 4)):
-        in_file, blocks, high, low = struct.unpack_from("<IHHI", tree, 12 + 12 * number)
-        yield Extent((high << 32 | low) * _BLOCK, blocks * _BLOCK, JOURNAL, in_file * _BLOCK)
 
 
 class NameChanges:

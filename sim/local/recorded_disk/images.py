@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import mmap
 import os
 from collections.abc import Iterable, Iterator
 from random import Random
@@ -18,6 +19,16 @@ def copy_sparse(source: int, target: int) -> None:
         os.lseek(target, start, os.SEEK_SET)
         while start < end:
             start += os.sendfile(target, source, start, end - start)
+
+
+def punch_zeros(file: int) -> None:
+    """Turn the runs of zeros in a file in memory into holes. Raises OSError."""
+    zeros = bytes(1 << 16)
+    with mmap.mmap(file, 0) as content:
+        for start, end in list(_data(file)):
+            for at in range(start, end - len(zeros) + 1, len(zeros)):
+                if os.pread(file, len(zeros), at) == zeros:
+                    content.madvise(mmap.MADV_REMOVE, at, len(zeros))
 
 
 def _data(file: int) -> Iterator[tuple[int, int]]:

@@ -1,8 +1,8 @@
 """A block device that records every write and flush. It is a program of its own: `python -m sim.local.recorded_disk.recorder`.
 
 The program mounts a FUSE file system that consists of a single file. The worker, which is the process that runs the experiment,
-attaches a loop device to that file and mounts ext4 on it. So the file receives exactly what ext4 sends to its disk, in the same
-order.
+attaches a loop device to that file and mounts a file system on it, such as ext4. So the file receives exactly what ext4 sends to
+its disk, in the same order.
 
 The program speaks the kernel's FUSE protocol directly, so it needs neither a library nor a compiler. For a single file, eight
 kinds of messages are enough.
@@ -51,9 +51,12 @@ def mount_file(device: int, file: str) -> None:
 
 class Recorder:
     """Answers the kernel's messages about the file. `image`: file with the content of the disk. `log`: file, opened for
-    appending, that receives every write and flush. `flush_s`: how long a flush takes."""
+    appending, that receives every write and flush. `flush_s`: how long a flush takes. `first_write_s`: how long the first
+    write after a flush takes."""
 
-    def __init__(self, image: int, log: int, flush_s: float = 0) -> None:
+    def __init__(self, image: int, log: int, flush_s: float = 0, first_write_s: float = 0) -> None:
+        self._first_write_s = first_write_s
+        self._flushed = True
         self._flush_s = flush_s
         self._image = image
         self._log = log
@@ -110,6 +113,9 @@ class Recorder:
     def _write(self, message: bytes) -> bytes:
         _, offset, size = _TRANSFER.unpack_from(message, _REQUEST.size)
         data = memoryview(message)[_WRITE_HEAD : _WRITE_HEAD + size]
+        if self._flushed and self._first_write_s:
+            time.sleep(self._first_write_s)
+        self._flushed = False
         self._record(offset, data)
         os.pwrite(self._image, data, offset)
         return struct.pack("<II", size, 0)
@@ -118,10 +124,11 @@ class Recorder:
         if self._flush_s:
             time.sleep(self._flush_s)  # first: what is acknowledged meanwhile must stand before the flush
         os.write(self._log, FLUSH)
+        self._flushed = True
         return b""
 
 
-def main(image: int, log: int, file: str, flush_s: float) -> None:
+def main(image: int, log: int, file: str, flush_s: float, first_write_s: float) -> None:
     """Mount the disk on the path `file`, which must be a file, and serve it until it is unmounted."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
@@ -134,8 +141,8 @@ def main(image: int, log: int, file: str, flush_s: float) -> None:
     # end.
     private_mounts(for_good=True)
     unmount(file)
-    Recorder(image, log, flush_s).serve(device)
+    Recorder(image, log, flush_s, first_write_s).serve(device)
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]), int(sys.argv[2]), sys.argv[3], float(sys.argv[4]))
+    main(int(sys.argv[1]), int(sys.argv[2]), sys.argv[3], float(sys.argv[4]), float(sys.argv[5]))

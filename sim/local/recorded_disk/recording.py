@@ -4,6 +4,7 @@ Nothing here touches a real disk. `recorder.py` writes the log."""
 
 from __future__ import annotations
 
+import hashlib
 import struct
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
@@ -58,9 +59,11 @@ class Entry(NamedTuple):
 
 
 class Log:
-    """The writes and flushes of a disk. `entries`: in the order of time."""
+    """The writes and flushes of a disk. `entries`: in the order of time. `superblocks`: offsets of further writes that no cut
+    tears."""
 
-    def __init__(self, log: bytes | mmap) -> None:
+    def __init__(self, log: bytes | mmap, superblocks: Sequence[int] = ()) -> None:
+        self._superblocks = superblocks
         self.log = log
         self.entries: list[Entry] = []
         at = 0
@@ -90,10 +93,32 @@ class Log:
         if cut.loss == "everything":
             return
         for offset, start, end in self.entries[self.flushed(cut.position) : self.count(cut.position)]:
-            size = (LOSSES[cut.loss] if offset >= SUPERBLOCK else 0) or end - start
+            size = LOSSES[cut.loss]
+            if not size or offset < SUPERBLOCK or offset in self._superblocks:
+                size = end - start
             for part in range(start, end, size):
                 if cut.loss == "nothing" or rng.random() < 0.5:
                     yield Entry(offset + part - start, part, min(part + size, end))
+
+    def fingerprint(self, cut: Cut, rng: Random) -> bytes:
+        """Returns a value that is equal for two cuts if the same parts of the same writes are on their disks."""
+        flushed = self.flushed(cut.position)
+        # Flushed or not makes no difference for what is on the disk. So find the first byte of the log that is missing there.
+        missing = self._next_data(self.entries[flushed - 1].end if flushed else 0)
+        later_parts = hashlib.sha256()
+        for part in self.survivors(cut, rng):
+            if part.start == missing:
+                missing = self._next_data(part.end)
+            else:
+                later_parts.update(_HEAD.pack(part.start, part.end))
+        return missing.to_bytes(8) + later_parts.digest()
+
+    def _next_data(self, position: int) -> int:
+        """Returns the first position from this one on that holds data of a write, or the end of the log."""
+        for place in range(self.count(position), len(self.entries)):
+            if not self.entries[place].is_flush:
+                return max(position, self.entries[place].start)
+        return len(self.log)
 
 
 class Recording(Log):
