@@ -104,7 +104,7 @@ def fill(row: Row, verdicts: Mapping[str, RunVerdict]) -> None:
                 row.acknowledged, row.lost = verdict["acked_updates"], verdict["acked_updates_lost"]
             if waits and None not in waits:
                 row.recovery_ms = round(statistics.median(wait or 0 for wait in waits), 1)
-            shown |= {"writes_kept", "general_linearizable"} if row.lost else set()
+            shown |= {"writes_kept", "overwrites_kept", "general_linearizable"} if row.lost else set()
         if scenario == LEADER_DARK and not verdict["void"]:
             outage, cut = verdict["write_outages"][0], verdict["cuts"][0]
             dark_us = cut["restored_at_us"] - cut["at_us"]

@@ -106,15 +106,42 @@ class NodeRecord(TypedDict):
 
 
 class ReadBackRecord(TypedDict):
-    """A `sim.drill.systems.load.ReadBack`."""
+    """A `sim.drill.systems.read_back.ReadBack`."""
 
     missing: list[str]
     complete: bool
     current: bool
     wrong: dict[str, str]
     refused_found: list[str]
+    overwritten: NotRequired[dict[str, str]]
     error: str
     refuses: bool
+
+
+class AgreementRecord(TypedDict):
+    """A `sim.drill.systems.read_back.Agreement`."""
+
+    obstacle: str
+    in_touch: bool
+    failures: list[str]
+    late: list[str]
+    adapter_bug: str
+    rounds: int
+
+
+class AdapterErrorRecord(TypedDict):
+    """The exceptions of one type that one method of a `sim.systems.System` has raised."""
+
+    method: str
+    example: str
+    count: int
+    nodes: list[str]
+    returned: int
+    """How many calls of this method succeeded."""
+    bug: bool
+    """Whether it is a programming error in the adapter, which no failure of a node explains."""
+    refusal: bool
+    """Whether it is `Refused`."""
 
 
 class LoadRecord(TypedDict):
@@ -124,7 +151,9 @@ class LoadRecord(TypedDict):
     writes_unsettled: int
     interactions_sent: int
     read_back: NotRequired[dict[str, ReadBackRecord]]
-    """By node; only in a drill of another program."""
+    """By node; only in a drill of another program, like the following keys."""
+    agreement: NotRequired[AgreementRecord]
+    adapter_errors: NotRequired[list[AdapterErrorRecord]]
 
 
 class SystemJson(TypedDict):
@@ -140,6 +169,10 @@ class SystemJson(TypedDict):
     """Why cuts dropped no unsynced data; empty if they did."""
     time_limits: list[str]
     """The keys of [require] about times that were checked."""
+    reads_own_copy: NotRequired[bool]
+    recovery_s: NotRequired[float | None]
+    stale_reads_allowed: NotRequired[bool]
+    """Whether `--allow-stale-reads` was given."""
 
 
 class OraclesRecord(TypedDict):

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Annotated, Any, Final, NotRequired, TypedDict
 
 from node.io.schema import Number, Share, Whole
-from sim.check.records import FaultRecord
+from sim.check.records import AdapterErrorRecord, FaultRecord
 from sim.check.records import SystemJson as SystemJson
 
 PASSED: Final = 0
@@ -220,6 +220,7 @@ class RunVerdict(TypedDict):
     liars: NotRequired[list[dict[str, Any]]]
     system: NotRequired[SystemJson]
     not_made: NotRequired[list[NotMade]]
+    adapter_errors: NotRequired[list[AdapterErrorRecord]]
     recovery_ms: NotRequired[list[float | None]]
     """For each cut, the time from the return of the power to the next acknowledged write."""
 
@@ -261,12 +262,16 @@ def _sentence_of_system(verdict: RunVerdict) -> str:
         events = " and ".join(f"{count} {name}{'s' * (count > 1)}" for count, name in counts if count)
         message = f"{title_of(system)} kept all {writes:,} acknowledged writes{f' through {events}' if events else ''}"
         message += ", and its history is linearizable." if verdict["linearizable"] else "."
+        if system.get("stale_reads_allowed"):
+            message += " Stale reads were allowed."
     else:
         failed = {check["name"] for check in verdict["checks"] if not check["passed"]}
         found = "is not linearizable" if "general_linearizable" in failed else "has not passed"
+        found = "lost acknowledged overwrites" if "overwrites_kept" in failed else found
         found = f"lost {lost:,} of {writes:,} acknowledged writes" if lost else found
         message = f"{title_of(system)} {found}. {_sentence_of_result(verdict)}"
-        if (lost and not system["durable"]) or (failed == {"general_linearizable"} and not system["linearizable"]):
+        has_lost = bool(lost) or "overwrites_kept" in failed
+        if (has_lost and not system["durable"]) or (failed == {"general_linearizable"} and not system["linearizable"]):
             message += " This is a documented trade-off."
     if verdict["cuts"] and system["no_loss"]:
         message += f" No unsynced data was dropped: {system['no_loss']}."

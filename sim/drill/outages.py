@@ -19,8 +19,6 @@ from sim.scenario import targets
 from sim.scenario.scenario import ALL, PowerCut
 from sim.scenario.targets import Undrawable
 
-RECOVERY_S: Final = 20.0
-"""Longest wait for the nodes to catch up before the next cut."""
 FIND_LEADER_S: Final = 0.02
 """Longest search for the current leader before a cut that does not wait for recovery (`PowerCut.after_recovery`)."""
 LEADER_ATTEMPTS: Final = 200
@@ -141,9 +139,9 @@ class Outages:
             live.note(record["restored_at_us"], f"restored {record['domain']}")
 
     async def _await_recovery(self) -> None:
-        """Wait until all honest nodes run and have caught up with each other, but not longer than `RECOVERY_S`."""
+        """Wait until all honest nodes run and have caught up with each other, but not for ever."""
         honest = [node.id for node in self._world.nodes if not node.lies and not self._live.is_gone(node.id)]
-        with trio.move_on_after(RECOVERY_S):
+        with trio.move_on_after(self._view.recovery_s):
             while not await self._view.recovered(honest):
                 await trio.sleep(0.1)
 

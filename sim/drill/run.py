@@ -210,6 +210,7 @@ class DrillOptions:
     synthetic: bool = False
     system: str | System | type[System] | None = None
     kill_only: bool = False
+    allow_stale_reads: bool = False
 
     def arguments(self) -> list[str]:
         """Returns them for a command line, without those that have their default."""
@@ -263,6 +264,7 @@ def run_drill(
     machine: str | None = None,
     system: str | System | type[System] | None = None,
     kill_only: bool = False,
+    allow_stale_reads: bool = False,
     seed: int | None = None,
     world: Literal["local", "virtual"] = "local",
     links: Literal["relay", "namespaces"] = "relay",
@@ -292,6 +294,7 @@ def run_drill(
         synthetic=synthetic,
         system=system,
         kill_only=kill_only,
+        allow_stale_reads=allow_stale_reads,
     )
 
     def carry_out(show: Callable[[str], None]) -> DrillResult:
@@ -354,6 +357,7 @@ def prepare(name: str | None, options: DrillOptions, seed: int | None, out: Path
     subject = None
     if options.system is not None:
         subject = subject_of(options.system, scenario, name, options.kill_only)
+        subject = replace(subject, allow_stale_reads=options.allow_stale_reads)
         options = replace(options, system=subject.name)
         scenario, warnings = fit(scenario, subject)
         if subject.no_loss and scenario.cuts:
@@ -404,11 +408,12 @@ def _load_scenario(name: str, options: DrillOptions) -> Scenario:
             raise ScenarioError(f"{option} is {' or '.join(known)}, not {value!r}")
     if options.system is not None:
         links = RELAY if options.links == NAMESPACES else options.links  # a system gets namespaces without asking
-        if others := [
-            word for word in replace(options, system=None, kill_only=False, links=links).arguments() if word[:2] == "--"
-        ]:
+        rest = replace(options, system=None, kill_only=False, allow_stale_reads=False, links=links)
+        if others := [word for word in rest.arguments() if word[:2] == "--"]:
             raise ScenarioError(f"--system runs another program as real processes; leave out {', '.join(others)}")
         return scenarios.load(name)
+    if options.allow_stale_reads:
+        raise ScenarioError("--allow-stale-reads needs --system; Ridethrough's own reads each state their consistency")
     if options.kill_only:
         raise ScenarioError("--kill-only needs --system; for Ridethrough as a black box, give --system ridethrough")
     if options.before is not None:

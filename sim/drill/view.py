@@ -17,12 +17,16 @@ from sim.scenario.scenario import ScenarioError
 
 LEADER_WAIT_S: Final = 0.05
 LEADER_LOOKS: Final = 100
+RECOVERY_S: Final = 20.0
 MAX_LAG: Final = 200
 """The nodes have caught up with each other if their applied indexes differ by less than this."""
 
 
 class NodeView(ABC):
     """The nodes as a drill sees them from outside."""
+
+    recovery_s = RECOVERY_S
+    """Longest wait for the nodes to catch up before the next cut."""
 
     @property
     @abstractmethod
@@ -92,6 +96,7 @@ class ObserverView(NodeView):
 
     def __init__(self, observer: Observer) -> None:
         self.observer = observer
+        self.recovery_s = observer.recovery_s
 
     @property
     def leader(self) -> str | None:

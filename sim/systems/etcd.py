@@ -23,6 +23,8 @@ class Etcd(System):
     nodes = 3
     settings = "defaults"
     promise = "A completed operation is durable, and operations are linearizable."
+    reads_own_copy = True
+    """For a linearizable read, a member asks the leader only how far it must have applied the log."""
     flags: Sequence[str] = ()
     flags_when_alone: Sequence[str] = ("--heartbeat-interval", "10", "--election-timeout", "50")
     """A lone node has nobody to fail over to, and would only wait for its own election at each start."""

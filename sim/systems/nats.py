@@ -62,6 +62,8 @@ class Nats(System):
     settings = "sync_interval: always; file storage, a replica on every node; reads from the stream's leader"
     promise = "Servers sync each message before it is acknowledged. Writes are linearizable; reads are not promised to be."
     linearizable = False
+    reads_own_copy = False
+    """Every server passes a read on to the stream's leader."""
     sync_interval = "always"
     """Empty: the server's default."""
 

@@ -147,6 +147,16 @@ def offers(system: System, method: str) -> bool:
     return getattr(type(system), method) is not getattr(System, method)
 
 
+def declares_own_copy(system: System) -> bool:
+    """Return `reads_own_copy`. A subclass that connects or reads in another way does not inherit it."""
+    for owner in (system, *type(system).__mro__):
+        if "reads_own_copy" in vars(owner):
+            return system.reads_own_copy
+        if "connect" in vars(owner) or "read_many" in vars(owner):
+            break
+    return False
+
+
 def locate(program: str) -> str | None:
     """Return the absolute path of a program, or None. Servers are often in `sbin`, which an ordinary user's PATH lacks."""
     found = shutil.which(program) or shutil.which(program, path=_SBIN)

@@ -54,6 +54,7 @@ def list_(as_json: bool) -> None:
 @click.option("--machine", help="State machine, instead of the scenario's: kv, or your own as module:Class.")
 @system_option
 @click.option("--kill-only", is_flag=True, help="A control for --system: cuts kill the nodes, but drop no unsynced data.")
+@click.option("--allow-stale-reads", is_flag=True, help="With --system: a lost write fails the run, but a stale read does not.")
 @click.option(
     "--seed",
     type=click.IntRange(0, MAX_SEED),
@@ -96,6 +97,7 @@ def run(
     machine: str | None,
     system: str | None,
     kill_only: bool,
+    allow_stale_reads: bool,
     seed: int | None,
     world: str,
     links: str,
@@ -114,6 +116,7 @@ def run(
             or machine
             or system
             or kill_only
+            or allow_stale_reads
             or against
             or ratings
             or use_synthetic
@@ -134,6 +137,7 @@ def run(
         synthetic=use_synthetic,
         system=system,
         kill_only=kill_only,
+        allow_stale_reads=allow_stale_reads,
     )
     try:
         with contextlib.redirect_stdout(sys.stderr):  # what a user's class prints must not end up in the JSON

@@ -12,7 +12,14 @@ from sim.check.verdict import BUSY_MACHINE, CheckJson, RunVerdict, sentence
 from sim.report.data import later_gaps
 from sim.report.difference import Row
 
-_MARKS: Final = {"FAILED": "bold red", "VOID": "bold yellow", "PASSED": "bold green", "holds": "green", "not made": "yellow"}
+_MARKS: Final = {
+    "FAILED": "bold red",
+    "VOID": "bold yellow",
+    "PASSED": "bold green",
+    "holds": "green",
+    "not made": "yellow",
+    "adapter": "yellow",
+}
 """What may stand before a line -> its style."""
 _MARK_WIDTH: Final = 10
 
@@ -49,6 +56,13 @@ def _findings(verdict: RunVerdict, all_checks: bool) -> Iterator[tuple[str, str]
     if all_checks:
         yield from (("holds", _described(check, counted=True)) for check in checks if check["passed"])
         yield from (("not made", f"{check['name']}: {check['reason']}") for check in not_made)
+    for error in verdict.get("adapter_errors", ()):
+        # Calls fail during any fault. Only what a fault does not explain is always shown.
+        if all_checks or error["bug"] or not error["returned"]:
+            yield (
+                "adapter",
+                f"{error['method']} failed {error['count']:,} times on {', '.join(error['nodes'])}: {error['example']}",
+            )
     if verdict["passed"]:
         hint = "" if all_checks else "; --checks and the report list them"
         yield "PASSED", f"all {len(checks)} checks hold{hint}"

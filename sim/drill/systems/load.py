@@ -1,8 +1,8 @@
-"""The load on a system, and the reading back of what it has acknowledged.
+"""The load on a system.
 
-Every client stays with one node, also while that is isolated or dark. Each node has a writer of unique keys, a reader of a few
-registers, and clients that read and change these registers. Operations are recorded as those of the key-value store (`node.kv`),
-so that the same tools read the history.
+Every client stays with one node, also while that is isolated or dark. Each node has a writer of unique keys, a writer that
+overwrites keys and then leaves them alone, a reader of a few registers, and clients that read and change these registers.
+Operations are recorded as those of the key-value store (`node.kv`), so that the same tools read the history.
 """
 
 from __future__ import annotations
@@ -11,8 +11,7 @@ import contextlib
 import itertools
 import random
 from collections import Counter
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from typing import Final
 
 import msgpack
@@ -20,15 +19,18 @@ import trio
 
 from node.kv import machine as kv
 from sim.check.history import SYSTEM, Operation
-from sim.check.records import LoadRecord, ReadBackRecord
+from sim.check.records import LoadRecord
 from sim.drill.load import OperationRecorder
 from sim.drill.systems.connection import CallFailed, NodeConnection
 from sim.drill.systems.observer import Observer
+from sim.drill.systems.read_back import Agreement, FinalReader, ReadBack, value_of
 from sim.scenario.scenario import Workload
 from sim.systems.system import Node, offers
 
 WRITER: Final = "writer-"
 """The beginning of the names of the clients that write unique keys."""
+OVERWRITER: Final = "overwriter-"
+"""The same for the clients that overwrite keys of their own."""
 OVERLAP_S: Final = 0.1
 """A writer whose write takes longer begins another one. Otherwise a measured outage would be the client's timeout. Open and slow
 writes make it wait longer, because new connections cost CPU time that an overloaded machine lacks."""
@@ -36,50 +38,15 @@ MAX_OPEN: Final = 12
 """Most writes that one writer waits for."""
 RETRY_S: Final = 0.3
 """The pause of a client of the registers after a failure."""
-RECOVERY_S: Final = 20.0
-"""Longest time for which the load goes on after its planned end, until the system has recovered."""
-CATCH_UP_S: Final = 30.0
-"""The reading back from a node ends after this time without progress."""
-QUIET_S: Final = 3.0
-"""It ends after this time without progress if the node has the last write, because not every system applies writes in order."""
-KEYS_AT_ONCE: Final = 200
-LAST_KEY: Final = "last"
+OPEN_KEYS: Final = 3
+"""How many keys a client overwrites in turns."""
+RETIRED_SHARE: Final = 0.5
+"""The share of overwrites after which the key is left alone. A later write would hide the loss of an earlier one."""
 
 
-@dataclass(slots=True, kw_only=True)
-class ReadBack:
-    """What one node has of the unique keys at the end."""
-
-    missing: list[str]
-    """Acknowledged keys that were not found with their values."""
-    complete: bool = False
-    """Whether every key was asked for. Otherwise `missing` means nothing."""
-    current: bool = False
-    """Whether the node has a key that was written after all others."""
-    wrong: dict[str, str] = field(default_factory=dict)
-    """Those of `missing` that have another value."""
-    refused_found: list[str] = field(default_factory=list)
-    """Keys that exist although their writes were refused."""
-    error: str = ""
-    refuses: bool = False
-    """Whether the node is ready but refuses reads, as a standby may."""
-
-    def record(self) -> ReadBackRecord:
-        """Return it for run.json."""
-        return ReadBackRecord(
-            missing=self.missing,
-            complete=self.complete,
-            current=self.current,
-            wrong=self.wrong,
-            refused_found=self.refused_found,
-            error=self.error,
-            refuses=self.refuses,
-        )
-
-
-def value_of(key: str) -> str:
-    """Return the value that is written under a unique key."""
-    return f"value-of-{key}"
+def key_of(operation: Operation) -> str:
+    """Return the key that an operation of this load reads or changes."""
+    return str(msgpack.unpackb(operation.command or operation.query or b"")[1].decode())
 
 
 class SystemLoad:
@@ -98,8 +65,9 @@ class SystemLoad:
         self._acknowledged: list[str] = []
         self._refused: list[str] = []
         self._read_back: dict[str, ReadBack] = {}
-        self._last_error = ""
-        """Why no write succeeded after the load; empty if one did."""
+        self._overwritten: list[str] = []
+        self._agreement = Agreement()
+        self._recovery_left_s = 0.0
         self._ending = False
 
     @contextlib.asynccontextmanager
@@ -112,17 +80,20 @@ class SystemLoad:
         nodes, plan, began = self._world.places, self._plan, trio.current_time()
         clients = max(plan.clients, len(nodes))
         async with trio.open_nursery() as nursery:
-            # Half of the operations write unique keys, and the two kinds of clients of the registers have a quarter each.
+            # Half of the operations write unique keys, and a quarter is for the clients that change registers.
             for node in nodes:
                 nursery.start_soon(self._write_unique_keys, node, 2 * len(nodes) / plan.per_s)
-                nursery.start_soon(self._use_registers, f"reader-{node.name}", node, 4 * len(nodes) / plan.per_s, 1.0)
+                nursery.start_soon(self._overwrite_keys, node, 8 * len(nodes) / plan.per_s)
+                nursery.start_soon(self._use_registers, f"reader-{node.name}", node, 8 * len(nodes) / plan.per_s, 1.0)
             for number, node in zip(range(1, clients + 1), itertools.cycle(nodes)):
                 nursery.start_soon(self._use_registers, f"c{number}", node, 4 * clients / plan.per_s, plan.read)
             while not enough(trio.current_time() - began):
                 await trio.sleep(0.05)
-            with trio.move_on_after(RECOVERY_S):
+            deadline_s = trio.current_time() + self._observer.recovery_s
+            with trio.move_on_at(deadline_s):
                 while not self._observer.recovered:
                     await trio.sleep(0.05)
+            self._recovery_left_s = deadline_s - trio.current_time()
             self._ending = True
 
     async def _turns(self, period_s: float, rng: random.Random) -> AsyncGenerator[None, None]:
@@ -145,7 +116,7 @@ class SystemLoad:
 
         async def write(key: str) -> None:
             nonlocal waiting, next_s, latency_s
-            connection, value = idle.pop() if idle else NodeConnection(self._system, node), value_of(key)
+            connection, value = idle.pop() if idle else self._observer.connect(node), value_of(key)
             operation = await self._change(client, node, kv.put(key.encode(), value.encode()), connection.write(key, value))
             waiting -= 1
             if operation.outcome == "ok":
@@ -170,13 +141,33 @@ class SystemLoad:
         finally:
             close_idle()
 
+    async def _overwrite_keys(self, node: Node, period_s: float) -> None:
+        client = OVERWRITER + node.name
+        rng, numbers = random.Random(f"{self._seed}/{client}"), itertools.count(1)
+        open_keys: list[str] = []
+        with contextlib.closing(self._observer.connect(node)) as connection:
+            async with contextlib.aclosing(self._turns(period_s, rng)) as turns:
+                async for _ in turns:
+                    number, is_new = next(numbers), len(open_keys) < OPEN_KEYS
+                    key = f"overwritten-{node.name}-{number}" if is_new else rng.choice(open_keys)
+                    value = f"{client}-{number}"
+                    command = kv.put(key.encode(), value.encode())
+                    if (await self._change(client, node, command, connection.write(key, value))).outcome != "ok":
+                        open_keys.clear()  # they keep the values that the failure has left
+                        await trio.sleep(RETRY_S)
+                    elif is_new:
+                        open_keys.append(key)
+                        self._overwritten.append(key)
+                    elif rng.random() < RETIRED_SHARE:
+                        open_keys.remove(key)
+
     async def _use_registers(self, client: str, node: Node, period_s: float, read_share: float) -> None:
         rng, numbers = random.Random(f"{self._seed}/{client}"), itertools.count(1)
         cas_share = self._plan.cas if offers(self._system, "compare_and_set") else 0.0
         seen: tuple[str, str] | None = None
         # Each write with an unknown outcome makes the check of the history harder. So after a failure, a read must succeed first.
         failed = False
-        with contextlib.closing(NodeConnection(self._system, node)) as connection:
+        with contextlib.closing(self._observer.connect(node)) as connection:
             async with contextlib.aclosing(self._turns(period_s, rng)) as turns:
                 async for _ in turns:
                     if failed:
@@ -232,59 +223,13 @@ class SystemLoad:
     # After the load
 
     async def settle(self) -> None:
-        """Read the unique keys back from every node."""
+        """Read the keys back from every node."""
         if not self._acknowledged:
             return
-        await self._write_last_key()
-        async with trio.open_nursery() as nursery:
-            for node in self._world.places:
-                self._read_back[node.name] = ReadBack(missing=list(self._acknowledged))
-                nursery.start_soon(self._read_back_from, node)
-
-    async def _write_last_key(self) -> None:
-        self._last_error = "no answer"
-        with trio.move_on_after(QUIET_S if self._world.ended else CATCH_UP_S):
-            for node in itertools.cycle(self._world.places):
-                with contextlib.closing(NodeConnection(self._system, node)) as connection:
-                    try:
-                        await connection.write(LAST_KEY, value_of(LAST_KEY))
-                    except CallFailed as error:
-                        self._last_error = f"{node.name}: {error}"
-                    else:
-                        self._last_error = ""
-                        return
-                await trio.sleep(0.1)
-
-    async def _read_back_from(self, node: Node) -> None:
-        """Ask for the missing keys again until there is no hope: a replica that is still catching up has lost nothing."""
-        found, progress_s = self._read_back[node.name], trio.current_time()
-        with contextlib.closing(NodeConnection(self._system, node)) as connection:
-            while node.name not in self._world.ended:
-                before = len(found.missing), found.current
-                try:
-                    await self._read_missing(connection, found)
-                except CallFailed as error:
-                    found.error = str(error)
-                    found.refuses = error.refused and error.sent and self._observer.serves(node.name)
-                if (len(found.missing), found.current) != before:
-                    progress_s = trio.current_time()
-                if not found.error and not found.missing:
-                    return
-                settled = (found.current and not found.error) or self._last_error
-                if trio.current_time() - progress_s > (QUIET_S if settled else CATCH_UP_S):
-                    return
-                await trio.sleep(0.3)
-
-    async def _read_missing(self, connection: NodeConnection, found: ReadBack) -> None:
-        found.current = await connection.read(LAST_KEY) == value_of(LAST_KEY) or found.current
-        for keys in _batches(found.missing):
-            values = await connection.read_many(keys)
-            right = {key for key in keys if values.get(key) == value_of(key)}
-            found.missing = [key for key in found.missing if key not in right]
-            found.wrong |= {key: values[key][:80] for key in keys if key in values and key not in right}
-        found.wrong = {key: found.wrong[key] for key in found.missing if key in found.wrong}
-        found.refused_found = [key for keys in _batches(self._refused) for key in await connection.read_many(keys)]
-        found.complete, found.error, found.refuses = True, "", False
+        overwritten = [*self._overwritten, *self._registers]
+        reader = FinalReader(self._observer, acknowledged=self._acknowledged, refused=self._refused, overwritten=overwritten)
+        await reader.run(self._recovery_left_s)
+        self._read_back, self._agreement = reader.readings, reader.agreement
 
     def progress_text(self) -> str:
         """Return the numbers of operations so far, in one line."""
@@ -301,22 +246,10 @@ class SystemLoad:
             "writes_unsettled": self._begun - sum(count for (op, _), count in self._outcomes.items() if op == "write"),
             "interactions_sent": 0,
             "read_back": {node: found.record() for node, found in self._read_back.items()},
+            "agreement": self._agreement.record(),
+            "adapter_errors": self._observer.adapter_errors.records(),
         }
 
     def behind(self) -> list[str]:
         """Return a description of each node that has not come back. Call `settle` first."""
-        world, problems = self._world, []
-        for node, found in self._read_back.items():
-            if node in world.ended:
-                problems.append(f"{node} {world.ended[node]}; {world.log_end(node)}")
-            elif not found.complete and not found.refuses:
-                problems.append(f"{node} could not be read ({found.error}); {world.log_end(node)}")
-            elif found.complete and found.missing and not found.current and not self._last_error:
-                problems.append(f"{node} has not caught up, and made no progress for {CATCH_UP_S:g} s; {world.log_end(node)}")
-        if self._last_error:
-            problems.append(f"no node takes a write ({self._last_error})")
-        return problems
-
-
-def _batches(keys: Sequence[str]) -> list[Sequence[str]]:
-    return [keys[start : start + KEYS_AT_ONCE] for start in range(0, len(keys), KEYS_AT_ONCE)]
+        return [*self._agreement.failures, *self._agreement.late]

@@ -9,13 +9,16 @@ from typing import Final
 import trio
 
 from node.admin.errors import ClusterError
+from sim.drill.systems.adapter_errors import AdapterErrors
 from sim.drill.systems.connection import LONG_S, CallFailed, NodeConnection
 from sim.drill.systems.world import SystemWorld
 from sim.systems.system import Node, offers
 
 POLL_S: Final = 0.2
 START_S: Final = 60.0
-"""Longest wait for a new system to serve."""
+"""Longest wait for a new system to serve, unless it may need longer for a recovery."""
+RECOVERY_S: Final = 60.0
+"""Longest wait for a recovery, unless the system states its own (`System.recovery_s`)."""
 SERVED_US: Final = 1_000_000
 """A system has recovered when it has acknowledged writes for this long. The next cut then finds recent writes to lose."""
 FIRST_WRITE_US: Final = 5_000_000
@@ -30,6 +33,11 @@ class Observer:
         self.errors: dict[str, str] = {}
         """Node -> why it was last found not ready."""
         self._system = world.subject.system
+        self.adapter_errors = AdapterErrors(self._system)
+        self.recovery_s = self._system.recovery_s or RECOVERY_S
+        """How long to wait for a recovery."""
+        self._has_followers = False
+        """Whether a node has ever said that it does not lead. In some systems, all nodes lead."""
         self._ready: dict[str, int] = {}
         """Node that is ready -> when it was asked."""
         self._leads: dict[str, bool] = {}
@@ -37,6 +45,10 @@ class Observer:
         self._prepared_us = world.now()
         self._acknowledged: list[int] = []
         """When writes were acknowledged: the first since a node was last started, and the latest."""
+
+    def connect(self, node: Node) -> NodeConnection:
+        """Return a new connection whose errors the verdict will show."""
+        return NodeConnection(self._system, node, self.adapter_errors)
 
     @contextlib.asynccontextmanager
     async def polling(self) -> AsyncIterator[Observer]:
@@ -50,11 +62,11 @@ class Observer:
             nursery.cancel_scope.cancel()
 
     async def _poll_ready(self, node: Node) -> None:
-        with contextlib.closing(NodeConnection(self._system, node)) as connection:
+        with contextlib.closing(self.connect(node)) as connection:
             while True:
                 asked = self.world.now()
                 try:
-                    if not await connection.call(self._system.ready):
+                    if not await connection.call(self._system.ready, method="ready"):
                         raise CallFailed("`ready` returns no true value")
                     self._ready[node.name] = asked
                 except CallFailed as error:
@@ -63,10 +75,11 @@ class Observer:
                 await self._pause(node)
 
     async def _poll_leads(self, node: Node) -> None:
-        with contextlib.closing(NodeConnection(self._system, node)) as connection:
+        with contextlib.closing(self.connect(node)) as connection:
             while True:
                 try:
-                    leads = bool(await connection.call(self._system.leads))
+                    leads = await connection.leads()
+                    self._has_followers |= not leads
                     if self._leads.get(node.name) != leads:
                         self._leads.pop(node.name, None)
                         self._leads[node.name] = leads
@@ -99,6 +112,12 @@ class Observer:
             return self.world.places[0].name
         return next((node for node in reversed(self._leads) if self.role(node) == "leader"), None)
 
+    @property
+    def rival_leaders(self) -> list[str]:
+        """The nodes that claim the lead, if there are several and the system should have one."""
+        leaders = sorted(node for node in self._leads if self.role(node) == "leader")
+        return leaders if self._has_followers and len(leaders) > 1 else []
+
     def acknowledged(self, invoked_us: int) -> None:
         """Note that a write was acknowledged."""
         since = max(self.world.started_us.values(), default=0)
@@ -120,11 +139,12 @@ class Observer:
         """Let a new system create what it needs, wait until all nodes serve, and sync their disks. Raises ClusterError."""
         world, first = self.world, self.world.places[0]
         created, node, why = False, first.name, "no answer"
-        with trio.move_on_after(START_S), contextlib.closing(NodeConnection(self._system, first)) as connection:
+        limit_s = max(START_S, self.recovery_s)
+        with trio.move_on_after(limit_s), contextlib.closing(self.connect(first)) as connection:
             while not world.ended:
                 try:
                     if not created:
-                        await connection.call(lambda made: self._system.create(made, world.places), LONG_S)
+                        await connection.call(lambda made: self._system.create(made, world.places), LONG_S, method="create")
                         created = True
                     waiting = [place.name for place in world.places if not self.serves(place.name)]
                     if not waiting:
@@ -136,5 +156,5 @@ class Observer:
                     why = str(error) if not error.sent else f"create: {error}"
                 await trio.sleep(0.1)
         node = next(iter(world.ended), node)
-        problem = world.ended.get(node, f"is not ready after {START_S:g} s ({why})")
+        problem = world.ended.get(node, f"is not ready after {limit_s:g} s ({why})")
         raise ClusterError(f"{world.subject.name} does not start: {node} {problem}; {world.log_end(node)}")

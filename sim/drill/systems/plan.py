@@ -33,6 +33,7 @@ class Subject:
     """Why it cannot give each node a network of its own; empty if it can."""
     time_limits: Collection[str] = ()
     """Those of `TIME_LIMITS` that are checked."""
+    allow_stale_reads: bool = False
 
 
 def subject_of(system: str | System | type[System], scenario: Scenario, name_or_path: str, kill_only: bool) -> Subject:

@@ -30,7 +30,7 @@ from sim.local.network.links import OUTSIDE, Pair, total
 from sim.local.process import now_us
 from sim.local.sandbox import Program
 from sim.scenario.scenario import ALL, Scenario, ScenarioError
-from sim.systems.system import PORTS, Command, Node
+from sim.systems.system import PORTS, Command, Node, declares_own_copy
 
 LOOPBACK: Final = "loopback"
 """`World.links` of nodes that share the machine's network."""
@@ -201,7 +201,8 @@ class SystemWorld:
         about = SystemJson(
             name=subject.name, version=self._version, settings=system.settings, promise=system.promise,
             durable=bool(system.durable), linearizable=bool(system.linearizable), no_loss=subject.no_loss,
-            time_limits=list(subject.time_limits),
+            time_limits=list(subject.time_limits), reads_own_copy=declares_own_copy(system),
+            recovery_s=system.recovery_s, stale_reads_allowed=subject.allow_stale_reads,
         )  # fmt: skip
         return {"system": about, "protocol": subject.name}
 

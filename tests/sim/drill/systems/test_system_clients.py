@@ -1,11 +1,9 @@
-"""Tests the parts of a drill of another system that need no process: the fit of scenarios, the calls, and the reading back."""
+"""Tests the parts of a drill of another system that need no process: the fit of scenarios, and the calls."""
 
 from __future__ import annotations
 
 import threading
-from collections import Counter
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -15,13 +13,11 @@ from node.admin.errors import ClusterError
 from sim.bench.system_table import Row, cells, notes
 from sim.check.general import CAS, READ, WRITE, Op
 from sim.drill.run import run_drill
-from sim.drill.systems import load as loads
 from sim.drill.systems.connection import CallFailed, NodeConnection
-from sim.drill.systems.judge import without_unseen
-from sim.drill.systems.load import SystemLoad, value_of
 from sim.drill.systems.plan import Subject, fit
-from sim.scenario.scenario import ScenarioError, Workload, load
-from sim.systems.system import Node, Refused, System
+from sim.drill.systems.reads import without_unseen
+from sim.scenario.scenario import ScenarioError, load
+from sim.systems.system import Node, Refused
 
 NODES = [Node(number, "127.0.0.1", (1,), Path(), Path()) for number in (1, 2)]
 
@@ -94,39 +90,6 @@ async def test_a_client_that_returns_bytes_is_named_instead_of_the_program() -> 
     with pytest.raises(ClusterError, match=r"Memory\.read must return a str or None, not b'v'"):
         await connection.read("k")
     connection.close()
-
-
-async def read_back(system: System) -> SystemLoad:
-    world = SimpleNamespace(places=NODES, ended={}, subject=Subject("it", system), log_end=lambda node: "its log")
-    observer: Any = SimpleNamespace(world=world, serves=lambda node: True)
-    made = SystemLoad(Workload(), observer, None, 1)  # type: ignore[arg-type]
-    made._acknowledged = ["a"]
-    system.write("n1", "a", value_of("a"))
-    await made.settle()
-    return made
-
-
-async def test_a_replica_that_is_catching_up_has_lost_nothing() -> None:
-    asked: Counter[str] = Counter()
-
-    class Late(Memory):
-        def read(self, connection: Any, key: str) -> str | None:
-            asked[connection] += 1
-            return None if connection == "n2" and asked["n2"] <= 2 else self.values.get(key)
-
-    made = await read_back(Late())
-    assert [found["missing"] for found in made.facts()["read_back"].values()] == [[], []]
-    assert made.behind() == []
-
-
-async def test_a_node_that_cannot_be_read_has_not_come_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    class Unreadable(Memory):
-        def read(self, connection: Any, key: str) -> str | None:
-            monkeypatch.setattr(loads, "CATCH_UP_S", 0)
-            raise OSError("corrupt")
-
-    made = await read_back(Unreadable())
-    assert made.behind() == [f"{node} could not be read (OSError: corrupt); its log" for node in ("n1", "n2")]
 
 
 def test_only_unknown_changes_that_nobody_saw_are_left_out_of_the_search() -> None:

@@ -1,0 +1,137 @@
+"""Checks what the clients of the registers have read, and whether they read where and when a stale value could have been."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import Final
+
+from sim.check.general import READ, Op, Outcome, check_history, describe
+from sim.check.history import Operation
+from sim.check.verdict import Check, NotMade
+from sim.drill.judge import GENERAL_S, RecordedRun
+from sim.drill.systems.kept import TRADE_OFF, as_texts
+from sim.drill.systems.load import OVERWRITER, WRITER, key_of
+
+LINEARIZABLE: Final = "general_linearizable"
+
+
+def check_reads(run: RecordedRun, void: list[str]) -> Iterator[Check | NotMade]:
+    """Check linearizability, or else that reads return written values. Adds to `void` if a check is due and cannot be made."""
+    system = run.facts["system"]
+    operations = [o for o in run.operations if not o.client.startswith((WRITER, OVERWRITER))]
+    ops = without_unseen(as_texts(operations))
+    if system.get("stale_reads_allowed"):
+        yield NotMade(name=LINEARIZABLE, reason="--allow-stale-reads was given")
+    elif not system["linearizable"] and not any(fault["kind"] == "partition" for fault in run.facts["faults"]):
+        reason = "the system does not promise it; a scenario with a partition checks it all the same"
+        yield NotMade(name=LINEARIZABLE, reason=reason)
+    else:
+        yield _check_linearizable(run, operations, ops, void)
+        return
+    yield _check_values(ops)
+
+
+def without_unseen(ops: Sequence[Op]) -> list[Op]:
+    """Leave out the changes with an unknown outcome whose values nobody saw. Values are unique, so these explain nothing, but
+    each could double the work of the search."""
+    seen = {op.value if op.kind == READ else op.expected for op in ops}
+    return [op for op in ops if op.returned is not None or op.value in seen]
+
+
+def _check_values(ops: Sequence[Op]) -> Check | NotMade:
+    """A stale read returns an old value, but never one that was refused, or written to another key."""
+    name = "reads_were_written"
+    written = {(op.key, op.value) for op in ops if op.kind != READ}
+    reads = [op for op in ops if op.kind == READ and op.value is not None]
+    if not reads:
+        return NotMade(name=name, reason="no read of a register returned a value")
+    if invented := [op for op in reads if (op.key, op.value) not in written]:
+        detail = f"{len(invented):,} reads returned a value that was not written: {invented[0].key} was {invented[0].value!r:.80}"
+        return Check(name, False, detail, len(reads))
+    return Check(name, True, f"all {len(reads):,} values that were read had been written", len(reads))
+
+
+def _check_linearizable(run: RecordedRun, operations: Sequence[Operation], ops: list[Op], void: list[str]) -> Check | NotMade:
+    verdict = check_history(ops, GENERAL_S)
+    if verdict.failure is not None and verdict.failure.failed is not None:
+        op = ops[verdict.failure.failed]
+        node = next(o.node for o in operations if o.client == op.process)
+        at_s = (op.invoke - run.facts["begin_us"]) / 1e6
+        detail = f"{op.key} is not linearizable: no order explains {describe(op)} on {node} at {at_s:.3f} s"
+        return Check(LINEARIZABLE, False, detail + ("" if run.facts["system"]["linearizable"] else TRADE_OFF), len(ops))
+    if verdict.outcome is Outcome.UNDECIDED:
+        reason = f"the search for an order did not end: {next(cell.reason for cell in verdict.cells if cell.reason)}"
+    else:
+        reason = _why_blind(run, operations)
+    if reason:
+        void.append(reason)
+        return NotMade(name=LINEARIZABLE, reason=reason)
+    tested, untested = _isolations(run, operations)
+    if untested:
+        if not tested:
+            void.append(f"no stale read was possible: {untested[0]}")
+        return NotMade(name=LINEARIZABLE, reason=f"no violation was found, but {'; '.join(untested)}")
+    detail = f"{len(ops):,} operations on {len(verdict.cells)} registers are linearizable"
+    return Check(LINEARIZABLE, True, "; ".join([detail, *tested]), len(ops))
+
+
+def _why_blind(run: RecordedRun, operations: Sequence[Operation]) -> str:
+    """Return why the history could not have shown a violation; empty if it could."""
+    reads = [o for o in operations if o.op == "query"]
+    answered = [o for o in reads if o.outcome == "ok"]
+    if not answered:
+        return "no read of a register was answered" + (f" ({reads[-1].error})" if reads else "")
+    if not any(o.op == "write" and o.outcome == "ok" for o in operations):
+        return "no write of a register was acknowledged"
+    begins = [cut.at_us for cut in run.cuts] + [fault["at_us"] for fault in run.facts["faults"]]
+    if max(o.invoke for o in answered) < max(begins, default=0):
+        return "no read of a register was answered after the last cut or fault began"
+    # A standby may refuse all reads. Any other error that never ends hides what the node would have answered.
+    refusing = {node for row in run.facts.get("adapter_errors", ()) if row["refusal"] for node in row["nodes"]}
+    for node in run.facts["nodes"]:
+        errors = [o.error for o in reads if o.node == node]
+        if errors and node not in refusing and not any(o.node == node for o in answered):
+            return f"{node} never answered a read ({errors[-1]})"
+    return ""
+
+
+def _isolations(run: RecordedRun, operations: Sequence[Operation]) -> tuple[list[str], list[str]]:
+    """Describe the partitions that cut nodes off from a majority: those that tested for stale reads, and those that did not.
+
+    The majority must have changed a register, and each node that was cut off must have been asked after that. It need not
+    answer: to stay silent is what a linearizable system does."""
+    tested, untested = [], []
+    for fault in run.facts["faults"]:
+        isolated = cut_off(list(run.facts["nodes"]), fault["pairs"]) if fault["kind"] == "partition" else []
+        if not isolated:
+            continue
+        label, names, end_us = fault["label"], ", ".join(isolated), fault["until_us"]
+        during = [o for o in operations if fault["at_us"] <= o.invoke < end_us]
+        done = [o for o in during if o.outcome == "ok" and (o.returned or 0) <= end_us]
+        changed_us: dict[str, int] = {}
+        for write in (o for o in done if o.op == "write" and o.node not in isolated):
+            changed_us.setdefault(key_of(write), write.returned or 0)
+        asked = [o for o in during if o.op == "query" and o.node in isolated and _could_be_stale(o, changed_us, end_us)]
+        if not changed_us:
+            untested.append(f"the other nodes changed no register while {label} cut off {names}")
+        elif not any(o.op == "query" for o in done):
+            untested.append(f"no read was answered during {label}")
+        elif {o.node for o in asked} != set(isolated):
+            untested.append(f"{label} ended before {names} was asked for a register that the other nodes had changed")
+        else:
+            answers = sum(o in done for o in asked)
+            tested.append(f"cut off by {label}, {names} answered {answers:,} of {len(asked):,} reads that could have been stale")
+    return tested, untested
+
+
+def _could_be_stale(read: Operation, changed_us: dict[str, int], end_us: int) -> bool:
+    """`changed_us`: register -> when the majority first changed it. `end_us`: the heal."""
+    if read.outcome == "ok" and (read.returned or 0) <= end_us:
+        return read.invoke > changed_us.get(key_of(read), end_us)
+    return (read.returned or end_us) > min(changed_us.values(), default=end_us)  # the node has withheld its answer
+
+
+def cut_off(nodes: Sequence[str], pairs: Collection[str]) -> list[str]:
+    """Return the nodes that hear no majority, if the others are one. `pairs`: the blocked links, as `sender>receiver`."""
+    isolated = [node for node in nodes if 2 * sum(f"{other}>{node}" not in pairs for other in nodes) <= len(nodes)]
+    return isolated if 2 * len(isolated) < len(nodes) else []
