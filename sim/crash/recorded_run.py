@@ -92,6 +92,13 @@ class RecordedRun:
     """How long it took to read all keys."""
     bursts: int = 0
     """If the lines of `--run` arrived as if through a buffer: at how many moments."""
+    check_is_blind: bool = False
+    """`--check` accepts an empty folder."""
+    check_repeats: bool = False
+    """`--check` accepts a folder that it has judged before."""
+    max_value_bytes: int = 0
+    max_large_bytes: int = 0
+    """The limits of a system's load: for one value, and for all large ones together."""
     file_system: str = DEFAULT.name
     mount_options: str = ""
     kernel: KernelActivity = field(default_factory=KernelActivity)

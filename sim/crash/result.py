@@ -10,8 +10,9 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from sim.crash import validity
 from sim.crash.recorded_run import RecordedRun
-from sim.crash.subject import Kind
+from sim.crash.subject import Finding, Kind
 from sim.crash.worker import Outcome
 from sim.local.recorded_disk.file_systems import DEFAULT, FileSystem
 
@@ -101,6 +102,8 @@ class CrashResult:
     cuts_with_write_back: int = 0
     """How many of the judged cuts were of the run during which write-back was provoked."""
     interrupted: bool = False
+    acknowledged_bytes: int = 0
+    """The size of the values that a system has acknowledged."""
 
     def __bool__(self) -> bool:
         """`passed`, so that `assert run_crash_test(...)` means what it says."""
@@ -175,10 +178,13 @@ class Evidence:
         return [outcome for run in self.runs for outcome in run.outcomes]
 
     def judged(self) -> list[Outcome]:
-        return [outcome for outcome in self.outcomes() if not outcome.unmountable]
+        return [outcome for outcome in self.outcomes() if outcome.judged]
+
+    def undecided(self) -> list[Finding]:
+        return [outcome.finding for outcome in self.outcomes() if outcome.finding and outcome.finding.undecided]
 
     def findings(self) -> int:
-        return sum(outcome.finding is not None for outcome in self.outcomes())
+        return sum(outcome.finding is not None for outcome in self.judged())
 
     def hangs(self) -> int:
         return sum(outcome.finding is not None and outcome.finding.hung for outcome in self.outcomes())
@@ -188,7 +194,7 @@ def verdict(evidence: Evidence, failures: Sequence[CrashFailure]) -> CrashResult
     """`failures`: those among the evidence's outcomes."""
     judged, void = len(evidence.judged()), _void_reasons(evidence)
     acknowledged = sum(len(run.recorded.acknowledgements()) for run in evidence.runs)
-    disks = sum(len({outcome.disk for outcome in run.outcomes if not outcome.unmountable}) for run in evidence.runs)
+    disks = sum(len({outcome.disk for outcome in run.outcomes if outcome.judged}) for run in evidence.runs)
     runs = "a run" if len(evidence.runs) == 1 else f"{len(evidence.runs)} runs"
     tried = (
         f"{_count(judged, 'power cut')} of {runs} with {_count(acknowledged, 'acknowledged write')} "
@@ -222,9 +228,10 @@ def verdict(evidence: Evidence, failures: Sequence[CrashFailure]) -> CrashResult
         file_system=evidence.file_system.name,
         mount_options=evidence.file_system.options,
         distinct_disks=disks,
-        unmountable_cuts=len(evidence.outcomes()) - judged,
-        cuts_with_write_back=sum(not outcome.unmountable for run in evidence.runs if run.write_back for outcome in run.outcomes),
+        unmountable_cuts=sum(bool(outcome.unmountable) for outcome in evidence.outcomes()),
+        cuts_with_write_back=sum(outcome.judged for run in evidence.runs if run.write_back for outcome in run.outcomes),
         interrupted=evidence.interrupted,
+        acknowledged_bytes=sum(sum(validity.value_sizes(run.recorded)) for run in evidence.runs),
     )
 
 
@@ -243,12 +250,14 @@ def _void_reasons(evidence: Evidence) -> tuple[str, ...]:
         refused = sum(bool(outcome.unmountable) for outcome in run.outcomes)
         if refused and 2 * refused >= len(run.outcomes):
             reasons.append(f"{evidence.file_system} refused {refused:,} of the {_count(len(run.outcomes), 'disk')} of a run")
-    return tuple(reasons)
+    cuts = [(run.recorded, outcome.cut.cut.position) for run in evidence.runs for outcome in run.outcomes if outcome.judged]
+    return (*reasons, *validity.void_reasons(cuts, evidence.undecided()))
 
 
 def _notes(evidence: Evidence, failures: Sequence[CrashFailure]) -> Iterator[str]:
     for run in evidence.runs:
         yield from run.recorded.notes
+    yield from validity.notes([run.recorded for run in evidence.runs if run.outcomes], evidence.undecided())
     if refused := [outcome.unmountable for outcome in evidence.outcomes() if outcome.unmountable]:
         yield f"not counted: {_count(len(refused), 'cut')} after which {evidence.file_system} refused the disk ({refused[0]})"
     if untried := evidence.planned_cuts - len(evidence.outcomes()):

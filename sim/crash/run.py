@@ -97,7 +97,7 @@ def run_crash_test(
         seconds=seconds,
         losses=losses,
         jobs=jobs,
-        silence_s=3 * INSTALL_S + 4 * timeout + 20 * seconds,
+        silence_s=3 * INSTALL_S + 20 * subject.timeout + 20 * seconds,
         progress=progress,
     )
     result = None
@@ -158,6 +158,7 @@ class _CrashTest:
                 evidence.runs.append(TriedRun(recorded, folder, write_back))
                 evidence.obstacle = f"no write was acknowledged{' in the second run' * write_back}"
                 return
+            self.subject.learn(recorded)
         recorded, log = _load(folder, self.subject)
         tried = TriedRun(recorded, folder, write_back)
         evidence.runs.append(tried)
@@ -170,7 +171,7 @@ class _CrashTest:
                 tried.outcomes.append(outcome)
                 done += 1
                 if outcome.finding:
-                    failed += 1
+                    failed += not outcome.finding.undecided
                     hangs += outcome.finding.hung
                 self.progress(f"{done:,} of {evidence.planned_cuts:,} power cuts, {failed:,} failed")
                 if hangs >= MAX_HANGS:
@@ -316,7 +317,7 @@ def _failures(evidence: Evidence, words: Sequence[object]) -> list[CrashFailure]
     outcomes = [(outcome, run) for run in evidence.runs for outcome in run.outcomes]
     failures, explained = [], set()
     for outcome, run in sorted(outcomes, key=lambda pair: pair[0].cut.number):
-        if (finding := outcome.finding) is None:
+        if (finding := outcome.finding) is None or finding.undecided:
             continue
         cut, log = outcome.cut, logs[run.folder]
         failure = CrashFailure(

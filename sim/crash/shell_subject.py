@@ -6,8 +6,9 @@ import os
 import select
 import time
 import tty
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
+from random import Random
 from typing import Final
 
 from sim.crash.recorded_run import RecordedRun, Write
@@ -22,6 +23,7 @@ from sim.crash.subject import (
     Finding,
     Kind,
     Session,
+    empty_in_place_of,
     with_output,
 )
 from sim.local import sandbox
@@ -34,6 +36,11 @@ MAX_BYTES: Final = 32 << 20
 _LINES: Final = PLACE / "acknowledged"
 _BURST: Final = 20
 """So many lines for each moment at which any arrived suggest a buffer."""
+_EMPTY_S: Final = 5.0
+"""A check may wait for its program for ever in an empty folder. It gets about this long there."""
+_SLOW_CHECK_S: Final = 0.5
+_SLOW_CHECKS_REPEATED: Final = 0.2
+"""A check that takes longer than `_SLOW_CHECK_S` is repeated only after this share of the cuts."""
 _FOLDER_HINT: Final = 'Both commands start in the data folder, so give your own files with a full path, such as "$PWD/NAME"'
 
 
@@ -45,16 +52,17 @@ class ShellSubject:
     def __init__(self, run: str, check: str, timeout: float) -> None:
         self._run = run
         self._check = check
-        self._timeout = timeout
+        self.timeout = timeout
+        self._check_repeats: bool | None = None
 
     def install(self) -> None:
         pass
 
-    def _start(self, redirection: str, command: str, folder: Path = DATA, **variables: str) -> sandbox.Program:
+    def _start(self, redirection: str, command: str, **variables: str) -> sandbox.Program:
         # TERM and NO_COLOR: the lines must not have colours because they go to a terminal.
-        env = {"RIDETHROUGH_DATA": str(folder), "PWD": str(folder), "TERM": "dumb", "NO_COLOR": "1", **variables}
+        env = {"RIDETHROUGH_DATA": str(DATA), "PWD": str(DATA), "TERM": "dumb", "NO_COLOR": "1", **variables}
         shell = ["/bin/sh", "-c", f'exec /bin/sh -c "$0" {redirection}', command]
-        return sandbox.Program(shell, OUTPUT, cwd=folder, env=env, reach=[PLACE, Path.cwd()])
+        return sandbox.Program(shell, OUTPUT, cwd=DATA, env=env, reach=[PLACE, Path.cwd()])
 
     def record(self, session: Session) -> RecordedRun:
         run = RecordedRun(subject=self.name)
@@ -72,7 +80,7 @@ class ShellSubject:
             hint = "" if len(run.writes) > 3 else f". {_FOLDER_HINT}"
             raise CrashTestError(with_output(f"--run ended with exit code {code}, without any power cut{hint}", output))
         if not run.writes:
-            when = f"within {self._timeout:g} s (--timeout)" if code is None else "before it ended"
+            when = f"within {self.timeout:g} s (--timeout)" if code is None else "before it ended"
             run.notes.append(with_output(f"--run printed no line on standard output {when}", program.tail(TAIL_LINES)))
             return run
         moments = sorted(set(run.acknowledgements()))
@@ -83,7 +91,7 @@ class ShellSubject:
 
     def _listen(self, program: sandbox.Program, terminal: int, session: Session, run: RecordedRun) -> int | None:
         """Note the lines until the program ends or must be stopped. Returns its exit code, or None if it was stopped."""
-        deadline, rest, size = time.monotonic() + self._timeout, b"", 0
+        deadline, rest, size = time.monotonic() + self.timeout, b"", 0
 
         def note(lines: Sequence[bytes]) -> None:
             position = session.position()
@@ -112,28 +120,56 @@ class ShellSubject:
                 return None
 
     def control(self, run: RecordedRun) -> None:
-        if finding := self.judge(run, run.end):
+        began = time.monotonic()
+        if finding := self._ask(run, run.end, self.timeout):
+            if finding.undecided:
+                raise CrashTestError(with_output(f"without any power cut, {finding.text}", list(finding.details)))
             text = (
                 f"{finding.text} without any power cut, so it cannot judge one. Either the check is wrong, or --run prints lines "
                 f"for writes that it has not even given to the kernel. {_FOLDER_HINT}"
             )
             raise CrashTestError(with_output(text, list(finding.details)))
-        empty = PLACE / "empty"
-        empty.mkdir()
-        sandbox.give(empty)
-        if self._ask(run, run.end, empty, min(self._timeout, 5)) is None:
-            run.notes.append("--check also accepts an empty folder, so it cannot notice a lost write")
+        run.read_s = time.monotonic() - began
+        if self._check_repeats is not None:
+            run.check_repeats = self._check_repeats
+            return
+        again = self._ask(run, run.end, self.timeout)
+        run.check_repeats = again is None
+        # --run may count on an empty folder, and nothing says how its new lines would relate to the old ones.
+        run.notes.append("not checked: writes after a recovery, unless --check itself writes, restarts and reads")
+        if again is not None:
+            run.notes.append(f"not checked: a second recovery, because when it is repeated without any cut, {again.text}")
+        with empty_in_place_of(DATA):
+            run.check_is_blind = self._ask(run, run.end, min(self.timeout, _EMPTY_S + 2 * run.read_s)) is None
+
+    def learn(self, run: RecordedRun) -> None:
+        self._check_repeats = run.check_repeats
+
+    def survives_restarts(self, run: RecordedRun) -> bool:
+        return run.check_repeats
+
+    def recover(self, run: RecordedRun, position: int, tick: Callable[[], None]) -> Finding | None:
+        return self._ask(run, position, self.timeout, tick)
 
     def judge(self, run: RecordedRun, position: int) -> Finding | None:
-        return self._ask(run, position, DATA, self._timeout)
+        finding = self._ask(run, position, self.timeout)
+        if finding or not run.check_repeats:
+            return finding
+        if run.read_s > _SLOW_CHECK_S and Random(position).random() > _SLOW_CHECKS_REPEATED:
+            return None
+        finding = self._ask(run, position, self.timeout)
+        return finding and finding.during("when it had passed once and was run again")
 
-    def _ask(self, run: RecordedRun, position: int, folder: Path, seconds: float) -> Finding | None:
+    def _ask(self, run: RecordedRun, position: int, seconds: float, tick: Callable[[], None] = lambda: None) -> Finding | None:
         _LINES.write_bytes(b"".join(os.fsencode(write.value) + b"\n" for write in run.writes if write.promised(position)))
-        with self._start(f"< {_LINES}", self._check, folder, RIDETHROUGH_ACKNOWLEDGED=str(_LINES)) as program:
-            code = program.wait(seconds)
+        deadline = time.monotonic() + seconds
+        with self._start(f"< {_LINES}", self._check, RIDETHROUGH_ACKNOWLEDGED=str(_LINES)) as program:
+            while (code := program.wait(POLL_S)) is None and time.monotonic() < deadline:
+                tick()
         if code == 0:
             return None
         output = tuple(program.tail(TAIL_LINES))
         if code is None:
-            return Finding(Kind.NO_START, f"--check did not end within {seconds:g} s", output, hung=True)
+            text = f"--check did not end within {seconds:g} s; allow more time with --timeout"
+            return Finding(Kind.NO_START, text, output, hung=True, undecided=True)
         return Finding(EXIT_CODES.get(code, Kind.CHECK_FAILED), f"--check ended with exit code {code}", output)

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
+import contextlib
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from pathlib import Path
 from typing import Final, Protocol
 
 from sim.crash.recorded_run import RecordedRun
+from sim.local import sandbox
+from sim.local import system_calls as calls
 
 PLACE: Final = Path("/dev/shm/ridethrough-crash-test")
 """Exists only in a worker's own mount namespace. It is the same path in each, because programs store paths in their files."""
@@ -44,6 +47,12 @@ class Finding:
     """The keys concerned, or the last lines of the program's output."""
     hung: bool = False
     """It took the whole timeout."""
+    undecided: bool = False
+    """The program might have recovered with more time. This is no failure, but the test cannot pass. `text` says what to do."""
+
+    def during(self, step: str) -> Finding:
+        """Returns the same finding, with the step at which it was made."""
+        return replace(self, text=f"{step}, {self.text}")
 
 
 @dataclass(slots=True, frozen=True)
@@ -61,6 +70,8 @@ class Subject(Protocol):
     """The methods run in a worker, with `DATA` mounted. They leave no process behind, and may raise CrashTestError."""
 
     name: str
+    timeout: float
+    """The most seconds that one start of the program may take."""
 
     def install(self) -> None:
         """Fill the empty folder."""
@@ -72,9 +83,32 @@ class Subject(Protocol):
         """Make sure that the set-up is sound, on the folder as the run has left it. May change the folder."""
 
     def judge(self, run: RecordedRun, position: int) -> Finding | None:
-        """Recover from a cut, and return what is wrong."""
+        """Recover from a cut, go on as far as the subject allows, and return what is wrong."""
+
+    def learn(self, run: RecordedRun) -> None:
+        """Called in the caller's process after a recording. A further one need not repeat its trials and controls."""
+
+    def survives_restarts(self, run: RecordedRun) -> bool:
+        """Whether a folder that it has recovered may be judged again. Only then is `recover` called."""
+
+    def recover(self, run: RecordedRun, position: int, tick: Callable[[], None]) -> Finding | None:
+        """Only recover from a cut, and return what is wrong. A cut meanwhile must leave a disk that `judge` accepts."""
 
 
 def with_output(text: str, lines: list[str]) -> str:
     """Returns an error text, followed by a program's last lines."""
     return "\n".join([text, *(f"  | {line}" for line in lines)])
+
+
+@contextlib.contextmanager
+def empty_in_place_of(folder: Path) -> Iterator[None]:
+    """Hide a folder behind an empty one that is not on the recorded disk. The path stays, because programs store it."""
+    with sandbox.scratch() as scratch:
+        empty = scratch / "empty"
+        empty.mkdir(folder.stat().st_mode & 0o777)
+        sandbox.give(empty)
+        calls.bind(str(empty), str(folder))
+        try:
+            yield
+        finally:
+            calls.unmount(str(folder), lazily=True)

@@ -1,116 +1,57 @@
-"""One node of a `System` under the crash test: its writers, and what may be read after a cut.
-
-The system's client runs in a child process, because it may hang, or keep files of the disk open."""
+"""One node of a `System` under the crash test: its load, the controls of the set-up, and the steps after a cut."""
 
 from __future__ import annotations
 
 import contextlib
-import os
-import signal
-import subprocess
-import sys
-import threading
+import shutil
 import time
 import traceback
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import replace
-from multiprocessing import Pipe
-from random import Random
-from typing import Any, Final, TypeVar, cast
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final, TypeVar
 
+from sim.crash import load
+from sim.crash.comparison import continued
+from sim.crash.load import LoadSize
 from sim.crash.recorded_run import RecordedRun, Write
 from sim.crash.subject import (
     CONFIG,
     DATA,
-    MAX_LOG_BYTES,
     OUTPUT,
     PLACE,
-    POLL_S,
     TAIL_LINES,
     CrashTestError,
     Finding,
     Kind,
     Session,
+    empty_in_place_of,
     with_output,
 )
+from sim.crash.system_client import NODE, SETTLE_S, SHORT_SETTLE_S, NoAnswer, SystemClient, describe_error, in_child
 from sim.local import sandbox
-from sim.local.process import die_with
-from sim.systems.system import PORTS, TIMEOUT_S, Node, Refused, System
+from sim.systems.system import System
 
-NODE: Final = Node(1, "127.0.0.1", tuple(range(21001, 21001 + PORTS)), DATA, CONFIG)
-"""Each worker has a network of its own, so these ports are free."""
-WRITERS: Final = 4
 INSTALL_S: Final = 120
-_MAX_PAUSE_S: Final = 0.03
-"""A writer pauses between its writes, so that they are spread over the run, and few enough to be read after each cut."""
-_KEYS_AT_ONCE: Final = 200
-_SHOWN_KEYS: Final = 5
-_SETTLE_S: Final = 2.0
-"""A node may call itself ready before it has applied its whole log. So a missing write is asked for again, for this long."""
-_SHORT_SETTLE_S: Final = 0.1
-"""The same after a failure is certain, if the system promises fresh reads."""
+_TRIAL_S: Final = 3.0
+"""A trial of large values writes for at most this much longer than the run will."""
+_DISK_SHARE: Final = 16
+"""The large values take at most one part in so many of the disk."""
 
 T = TypeVar("T")
 
 
-def compare(writes: Sequence[Write], position: int, found: Mapping[str, object]) -> Finding | None:
-    """Judge the values that were read after a cut. A write that was not acknowledged may be there or not."""
-    by_key: dict[str, list[Write]] = {}
-    for write in writes:
-        by_key.setdefault(write.key, []).append(write)
-    lost, wrong = [], []
-    for key, history in by_key.items():
-        value = found.get(key)
-        promised = [write for write in history if write.promised(position)]
-        source = next((write for write in history if write.value == value), None)
-        if value is None:
-            if promised:
-                lost.append(f"{key} is missing; {_short(promised[-1].value)} was acknowledged")
-        elif source is None:
-            wrong.append(f"{key} has {_short(value)}, which was never written there")
-        elif source.refused or source.began > position:
-            wrong.append(f"{key} has {_short(value)}, which was {'refused' if source.refused else 'written after the cut'}")
-        elif source in promised[:-1]:
-            lost.append(f"{key} has the older value {_short(value)}; {_short(promised[-1].value)} was acknowledged")
-    if wrong:
-        also = f", and {len(lost):,} lost an acknowledged write" if lost else ""
-        return Finding(Kind.WRONG, f"{_keys(len(wrong))} had wrong data{also}", tuple(wrong[:_SHOWN_KEYS]))
-    if lost:
-        return Finding(Kind.LOST, f"{_keys(len(lost))} lost an acknowledged write", tuple(lost[-_SHOWN_KEYS:]))
-    return None
-
-
-def _keys(count: int) -> str:
-    return "1 key" if count == 1 else f"{count:,} keys"
-
-
-def _short(value: object) -> str:
-    text = repr(value)
-    return text if len(text) <= 28 else f"{text[:16]}...{text[-9:]}"
-
-
-def _describe_error(error: BaseException) -> str:
-    return f"{type(error).__name__}: {error}"[:500]
-
-
-class _NoAnswer(Exception):
-    """The node did not do what its client asked. `hung`: that took the whole timeout."""
-
-    def __init__(self, text: str, hung: bool = True) -> None:
-        super().__init__(text)
-        self.hung = hung
-
-
 class SystemSubject:
-    """`timeout`: seconds that the node may take to start and to answer."""
+    """`timeout`: seconds that the node may take to start and to answer, unless the system states its `recovery_s`."""
 
     def __init__(self, name: str, system: System, timeout: float) -> None:
+        size = system.max_value_bytes
+        if size is not None and (not isinstance(size, int) or size < 0):
+            raise CrashTestError(f"{name}: max_value_bytes must be a number of bytes or None, not {size!r}")
         self.name = name
+        self.timeout = max(timeout, system.recovery_s or 0)
+        self._recovery_s = system.recovery_s or timeout
         self._system = system
-        self._timeout = timeout
-        self._settle_s = _SETTLE_S
-
-    # ------------------------------------------------------------------------------------------------------------ in the worker
+        self._settle_s = SETTLE_S
+        self._earlier_size: LoadSize | None = None
 
     @contextlib.contextmanager
     def _adapter(self, method: str) -> Iterator[None]:
@@ -118,7 +59,7 @@ class SystemSubject:
             yield
         except (Exception, SystemExit) as error:
             traceback.print_exc()
-            raise CrashTestError(f"{self.name}: {method}() failed: {_describe_error(error)}") from None
+            raise CrashTestError(f"{self.name}: {method}() failed: {describe_error(error)}") from None
 
     def _command(self, words: Any) -> list[Any]:
         if isinstance(words, str | bytes):
@@ -141,170 +82,179 @@ class SystemSubject:
             command = self._command(self._system.command(NODE, [NODE]))
         return sandbox.Program(command, OUTPUT, reach=[PLACE])
 
+    def _unusable(self, error: NoAnswer, program: sandbox.Program) -> CrashTestError:
+        program.kill()
+        hint = "; --timeout allows more time" if error.slow else ""
+        return CrashTestError(with_output(f"{self.name} fails without any power cut: {error}{hint}", program.tail(TAIL_LINES)))
+
+    # --------------------------------------------------------------------------------------------------------- the recorded run
+
     def record(self, session: Session) -> RecordedRun:
+        size, notes = self._load_size(session)
         with self._start() as program:
             try:
-                limit = 2 * self._timeout + (1 + WRITERS) * session.seconds
-                return self._in_child(lambda: self._load(session), program, limit, session.tick)
-            except _NoAnswer as error:
-                text = f"{self.name} fails without any power cut: {error}"
-        raise CrashTestError(with_output(text, program.tail(TAIL_LINES)))
-
-    def control(self, run: RecordedRun) -> None:
-        """`record` has read the writes back. What a node loses because it is killed is a finding."""
-
-    def judge(self, run: RecordedRun, position: int) -> Finding | None:
-        limit = self._timeout + _SETTLE_S + 5 * run.read_s  # a slow client is no fault of the program
-        with self._start() as program:
-            try:
-                finding = self._in_child(lambda: self._verify(run.writes, position), program, limit)
-            except _NoAnswer as error:
-                program.kill()
-                return Finding(Kind.NO_START, str(error), tuple(program.tail(TAIL_LINES)), error.hung)
-        if finding and self._system.linearizable:
-            self._settle_s = _SHORT_SETTLE_S
-        return finding
-
-    def _in_child(
-        self, work: Callable[[], T], program: sandbox.Program, seconds: float, tick: Callable[[], None] = lambda: None
-    ) -> T:
-        """Returns what `work` returns in a child process. Raises _NoAnswer, also as soon as the program has ended."""
-        answers, answer = Pipe(duplex=False)
-        parent = os.getpid()
-        child = os.fork()
-        if child == 0:
-            try:
-                die_with(parent)
-                try:
-                    result: tuple[bool, Any] = True, work()
-                except _NoAnswer as error:
-                    result = False, str(error)
-                sys.stdout.flush()
-                answer.send(result)
-            except BaseException:
-                traceback.print_exc()
-            finally:
-                os._exit(0)
-        answer.close()
-        deadline = time.monotonic() + seconds + 2 * TIMEOUT_S
-        try:
-            while not answers.poll(POLL_S):
-                tick()
-                if (code := program.poll()) is not None:
-                    raise _NoAnswer(f"it ended with {f'signal {-code}' if code < 0 else f'exit code {code}'}", hung=False)
-                if time.monotonic() > deadline:
-                    raise _NoAnswer(f"its client still waited for an answer after {seconds:g} s")
-            done, value = answers.recv()
-        except EOFError:
-            raise CrashTestError(f"{self.name}: its client has ended the process that called it") from None
-        finally:
-            os.kill(child, signal.SIGKILL)
-            os.waitpid(child, 0)
-            answers.close()
-        if not done:
-            raise _NoAnswer(value)
-        return cast(T, value)
-
-    # ------------------------------------------------------------------------------------------------------------- in the child
-
-    def _close(self, connection: Any) -> None:
-        if connection is not None:
-            with contextlib.suppress(Exception):
-                self._system.close(connection)
-
-    def _insist(self, deadline: float, *steps: tuple[str, Callable[[Any], Any]]) -> Any:
-        """Make a connection and take these steps, until none raises or returns False. Returns the result of the last."""
-        while True:
-            connection, method = None, "connect"
-            try:
-                connection = self._system.connect(NODE)
-                for method, step in steps:  # noqa: B007 - for the error text
-                    if (result := step(connection)) is False:
-                        break
-                else:
-                    return result
-                why = f"{method}() says no"
-            except Exception as error:
-                why = f"{method}() raises {_describe_error(error)}"
-            finally:
-                self._close(connection)
-            if time.monotonic() > deadline:
-                raise _NoAnswer(f"after {self._timeout:g} s (--timeout), {why}")
-            time.sleep(0.02)
-
-    def _ready(self, connection: Any) -> bool:
-        return bool(self._system.ready(connection))
-
-    def _verify(self, writes: Sequence[Write], position: int) -> Finding | None:
-        keys = list(dict.fromkeys(write.key for write in writes if write.began <= position))
-
-        def read(connection: Any) -> dict[str, object]:
-            found: dict[str, object] = {}
-            for start in range(0, len(keys), _KEYS_AT_ONCE):
-                found.update(self._system.read_many(connection, keys[start : start + _KEYS_AT_ONCE]))
-            return found
-
-        deadline, before, since = time.monotonic() + self._timeout, None, 0.0
-        while True:
-            found = self._insist(deadline, ("ready", self._ready), ("read", read))
-            now = time.monotonic()
-            if found != before:
-                before, since = found, now
-            finding = compare(writes, position, found)
-            if finding is None or now - since >= self._settle_s or now > deadline:
-                return finding
-            time.sleep(_SHORT_SETTLE_S)
-
-    def _load(self, session: Session) -> RecordedRun:
-        def create(connection: Any) -> None:
-            self._system.create(connection, [NODE])
-
-        deadline = time.monotonic() + self._timeout
-        self._insist(deadline, ("create", create))
-        self._insist(deadline, ("ready", self._ready))
-        subprocess.run(["sync", "-f", DATA], check=True)  # as in a database that was set up long ago
-        run = RecordedRun(subject=self.name, first=session.position())
-        writes: list[Write] = []
-        errors: list[str] = []
-        until = time.monotonic() + session.seconds
-        writers = [
-            threading.Thread(target=self._write, args=(number, session, until, writes, errors), daemon=True)
-            for number in range(1, WRITERS + 1)
-        ]
-        for writer in writers:
-            writer.start()
-        for writer in writers:
-            writer.join(until + 2 * TIMEOUT_S - time.monotonic())
-        run.writes = [replace(write) for write in list(writes)]  # a writer that hangs may still change its own
-        if failed := sum(write.acknowledged is None for write in run.writes):
-            why = f"the last error was {errors[-1]}" if errors else "write() did not return"
-            run.notes.append(f"{failed:,} of {len(run.writes):,} writes were not acknowledged; {why}")
-        began = time.monotonic()
-        if run.acknowledgements() and (finding := self._verify(run.writes, session.position())):
-            raise _NoAnswer(f"read() does not return the strings that write() was given: {'; '.join(finding.details[:2])}")
-        run.read_s = time.monotonic() - began
+                limit = 3 * self.timeout + (1 + load.WRITERS) * session.seconds
+                run = in_child(lambda: self._load(session, size), program, limit, session.tick)
+            except NoAnswer as error:
+                raise self._unusable(error, program) from None
+        run.notes += notes
+        run.max_value_bytes, run.max_large_bytes = size.value_bytes, size.total_bytes
         return run
 
-    def _write(self, writer: int, session: Session, until: float, writes: list[Write], errors: list[str]) -> None:
-        """Write new keys, and overwrite some. Each value is unique, and each key has a single writer."""
-        rng, connection, keys, count = Random(f"{session.seed} writer {writer}"), None, 0, 0
-        while time.monotonic() < until and session.position() < MAX_LOG_BYTES:
-            count += 1
-            if keys and rng.random() < 0.5:
-                key = rng.randint(1, keys)
-            else:
-                key = keys = keys + 1
-            write = Write(f"k{writer}-{key}", f"v{writer}-{count}-{rng.randbytes(rng.randint(1, 40)).hex()}", session.position())
-            writes.append(write)
+    def learn(self, run: RecordedRun) -> None:
+        self._earlier_size = LoadSize(run.max_value_bytes, run.max_large_bytes)
+
+    def _load(self, session: Session, size: LoadSize) -> RecordedRun:
+        client = SystemClient(self._system, self.timeout)
+        client.create()
+        run = RecordedRun(subject=self.name, first=session.position())
+        run.writes = client.load(session, size)
+        write_errors = client.errors.pop("write", [])
+        if failed := sum(write.acknowledged is None for write in run.writes):
+            why = f"the last error was {write_errors[-1]}" if write_errors else "write() did not return"
+            run.notes.append(f"{failed:,} of {len(run.writes):,} writes were not acknowledged; {why}")
+        began = time.monotonic()
+        if run.acknowledgements() and (finding := client.verify(run.writes, session.position())):
+            hint = ". If it cannot store large values, lower its max_value_bytes" if size.value_bytes else ""
+            raise NoAnswer(f"read() does not return the strings that write() was given: {'; '.join(finding.details[:2])}{hint}")
+        run.read_s = time.monotonic() - began
+        for method, errors in client.errors.items():
+            run.notes.append(f"{method}() has raised without any power cut, the last of {len(errors):,} times {errors[-1]}")
+        return run
+
+    def _load_size(self, session: Session) -> tuple[LoadSize, list[str]]:
+        """Returns how much the run may write, and notes for the verdict."""
+        if self._earlier_size is not None:
+            return self._earlier_size, []
+        total = min(int(load.BYTES_PER_S * session.seconds), load.MAX_TOTAL_BYTES, shutil.disk_usage(DATA).free // _DISK_SHARE)
+        stated = self._system.max_value_bytes
+        if stated is not None:
+            return (LoadSize(min(stated, total), total) if stated >= load.SHORT_BYTES else load.ONLY_SHORT), []
+        chosen, refusal = load.ONLY_SHORT, ""
+        for size in load.sizes_to_try(total):
             try:
-                if connection is None:
-                    connection = self._system.connect(NODE)
-                self._system.write(connection, write.key, write.value)
-                write.acknowledged = session.position()
-            except Exception as error:
-                write.refused = isinstance(error, Refused)
-                errors.append(_describe_error(error))
-                self._close(connection)
-                connection = None
-            time.sleep(rng.uniform(0, _MAX_PAUSE_S))
-        self._close(connection)
+                with empty_in_place_of(DATA), empty_in_place_of(CONFIG):
+                    result = self._try(size, session)
+            except (CrashTestError, OSError) as error:  # if the system itself is broken, the run will say so
+                refusal = f"no trial of larger ones could be made in a temporary folder ({str(error).splitlines()[0]})"
+                break
+            if isinstance(result, LoadSize):
+                chosen = result
+                break
+            refusal = f"a trial of values of {size.value_bytes:,} bytes failed without any power cut ({result})"
+        if not refusal:
+            return chosen, []
+        largest = f"at most {chosen.value_bytes:,}" if chosen.value_bytes else f"under {load.SHORT_BYTES}"
+        return chosen, [
+            f"the load is small, and may not reach rotation or compaction: its values have {largest} bytes, because {refusal}. "
+            "The system's max_value_bytes replaces the trial"
+        ]
+
+    def _try(self, size: LoadSize, session: Session) -> LoadSize | str:
+        """Write a load to an empty node, restart it and read. Returns how much of the load is safe, or else what went wrong.
+
+        A system that states no limit may be made for short values only. It may cut a large one off, overwrite the next record,
+        or stop reading its log there. That must not look like the work of a power cut, so it is tried on a folder of its own."""
+        trial = Session(session.seconds + _TRIAL_S, session.seed, lambda: 0, lambda: None)
+        client = SystemClient(self._system, self.timeout, SHORT_SETTLE_S if self._system.linearizable else SETTLE_S)
+
+        def write() -> list[Write]:
+            # With a margin, because the run's short values take room, too.
+            writes = client.load(trial, LoadSize(size.value_bytes, size.total_bytes * 5 // 4), hurry=True)
+            if "write" in client.errors:
+                raise NoAnswer(f"write() raises {client.errors['write'][0]}")
+            if any(write.acknowledged is None for write in writes):
+                raise NoAnswer("write() does not return")
+            return writes
+
+        self.install()
+        with self._start() as program:
+            try:
+                in_child(client.create, program, self.timeout)
+            except NoAnswer as error:
+                raise self._unusable(error, program) from None
+            try:
+                writes = in_child(write, program, trial.seconds + self.timeout)
+            except NoAnswer as error:
+                return str(error)
+        with self._start() as program:
+            try:
+                finding = in_child(lambda: client.verify(writes, 0), program, self.timeout + trial.seconds)
+            except NoAnswer as error:
+                return f"at a restart, {error}"
+        if finding:
+            return f"after a restart, {finding.text}"
+        return LoadSize(size.value_bytes, min(size.total_bytes, sum(len(write.value) for write in writes) * 4 // 5))
+
+    def control(self, run: RecordedRun) -> None:
+        """Make sure that the writes are in the data folder, where a cut can reach them. `record` has read them back, and what a
+        node loses because it is killed is a finding."""
+        if self._earlier_size is not None:
+            return
+        client = SystemClient(self._system, self.timeout)
+
+        def read() -> dict[str, object]:
+            client.create()
+            return client.read(run.writes, run.end, time.monotonic() + self.timeout)
+
+        with empty_in_place_of(DATA):
+            try:
+                self.install()
+                with self._start() as program:
+                    found = in_child(read, program, 2 * self.timeout + 5 * run.read_s)
+            except (NoAnswer, CrashTestError) as error:
+                run.notes.append(f"not checked: whether all its data is in node.data; in an empty one, {error}")
+                return
+        if kept := sum(found.get(write.key) == write.value for write in run.writes):
+            raise CrashTestError(
+                f"{self.name} keeps its data outside of node.data, where no power cut reaches it: started on an empty folder, it "
+                f"still had {kept:,} of the values. Let command() give the program node.data"
+            )
+
+    # -------------------------------------------------------------------------------------------------------------- after a cut
+
+    def survives_restarts(self, run: RecordedRun) -> bool:
+        return True
+
+    def recover(self, run: RecordedRun, position: int, tick: Callable[[], None]) -> Finding | None:
+        return self._restart(run, lambda client: client.verify(run.writes, position), tick)
+
+    def judge(self, run: RecordedRun, position: int) -> Finding | None:
+        def read_and_write(client: SystemClient) -> Finding | list[Write]:
+            if finding := client.verify(run.writes, position):
+                return finding
+            try:
+                return client.write_again(run.writes, position)
+            except NoAnswer as error:
+                raise NoAnswer(f"it has its data, but takes no writes: {error}", error.hung, error.slow) from None
+
+        later = self._restart(run, read_and_write)
+        if isinstance(later, Finding):
+            return later
+        history = continued(run.writes, position, later)
+        finding = self._restart(run, lambda client: client.verify(history, position))
+        return finding and finding.during("when it had recovered, taken new writes and been killed and restarted")
+
+    def _restart(
+        self, run: RecordedRun, work: Callable[[SystemClient], T], tick: Callable[[], None] = lambda: None
+    ) -> T | Finding:
+        """Start the node, let a client work, and kill the node."""
+        client = SystemClient(self._system, self._recovery_s, self._settle_s)
+        limit = 2 * self._recovery_s + SETTLE_S + 5 * run.read_s  # a slow client is no fault of the program
+        with self._start() as program:
+            try:
+                result = in_child(lambda: work(client), program, limit, tick)
+            except NoAnswer as error:
+                program.kill()
+                return self._no_start(error, program.tail(TAIL_LINES))
+        if isinstance(result, Finding) and self._system.linearizable:
+            self._settle_s = SHORT_SETTLE_S
+        return result
+
+    def _no_start(self, error: NoAnswer, output: Sequence[str]) -> Finding:
+        if not error.slow:
+            return Finding(Kind.NO_START, str(error), tuple(output), error.hung)
+        if self._system.recovery_s:
+            return Finding(Kind.NO_START, f"{error}; the system's recovery_s allows no more", tuple(output), hung=True)
+        text = f"{error}; allow more time with --timeout, or set the system's recovery_s to make this a failure"
+        return Finding(Kind.NO_START, text, tuple(output), hung=True, undecided=True)

@@ -52,6 +52,10 @@ class Outcome:
     disk: bytes = b""
     """The `Log.fingerprint` of what the cut has left."""
 
+    @property
+    def judged(self) -> bool:
+        return not self.unmountable and not (self.finding and self.finding.undecided)
+
 
 @dataclass(slots=True, frozen=True)
 class Record:

@@ -83,7 +83,7 @@ def test_a_program_that_syncs_first_and_never_ends_passes():
 def test_buffered_output_and_a_blind_check_are_pointed_out():
     result = run_crash_test(run="seq 50 | tee log | sort", check="true", cuts=1)
     assert "flush after each line" in str(result)
-    assert "accepts an empty folder" in str(result)
+    assert (result.exit_code, "accepts an empty folder" in result.summary) == (2, True)
 
 
 def test_a_run_without_an_acknowledgement_is_void():
@@ -97,9 +97,11 @@ def test_a_check_that_fails_without_a_cut_is_no_finding():
     assert not list(Path("runs").iterdir())
 
 
-def test_two_cuts_that_hang_end_the_test():
+def test_two_cuts_that_hang_end_the_test_as_void():
     result = run_crash_test(run="touch log; echo 1", check="test -e log || sleep 100", timeout=2, losses=["everything"])
-    assert [failure.kind for failure in result.failures] == ["no-start"] * 2
+    assert (result.exit_code, result.cuts) == (2, 0)
+    assert "from 2 cuts was not over in time" in result.summary
+    assert "--timeout" in result.summary
 
 
 def processes(mark: str) -> list[str]:
