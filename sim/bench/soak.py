@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from statistics import median_low
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -27,6 +27,7 @@ from sim.local.folder import layout
 from sim.local.process import ended
 from sim.local.supervisor import control
 from sim.local.supervisor.control import Control
+from sim.local.supervisor.supervisor import Supervisor
 from sim.report import plots
 
 FULL_LOAD: Final = 1000
@@ -168,14 +169,14 @@ async def _cut(supervisor: Control, domains: Sequence[str], every_s: float, seco
         domain = domains[(1 + soak.power_cuts + soak.network_cuts) % len(domains)]
         with trio.CancelScope(shield=True):
             if domain == domains[0]:
-                await supervisor.acall("silence", domain=domain)
+                await supervisor.aask(Supervisor.silence, domain=domain)
                 await trio.sleep(DARK_S)
-                await supervisor.acall("unsilence", domain=domain)
+                await supervisor.aask(Supervisor.unsilence, domain=domain)
                 soak.network_cuts += 1
             else:
-                await supervisor.acall("cut", domain=domain, trap=False, seed=soak.power_cuts)
+                await supervisor.aask(Supervisor.cut, domain=domain, trap=False, seed=soak.power_cuts)
                 await trio.sleep(DARK_S)
-                await supervisor.acall("restore", domain=domain)
+                await supervisor.aask(Supervisor.restore, domain=domain)
                 soak.power_cuts += 1
 
 
@@ -212,9 +213,10 @@ async def _sample(
         await trio.sleep(SAMPLE_S)
         del recorder.latencies[:]  # nobody reads them, and in a long test they would fill the memory
         at_s = trio.current_time() - began
-        nodes: dict[str, dict[str, Any]] = (await supervisor.acall("status"))["nodes"]
+        nodes = (await supervisor.aask(Supervisor.status))["nodes"]
         for node, state in nodes.items():
-            if state["phase"] == "exited":  # the next power cut would hide it, because the node then starts again
+            # The next power cut would hide an exit, because the node then starts again.
+            if state["phase"] == "exited" and state["last_exit"] is not None:
                 raise BenchError(f"after {at_s:.0f} s, node {node} {ended(state['last_exit'])}")
         if at_s < due_s:
             continue

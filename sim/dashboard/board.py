@@ -57,11 +57,22 @@ class Board:
         if self.domains.get(node) in self.dark:
             self._samples.pop(node, None)  # this status was still being sent when the power was cut
             return
+        if "term" not in row:
+            self._sample_without_term(row)
+            return
         # An event `role` contains only the role and the term. The node's other values stay as they were.
         self._samples[node] = {**_UNKNOWN, **self._samples.get(node, {}), **row} if "event" in row else row
         if row.get("role") == "leader" and term >= self._leader[1] and (node, term) != self._leader:
             self._leader = node, term
             self._add_event(row["t"], "leader", f"{node} leads, term {term}")
+
+    def _sample_without_term(self, row: Mapping[str, Any]) -> None:
+        """Add a sample of a node that did not answer, or that runs another program, of which only the role is known."""
+        node = row["node"]
+        # No term tells an old leader from a new one, and both may claim the role for a while. So only a change is an event.
+        if row.get("role") == "leader" and self._samples.get(node, {}).get("role") != "leader":
+            self._add_event(row["t"], "leader", f"{node} leads")
+        self._samples[node] = row
 
     def event(self, event: Mapping[str, Any]) -> None:
         """Add an event of power, processes, links or alarms (a line of `events.jsonl` or `metrics.jsonl`) to the list that
@@ -116,7 +127,7 @@ class Board:
         the fields."""
         seconds = max(now - self._last_us, 1) / 1e6 if self._last_us is not None else STEP_US / 1e6
         self._last_us = now
-        commits = [row["commit"] for row in self._samples.values() if row.get("role") is not None]
+        commits = [row["commit"] for row in self._samples.values() if row.get("role") is not None and "term" in row]
         frame: dict[str, Any] = {
             "t": now,
             "nodes": {node: self._node(node, max(commits, default=0)) for node in self.domains},
@@ -138,6 +149,8 @@ class Board:
         if row.get("role") is None:
             phase = self.phases.get(node, "serving")
             return {"state": "no answer", "why": row.get("reason", "")} if phase == "serving" else {"state": phase}
+        if "term" not in row:
+            return {"state": row["role"]}
         age = row.get("age_us")
         return {
             "state": row["role"],
@@ -222,6 +235,10 @@ _TEXTS: Final[dict[str, tuple[str, Callable[[Event], str]]]] = {
     "heal": ("good", lambda event: f"ended: {event['label']}"),
     "pause": ("bad", lambda event: f"{event['node']} is paused"),
     "resume": ("good", lambda event: f"{event['node']} continues"),
+    "kill": ("bad", lambda event: f"{event['node']} is killed"),
+    "start": ("good", lambda event: f"{event['node']} is started"),
+    "hang": ("bad", lambda event: f"the disk of {event['node']} {'is slow' if 'delay_us' in event else 'hangs'}"),
+    "unhang": ("good", lambda event: f"the disk of {event['node']} works again"),
     "exit": ("bad", _exit),
     "ready": ("good", lambda event: f"{event['node']} serves"),
     "battery": ("note", lambda event: f"{_domain(event)} runs on {'battery' if event['on'] else 'mains power'}"),

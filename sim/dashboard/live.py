@@ -32,6 +32,7 @@ from sim.local.operate import connected
 from sim.local.process import now_us
 from sim.local.supervisor.control import Control
 from sim.local.supervisor.daemon import EVENTS_FILE
+from sim.local.supervisor.supervisor import LinkFaults, Supervisor
 from sim.report.run_folder import sample
 
 STEP_S: Final = STEP_US / 1e6
@@ -146,7 +147,7 @@ class LiveCluster:
         status = None
         try:
             with trio.move_on_after(SUPERVISOR_S):
-                status = await self._control.acall("status")
+                status = await self._control.aask(Supervisor.status)
         except ClusterError:
             return False
         if status is None:
@@ -201,9 +202,9 @@ class LiveCluster:
             one, other = sorted(cluster.node(name).id for name in (*target.split(" "), "")[:2])
             label = f"cut of {one}–{other}"
             if action == "block":
-                await self._control.acall("partition", label=label, pairs=[[one, other], [other, one]])
+                await self._control.aask(LinkFaults.partition, label=label, pairs=[[one, other], [other, one]])
             else:
-                await self._control.acall("heal", label=label)
+                await self._control.aask(LinkFaults.heal, label=label)
         elif action == "load" and target in ("on", "off"):
             self._switch_load(target == "on")
         else:

@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from node.admin.errors import ClusterError
-from node.io.documents import read_json
+from sim.check.verdict import FAILED, PASSED, VOID, exit_code
 from sim.dashboard.board import KINDS, STEP_US, Board, time_of
 from sim.dashboard.feed import Feed
 from sim.json_lines import NewLines
-from sim.report.run_folder import RunFolderError, check_format
+from sim.report.run_folder import RunFolderError, check_format, read_facts, read_verdict
 
 SAMPLES, HISTORY = "metrics.jsonl", "history.jsonl"
 MAX_FRAMES: Final = 4000
@@ -120,6 +120,9 @@ def play_back(run: Path, progress: Callable[[int], None] = lambda percent: None)
     except (KeyError, TypeError, ValueError) as error:
         raise ClusterError(f"{run}: damaged, or written by another version ({type(error).__name__}: {error})") from None
     feed.info = {"mode": "recording", "title": _title(run), "begin_us": begin, "nodes": nodes_of(domains)}
+    feed.info |= _subject(run)
+    # Seen from the samples, because a run that was interrupted has no run.json.
+    feed.info["roles_only"] = not any("term" in row for row in rows)
     return feed
 
 
@@ -135,16 +138,21 @@ def _all_lines(path: Path) -> list[dict[str, Any]]:
     return found
 
 
+def _subject(run: Path) -> dict[str, str]:
+    """Return `machine` for `Feed.info`, which decides what the page calls a read. Empty if the run has not recorded it."""
+    try:
+        return {"machine": read_facts(run)["machine"]}
+    except (RunFolderError, KeyError):
+        return {}
+
+
 def _title(run: Path) -> str:
     """Return the scenario and the result of a run, or the folder's name if they are not known."""
     try:
-        verdict = read_json(run / "verdict.json")
-        if verdict["passed"]:
-            result = "passed"
-        elif verdict["void"]:
-            result = "void"
-        else:
-            result = "failed"
-        return f"{verdict['scenario']}, seed {verdict['seed']}: {result}"
+        verdict = read_verdict(run)
+        # A check that failed counts even in a void run.
+        result = {PASSED: "passed", VOID: "void", FAILED: "failed"}[exit_code(verdict)]
+        system = f" of {verdict['system']['name']}" if "system" in verdict else ""
+        return f"{verdict['scenario']}{system}, seed {verdict['seed']}: {result}"
     except (OSError, ValueError, KeyError, TypeError):
         return run.resolve().name

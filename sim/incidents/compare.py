@@ -24,6 +24,7 @@ from sim.drill import run as drills
 from sim.drill.live import Live, Watcher
 from sim.engine import processes
 from sim.incidents.incident import AFTER_S, CONFIGURATIONS, SEPARATE, Configuration, Incident, longest_scenario, scenario_of
+from sim.report.run_folder import read_facts
 from sim.scenario.scenario import Scenario
 from sim.workload.quality import GAINS, ndcg
 from sim.workload.stream import Stream
@@ -119,7 +120,7 @@ def run_one(
     stream = training_data(incident, seed, after_s)
     command = f"{invocation.command('drill')} incidents {shlex.quote(incident.asked)} --seed {seed} --world {world}"
     verdict = drills.run(scenario, seed, folder, world=world, stream=stream, command=command, watcher=watcher)
-    facts = json.loads((folder / "run.json").read_text(encoding="utf-8"))
+    facts = read_facts(folder)
     begin = facts["load_begin_us"]
     operations = read_history(folder / "history.jsonl")
     failed = tuple(check["name"] for check in verdict["checks"] if not check["passed"])

@@ -29,6 +29,7 @@ from sim.local.network.links import OUTSIDE, Pair
 from sim.local.process import gone, now_us
 from sim.local.supervisor import control
 from sim.local.supervisor.control import Control
+from sim.local.supervisor.supervisor import LinkFaults, Supervisor
 from sim.scenario.scenario import Scenario, serving_of
 
 TURN_BYTES: Final = 64 << 20
@@ -89,78 +90,72 @@ class DrillCluster:
         """Provide a channel of the events of nodes and links from now on."""
         return self.control.watching()
 
-    async def _time_of(self, key: str, operation: str, **arguments: object) -> int:
-        """Execute an operation of the supervisor, and return a time from its answer."""
-        return int((await self.control.acall(operation, **arguments))[key])
-
     async def cut(self, domain: str, trap: bool, seed: int) -> CutEffects:
-        cut = await self.control.acall("cut", domain=domain, trap=trap, seed=seed)
+        cut = await self.control.aask(Supervisor.cut, domain, trap=trap, seed=seed)
         losses = cut["losses"].values()
         dropped, torn = sum(loss["dropped_bytes"] for loss in losses), sum(bool(loss["torn_bytes"]) for loss in losses)
         return CutEffects(cut["cut_at"], bool(cut["held"]), dropped, torn)
 
     async def restore(self, domain: str) -> int:
-        return await self._time_of("restored_at", "restore", domain=domain)
+        return (await self.control.aask(Supervisor.restore, domain))["restored_at"]
 
     async def battery(self, domain: str, on: bool) -> None:
-        await self.control.acall("battery", domain=domain, on=on)
+        await self.control.aask(Supervisor.battery, domain, on=on)
 
     async def silence(self, domain: str) -> int:
-        return await self._time_of("silenced_at", "silence", domain=domain)
+        return (await self.control.aask(Supervisor.silence, domain))["silenced_at"]
 
     async def unsilence(self, domain: str) -> int:
-        return await self._time_of("unsilenced_at", "unsilence", domain=domain)
+        return (await self.control.aask(Supervisor.unsilence, domain))["unsilenced_at"]
 
     async def kill(self, node: str) -> int:
-        return await self._time_of("killed_at", "kill", node=node)
+        return (await self.control.aask(Supervisor.kill, node))["killed_at"]
 
     async def start(self, node: str) -> int:
-        return await self._time_of("started_at", "start", node=node)
+        return (await self.control.aask(Supervisor.start, node))["started_at"]
 
     async def upgrade(self, node: str) -> int:
-        return await self._time_of("started_at", "upgrade", node=node)
+        return (await self.control.aask(Supervisor.upgrade, node))["started_at"]
 
     async def pause(self, node: str, quiet: bool = False) -> int:
-        return await self._time_of("paused_at", "pause", node=node, quiet=quiet)
+        return (await self.control.aask(Supervisor.pause, node, quiet=quiet))["paused_at"]
 
     async def resume(self, node: str, quiet: bool = False) -> int:
-        return await self._time_of("resumed_at", "resume", node=node, quiet=quiet)
+        return (await self.control.aask(Supervisor.resume, node, quiet=quiet))["resumed_at"]
 
     async def hang(self, node: str) -> int:
-        return await self._time_of("hung_at", "hang", node=node)
+        return (await self.control.aask(Supervisor.hang, node))["hung_at"]
 
     async def unhang(self, node: str) -> int:
-        return await self._time_of("released_at", "unhang", node=node)
+        return (await self.control.aask(Supervisor.unhang, node))["released_at"]
 
     async def damage(self, node: str, seed: int) -> None:
-        await self.control.acall("damage", node=node, seed=seed)
+        await self.control.aask(Supervisor.damage, node, seed=seed)
 
     async def erase(self, node: str) -> None:
-        await self.control.acall("erase", node=node)
+        await self.control.aask(Supervisor.erase, node)
 
     async def partition(self, label: str, pairs: Sequence[Pair]) -> int:
-        return await self._time_of("laid_at", "partition", label=label, pairs=pairs)
+        return (await self.control.aask(LinkFaults.partition, label, pairs))["laid_at"]
 
     async def delay(self, label: str, pairs: Sequence[Pair], delay_us: int, jitter_us: int, seed: int) -> int:
-        return await self._time_of(
-            "laid_at", "delay", label=label, pairs=pairs, delay_us=delay_us, jitter_us=jitter_us, seed=seed
-        )
+        return (await self.control.aask(LinkFaults.delay, label, pairs, delay_us, jitter_us, seed=seed))["laid_at"]
 
     async def rate(self, label: str, pairs: Sequence[Pair], bytes_per_s: int) -> int:
-        return await self._time_of("laid_at", "rate", label=label, pairs=pairs, bytes_per_s=bytes_per_s)
+        return (await self.control.aask(LinkFaults.rate, label, pairs, bytes_per_s))["laid_at"]
 
     async def heal(self, label: str) -> int:
-        return await self._time_of("healed_at", "heal", label=label)
+        return (await self.control.aask(LinkFaults.heal, label))["healed_at"]
 
     async def effects(self, label: str) -> LinkEffects:
-        return LinkEffects(**(await self.control.acall("faults", labels=[label]))[label])
+        return LinkEffects(**(await self.control.aask(LinkFaults.faults, labels=[label]))[label])
 
     def memory(self) -> Mapping[str, MemoryUse]:
         """A node's budget for clients is the default limit for connections plus `TURN_BYTES`."""
         limits = config.Limits()
         budget = limits.connection_bytes + TURN_BYTES
         found = {}
-        for node, state in self.control.call("status")["nodes"].items():
+        for node, state in self.control.ask(Supervisor.status)["nodes"].items():
             with contextlib.suppress(OSError, IndexError):  # the process may end meanwhile; its status then has no memory
                 text = Path(f"/proc/{state['pid']}/status").read_text(encoding="utf-8")
                 now, most = (int(text.partition(name)[2].split()[0]) << 10 for name in ("VmRSS:", "VmHWM:"))
@@ -239,7 +234,7 @@ def attached(cluster_folder: Path, folder: Path) -> Iterator[DrillCluster]:
     if other is not None:
         raise ClusterError(f"{cluster_folder}: another drill uses this cluster; its folder is {other}")
     cluster = DrillCluster(found, now_us(), folder, attached=True)
-    status = cluster.control.call("status")
+    status = cluster.control.ask(Supervisor.status)
     dark = [name for name, domain in status["domains"].items() if domain["power"] == "dark" or domain["silenced"]]
     if dark:
         raise ClusterError(

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from itertools import combinations, permutations, product
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Final, Self
 
 from consensus.raft.membership import MAX_VOTES
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
@@ -37,10 +37,10 @@ from sim.local.folder.layout import Cluster
 from sim.local.members import WAIT_SECONDS as CHANGE_SECONDS
 from sim.local.members import Progress
 from sim.local.results import ClusterStatus
-from sim.local.supervisor.control import CALL_SECONDS, Control
+from sim.local.supervisor.control import Answer, Arguments, Control, Operation
 from sim.local.supervisor.daemon import LOCK_FILE
+from sim.local.supervisor.supervisor import LinkFaults, Supervisor
 from sim.scenario.scenario import MAX_NODES
-from sim.virtual.disk.unsynced_bytes import PowerLoss
 
 if TYPE_CHECKING:
     from sim.check.audit.audit import AuditReport
@@ -484,37 +484,35 @@ class LocalCluster:
         """Cut the power of a domain, or of `all` at once: its links go silent, its processes are killed, and data that was not
         synced may be lost or torn. `seed` decides which. `trap`: wait up to 300 ms for a node to be between a write and its
         fsync, and cut then."""
-        found = self._call("cut", domain=domain, trap=trap, seed=seed)
-        return results.PowerCut(**{**found, "losses": {node: PowerLoss(**loss) for node, loss in found["losses"].items()}})
+        return results.PowerCut.read(self._ask(Supervisor.cut, domain=domain, trap=trap, seed=seed))
 
     def restore(self, domain: str, *, wait: float = START_SECONDS) -> results.PowerRestored:
         """Restore the power of a domain, or of `all` without power, and wait up to `wait` seconds until its nodes serve."""
-        return results.PowerRestored(**self._call("restore", domain=domain, wait=wait))
+        return results.PowerRestored(**self._ask(Supervisor.restore, domain=domain, wait=wait))
 
     def battery(self, domain: str, on: bool = True) -> results.BatterySwitched:
         """Tell a domain, or `all`, whether it runs on battery. A Raft leader on battery hands over its leadership."""
-        return results.BatterySwitched(**self._call("battery", domain=domain, on=on))
+        return results.BatterySwitched(**self._ask(Supervisor.battery, domain=domain, on=on))
 
     def kill(self, node: str) -> results.NodeKilled:
         """Kill a node's process. Unlike a power cut, this closes its connections and keeps what it has written."""
-        return results.NodeKilled(**self._call("kill", node=node))
+        return results.NodeKilled(**self._ask(Supervisor.kill, node=node))
 
     def stop(self, node: str) -> results.NodeStopped:
         """Stop a node with SIGTERM."""
-        found = self._call("stop", node=node)
-        return results.NodeStopped(**{**found, "exit": results.ProcessExit.read(found["exit"])})
+        found = self._ask(Supervisor.stop, node=node)
+        return results.NodeStopped(found["node"], found["killed"], results.ProcessExit.read(found["exit"]))
 
     def start(self, node: str, *, wait: float = START_SECONDS) -> results.NodeStarted:
         """Start a node that does not run, and wait up to `wait` seconds until it serves. Raises ClusterError if it ends."""
-        return results.NodeStarted(**self._call("start", node=node, wait=wait))
+        return results.NodeStarted(**self._ask(Supervisor.start, node=node, wait=wait))
 
-    def _call(self, operation: str, **arguments: Any) -> dict[str, Any]:
-        wait = arguments.get("wait", 0)
-        require_seconds("wait", wait)
+    def _ask(self, method: Operation[Arguments, Answer], /, *args: Arguments.args, **arguments: Arguments.kwargs) -> Answer:
+        require_seconds("wait", arguments.get("wait", 0))
         for name in ("node", "domain"):
             if not isinstance(arguments.get(name, ""), str):
                 raise ClusterError(f"{name}={arguments[name]!r}: give its name; the domains and their nodes are {self.domains}")
-        return Control(self._load().folder).call(operation, CALL_SECONDS + wait, **arguments)
+        return Control(self._load().folder).ask(method, *args, **arguments)
 
     # The network
 
@@ -536,7 +534,8 @@ class LocalCluster:
             raise ClusterError("a partition needs two or more groups, none of them empty, such as partition(['n1', 'n2'])")
         directed = combinations(sides, 2) if one_way else permutations(sides, 2)
         pairs = [pair for senders, receivers in directed for pair in product(senders, receivers)]
-        return results.Partition(**self._call("partition", label=f"partition-{secrets.token_hex(4)}", pairs=pairs), pairs=pairs)
+        laid = self._ask(LinkFaults.partition, label=f"partition-{secrets.token_hex(4)}", pairs=pairs)
+        return results.Partition(**laid, pairs=pairs)
 
     def heal(self, partition: results.Partition | None = None) -> list[results.HealedPartition]:
         """End a partition, or all of them."""
@@ -544,19 +543,19 @@ class LocalCluster:
         if not isinstance(given, results.Partition | None):
             raise ClusterError(f"heal({given!r}): give what partition() has returned, or nothing to heal all")
         if partition is None:
-            labels = [label for label, fault in self._call("status")["faults"].items() if fault["kind"] == "partition"]
+            labels = [label for label, fault in self._ask(Supervisor.status)["faults"].items() if fault["kind"] == "partition"]
         else:
             labels = [partition.label]
-        healed = [self._call("heal", label=label) for label in labels]
+        healed = [self._ask(LinkFaults.heal, label=label) for label in labels]
         return [results.HealedPartition(one["label"], one["healed_at"], one["counts"].get("dropped_bytes", 0)) for one in healed]
 
     def silence(self, domain: str) -> results.SilenceResult:
         """Cut a domain off from all nodes and all clients. Its power stays on."""
-        return results.SilenceResult(**self._call("silence", domain=domain))
+        return results.SilenceResult(**self._ask(Supervisor.silence, domain=domain))
 
     def unsilence(self, domain: str) -> results.UnsilenceResult:
         """End `silence`."""
-        return results.UnsilenceResult(**self._call("unsilence", domain=domain))
+        return results.UnsilenceResult(**self._ask(Supervisor.unsilence, domain=domain))
 
     # Looking and waiting
 

@@ -30,6 +30,7 @@ from sim.local import blocking, operate
 from sim.local.folder import layout, renewing
 from sim.local.folder.layout import RELAY, Cluster
 from sim.local.supervisor.control import Control
+from sim.local.supervisor.supervisor import Supervisor
 
 WAIT_SECONDS: Final = 60.0
 """Default time that a change may take."""
@@ -97,7 +98,7 @@ def remove(folder: Path, name: str, wait: float, progress: Progress) -> dict[str
     """Remove a node, and revoke its certificate. Its folder stays. Returns the members. Raises ClusterError."""
     with _alone(folder):
         if _runs_although_removed(folder, name):
-            Control(folder.resolve()).call("reload")
+            Control(folder.resolve()).ask(Supervisor.reload)
             progress(f"{name} is removed")
             return show(folder) | {"removed": name}
         _check_name(folder, name)
@@ -255,7 +256,7 @@ def _join(
     cluster = _load(folder)
     control = Control(cluster.folder)
     if domain is None:
-        states = control.call("status")["domains"]
+        states = control.ask(Supervisor.status)["domains"]
         usable = [one for one in cluster.domains if states[one]["power"] == "lit" and not states[one]["silenced"]]
         domain = min(usable or cluster.domains, key=lambda one: len(cluster.of_domain(one)))
     changed, place = layout.add_node(cluster, domain, witness, votes)
@@ -263,7 +264,7 @@ def _join(
     asked = trio.Event()
     joined = False
     try:
-        ended = control.call("reload", wait=wait, timeout=wait + 10)["ended"]
+        ended = control.ask(Supervisor.reload, wait=wait)["ended"]
         if place.id in ended:
             raise _Refused(f"the members are unchanged: {place.id} {ended[place.id]}", FAILED)
         address = contact(next(member for member in changed.members() if member.id == place.id))
@@ -290,7 +291,7 @@ def _join(
             progress(f"{place.id} {state}; `members` shows it.{finish} To give it up: `remove {place.id}`")
             raise
         layout.drop_node(changed, place.id)
-        control.call("reload")
+        control.ask(Supervisor.reload)
         raise
     return {"node": place.id, **result}
 
@@ -302,14 +303,14 @@ def _runs_although_removed(folder: Path, name: str) -> bool:
     cluster = _load(folder)
     if any(place.id == name for place in cluster.nodes):
         return False
-    return name in Control(cluster.folder).call("status")["nodes"]
+    return name in Control(cluster.folder).ask(Supervisor.status)["nodes"]
 
 
 def _forget(folder: Path, name: str, progress: Progress) -> dict[str, Any]:
     """Stop a removed node, and revoke its certificate."""
     renewing.revoke(folder, f"node/{name}")
     cluster = layout.drop_node(layout.load(folder), name)
-    Control(cluster.folder).call("reload")
+    Control(cluster.folder).ask(Supervisor.reload)
     progress(f"{name} is removed; its data stays in {cluster.node_folder(name)}")
     return {"removed": name}
 

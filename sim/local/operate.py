@@ -43,8 +43,11 @@ from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
 from sim.local import blocking, process
 from sim.local.folder import layout
 from sim.local.folder.layout import Cluster
+from sim.local.results import NodeReport, StatusReport
 from sim.local.supervisor import control
+from sim.local.supervisor.answers import ClusterState
 from sim.local.supervisor.control import Control
+from sim.local.supervisor.supervisor import Supervisor
 
 if TYPE_CHECKING:
     from sim.check.audit.audit import AuditReport
@@ -177,8 +180,9 @@ async def _await_leader(cluster: Cluster, seconds: float) -> tuple[dict[str, str
     async with connected(cluster) as client:
         with trio.move_on_after(seconds):
             while True:
-                nodes = (await supervisor.acall("status"))["nodes"]
-                gone = {name: process.ended(node["last_exit"]) for name, node in nodes.items() if node["phase"] == "exited"}
+                nodes = (await supervisor.aask(Supervisor.status))["nodes"]
+                exits = {name: node["last_exit"] for name, node in nodes.items() if node["phase"] == "exited"}
+                gone = {name: process.ended(last) for name, last in exits.items() if last is not None}
                 if not _may_elect(cluster, gone):
                     raise ClusterError("; ".join(_describe_gone(gone)), FAILED)
                 try:
@@ -209,7 +213,7 @@ async def _await_first_command(client: Client) -> None:
             await trio.sleep(0.02)
 
 
-def status(folder: Path, links: bool = False) -> dict[str, Any]:
+def status(folder: Path, links: bool = False) -> StatusReport:
     """Return the status of the supervisor, and for each node its own status.
 
     A node's `status` is what it answered. If it did not answer, `status` is None and `error` says why; if it is not running, both
@@ -218,10 +222,10 @@ def status(folder: Path, links: bool = False) -> dict[str, Any]:
     contains statistics of the network links, such as the number of dropped bytes. `leader`: see `leader_in`.
     """
     cluster = layout.load(folder)
-    result = Control(cluster.folder).call("status", links=links)
+    state = Control(cluster.folder).ask(Supervisor.status, links=links)
     # The supervisor may still be stopping a node that was removed from the cluster, and from its folder.
     members = {place.id for place in cluster.nodes}
-    result["nodes"] = {name: node for name, node in result["nodes"].items() if name in members}
+    processes = {name: node for name, node in state["nodes"].items() if name in members}
     answers: dict[str, StatusFields | str] = {}
 
     async def ask(client: Client, name: str) -> None:
@@ -232,27 +236,31 @@ def status(folder: Path, links: bool = False) -> dict[str, Any]:
 
     async def ask_all() -> None:
         async with connected(cluster) as client, trio.open_nursery() as nursery:
-            for name, node in result["nodes"].items():
+            for name, node in processes.items():
                 if node["pid"] is not None:
                     nursery.start_soon(ask, client, name)
 
     blocking.run(ask_all)
     commit_indexes = [answer["commit_index"] for answer in answers.values() if isinstance(answer, dict)]
-    for name, node in result["nodes"].items():
-        answer = answers.get(name)
-        node["http"] = cluster.http_url(name)
-        node["status"] = answer if isinstance(answer, dict) else None
-        node["error"] = answer if isinstance(answer, str) else None
-        strategy = cluster.node(name).lies
-        node["lies"] = strategy or None
-        node["lies_told"] = read_lies(cluster.node_folder(name) / LIES_FILE) if strategy else None
-        node["lag"] = max(commit_indexes) - answer["applied_index"] if isinstance(answer, dict) else None
-    result["folder"] = str(cluster.folder)
+    nodes: dict[str, NodeReport] = {}
+    for name, node in processes.items():
+        answer, strategy = answers.get(name), cluster.node(name).lies
+        nodes[name] = {
+            **node,
+            "http": cluster.http_url(name),
+            "status": answer if isinstance(answer, dict) else None,
+            "error": answer if isinstance(answer, str) else None,
+            "lies": strategy or None,
+            "lies_told": read_lies(cluster.node_folder(name) / LIES_FILE) if strategy else None,
+            "lag": max(commit_indexes) - answer["applied_index"] if isinstance(answer, dict) else None,
+        }
+    common: ClusterState = state
+    result: StatusReport = {**common, "nodes": nodes, "folder": str(cluster.folder), "leader": None}
     result["leader"] = leader_in(result, cluster.protocol, cluster.stop)
     return result
 
 
-def leader_in(status: Mapping[str, Any], protocol: str, stop: int = 0) -> str | None:
+def leader_in(status: StatusReport, protocol: str, stop: int = 0) -> str | None:
     """Return the leader according to a result of `status`, or None. It is a node that has answered.
 
     A Raft leader that is cut off goes on calling itself the leader for a while. So it counts only if a quorum follows it and is
@@ -274,7 +282,7 @@ def leader_in(status: Mapping[str, Any], protocol: str, stop: int = 0) -> str | 
             continue
         followers = [one for one in reached_by(name) if (answers[one]["leader"], answers[one]["term"]) == (name, own["term"])]
         if protocol != RAFT or is_quorum(read_texts(own["members"]).quorums, followers):
-            return str(name)
+            return name
     return None
 
 

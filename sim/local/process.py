@@ -12,7 +12,7 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypedDict
 
 import trio
 
@@ -141,8 +141,23 @@ def tail(log: Path, start: int, lines: int) -> list[str]:
     return text.splitlines()[-lines:]
 
 
-def ended(exit_: dict[str, Any]) -> str:
-    """Describe how a node's process ended. `exit_`: its exit code, last log lines and so on, as in `Node.last_exit`."""
+class Ending(TypedDict):
+    """The exit code of a process, and the last lines of its log."""
+
+    code: int
+    tail: list[str]
+
+
+class Exit(Ending):
+    """How a node's process has ended. `sim.local.results.ProcessExit` explains the keys."""
+
+    at_us: int
+    expected: bool
+    all_gone: bool
+
+
+def ended(exit_: Ending) -> str:
+    """Describe how a node's process ended."""
     return f"ended with code {exit_['code']}: {_last_message(exit_['tail'])}"
 
 

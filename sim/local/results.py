@@ -9,14 +9,14 @@ import dataclasses
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Literal, Self
+from typing import Any, Self
 
 from consensus.raft.membership import read_texts
-from sim.local.process import ended
+from node.replica.status import StatusFields
+from sim.local.process import Exit, ended
+from sim.local.supervisor.answers import ClusterState, CutAnswer, Power, ProcessState
 from sim.local.supervisor.node_processes import Phase
 from sim.virtual.disk.unsynced_bytes import PowerLoss
-
-Power = Literal["lit", "dark"]
 
 
 class JsonResult:
@@ -103,6 +103,21 @@ class PowerCut(JsonResult):
     """Node -> what its disk has lost."""
     relay_bytes_dropped: int
 
+    @classmethod
+    def read(cls, answer: CutAnswer) -> Self:
+        """Convert the supervisor's answer."""
+        return cls(
+            domain=answer["domain"],
+            cut_at=answer["cut_at"],
+            dead_at=answer["dead_at"],
+            seed=answer["seed"],
+            pids=answer["pids"],
+            trap=answer["trap"],
+            held=answer["held"],
+            losses={node: PowerLoss(**loss) for node, loss in answer["losses"].items()},
+            relay_bytes_dropped=answer["relay_bytes_dropped"],
+        )
+
 
 @dataclass(frozen=True)
 class PowerRestored(JsonResult):
@@ -176,7 +191,7 @@ class ProcessExit(JsonResult):
     """Whether its children have ended, too."""
 
     @classmethod
-    def read(cls, values: Mapping[str, Any] | None) -> Self | None:
+    def read(cls, values: Exit | None) -> Self | None:
         """Convert the supervisor's description."""
         return None if values is None else cls(**values)
 
@@ -254,6 +269,25 @@ class MemberReplaced(MemberAdded):
 # Status
 
 
+class NodeReport(ProcessState):
+    """A `NodeStatus` as plain data."""
+
+    http: str
+    status: StatusFields | None
+    error: str | None
+    lies: str | None
+    lies_told: dict[str, int] | None
+    lag: int | None
+
+
+class StatusReport(ClusterState):
+    """A `ClusterStatus` as plain data."""
+
+    nodes: dict[str, NodeReport]
+    folder: str
+    leader: str | None
+
+
 @dataclass(frozen=True, kw_only=True)
 class ReplicaStatus(JsonResult):
     """What a node says about itself. `node.replica.status.StatusFields` explains the fields."""
@@ -307,6 +341,26 @@ class NodeStatus(JsonResult):
     lag: int | None
     """Number of committed entries that it has not applied."""
 
+    @classmethod
+    def read(cls, values: NodeReport) -> Self:
+        """Convert a node in the result of `sim.local.operate.status`."""
+        return cls(
+            domain=values["domain"],
+            power=values["power"],
+            phase=Phase(values["phase"]),
+            pid=values["pid"],
+            started_at=values["started_at"],
+            ready_at=values["ready_at"],
+            cuts=values["cuts"],
+            last_exit=ProcessExit.read(values["last_exit"]),
+            http=values["http"],
+            status=None if values["status"] is None else ReplicaStatus.read(values["status"]),
+            error=values["error"],
+            lies=values["lies"],
+            lies_told=values["lies_told"],
+            lag=values["lag"],
+        )
+
     @property
     def role(self) -> str | None:
         """Such as `leader` or `follower`. None without an answer."""
@@ -322,7 +376,7 @@ class NodeStatus(JsonResult):
             own = self.status
             return f"{own.role} in term {own.term}, committed {own.commit_index}, applied {own.applied_index}"
         if self.phase is Phase.EXITED and self.last_exit is not None:
-            return ended(self.last_exit.as_json())
+            return ended({"code": self.last_exit.code, "tail": self.last_exit.tail})
         if self.power == "dark":
             return "no power"
         if self.error:
@@ -368,22 +422,21 @@ class ClusterStatus(JsonResult):
     """On request: the counts of each link (`sim.local.network.relay.LinkCounts`)."""
 
     @classmethod
-    def read(cls, values: Mapping[str, Any]) -> Self:
+    def read(cls, values: StatusReport) -> Self:
         """Convert the result of `sim.local.operate.status`."""
 
-        def node(one: Mapping[str, Any]) -> NodeStatus:
-            own = None if one["status"] is None else ReplicaStatus.read(one["status"])
-            return NodeStatus(
-                **{**one, "phase": Phase(one["phase"]), "last_exit": ProcessExit.read(one["last_exit"]), "status": own}
-            )
-
-        converted = {
-            "domains": {name: DomainStatus(**one) for name, one in values["domains"].items()},
-            "nodes": {name: node(one) for name, one in values["nodes"].items()},
-            "faults": {name: LinkFault(one["kind"], [(a, b) for a, b in one["pairs"]]) for name, one in values["faults"].items()},
-            "folder": Path(values["folder"]),
-        }
-        return cls(**{**values, **converted})
+        return cls(
+            cluster=values["cluster"],
+            machine=values["machine"],
+            started_at=values["started_at"],
+            now=values["now"],
+            domains={name: DomainStatus(**one) for name, one in values["domains"].items()},
+            nodes={name: NodeStatus.read(one) for name, one in values["nodes"].items()},
+            faults={name: LinkFault(one["kind"], [(a, b) for a, b in one["pairs"]]) for name, one in values["faults"].items()},
+            folder=Path(values["folder"]),
+            leader=values["leader"],
+            links=values.get("links"),
+        )
 
     def as_json(self) -> dict[str, Any]:
         return {key: value for key, value in super().as_json().items() if key != "links" or value is not None}

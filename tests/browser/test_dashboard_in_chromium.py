@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from chromium_page import Page, chromium_page
-from invented_run import invent
+from invented_run import invent, invent_of_system
 from PIL import Image
 from real_node import wait_until
 
@@ -145,6 +145,22 @@ def test_a_finished_run_is_played_back_in_a_narrow_dark_window(tmp_path: Path) -
             page.wait_for(f"{LEADER} === 'n5'")  # the table is drawn one animation frame after the button
             assert page.evaluate("document.documentElement.scrollWidth - innerWidth") <= 0
             assert page.evaluate("document.querySelector('[data-power]').getAttribute('aria-disabled')") == "true"
+            check_loads(page, url)
+    finally:
+        stop(process)
+
+
+def test_a_run_of_another_program_shows_its_roles_and_no_empty_columns(tmp_path: Path) -> None:
+    process, url = start_dashboard(invent_of_system(tmp_path / "run"))
+    try:
+        with chromium_page(tmp_path / "profile") as page:
+            page.open(url)
+            assert page.wait_for(LEADER) == "n1"
+            page.evaluate("slider.value = 5.5; slider.dispatchEvent(new Event('input'))")
+            page.wait_for(f"{LEADER} === 'n2' && {NO_POWER} === 1")
+            shown = "[...document.querySelectorAll('thead th')].filter((one) => one.offsetWidth).map((one) => one.textContent)"
+            assert page.evaluate(shown) == ["node", "role"]
+            assert page.evaluate("document.querySelector('.lane-fresh').getAttribute('d')")
             check_loads(page, url)
     finally:
         stop(process)

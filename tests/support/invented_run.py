@@ -214,3 +214,29 @@ def judge(folder: Path, run: InventedRun, operations: list[Operation], fault: st
         required=Requirements(min_cuts=9 if fault == "void" else 3),
     )
     write_verdict({**verdict, "links": "relay", "protocol": "raft", "workload": "ranking"}, folder)
+
+
+def invent_of_system(folder: Path) -> Path:
+    """Write the samples and the history of a drill of another program. n1 is cut off and replaced by n2, and later killed."""
+    second = 1_000_000
+    roles = {
+        "n1": ["leader"] * 4 + ["follower", None, "follower"],
+        "n2": ["follower"] * 3 + ["leader"] * 4,
+        "n3": ["follower"] * 5 + [None, "follower"],
+    }
+    rows: list[dict[str, object]] = [
+        {"t": 2 * second, "event": "partition", "label": "fault 1", "pairs": [["n1", "n2"], ["n1", "n3"]]},
+        {"t": 4 * second, "event": "heal", "label": "fault 1"},
+        {"t": 5 * second, "event": "kill", "node": "n1"},
+        {"t": 5 * second, "event": "cut", "domain": "C"},
+        {"t": 6 * second, "event": "start", "node": "n1"},
+        {"t": 6 * second, "event": "restore", "domain": "C"},
+    ]
+    for at in range(1, 7 * second, second // 4):
+        for node, domain in zip(roles, "ABC", strict=True):
+            rows.append({"t": at, "node": node, "domain": domain, "power": "lit", "role": roles[node][at // second]})
+    writes = [{"op": "write", "outcome": "ok", "invoke": at, "return": at + 2000} for at in range(0, 7 * second, second // 8)]
+    folder.mkdir()
+    for name, lines in (("metrics.jsonl", rows), ("history.jsonl", writes)):
+        (folder / name).write_text("".join(json.dumps(line) + "\n" for line in lines))
+    return folder

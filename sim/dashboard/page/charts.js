@@ -92,10 +92,14 @@ export class LineChart extends Chart {
 // A lane for each node. Bars differ in height and pattern, not only in colour: [offset, height] within the lane.
 const BARS = { leader: [1, 13], fresh: [5, 5], stale: [3, 9], election: [4, 7], off: [1, 13], silent: [5, 5] };
 
+// Whether a node has told its role. Of another program, nothing else is known, not even a term.
+export const answers = (node) => node.term !== undefined || ["leader", "follower", "serving"].includes(node.state);
+
 function barOf(node) {
   if (node.state === "leader") return "leader";
   if (node.state === "no power") return "off";
-  if (!node.tier) return "silent";
+  if (!answers(node)) return "silent";
+  if (!node.tier) return "fresh"; // another program has no tiers
   if (node.state.endsWith("candidate")) return "election";
   return node.tier === "fresh" ? "fresh" : "stale";
 }

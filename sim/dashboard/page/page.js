@@ -1,5 +1,5 @@
 // Asks the dashboard for new frames, shows the latest one (or, of a finished run, the one at the slider), and sends what is switched.
-import { LaneChart, LineChart, duration, element } from "./charts.js";
+import { LaneChart, LineChart, answers, duration, element } from "./charts.js";
 
 const WINDOW_US = 120e6, SHORTEST_US = 20e6, MOST_EVENTS = 200, POLL_MS = 300, RETRY_MS = 1000;
 const byId = (id) => document.getElementById(id);
@@ -109,6 +109,8 @@ function build() {
     age: new LineChart(byId("age"), nodes.map((node) => `s${domains.indexOf(node.domain) % 6}`), nodes.map((node) => ["none", "6 3", "2 3"][place(node) % 3]), true),
   };
   if (state.info.machine === "kv") for (const text of document.querySelectorAll("[data-kv]")) text.textContent = text.dataset.kv;
+  document.body.classList.toggle("roles-only", Boolean(state.info.roles_only));
+  if (state.info.roles_only) for (const text of document.querySelectorAll("[data-roles-only]")) text.textContent = text.dataset.rolesOnly;
 }
 
 function buildTable(nodes, domains) {
@@ -206,8 +208,8 @@ function showNodes(frame) {
     network.setAttribute("aria-label", `network of domain ${domain}`);
   }
   for (const [id, { row, cells }] of Object.entries(rows.nodes)) {
-    const node = frame.nodes[id], up = node.term !== undefined;
-    const texts = up
+    const node = frame.nodes[id], up = answers(node);
+    const texts = node.term !== undefined
       ? [node.state, node.term, node.lag.toLocaleString("en"), node.tier, node.age_ms === null ? "" : duration(node.age_ms), size(node.disk_free)]
       : [node.state, "", "", "", "", ""];
     [id, ...texts].forEach((text, place) => write(cells[place], String(text)));
@@ -274,9 +276,9 @@ function showEvents() {
 
 // ------------------------------------------------------------------------------------------------ playback
 
-// Returns when the first leader was elected, in seconds.
+// Returns when the first leader was elected, in seconds. A program without leaders begins when a node serves.
 function firstLeader() {
-  const frame = state.frames.find((one) => Object.values(one.nodes).some((node) => node.state === "leader"));
+  const frame = state.frames.find((one) => Object.values(one.nodes).some((node) => ["leader", "serving"].includes(node.state)));
   return ((frame ?? state.frames[0]).t - state.info.begin_us) / 1e6;
 }
 

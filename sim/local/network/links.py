@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 import trio
 
@@ -118,7 +118,7 @@ class Links(Protocol):
     def tolls(self, label: str) -> dict[Pair, Toll]:
         """Return the effects of a fault so far, even if it has ended."""
 
-    def describe(self) -> list[dict[str, Any]]:
+    def describe(self) -> list[dict[str, str | int]]:
         """Return the counts so far as plain data: for each link (relay), or for each active fault (namespaces)."""
 
     def prefix(self, node: str) -> Sequence[str]:

@@ -22,7 +22,7 @@ import shutil
 import subprocess
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -334,7 +334,7 @@ class NamespaceLinks:
                 result.setdefault(pair, Toll()).add(toll)
         return result
 
-    def describe(self) -> list[dict[str, Any]]:
+    def describe(self) -> list[dict[str, str | int]]:
         """Return the active labels and what they have dropped, as plain data."""
         return [{"label": label, **total(self.tolls(label)).as_json()} for label in self._chains]
 

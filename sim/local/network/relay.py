@@ -43,7 +43,7 @@ from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from random import Random
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -716,7 +716,7 @@ class Relay:
                 if sock is not None:
                     close(sock, abort=False)
 
-    def describe(self) -> list[dict[str, Any]]:
+    def describe(self) -> list[dict[str, str | int]]:
         """Return the counts of every link as plain data."""
         return [
             {

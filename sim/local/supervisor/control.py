@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import inspect
 import json
 import os
 import signal
 import socket
 import subprocess
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Concatenate, Final, ParamSpec, TypeVar, cast
 
 import trio
 
@@ -21,6 +22,7 @@ from node.io.config import plugins
 from node.io.schema import shown
 from sim.installation import module_command
 from sim.local.process import is_alive, wait_gone
+from sim.local.supervisor.answers import DownAnswer
 from sim.local.supervisor.daemon import (
     LOG_FILE,
     SOCKET_FILE,
@@ -39,6 +41,11 @@ CALL_SECONDS: Final = 60.0
 """Timeout of an operation. If the operation itself waits, for example until nodes serve, callers add its longest wait."""
 ENDING_SECONDS: Final = 2.0
 """How long to wait for the reason of a supervisor that seems to be ending."""
+
+Arguments = ParamSpec("Arguments")
+Answer = TypeVar("Answer")
+Operation = Callable[Concatenate[Any, Arguments], Awaitable[Answer]]
+"""A method of `Supervisor` or `LinkFaults`, taken from the class."""
 
 _children: dict[int, subprocess.Popen[bytes]] = {}
 """Supervisors that this process started. They must be reaped when they end."""
@@ -126,8 +133,8 @@ def parse_command(text: str) -> list[str]:
 
 
 class Control:
-    """Client of a cluster's control socket. `call` executes an operation of `sim.local.supervisor.supervisor.Supervisor`, given
-    its name."""
+    """Client of a cluster's control socket. `ask` executes a method of `Supervisor` or `LinkFaults` in the supervisor's process,
+    as in `ask(Supervisor.kill, "n1")`. `call` does the same by name, without types."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -204,6 +211,16 @@ class Control:
         found = self._state().get("namespaces")
         return None if found is None else str(found)
 
+    def ask(self, method: Operation[Arguments, Answer], /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Answer:
+        """Execute an operation and return its answer. Raises ClusterError like `call`. The timeout allows for the operation's own
+        argument `wait`."""
+        named = _named(method, args, kwargs)
+        return cast(Answer, self.call(method.__name__, CALL_SECONDS + named.get("wait", 0), **named))
+
+    async def aask(self, method: Operation[Arguments, Answer], /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Answer:
+        """Like `ask`, for trio and without a timeout."""
+        return cast(Answer, await self.acall(method.__name__, **_named(method, args, kwargs)))
+
     def call(self, op: str, timeout: float = CALL_SECONDS, **args: Any) -> dict[str, Any]:
         """Execute an operation and wait for its result. Raises ClusterError if the operation fails or the supervisor does not
         answer."""
@@ -257,11 +274,11 @@ class Control:
                 yield receive
                 nursery.cancel_scope.cancel()
 
-    def down(self) -> dict[str, Any]:
+    def down(self) -> DownAnswer:
         """Stop the cluster and check that no process is left. Raises ClusterError if there is one."""
         state = self._state()
         pid = int(state["pid"])
-        result = self.call("down", DOWN_SECONDS)
+        result = cast(DownAnswer, self.call("down", DOWN_SECONDS))
         self._await_end(pid)
         left = [node for node in result["pids"] if is_alive(node)]
         if left:
@@ -294,6 +311,13 @@ class _Lines:
         line = bytes(self._buffer[: end + 1])
         del self._buffer[: end + 1]
         return line
+
+
+def _named(method: Callable[..., object], args: Sequence[object], kwargs: Mapping[str, object]) -> dict[str, Any]:
+    """Return the arguments of a call of this method by their names, as a request has them."""
+    named = inspect.signature(method).bind(None, *args, **kwargs).arguments
+    del named["self"]
+    return named
 
 
 def _request(op: str, args: dict[str, Any]) -> bytes:

@@ -149,13 +149,11 @@ class RealDisks:
         """Return whether the node is now waiting between a write and its fsync."""
         return power_loss.trap_state(marks_folder) == "holding"
 
-    def cut_power(self, data: Path, marks_folder: Path, rng: random.Random, sure: bool) -> dict[str, Any]:
+    def cut_power(self, data: Path, marks_folder: Path, rng: random.Random, sure: bool) -> power_loss.LossCounts:
         """Drop or corrupt what is not durable in the folder `data`. With `sure`, some of it is certainly lost. Returns counts of
         what was lost."""
         fates = power_loss.LOST if sure else power_loss.FATES
-        counted = plain(power_loss.cut_power(data, marks_folder, rng, fates))
-        assert isinstance(counted, dict)
-        return counted
+        return power_loss.counts_of(power_loss.cut_power(data, marks_folder, rng, fates))
 
 
 @contextlib.contextmanager
@@ -234,7 +232,7 @@ class ControlServer:
             "restore", "battery", "reload", "silence", "unsilence", "down",
         )  # fmt: skip
         of_links = ("partition", "delay", "rate", "heal", "faults")
-        self._operations: dict[str, Callable[..., Awaitable[dict[str, Any]]]] = {
+        self._operations: dict[str, Callable[..., Awaitable[object]]] = {
             **{name: getattr(supervisor, name) for name in names},
             **{name: getattr(supervisor.faults, name) for name in of_links},
         }

@@ -11,14 +11,14 @@ import signal
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Any, Final
+from typing import Final
 
 import trio
 
 from node.admin.errors import FAILED, ClusterError
 from sim.local.folder.layout import Cluster, Place
 from sim.local.network.links import Links
-from sim.local.process import NodeProcess, now_us
+from sim.local.process import Exit, NodeProcess, now_us
 
 
 class Phase(StrEnum):
@@ -76,7 +76,7 @@ class Node:
     process: NodeProcess | None = None
     ready_at: int | None = None
     """When the process began to serve (`now_us`). None while it does not serve."""
-    last_exit: dict[str, Any] | None = None
+    last_exit: Exit | None = None
     """How the last process ended: exit code, time, last lines of its log and so on. None if none has ended yet."""
     expected: bool = False
     """Whether the supervisor has ended the process on purpose, or is doing so."""

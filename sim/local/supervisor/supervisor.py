@@ -30,8 +30,32 @@ from node.admin.folder import BATTERY
 from sim.local.folder.layout import Cluster, load
 from sim.local.network.links import Links, LinksError, Pair, total
 from sim.local.network.relay import Relay
-from sim.local.power_loss import Disks, damage_journal, erase_disk
+from sim.local.power_loss import Disks, LossCounts, damage_journal, erase_disk
 from sim.local.process import ended, is_stopped, now_us
+from sim.local.supervisor.answers import (
+    BatteryAnswer,
+    CutAnswer,
+    DamageAnswer,
+    DownAnswer,
+    EraseAnswer,
+    HangAnswer,
+    HealAnswer,
+    KillAnswer,
+    LinkFaultAnswer,
+    LinkFaultCounts,
+    LinkFaultState,
+    PauseAnswer,
+    ProcessState,
+    ReloadAnswer,
+    RestoreAnswer,
+    ResumeAnswer,
+    SilenceAnswer,
+    StartAnswer,
+    StatusAnswer,
+    StopAnswer,
+    UnhangAnswer,
+    UnsilenceAnswer,
+)
 from sim.local.supervisor.node_processes import Command, Node, NodeProcesses, Phase
 from sim.scenario.scenario import ALL
 
@@ -82,16 +106,16 @@ class LinkFaults:
         """`emit` is called with every event; see `EventLog`."""
         self._links = links
         self._emit = emit
-        self.active: dict[str, dict[str, Any]] = {}
+        self.active: dict[str, LinkFaultState] = {}
         """Label -> `kind` and `pairs` of each active fault."""
 
-    async def partition(self, label: str, pairs: Sequence[Sequence[str]]) -> dict[str, Any]:
+    async def partition(self, label: str, pairs: Sequence[Sequence[str]]) -> LinkFaultAnswer:
         """Block the directions (sender, receiver) until `heal`."""
         return self._begin("partition", label, pairs, lambda: self._links.block(label, _pairs(pairs)))
 
     async def delay(
         self, label: str, pairs: Sequence[Sequence[str]], delay_us: int, jitter_us: int = 0, seed: int = 0
-    ) -> dict[str, Any]:
+    ) -> LinkFaultAnswer:
         """Delay everything sent in these directions until `heal`."""
 
         def begin() -> int:
@@ -99,11 +123,11 @@ class LinkFaults:
 
         return self._begin("delay", label, pairs, begin)
 
-    async def rate(self, label: str, pairs: Sequence[Sequence[str]], bytes_per_s: int) -> dict[str, Any]:
+    async def rate(self, label: str, pairs: Sequence[Sequence[str]], bytes_per_s: int) -> LinkFaultAnswer:
         """Limit the rate of each of these directions until `heal`."""
         return self._begin("rate", label, pairs, lambda: self._links.limit(label, _pairs(pairs), bytes_per_s))
 
-    async def heal(self, label: str) -> dict[str, Any]:
+    async def heal(self, label: str) -> HealAnswer:
         """End a fault and return its effects."""
         if label not in self.active:
             raise ClusterError(f"no fault {label!r} is active; active faults: {', '.join(self.active) or 'none'}")
@@ -112,16 +136,16 @@ class LinkFaults:
             at = self._links.lift(label)
         except LinksError as error:
             raise ClusterError(str(error), FAILED) from None
-        result = {"label": label, "kind": kind, "healed_at": at, **self._counts(label)}
+        result: HealAnswer = {"label": label, "kind": kind, "healed_at": at, **self._counts(label)}
         self._emit("heal", at, **result)
         return result
 
-    async def faults(self, labels: Sequence[str]) -> dict[str, Any]:
+    async def faults(self, labels: Sequence[str]) -> dict[str, LinkFaultCounts]:
         """Return the effects of active or ended faults. They can still grow after the end of a fault, because the connections
         that it broke go on losing bytes."""
         return {label: self._counts(label) for label in labels}
 
-    def _begin(self, kind: str, label: str, pairs: Sequence[Sequence[str]], begin: Callable[[], int]) -> dict[str, Any]:
+    def _begin(self, kind: str, label: str, pairs: Sequence[Sequence[str]], begin: Callable[[], int]) -> LinkFaultAnswer:
         if label in self.active:
             raise ClusterError(f"fault {label!r} is already active; `heal` it first")
         if not pairs:
@@ -134,7 +158,7 @@ class LinkFaults:
         self._emit(kind, at, label=label, pairs=self.active[label]["pairs"])
         return {"label": label, "laid_at": at}
 
-    def _counts(self, label: str) -> dict[str, Any]:
+    def _counts(self, label: str) -> LinkFaultCounts:
         tolls = self._links.tolls(label)
         return {
             "counts": total(tolls).as_json(),
@@ -209,7 +233,7 @@ class Supervisor:
                 self._nodes_of(domain)  # `reload` may have removed it meanwhile
             yield
 
-    async def start(self, node: str, wait: float = 0.0) -> dict[str, Any]:
+    async def start(self, node: str, wait: float = 0.0) -> StartAnswer:
         """Start a stopped node, and wait up to `wait` seconds until it serves. Raises ClusterError if it ends instead."""
         async with self._locks[self._node(node).place.domain]:
             self._refuse_if_stopping()
@@ -224,20 +248,20 @@ class Supervisor:
             raise ClusterError(f"node {node} {ended(state.last_exit)}", FAILED)
         return {"node": node, "pid": process.pid, "started_at": process.started_at, "ready_at": state.ready_at}
 
-    async def stop(self, node: str) -> dict[str, Any]:
+    async def stop(self, node: str) -> StopAnswer:
         """Stop a node with SIGTERM, or with SIGKILL if it does not stop in time."""
         state = self._node(node)
         async with self._locks[state.place.domain]:
             killed = await self._processes.stop([state])
             return {"node": node, "killed": bool(killed), "exit": state.last_exit}
 
-    async def upgrade(self, node: str) -> dict[str, Any]:
+    async def upgrade(self, node: str) -> StartAnswer:
         """Stop a node with SIGTERM, and start it with the newest program."""
         await self.stop(node)
         self._processes.upgraded.add(node)
         return await self.start(node)
 
-    async def kill(self, node: str) -> dict[str, Any]:
+    async def kill(self, node: str) -> KillAnswer:
         """Kill a node's process with SIGKILL. This is a crash, not a power cut: the kernel closes its connections and keeps
         its writes."""
         state = self._node(node)
@@ -246,7 +270,7 @@ class Supervisor:
             await self._processes.kill([state])
             return {"node": node, "pid": pid, "killed_at": at}
 
-    async def pause(self, node: str, quiet: bool = False) -> dict[str, Any]:
+    async def pause(self, node: str, quiet: bool = False) -> PauseAnswer:
         """Stop a node's process with SIGSTOP. Its connections stay open but silent, and its clock continues. `quiet`: emit
         no event."""
         state = self._node(node)
@@ -264,7 +288,7 @@ class Supervisor:
                 self._emit("pause", at, node=node, domain=state.place.domain)
             return {"node": node, "pid": process.pid, "paused_at": at}
 
-    async def resume(self, node: str, quiet: bool = False) -> dict[str, Any]:
+    async def resume(self, node: str, quiet: bool = False) -> ResumeAnswer:
         """Continue a paused node. `quiet`: emit no event."""
         state = self._node(node)
         async with self._locks[state.place.domain]:
@@ -279,23 +303,23 @@ class Supervisor:
 
     # Disks
 
-    async def hang(self, node: str) -> dict[str, Any]:
+    async def hang(self, node: str) -> HangAnswer:
         """Let a node's disk hang: nothing that it writes becomes durable until `unhang`."""
-        return self._set_hanging(node, True, "hung_at")
+        return {"node": node, "hung_at": self._set_hanging(node, True)}
 
-    async def unhang(self, node: str) -> dict[str, Any]:
+    async def unhang(self, node: str) -> UnhangAnswer:
         """End `hang`."""
-        return self._set_hanging(node, False, "released_at")
+        return {"node": node, "released_at": self._set_hanging(node, False)}
 
-    def _set_hanging(self, node: str, on: bool, time_key: str) -> dict[str, Any]:
+    def _set_hanging(self, node: str, on: bool) -> int:
         state = self._node(node)
         state.running()
         self._disks.hang(self._durability_record(state), on)
         at = now_us()
         self._emit("hang" if on else "unhang", at, node=node, domain=state.place.domain)
-        return {"node": node, time_key: at}
+        return at
 
-    async def damage(self, node: str, seed: int) -> dict[str, Any]:
+    async def damage(self, node: str, seed: int) -> DamageAnswer:
         """Change a bit in the journal of a stopped node. `seed` decides which one."""
         data = self._stopped(node)
         try:
@@ -305,7 +329,7 @@ class Supervisor:
         self._emit("damage", node=node, file=name, offset=offset)
         return {"node": node, "file": name, "offset": offset}
 
-    async def erase(self, node: str, seed: int = 0) -> dict[str, Any]:
+    async def erase(self, node: str, seed: int = 0) -> EraseAnswer:
         """Delete all files in the data folder of a stopped node, which can then never start again. `seed` is ignored."""
         erase_disk(self._stopped(node), self._durability_record(self._node(node)))
         self._emit("erase", node=node)
@@ -324,7 +348,7 @@ class Supervisor:
 
     # Power
 
-    async def cut(self, domain: str, trap: bool = False, seed: int | None = None) -> dict[str, Any]:
+    async def cut(self, domain: str, trap: bool = False, seed: int | None = None) -> CutAnswer:
         """Cut the power of one domain, or, with `ALL`, of all domains at once. `trap`: see the module docstring. `seed` decides
         what happens to unsynced bytes; None: a random seed. Returns the losses and other counts."""
         async with self._locked(domain):
@@ -356,7 +380,7 @@ class Supervisor:
                     _require_no_process(node)
                 # The first node that was in the trap certainly loses its unsynced bytes. For the others it is random.
                 losses[node.place.id] = await self._lose_power(node, seed, sure=node.place.id in held[:1])
-            result: dict[str, Any] = {
+            result: CutAnswer = {
                 "domain": domain,
                 "cut_at": self._dark[domains[0]],
                 "dead_at": dead_at,
@@ -384,12 +408,12 @@ class Supervisor:
     def _durability_record(self, node: Node) -> Path:
         return self.cluster.node_folder(node.place.id) / "platter"
 
-    async def _lose_power(self, node: Node, seed: int, sure: bool) -> dict[str, Any]:
+    async def _lose_power(self, node: Node, seed: int, sure: bool) -> LossCounts:
         data = self.cluster.node_folder(node.place.id) / "data"
         rng = random.Random(f"{seed}/{node.place.id}/{node.cuts}")
         return await trio.to_thread.run_sync(self._disks.cut_power, data, self._durability_record(node), rng, sure)
 
-    async def restore(self, domain: str, wait: float = 0.0) -> dict[str, Any]:
+    async def restore(self, domain: str, wait: float = 0.0) -> RestoreAnswer:
         """Restore the power of one domain, or, with `ALL`, of all domains without power, and start their nodes.
         With `wait`, waits up to that many seconds until each node serves or has ended. In the result, `ended` says how
         nodes ended, and `dark_us` is the longest time without power."""
@@ -426,7 +450,7 @@ class Supervisor:
             },
         }
 
-    async def reload(self, wait: float = 0.0) -> dict[str, Any]:
+    async def reload(self, wait: float = 0.0) -> ReloadAnswer:
         """Read the cluster's folder again. Start the nodes that are new there, and stop those that are gone. The links must be a
         `Relay`. With `wait`, waits up to that many seconds until the new nodes serve. If some have ended instead, `ended` in the
         result says how. Raises ClusterError if the domain of a new node has no power or no network; nothing has changed then."""
@@ -452,9 +476,10 @@ class Supervisor:
             for node in new:
                 self._processes.start(node)
         await self._processes.settled(new, wait)
-        names: dict[str, Any] = {"added": [node.place.id for node in new], "removed": [node.place.id for node in gone]}
-        self._emit("members", **names)
-        return names | {"ended": {node.place.id: ended(node.last_exit) for node in new if node.last_exit is not None}}
+        added, removed = [node.place.id for node in new], [node.place.id for node in gone]
+        self._emit("members", added=added, removed=removed)
+        failed = {node.place.id: ended(node.last_exit) for node in new if node.last_exit is not None}
+        return {"added": added, "removed": removed, "ended": failed}
 
     def _refuse_if_unreachable(self, domain: str) -> None:
         if domain in self._dark:
@@ -462,7 +487,7 @@ class Supervisor:
         if domain in self.cluster.domains and self._partitioned(domain):
             raise ClusterError(f"domain {domain} has no network; `unsilence {domain}` first, or give another --domain")
 
-    async def battery(self, domain: str, on: bool) -> dict[str, Any]:
+    async def battery(self, domain: str, on: bool) -> BatteryAnswer:
         """Tell the nodes of a domain, or of all with `ALL`, whether they run on battery."""
         nodes = list(self.nodes.values()) if domain == ALL else self._nodes_of(domain)
         for node in nodes:
@@ -475,7 +500,7 @@ class Supervisor:
         self._emit("battery", at, domain=domain, on=on)
         return {"at": at}
 
-    async def silence(self, domain: str) -> dict[str, Any]:
+    async def silence(self, domain: str) -> SilenceAnswer:
         """Cut a domain's network: its nodes can reach neither other domains, nor clients, nor each other. They keep their
         power."""
         async with self._locked(domain):
@@ -485,7 +510,7 @@ class Supervisor:
             self._emit("silence", at, domain=domain)
             return {"domain": domain, "silenced_at": at}
 
-    async def unsilence(self, domain: str) -> dict[str, Any]:
+    async def unsilence(self, domain: str) -> UnsilenceAnswer:
         """Undo `silence`. Old connections stay dead."""
         async with self._locked(domain):
             if not self._partitioned(domain):
@@ -500,9 +525,9 @@ class Supervisor:
 
     # The whole cluster
 
-    async def status(self, links: bool = False) -> dict[str, Any]:
+    async def status(self, links: bool = False) -> StatusAnswer:
         """Return the state of all domains and nodes. With `links`, the result also contains the counts of the links."""
-        result: dict[str, Any] = {
+        result: StatusAnswer = {
             "cluster": self.cluster.cluster,
             "machine": self.cluster.machine,
             "started_at": self._started_at,
@@ -523,7 +548,7 @@ class Supervisor:
             result["links"] = self.links.describe()
         return result
 
-    def _describe(self, node: Node) -> dict[str, Any]:
+    def _describe(self, node: Node) -> ProcessState:
         process = node.process
         return {
             "domain": node.place.domain,
@@ -536,7 +561,7 @@ class Supervisor:
             "last_exit": node.last_exit,
         }
 
-    async def down(self) -> dict[str, Any]:
+    async def down(self) -> DownAnswer:
         """Stop all nodes for good. Nodes that do not stop in time are killed. Afterwards, the caller ends the supervisor."""
         self._refuse_if_stopping()
         self.stopping.set()

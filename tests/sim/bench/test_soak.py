@@ -56,11 +56,11 @@ def test_a_cluster_that_does_not_work_fails_although_nothing_grows(tmp_path: Pat
 async def test_one_domain_never_loses_power(autojump_clock: trio.testing.MockClock) -> None:
     calls = []
 
-    async def note(op: str, domain: str, **_: Any) -> None:
-        calls.append(f"{op} {domain}")
+    async def note(op: Callable[..., object], domain: str, **_: Any) -> None:
+        calls.append(f"{op.__name__} {domain}")
 
     result = soak.Soak(seconds=100.0)
-    await soak._cut(SimpleNamespace(acall=note), "ABC", 20.0, 100.0, result)  # type: ignore[arg-type]
+    await soak._cut(SimpleNamespace(aask=note), "ABC", 20.0, 100.0, result)  # type: ignore[arg-type]
     assert calls == ["cut B", "restore B", "cut C", "restore C", "silence A", "unsilence A", "cut B", "restore B"]
     assert (result.power_cuts, result.network_cuts) == (3, 1)
 
@@ -86,7 +86,7 @@ async def test_after_the_load_all_nodes_must_reach_the_same_log(
 
 
 async def test_the_client_forgets_the_latencies_of_a_long_test(autojump_clock: trio.testing.MockClock) -> None:
-    async def status(op: str) -> dict[str, Any]:
+    async def status(op: Callable[..., object]) -> dict[str, Any]:
         recorder.latencies.extend([0.1] * 1000)
         return {"nodes": {}}
 
@@ -94,7 +94,7 @@ async def test_the_client_forgets_the_latencies_of_a_long_test(autojump_clock: t
     with trio.move_on_after(100):
         await soak._sample(
             SimpleNamespace(data_folders=dict),  # type: ignore[arg-type]
-            SimpleNamespace(acall=status),  # type: ignore[arg-type]
+            SimpleNamespace(aask=status),  # type: ignore[arg-type]
             recorder,
             soak.Soak(seconds=3600.0),
             lambda _: None,
@@ -105,12 +105,12 @@ async def test_the_client_forgets_the_latencies_of_a_long_test(autojump_clock: t
 async def test_a_long_test_takes_fewer_samples_and_notices_at_once_that_a_node_has_crashed(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    async def status(op: str) -> dict[str, Any]:
+    async def status(op: Callable[..., object]) -> dict[str, Any]:
         phase = "running" if trio.current_time() < 995 else "exited"
         return {"nodes": {"n2": {"pid": None, "phase": phase, "last_exit": {"code": 1, "tail": ["out of memory"]}}}}
 
     result = soak.Soak(seconds=100.0 * soak.MAX_SAMPLES)
-    cluster: Any = SimpleNamespace(data_folders=dict, acall=status)
+    cluster: Any = SimpleNamespace(data_folders=dict, aask=status)
     with pytest.raises(BenchError, match=r"(?s)after 995 s, node n2 .*out of memory"):
         await soak._sample(cluster, cluster, LoadRecorder(Load(1), 0.0, 0.0, 1.0), result, lambda _: None)
     assert len(result.samples) == 10

@@ -19,10 +19,11 @@ from sim.dashboard.live import PATHS, LiveCluster, RequestCounts, totals, watch_
 from sim.local.folder import layout
 from sim.local.folder.layout import marked
 from sim.local.folder.ports import HOST
+from sim.local.supervisor.control import Control
 from sim.local.supervisor.daemon import EVENTS_FILE
 
 
-class FakeSupervisor:
+class FakeSupervisor(Control):
     """Takes the place of `sim.local.supervisor.control.Control` and records the calls."""
 
     def __init__(self, folder: Path) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from invented_run import InventedRun, invent
+from invented_run import InventedRun, invent, invent_of_system
 
 from node.admin.errors import ClusterError
 from sim.dashboard import recording
@@ -43,6 +43,7 @@ def test_a_run_is_played_back_with_its_cuts_leaders_and_requests(run: Path) -> N
     written = sum(operation["op"] == "write" for operation in lines(run / "history.jsonl"))
     assert sum(frame["writes"]["per_s"] for frame in frames) / 4 == pytest.approx(written, rel=0.02)
     assert feed.info["title"] == "quick, seed 3: passed"
+    assert not feed.info["roles_only"]
 
 
 def test_a_long_run_has_a_limited_number_of_frames(run: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -85,3 +86,38 @@ def test_a_run_that_cannot_be_played_back_is_refused_with_the_reason(tmp_path: P
         (tmp_path / "metrics.jsonl").write_text(text)
     with pytest.raises(ClusterError, match=words):
         play_back(tmp_path)
+
+
+def test_a_run_of_another_program_is_played_back_with_roles_power_links_and_writes(tmp_path: Path) -> None:
+    feed = play_back(invent_of_system(tmp_path / "run"))
+    frames = {frame["t"] / 1e6: frame for frame in feed.latest(100)}
+
+    def states(second: float) -> list[str]:
+        return [node["state"] for node in frames[second]["nodes"].values()]
+
+    assert states(1.5) == ["leader", "follower", "follower"]
+    assert frames[1.5]["blocked"] == []
+    assert frames[1.5]["writes"] == {"per_s": 8.0, "ms": 2.0}
+    assert states(3.5) == ["leader", "leader", "follower"]
+    assert frames[3.5]["blocked"] == [("n1", "n2"), ("n1", "n3")]
+    assert states(5.5) == ["no answer", "leader", "no power"]
+    assert states(6.5) == ["follower", "leader", "follower"]
+    assert [event["text"] for event in feed.events()] == [
+        "n1 leads",
+        "cut: n1→n2, n1→n3",
+        "n2 leads",  # once, although n1 goes on claiming the role
+        "ended: fault 1",
+        "n1 is killed",
+        "domain C lost its power",
+        "n1 is started",
+        "domain C has power again",
+    ]
+    assert feed.info["roles_only"]
+
+
+def test_a_failed_check_shows_in_the_title_even_if_the_run_is_void(tmp_path: Path) -> None:
+    path = invent(tmp_path / "run", 12) / "verdict.json"
+    verdict = json.loads(path.read_text()) | {"passed": False, "void": True, "system": {"name": "etcd"}}
+    verdict["checks"][0]["passed"] = False
+    path.write_text(json.dumps(verdict))
+    assert play_back(path.parent).info["title"] == "quick of etcd, seed 3: failed"
