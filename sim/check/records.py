@@ -238,9 +238,9 @@ class RunRecord(LoadRecord, StateRecord, EarlyEndRecord, _WorldKeys):
     cuts: list[CutRecord]
     faults: list[FaultRecord]
     nodes: dict[str, NodeRecord]
-    unsteady: str
+    unsteady: NotRequired[str]
     """Why [steady] ended the run before its first fault; empty if it did not."""
-    stopped: str
+    stopped: NotRequired[str]
     """Why [stop] ended the run; empty if it did not."""
     settings: NotRequired[Mapping[str, object]]
     """The fields of the scenario."""

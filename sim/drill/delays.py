@@ -250,7 +250,7 @@ class _Run:
         """Return the times at which the run missed something that it needs, and that a busy machine can prevent."""
         facts, required = self._facts, self._required
         missed = {}
-        if facts["unsteady"]:
+        if facts.get("unsteady", ""):
             missed["before the first fault"] = (facts["load_begin_us"], self._end_us)
         for fault in facts["faults"]:
             if not fault["bit"]:

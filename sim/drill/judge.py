@@ -351,7 +351,7 @@ def check_record(run: RecordedRun, scenario: Scenario) -> list[Check]:
     if "oracles" in facts:  # real clusters have none
         checks.append(_check_oracles(**facts["oracles"]))
     if scenario.stop.in_time:
-        checks.append(check_not_stopped(facts["stopped"], scenario.stop))
+        checks.append(check_not_stopped(facts.get("stopped", ""), scenario.stop))
     if scenario.faults:
         checks += check_progress(run, required)
         checks += check_under_attack(run.operations, facts["faults"], required.max_times_slower)
@@ -445,7 +445,7 @@ def _key(key: object) -> str:
 
 def reasons_for_void(run: RecordedRun, scenario: Scenario) -> list[str]:
     """Returns why the run proves nothing; an empty list if it proves something."""
-    unsteady = run.facts["unsteady"]
+    unsteady = run.facts.get("unsteady", "")
     return [
         *([f"the load was not served well enough before the first fault: {unsteady}"] if unsteady else []),
         *faults_without_effect(run.facts["faults"], len(scenario.faults)),

@@ -154,7 +154,7 @@ def _check_course(run: RecordedRun, scenario: Scenario, agreement: Agreement, vo
     events = len(run.cuts) + len(run.facts["faults"]) + 1
     yield Check("no_surprise", not surprises, "; ".join(surprises) or "no node process ended unexpectedly", events)
     if scenario.stop.in_time:
-        yield own.check_not_stopped(run.facts["stopped"], scenario.stop)
+        yield own.check_not_stopped(run.facts.get("stopped", ""), scenario.stop)
 
 
 def _check_times(run: RecordedRun, scenario: Scenario, outages: Check) -> Iterator[_Result]:
