@@ -91,6 +91,26 @@ class FaultRecord(_FaultKeys):
     until_us: int
 
 
+class FailoverRecord(TypedDict):
+    """A cut or fault that has taken the leader of another program away, or was meant to."""
+
+    label: str
+    leader: str | None
+    successor: str | None
+    """The node that then led and acknowledged a write; None if there was no failover."""
+    took_us: int | None
+    """The time from the beginning of the cut or fault to that write."""
+    lasted_us: int
+    prolonged_us: int
+    """The part of `lasted_us` that came after its planned end."""
+    awaited: bool
+    """Whether it has `wait_for_failover_s`."""
+    required: bool
+    """Whether it was meant to cause a failover, in a cluster with other nodes."""
+    obstacle: str
+    """Why no failover could be expected; else empty."""
+
+
 class NodeRecord(TypedDict):
     """A node at the end of the run."""
 
@@ -194,6 +214,7 @@ class _WorldKeys(TypedDict, total=False):
     dropped: int
     # Another program
     system: SystemJson
+    failovers: list[FailoverRecord]
 
 
 class WorldRecord(_WorldKeys, total=False):

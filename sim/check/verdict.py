@@ -22,6 +22,9 @@ PASSED: Final = 0
 FAILED: Final = 1
 BAD_INPUT: Final = 2
 VOID: Final = 4
+FAILED_OVER: Final = "failed_over"
+UNFLUSHED: Final = "loss_of_unflushed_writes"
+"""Two checks of another program. If they were not made, the verdict's sentence says so."""
 BUSY_MACHINE: Final = "the machine was too busy"
 """The beginning of a reason for a void run, if the machine stalled (`sim.check.run.stalls`)."""
 
@@ -275,6 +278,11 @@ def _sentence_of_system(verdict: RunVerdict) -> str:
             message += " This is a documented trade-off."
     if verdict["cuts"] and system["no_loss"]:
         message += f" No unsynced data was dropped: {system['no_loss']}."
+    not_made = {check["name"] for check in verdict.get("not_made", ())}
+    if UNFLUSHED in not_made and exit_code(verdict) == PASSED:
+        message += " Writes that reached the disk without a flush, as with O_DIRECT, were kept; the crash test loses those too."
+    if FAILED_OVER in not_made and exit_code(verdict) != VOID:
+        message += " No failover was tested."
     return message
 
 

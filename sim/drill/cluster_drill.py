@@ -13,6 +13,7 @@ from node.io.client.client import Client
 from node.io.client.types import EventHook, NodeUnavailable
 from node.io.monitoring.alarms import Watch
 from sim.check.records import StateRecord
+from sim.drill.failovers import Failovers, OwnFailovers
 from sim.drill.load import KvLoad, Load, OperationRecorder, RankingLoad
 from sim.drill.poison import Poisoner
 from sim.drill.program import SAMPLE_S, UNDER_LOAD, Drill, DrillOrder
@@ -57,6 +58,9 @@ class ClusterDrill(Drill[Cluster]):
             return KvLoad(self.scenario, self.cluster, recorder, self.seed, events)
         self._ranking_load = RankingLoad(self.scenario, self._stream, self._client, recorder, self.seed)
         return self._ranking_load
+
+    def _new_failovers(self) -> Failovers:
+        return OwnFailovers(self.cluster, self.live, self.scenario.cluster, lambda: self._client.leader)
 
     async def _wait_until_ready(self) -> None:
         if self.cluster.nodes_can_lag():

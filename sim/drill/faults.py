@@ -17,8 +17,10 @@ from node.io.client.client import Client
 from node.io.client.types import ClientError, NodeUnavailable
 from node.io.config.plugins import ProtocolDescription
 from sim.check.records import FaultRecord, OpenFaultRecord, close_fault
+from sim.drill.failovers import Disturbance
 from sim.drill.live import Live
 from sim.drill.poison import Poisoner
+from sim.drill.timetable import Timetable
 from sim.drill.view import NodeView
 from sim.drill.world import Attacks, DiskDamage, HangingDisks, SlowDisks, SlowLinks, Upgrades, World, require
 from sim.faults.shapes import Pair, reach
@@ -64,11 +66,12 @@ class Faults:
         quorum: Callable[[ScenarioFault], bool] | None = None,
         protocol: ProtocolDescription | None = None,
         poisoner: Poisoner | None = None,
+        timetable: Timetable | None = None,
     ) -> None:
         """`view`: is asked for the leader. `live`: the progress display, which shows the active faults. `quorum(plan)` returns
         whether a fault leaves a quorum, whatever targets are chosen. If `quorum` is None, a majority counts as a quorum.
         `protocol`: the plugin protocol, if the nodes run one. It tells which faults stop it. `poisoner`: None if the load
-        does not train a ranking model."""
+        does not train a ranking model. `timetable`: the one that the power cuts follow too."""
         self.records: list[OpenFaultRecord] = []
         self._world = world
         self._domains = {node.id: node.domain for node in world.nodes}
@@ -78,6 +81,7 @@ class Faults:
         self._quorum = quorum
         self._protocol = protocol
         self._poisoner = poisoner
+        self._timetable = timetable or Timetable()
         self.removed: set[str] = set()
         """Nodes that an operator has removed, or is removing. Their processes end."""
         self._busy = 0.0
@@ -113,7 +117,11 @@ class Faults:
     async def run(self, number: int, plan: ScenarioFault) -> None:
         """Execute fault `number` of the scenario (`plan`), beginning `plan.at_s` seconds from now. Raises ClusterError if the
         world cannot carry it out, and Undrawable if no node or link fits its description."""
-        await trio.sleep(plan.at_s)
+        with self._timetable.carrying_out(plan):
+            await self._timetable.wait_until(plan.at_s)
+            await self._carry_out(number, plan)
+
+    async def _carry_out(self, number: int, plan: ScenarioFault) -> None:
         leader = await self._view.find_leader()
         rng = targets.stream(self._seed, number)
         record = targets.new_record(number, plan, leader, self._quorum(plan) if self._quorum else None)
@@ -126,6 +134,15 @@ class Faults:
         finally:
             self._live.faults.pop(label, None)
         self._note(f"healed {message}: {self._describe_counts(record)}")
+
+    async def _hold(self, fault: ActiveFault, at_us: int, down: Collection[str] = (), cut: Collection[Pair] = ()) -> None:
+        """Wait until a fault that began at `at_us` is to end. `down`: the nodes that it has stopped. `cut`: the directions that
+        it blocks."""
+        label, leader = fault.record["label"], fault.record["leader"]
+        if down or cut:
+            await self._timetable.hold(Disturbance(plan=fault.plan, label=label, at_us=at_us, leader=leader, down=down, cut=cut))
+        else:
+            await trio.sleep(fault.plan.for_s)
 
     def _note(self, text: str) -> None:
         """A fault is noted before it begins, so that it stands before the alarms that it causes."""
@@ -178,7 +195,7 @@ class Faults:
         fault.record["progress"] &= self._leaves_majority(cut=pairs)
         if self._protocol is not None:
             self._may_stop(fault.record, stopped_by_partition(self._protocol, list(self._domains), pairs))
-        await self._hold_links(fault, partial(self._world.partition, pairs=pairs))
+        await self._hold_links(fault, partial(self._world.partition, pairs=pairs), cut=pairs)
 
     async def _delay(self, fault: ActiveFault) -> None:
         links, pairs = require(self._world, SlowLinks), self._choose_links(fault)
@@ -197,16 +214,16 @@ class Faults:
         record["progress"] &= self._leaves_majority()
         return pairs
 
-    async def _hold_links(self, fault: ActiveFault, begin: Callable[[str], Awaitable[int]]) -> None:
-        """Call `begin` with the fault's label, and heal the links when its time is over."""
+    async def _hold_links(self, fault: ActiveFault, begin: Callable[[str], Awaitable[int]], cut: Collection[Pair] = ()) -> None:
+        """Call `begin` with the fault's label, and heal the links when its time is over. `cut`: the directions that it blocks."""
         plan, record = fault.plan, fault.record
         self._note(f"{plan.kind} {plan.what}: {_list_pairs(record['pairs'])}")
         # Without the shield, the run could be cancelled after the fault begins and before the `try` below. The fault would then
         # never end.
         with trio.CancelScope(shield=True):
-            record["at_us"] = await begin(record["label"])
+            record["at_us"] = at_us = await begin(record["label"])
         try:
-            await trio.sleep(plan.for_s)
+            await self._hold(fault, at_us, cut=cut)
         finally:
             with trio.CancelScope(shield=True):
                 record["until_us"] = await self._world.heal(record["label"])
@@ -361,7 +378,7 @@ class Faults:
                 self._live.damaged[node] = plan.kind
                 await destroy(node)
         try:
-            await trio.sleep(plan.for_s)
+            await self._hold(fault, at_us, down=[node] if plan.kind in ("kill", "pause") else [])
         finally:
             with trio.CancelScope(shield=True):
                 ended = await self._unless_cut(cuts, end, node) if end else None

@@ -11,7 +11,9 @@ from typing import Final
 import trio
 
 from sim.check.records import CutRecord
+from sim.drill.failovers import Disturbance
 from sim.drill.live import Live
+from sim.drill.timetable import Timetable
 from sim.drill.view import NodeView
 from sim.drill.world import Batteries, NetworkOutages, World, require
 from sim.faults.effects import CutEffects
@@ -28,13 +30,14 @@ LEADER_ATTEMPTS: Final = 200
 class Outages:
     """Cuts and restores the power of domains as the scenario plans it. `records` contains what happened."""
 
-    def __init__(self, world: World, view: NodeView, live: Live, rng: random.Random) -> None:
+    def __init__(self, world: World, view: NodeView, live: Live, rng: random.Random, timetable: Timetable | None = None) -> None:
         self.records: list[CutRecord] = []
         self._world = world
         self._domains = {node.id: node.domain for node in world.nodes}
         self._view = view
         self._live = live
         self._rng = rng
+        self._timetable = timetable or Timetable()
         self._cut_domains: list[str] = []
         """Domains that were cut so far."""
         self._one_outage = trio.Lock()
@@ -42,7 +45,11 @@ class Outages:
     async def run(self, plan: PowerCut) -> None:
         """Execute one cut, `plan.at_s` seconds from now, or later if the nodes must first recover from another one. Raises
         ClusterError if the world cannot carry it out, and Undrawable if no domain fits its description."""
-        await trio.sleep(plan.at_s - plan.battery_s)
+        with self._timetable.carrying_out(plan):
+            await self._timetable.wait_until(plan.at_s - plan.battery_s)
+            await self._carry_out(plan)
+
+    async def _carry_out(self, plan: PowerCut) -> None:
         if plan.battery_s:
             if plan.domain == "leader":
                 # A leader on battery hands over the leadership. So choose the domain before, and cut the same one later.
@@ -52,6 +59,7 @@ class Outages:
         try:
             if plan.battery_s:
                 await trio.sleep(plan.battery_s)
+                await self._timetable.wait_for_earlier(plan.at_s)
             await self._cut_when_recovered(plan)
         except trio.Cancelled:
             with trio.CancelScope(shield=True):  # the nodes may go on running after the drill
@@ -78,14 +86,19 @@ class Outages:
 
     async def _cut_and_restore(self, plan: PowerCut) -> None:
         """With `plan.network`, only the network loses its power. The nodes keep running, on battery if the scenario says so."""
-        domain, leading = await self._choose(plan)
+        domain, leader = await self._choose(plan)
+        leading = None if leader is None else self._domains[leader]
         domains = list(dict.fromkeys(self._domains.values())) if domain == ALL else [domain]
         # Without the shield, the run could be cancelled after the cut and before the `try` below. The power would then never be
         # restored.
         with trio.CancelScope(shield=True), self._live.holding_notes():
             record = await self._cut(plan, domain, domains, leading)
+            label = f"cut {len(self.records)}"
         try:
-            await trio.sleep(plan.dark_s)
+            if domain == ALL:
+                leader = None  # nobody is left to take over, and nobody expects it
+            cut = Disturbance(plan=plan, label=label, at_us=record["at_us"], leader=leader, down=record["nodes"])
+            await self._timetable.hold(cut)
         finally:
             # Restore the power even if the drill is cancelled.
             with trio.CancelScope(shield=True), self._live.holding_notes():
@@ -122,7 +135,7 @@ class Outages:
         else:
             leader = " (the leader)" if leading in domains else ""
             trapped = ", between a write and its fsync" if cut.between_write_and_fsync else ""
-            count = "all" if cut.unsynced_bytes_dropped is None else cut.unsynced_bytes_dropped
+            count = "the page cache's" if cut.unsynced_bytes_dropped is None else cut.unsynced_bytes_dropped
             live.note(cut.at_us, f"cut {domain}{leader}: {count} unsynced bytes dropped{trapped}")
         return record
 
@@ -146,7 +159,7 @@ class Outages:
                 await trio.sleep(0.1)
 
     async def _choose(self, plan: PowerCut) -> tuple[str, str | None]:
-        """Return two things: the domain to cut, or `ALL`; and the leader's domain, or None if no leader was found."""
+        """Return two things: the domain to cut, or `ALL`; and the leader, or None if none was found."""
         spared = {node.domain: None for node in self._world.nodes if node.lies}
         for _ in range(LEADER_ATTEMPTS):
             leader = None
@@ -163,7 +176,7 @@ class Outages:
         else:
             raise Undrawable("all recent leaders were in domains with a Byzantine node, and these domains are not cut")
         if plan.domain == ALL:
-            return ALL, leading
+            return ALL, leader
         names = list(dict.fromkeys(self._domains.values()))
         domain = targets.domain_to_cut(plan, names, leading, self._live.dark, self._cut_domains, spared)
-        return domain, leading
+        return domain, leader

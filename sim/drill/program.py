@@ -21,11 +21,13 @@ from node.io.config import plugins
 from node.version import VERSION
 from sim.check.history import HistoryWriter, Operation
 from sim.check.records import EarlyEndRecord, LoadRecord, NodeRecord, RunRecord, StateRecord
+from sim.drill.failovers import Failovers
 from sim.drill.faults import Faults
 from sim.drill.live import Live, Watcher
 from sim.drill.load import Load, OperationRecorder
 from sim.drill.outages import Outages
 from sim.drill.poison import Poisoner
+from sim.drill.timetable import Timetable
 from sim.drill.view import NodeView
 from sim.drill.world import DrillNode, RealProcesses, World
 from sim.local.stall_meter import StallMeter
@@ -221,7 +223,9 @@ class Drill(ABC, Generic[AnyWorld]):
         self.live.load_s = scenario.seconds
         if not self.live.load_s and self._stream is not None:
             self.live.load_s = len(self._stream) / scenario.writes.batch / scenario.writes.per_s
-        outages = self._outages = Outages(cluster, view, self.live, random.Random(f"{self.seed}/drill"))
+        failovers = self._new_failovers()
+        timetable = Timetable([*scenario.cuts, *scenario.faults], failovers)
+        outages = self._outages = Outages(cluster, view, self.live, random.Random(f"{self.seed}/drill"), timetable)
         faults = self._faults = Faults(
             world=cluster,
             view=view,
@@ -230,6 +234,7 @@ class Drill(ABC, Generic[AnyWorld]):
             quorum=lambda fault: fault.leaves_quorum(scenario),
             protocol=plugin_of(scenario.cluster),
             poisoner=self._new_poisoner(recorder),
+            timetable=timetable,
         )
         self._show_progress(UNDER_LOAD)
         disturbed = trio.CancelScope()
@@ -243,8 +248,14 @@ class Drill(ABC, Generic[AnyWorld]):
                         tasks.start_soon(faults.run, number, fault)
 
         guard = self._guard = Guard(scenario, cluster.now, disturbed.cancel)
-        recorder.on_outcome = guard.add
+
+        def take_outcome(operation: Operation) -> None:
+            guard.add(operation)
+            failovers.add(operation)
+
+        recorder.on_outcome = take_outcome
         async with trio.open_nursery() as nursery:
+            failovers.start_operator(nursery)
             nursery.start_soon(disturb)
             async with trio.open_nursery() as guarding:
                 guarding.start_soon(guard.run)
@@ -368,6 +379,10 @@ class Drill(ABC, Generic[AnyWorld]):
     @abstractmethod
     async def _new_load(self, recorder: OperationRecorder, events: EventHook) -> Load:
         """Wait until the nodes serve, and return the load for them."""
+
+    @abstractmethod
+    def _new_failovers(self) -> Failovers:
+        """Return what recognizes a failover of these nodes."""
 
     async def _wait_until_ready(self) -> None:
         """Wait until the nodes have taken in what the load wrote when it was opened."""

@@ -8,8 +8,10 @@ from collections.abc import AsyncIterator, Callable
 import trio
 
 from node.io.client.types import EventHook
+from sim.drill.failovers import Failovers
 from sim.drill.load import Load, OperationRecorder
 from sim.drill.program import SAMPLE_S, Drill
+from sim.drill.systems.failovers import SystemFailovers
 from sim.drill.systems.load import SystemLoad
 from sim.drill.systems.observer import Observer
 from sim.drill.systems.world import SystemWorld
@@ -33,6 +35,9 @@ class SystemDrill(Drill[SystemWorld]):
         await self._observer.prepare()
         self._system_load = SystemLoad(self.scenario.workload, self._observer, recorder, self.seed)
         return self._system_load
+
+    def _new_failovers(self) -> Failovers:
+        return SystemFailovers(self._observer, self.live)
 
     async def _sample_node(self, member: DrillNode, write_row: Callable[..., None]) -> None:
         """Only a node's role is known."""

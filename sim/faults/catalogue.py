@@ -127,7 +127,7 @@ ENTRIES: Final = (
             "deaf": optional(NUMBER, "number of a node that clients cannot reach either"),
             "again": optional(PACE_OR_ZERO, "time after which the cut links are drawn again"),
         },
-        scenario=InScenarios("partition", "nothing gets through", ("shape", "pairs")),
+        scenario=InScenarios("partition", "nothing gets through", ("shape", "pairs", "wait_for_failover_s")),
         variants=tuple(shapes.common()),
     ),
     Entry("loss", "links", "messages are lost", params=_SOME),
@@ -198,7 +198,9 @@ ENTRIES: Final = (
             "times": required(whole(1, 1_000), "how often"),
             "rest": required(WAIT, "time until it is started, and until it is killed again"),
         },
-        scenario=InScenarios("kill", "the process is killed once (SIGKILL), and its kernel closes its connections", ("node",)),
+        scenario=InScenarios(
+            "kill", "the process is killed once (SIGKILL), and its kernel closes its connections", ("node", "wait_for_failover_s")
+        ),
     ),
     Entry(
         "trap", "process", "a process ends at a critical moment, such as between a write and its sync",
@@ -226,7 +228,7 @@ ENTRIES: Final = (
             "on": required(PACE, "how long it stands still"),
             "off": required(WAIT, "how long it runs in between"),
         },
-        scenario=InScenarios("pause", "the process is paused once (SIGSTOP, SIGCONT)", ("node",)),
+        scenario=InScenarios("pause", "the process is paused once (SIGSTOP, SIGCONT)", ("node", "wait_for_failover_s")),
     ),
     Entry(
         "battery", "power", "a node runs on battery power repeatedly",

@@ -219,6 +219,14 @@ class PowerCut:
     """Only the domain's network loses power. Its nodes keep running but cannot be reached."""
     after_recovery: bool = True
     """First wait (up to 20 s) until every honest node answers and has caught up. This keeps two outages from merging into one."""
+    wait_for_failover_s: Annotated[float, Number(0, HOUR_S)] = 0.0
+    """If the leader is in the domain, the power stays off after `dark_s` until another node has acknowledged writes, but at most
+    this much longer."""
+
+    @property
+    def end_s(self) -> float:
+        """When it is planned to end, in seconds after the load began."""
+        return self.at_s + self.dark_s
 
 
 @dataclass(slots=True, frozen=True)
@@ -256,6 +264,14 @@ class ScenarioFault:
     """Poison only: the number of fake users."""
     rollback: str = ""
     """Poison only: `reset` (the default) also resets the learning model and popularity; `plain` does not."""
+    wait_for_failover_s: Annotated[float, Number(0, HOUR_S)] = 0.0
+    """Partitions, kills and pauses only: if it takes the leader away, it goes on after `for_s` until another node has
+    acknowledged writes, but at most this much longer."""
+
+    @property
+    def end_s(self) -> float:
+        """When it is planned to end, in seconds after the load began."""
+        return self.at_s + self.for_s
 
     @property
     def what(self) -> str:
@@ -528,6 +544,10 @@ def _check_cuts(cuts: Sequence[PowerCut], shape: ClusterShape, where: str) -> No
         if cut.battery_s and (cut.domain not in (ALL, "leader", *domains) or cut.battery_s > cut.at_s):
             raise ScenarioError(
                 f"{where}: [[cuts]] number {place}: battery_s needs a domain's name, 'leader' or {ALL!r}, and is at most at_s"
+            )
+        if cut.wait_for_failover_s and cut.domain == ALL:
+            raise ScenarioError(
+                f"{where}: [[cuts]] number {place}: a cut of {ALL!r} leaves no node to take over; remove wait_for_failover_s"
             )
         named = [ALL, cut.domain] if cut.domain in domains else [ALL]
         rivals = list(until) if cut.domain == ALL else named

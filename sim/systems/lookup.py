@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from sim.systems.system import System, SystemUnavailable
+from sim.systems.system import System, SystemUnavailable, offers
 
 SHIPPED: Final = {
     "sqlite": "sqlite:Sqlite",
@@ -118,6 +118,8 @@ def _check_attributes(system: System) -> None:
         raise SystemUnavailable(f"`recovery_s` must be a number of seconds above 0, or None, not {limit_s!r}")
     if not isinstance(system.reads_own_copy, bool):
         raise SystemUnavailable(f"`reads_own_copy` must be True or False, not {system.reads_own_copy!r}")
+    if offers(system, "promote") and not offers(system, "leads"):
+        raise SystemUnavailable("`promote` is called when the leader has failed, so it needs the method `leads`")
     for name in ("promise", "settings"):
         if not isinstance(getattr(system, name), str):
             raise SystemUnavailable(f"`{name}` must be a string")

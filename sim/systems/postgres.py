@@ -29,6 +29,10 @@ class Postgres(System):
     settings = "defaults: fsync=on, synchronous_commit=on"
     promise = "A transaction that is reported as committed is preserved, even if the server crashes immediately after."
     synchronous_commit = "on"
+    access = _ACCESS
+    """The content of pg_hba.conf."""
+    schema = _SCHEMA
+    """Statements that the superuser runs before the first start."""
 
     def check(self) -> None:
         self.version()
@@ -51,6 +55,10 @@ class Postgres(System):
                 return folder
         raise SystemUnavailable("the programs postgres and initdb are not on PATH; they come with the package postgresql")
 
+    def program(self, name: str) -> Path:
+        """Return the path of a program that belongs to the server, such as `pg_basebackup`."""
+        return self._folder / name
+
     def install(self, node: Node, cluster: Sequence[Node]) -> Sequence[Command]:
         data = node.data / "postgres"
         single_user = 'echo "$2" | "$0" --single -D "$1" -c exit_on_error=on -c dynamic_shared_memory_type=sysv postgres'
@@ -66,12 +74,12 @@ class Postgres(System):
                 "UTF8",
                 "--no-sync",
             ],
-            ["sh", "-c", single_user, self._folder / "postgres", data, _SCHEMA],
+            ["sh", "-c", single_user, self._folder / "postgres", data, self.schema],
         ]
 
     def command(self, node: Node, cluster: Sequence[Node]) -> Command:
         access = node.config / "pg_hba.conf"
-        access.write_text(_ACCESS, encoding="utf-8")
+        access.write_text(self.access, encoding="utf-8")
         settings = {
             "synchronous_commit": self.synchronous_commit,
             "hba_file": access,

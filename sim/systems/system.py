@@ -141,6 +141,19 @@ class System(ABC):
         """Optional. Return whether the connection's node believes that it is the leader."""
         raise NotImplementedError
 
+    def follow(self, node: Node, leader: Node, cluster: Sequence[Node]) -> Sequence[Command]:
+        """Optional. Return commands that make a stopped node a replica of a leader that serves, such as a base backup. They run
+        in the node's network, and their result is synced.
+
+        A drill then starts the first node alone, and each other one after its commands. They run again for the nodes that
+        `promote` has left behind, when the fault is over. The data folder then still has its old content."""
+        raise NotImplementedError
+
+    def promote(self, survivors: Sequence[Node], cluster: Sequence[Node]) -> Node:
+        """Optional, for a system that does not fail over by itself. Do what an operator does after the leader has failed: make
+        one of `survivors` the leader, and return it. Needs `leads`. Called once for a failure; an exception ends the drill."""
+        raise NotImplementedError
+
 
 def offers(system: System, method: str) -> bool:
     """Return whether a system has one of the optional methods."""

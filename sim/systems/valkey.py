@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from redis import Redis
 from redis.backoff import NoBackoff
-from redis.exceptions import BusyLoadingError
+from redis.exceptions import BusyLoadingError, ReadOnlyError
 from redis.retry import Retry
 
 from sim.systems.system import TIMEOUT_S, Command, Node, Refused, System, SystemUnavailable, locate, version_of
@@ -25,15 +25,15 @@ class Valkey(System):
     appendfsync = "always"
 
     def check(self) -> None:
-        _server()
+        server_program()
 
     def version(self) -> str:
-        return version_of(_server()) + ("" if _server().endswith("valkey-server") else " (Redis)")
+        return version_of(server_program()) + ("" if server_program().endswith("valkey-server") else " (Redis)")
 
     def command(self, node: Node, cluster: Sequence[Node]) -> Command:
         # Protected mode refuses every client that is not on loopback, also in a drill's own network.
         return [
-            _server(), "--bind", node.host, "--port", node.port, "--protected-mode", "no", "--dir", node.data,
+            server_program(), "--bind", node.host, "--port", node.port, "--protected-mode", "no", "--dir", node.data,
             "--appendonly", "yes", "--appendfsync", self.appendfsync,
         ]  # fmt: skip
 
@@ -65,7 +65,8 @@ class ValkeyEverysec(Valkey):
     appendfsync = "everysec"
 
 
-def _server() -> str:
+def server_program() -> str:
+    """Return the path of the server. Raises SystemUnavailable."""
     if found := locate("valkey-server") or locate("redis-server"):
         return found
     raise SystemUnavailable(
@@ -76,5 +77,5 @@ def _server() -> str:
 def _execute(connection: Any, *words: str) -> Any:
     try:
         return connection.execute_command(*words)
-    except BusyLoadingError as error:
+    except (BusyLoadingError, ReadOnlyError) as error:
         raise Refused(str(error)) from None

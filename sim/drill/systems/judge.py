@@ -18,11 +18,12 @@ from sim.check.run.availability import (
     time_to_first,
     write_outages,
 )
-from sim.check.verdict import Check, NotMade, RunVerdict, write_verdict
+from sim.check.verdict import UNFLUSHED, Check, NotMade, RunVerdict, write_verdict
 from sim.drill import judge as own
 from sim.drill.delays import weigh_stalls
 from sim.drill.judge import RecordedRun
 from sim.drill.systems.blinded import weigh_adapter_errors
+from sim.drill.systems.failover_check import check_failovers
 from sim.drill.systems.kept import KeptWrites
 from sim.drill.systems.load import WRITER
 from sim.drill.systems.observer import RECOVERY_S
@@ -52,6 +53,7 @@ def judge(folder: Path, scenario: Scenario, say: Callable[[str], None] = lambda 
         results += kept.checks(void)
         results += check_reads(run, void)
         results += _check_course(run, scenario, kept.agreement, void)
+        results += check_failovers(facts.get("failovers", []), void)
         results += _check_times(run, scenario, check_outages(outages, scenario.require))
         results += _check_exposure(run, scenario, acks, void)
     else:
@@ -171,6 +173,8 @@ def _out_of_reach(run: RecordedRun, scenario: Scenario) -> Iterator[NotMade]:
     system = run.facts["system"]
     if scenario.cuts and system["no_loss"]:
         yield _not_made("loss_of_unsynced_data", f"no unsynced data was dropped: {system['no_loss']}")
+    elif any(not cut.network for cut in scenario.cuts):
+        yield _not_made(UNFLUSHED, "a drill's disk has no cache of its own, so a cut keeps what O_DIRECT wrote without a flush")
     if any(cut.trap for cut in scenario.cuts):
         yield _not_made("cut_between_write_and_fsync", "a cut cannot wait for this moment in another program")
     for name, required in (("answered_in_time", scenario.require.min_in_time), ("fresh_again", scenario.require.max_recovery_s)):

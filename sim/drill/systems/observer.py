@@ -140,7 +140,7 @@ class Observer:
         world, first = self.world, self.world.places[0]
         created, node, why = False, first.name, "no answer"
         limit_s = max(START_S, self.recovery_s)
-        with trio.move_on_after(limit_s), contextlib.closing(self.connect(first)) as connection:
+        with trio.move_on_after(limit_s) as starting, contextlib.closing(self.connect(first)) as connection:
             while not world.ended:
                 try:
                     if not created:
@@ -151,6 +151,10 @@ class Observer:
                         await world.sync()
                         self._prepared_us = world.now()
                         return
+                    if waiting[0] in world.to_follow:  # all nodes before it serve
+                        with trio.CancelScope(shield=True):
+                            await world.follow(waiting[0])
+                        starting.deadline = trio.current_time() + limit_s
                     node, why = waiting[0], self.errors.get(waiting[0], "no answer")
                 except CallFailed as error:
                     why = str(error) if not error.sent else f"create: {error}"

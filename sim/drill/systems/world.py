@@ -17,7 +17,7 @@ import trio
 
 from node import escape
 from node.admin.errors import ClusterError
-from sim.check.records import WorldRecord
+from sim.check.records import FailoverRecord, WorldRecord
 from sim.check.verdict import SystemJson
 from sim.drill.systems.plan import Subject
 from sim.faults.effects import CutEffects, LinkEffects
@@ -30,12 +30,12 @@ from sim.local.network.links import OUTSIDE, Pair, total
 from sim.local.process import now_us
 from sim.local.sandbox import Program
 from sim.scenario.scenario import ALL, Scenario, ScenarioError
-from sim.systems.system import PORTS, Command, Node, declares_own_copy
+from sim.systems.system import PORTS, Command, Node, declares_own_copy, offers
 
 LOOPBACK: Final = "loopback"
 """`World.links` of nodes that share the machine's network."""
 INSTALL_S: Final = 120.0
-"""Time limit of each command of `System.install`."""
+"""Time limit of each command of `System.install` and `System.follow`."""
 
 T = TypeVar("T")
 
@@ -65,6 +65,10 @@ class SystemWorld:
         """Node that has a process -> when that was started."""
         self.ended: dict[str, str] = {}
         """Node whose latest process has ended by itself -> how."""
+        self.to_follow: dict[str, Node] = {}
+        """Node that is not started before `follow` has made it a replica -> its leader."""
+        self.failovers: list[FailoverRecord] = []
+        """Filled by `SystemFailovers`, for run.json."""
         self._logs = folder.absolute() / "logs"
         self._domains = scenario.cluster.domain_of
         self._slowable = any(fault.kind == "hang" for fault in scenario.faults)
@@ -96,9 +100,12 @@ class SystemWorld:
             for node in self.places:
                 self._install(node)
             self.begin_us = now_us()
+            if offers(system, "follow"):
+                self.to_follow = {node.name: self.places[0] for node in self.places[1:]}
             for node in self.places:
-                self._launch(node)
-                self.started_us[node.name] = self.begin_us
+                if node.name not in self.to_follow:
+                    self._launch(node)
+                    self.started_us[node.name] = self.begin_us
             self._stack = stack.pop_all()
         return self
 
@@ -128,13 +135,17 @@ class SystemWorld:
         return {"log": self._logs / f"{node.name}.log", "network": network, "reach": [node.data, node.config]}
 
     def _install(self, node: Node) -> None:
-        commands = self._ask("install", lambda: [_words(one) for one in self.subject.system.install(node, self.places)])
+        self._run_step("install", node, partial(self.subject.system.install, node, self.places))
+
+    def _run_step(self, method: str, node: Node, step: Callable[[], Sequence[Command]]) -> None:
+        """Run the commands that a method of the system returns for a node. Raises ClusterError."""
+        commands = self._ask(method, lambda: [_words(one) for one in step()])
         sandbox.give(node.data)
         for command in commands:
             code, tail = sandbox.run_to_end(command, seconds=INSTALL_S, **self._options(node))
             if code != 0:
                 how = f"did not end within {INSTALL_S:g} s" if code is None else f"ended with code {code}"
-                raise ClusterError(f"{self.subject.name}: {command[0]} {how}: {_one_line(tail)}")
+                raise ClusterError(f"{self.subject.name}: `{method}` of {node.name}: {command[0]} {how}: {_one_line(tail)}")
 
     def _launch(self, node: Node) -> None:
         command = self._ask("command", lambda: _words(self.subject.system.command(node, self.places)))
@@ -178,6 +189,8 @@ class SystemWorld:
 
     def log_end(self, node: str) -> str:
         """Describe the end of a node's log."""
+        if node not in self._programs:
+            return "it was not started"
         tail, log = self._tail(node, 5), self._programs[node].log
         return f"{log} ends with: {_one_line(tail)}" if tail else f"it wrote nothing to {log}"
 
@@ -204,7 +217,7 @@ class SystemWorld:
             time_limits=list(subject.time_limits), reads_own_copy=declares_own_copy(system),
             recovery_s=system.recovery_s, stale_reads_allowed=subject.allow_stale_reads,
         )  # fmt: skip
-        return {"system": about, "protocol": subject.name}
+        return {"system": about, "protocol": subject.name, "failovers": self.failovers}
 
     # Power
 
@@ -235,6 +248,8 @@ class SystemWorld:
             return at
 
         at = self._emit("cut", await self._do(cut), domain=domain)
+        for node in names:
+            self.started_us.pop(node, None)  # `follow` may have started it while the cut waited for its turn
         return CutEffects(at, unsynced_bytes_dropped=0 if self.subject.no_loss else None)
 
     async def restore(self, domain: str) -> int:
@@ -278,7 +293,32 @@ class SystemWorld:
         return await self._start(node)
 
     async def _start(self, node: str) -> int:
-        await self._do(partial(self._launch, next(place for place in self.places if place.name == node)))
+        if node in self.to_follow:
+            return now_us()  # an operator keeps a replaced leader from starting as a second one
+        await self._do(partial(self._launch, self.place_of(node)))
+        return self._started(node)
+
+    async def follow(self, node: str) -> int:
+        """Stop a node of `to_follow`, make it a replica of its leader, and start it. Raises ClusterError."""
+        place, leader = self.place_of(node), self.to_follow[node]
+        if node in self.started_us:
+            await self.kill(node)
+
+        def follow() -> None:
+            self._run_step("follow", place, partial(self.subject.system.follow, place, leader, self.places))
+            if node in self._disks:
+                self._disks[node].sync()
+            self._launch(place)
+
+        await self._do(follow)
+        del self.to_follow[node]
+        return self._started(node)
+
+    def place_of(self, node: str) -> Node:
+        """Return the node with this name, as the system knows it."""
+        return next(place for place in self.places if place.name == node)
+
+    def _started(self, node: str) -> int:
         self.ended.pop(node, None)
         self.started_us[node] = now_us()
         return self._emit("start", self.started_us[node], node=node)

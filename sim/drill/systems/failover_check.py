@@ -1,0 +1,38 @@
+"""Says whether a run of another program has tested a failover."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from sim.check.records import FailoverRecord
+from sim.check.verdict import FAILED_OVER, Check, NotMade
+
+
+def check_failovers(records: Sequence[FailoverRecord], void: list[str]) -> Iterator[Check | NotMade]:
+    """Yield nothing if no cut or fault concerned the leader. Adds to `void` if one was meant to cause a failover, and did not."""
+    done = [record for record in records if record["successor"] is not None]
+    missed = [record for record in records if record["successor"] is None]
+    for record in missed:
+        # After one failover, a scenario may well go on with short faults. One that waits for a failover always needs it.
+        if record["required"] and (record["awaited"] or not done):
+            void.append(f"no failover was tested by {_describe_miss(record)}")
+    if done:
+        texts = [*map(_describe_failover, done), *(f"none in {_describe_miss(record)}" for record in missed)]
+        yield Check(FAILED_OVER, True, "; ".join(texts), len(done))
+    elif missed:
+        yield NotMade(name=FAILED_OVER, reason=f"no failover was tested by {'; nor by '.join(map(_describe_miss, missed))}")
+
+
+def _describe_failover(record: FailoverRecord) -> str:
+    took_s = (record["took_us"] or 0) / 1e6
+    return f"{record['successor']} took over from {record['leader']} {took_s:.1f} s into {record['label']}"
+
+
+def _describe_miss(record: FailoverRecord) -> str:
+    if record["obstacle"]:
+        return f"{record['label']}: {record['obstacle']}"
+    advice = "raise" if record["awaited"] else "set"
+    return (
+        f"{record['label']}: no other node took over from {record['leader']} and acknowledged a write within "
+        f"{record['lasted_us'] / 1e6:.1f} s (to wait longer, {advice} wait_for_failover_s in the scenario)"
+    )
