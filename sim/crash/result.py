@@ -10,7 +10,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from sim.crash import validity
+from sim.crash import second_cut, validity
 from sim.crash.recorded_run import RecordedRun
 from sim.crash.subject import Finding, Kind
 from sim.crash.worker import Outcome
@@ -104,6 +104,8 @@ class CrashResult:
     interrupted: bool = False
     acknowledged_bytes: int = 0
     """The size of the values that a system has acknowledged."""
+    cuts_of_recoveries: int = 0
+    """How many further cuts, made while the program recovered from one of `cuts`, were judged."""
 
     def __bool__(self) -> bool:
         """`passed`, so that `assert run_crash_test(...)` means what it says."""
@@ -231,6 +233,7 @@ def verdict(evidence: Evidence, failures: Sequence[CrashFailure]) -> CrashResult
         unmountable_cuts=sum(bool(outcome.unmountable) for outcome in evidence.outcomes()),
         cuts_with_write_back=sum(outcome.judged for run in evidence.runs if run.write_back for outcome in run.outcomes),
         interrupted=evidence.interrupted,
+        cuts_of_recoveries=sum(outcome.second_cuts for outcome in evidence.outcomes()),
         acknowledged_bytes=sum(sum(validity.value_sizes(run.recorded)) for run in evidence.runs),
     )
 
@@ -258,6 +261,12 @@ def _notes(evidence: Evidence, failures: Sequence[CrashFailure]) -> Iterator[str
     for run in evidence.runs:
         yield from run.recorded.notes
     yield from validity.notes([run.recorded for run in evidence.runs if run.outcomes], evidence.undecided())
+    doubts = [outcome.doubt for outcome in evidence.outcomes() if outcome.doubt]
+    yield from doubts[:1]
+    if second_cuts := sum(outcome.second_cuts for outcome in evidence.outcomes()):
+        yield f"{_count(second_cuts, 'more cut')} came while the program recovered"
+    elif evidence.judged() and not failures and not doubts:
+        yield f"no recovery was cut; that is tried after every {second_cut.EVERY}th cut, if the recovery writes anything"
     if refused := [outcome.unmountable for outcome in evidence.outcomes() if outcome.unmountable]:
         yield f"not counted: {_count(len(refused), 'cut')} after which {evidence.file_system} refused the disk ({refused[0]})"
     if untried := evidence.planned_cuts - len(evidence.outcomes()):

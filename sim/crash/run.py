@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from sim import invocation
-from sim.crash import recorded_run
+from sim.crash import recorded_run, second_cut
 from sim.crash.processes import CLIENT_OUTPUT, in_workers
 from sim.crash.recorded_run import WRITE_BACK, NumberedCut, RecordedRun, choose
 from sim.crash.result import MAX_HANGS, RESULT, CrashFailure, CrashResult, CrashTestInterrupted, Evidence, TriedRun, verdict
@@ -335,6 +335,9 @@ def _failures(evidence: Evidence, words: Sequence[object]) -> list[CrashFailure]
             explained.add(finding.kind)
             image = evidence.folder / f"cut-{cut.number}.img"
             _save_image(run.folder, log, cut, image)
+            if outcome.second_cut and (recovery := second_cut.saved_recovery(run.folder, run.recorded, cut)):
+                with open(image, "r+b") as file:
+                    recovery.apply(outcome.second_cut, file.fileno())
             failure = replace(failure, surroundings=tuple(surroundings(run.recorded, log, cut)), image=image)
         failures.append(failure)
     return failures

@@ -6,7 +6,7 @@ import os
 import select
 import time
 import tty
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from random import Random
 from typing import Final
@@ -138,7 +138,7 @@ class ShellSubject:
         # --run may count on an empty folder, and nothing says how its new lines would relate to the old ones.
         run.notes.append("not checked: writes after a recovery, unless --check itself writes, restarts and reads")
         if again is not None:
-            run.notes.append(f"not checked: a second recovery, because when it is repeated without any cut, {again.text}")
+            run.notes.append(f"not checked: a restart after a recovery, or a cut during one; when run twice, {again.text}")
         with empty_in_place_of(DATA):
             run.check_is_blind = self._ask(run, run.end, min(self.timeout, _EMPTY_S + 2 * run.read_s)) is None
 
@@ -148,8 +148,8 @@ class ShellSubject:
     def survives_restarts(self, run: RecordedRun) -> bool:
         return run.check_repeats
 
-    def recover(self, run: RecordedRun, position: int, tick: Callable[[], None]) -> Finding | None:
-        return self._ask(run, position, self.timeout, tick)
+    def recover(self, run: RecordedRun, position: int) -> Finding | None:
+        return self._ask(run, position, self.timeout)
 
     def judge(self, run: RecordedRun, position: int) -> Finding | None:
         finding = self._ask(run, position, self.timeout)
@@ -160,12 +160,10 @@ class ShellSubject:
         finding = self._ask(run, position, self.timeout)
         return finding and finding.during("when it had passed once and was run again")
 
-    def _ask(self, run: RecordedRun, position: int, seconds: float, tick: Callable[[], None] = lambda: None) -> Finding | None:
+    def _ask(self, run: RecordedRun, position: int, seconds: float) -> Finding | None:
         _LINES.write_bytes(b"".join(os.fsencode(write.value) + b"\n" for write in run.writes if write.promised(position)))
-        deadline = time.monotonic() + seconds
         with self._start(f"< {_LINES}", self._check, RIDETHROUGH_ACKNOWLEDGED=str(_LINES)) as program:
-            while (code := program.wait(POLL_S)) is None and time.monotonic() < deadline:
-                tick()
+            code = program.wait(seconds)
         if code == 0:
             return None
         output = tuple(program.tail(TAIL_LINES))

@@ -91,8 +91,8 @@ class Subject(Protocol):
     def survives_restarts(self, run: RecordedRun) -> bool:
         """Whether a folder that it has recovered may be judged again. Only then is `recover` called."""
 
-    def recover(self, run: RecordedRun, position: int, tick: Callable[[], None]) -> Finding | None:
-        """Only recover from a cut, and return what is wrong. A cut meanwhile must leave a disk that `judge` accepts."""
+    def recover(self, run: RecordedRun, position: int) -> Finding | None:
+        """Only recover from a cut, and return what is wrong. A cut meanwhile must leave a disk from which it recovers."""
 
 
 def with_output(text: str, lines: list[str]) -> str:

@@ -216,8 +216,8 @@ class SystemSubject:
     def survives_restarts(self, run: RecordedRun) -> bool:
         return True
 
-    def recover(self, run: RecordedRun, position: int, tick: Callable[[], None]) -> Finding | None:
-        return self._restart(run, lambda client: client.verify(run.writes, position), tick)
+    def recover(self, run: RecordedRun, position: int) -> Finding | None:
+        return self._restart(run, lambda client: client.verify(run.writes, position))
 
     def judge(self, run: RecordedRun, position: int) -> Finding | None:
         def read_and_write(client: SystemClient) -> Finding | list[Write]:
@@ -235,15 +235,13 @@ class SystemSubject:
         finding = self._restart(run, lambda client: client.verify(history, position))
         return finding and finding.during("when it had recovered, taken new writes and been killed and restarted")
 
-    def _restart(
-        self, run: RecordedRun, work: Callable[[SystemClient], T], tick: Callable[[], None] = lambda: None
-    ) -> T | Finding:
+    def _restart(self, run: RecordedRun, work: Callable[[SystemClient], T]) -> T | Finding:
         """Start the node, let a client work, and kill the node."""
         client = SystemClient(self._system, self._recovery_s, self._settle_s)
         limit = 2 * self._recovery_s + SETTLE_S + 5 * run.read_s  # a slow client is no fault of the program
         with self._start() as program:
             try:
-                result = in_child(lambda: work(client), program, limit, tick)
+                result = in_child(lambda: work(client), program, limit)
             except NoAnswer as error:
                 program.kill()
                 return self._no_start(error, program.tail(TAIL_LINES))

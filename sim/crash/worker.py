@@ -6,7 +6,6 @@ and the kernel removes everything when the process ends."""
 from __future__ import annotations
 
 import contextlib
-import errno
 import fcntl
 import os
 import pickle
@@ -14,31 +13,32 @@ import shutil
 import socket
 import struct
 import sys
-import time
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
 from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Final
 
-from sim.crash import recorded_run
-from sim.crash.recorded_run import NumberedCut
-from sim.crash.subject import CONFIG, DATA, MOUNT, OUTPUT, PLACE, CrashTestError, Finding, Session, Subject
+from sim.crash import recorded_run, second_cut
+from sim.crash.recorded_run import NumberedCut, RecordedRun
+from sim.crash.second_cut import RecoveryRecorder
+from sim.crash.subject import CONFIG, DATA, MOUNT, OUTPUT, PLACE, CrashTestError, Finding, Kind, Session, Subject
 from sim.crash.write_back import kernel_activity
 from sim.local import sandbox
 from sim.local import system_calls as calls
-from sim.local.recorded_disk.device import Unsupported, device
+from sim.local.recorded_disk.device import Unsupported, device, wait_for_release
 from sim.local.recorded_disk.file_systems import FileSystem
 from sim.local.recorded_disk.files import NameChanges, extents
 from sim.local.recorded_disk.images import Images, copy_sparse
+from sim.local.recorded_disk.recording import Cut
 
 FLUSH_S: Final = 0.01
 """How long a flush takes while a run is recorded, as on a hard disk. A program that acknowledges while its sync is still under
 way would mostly win that race on a fast disk."""
 FIRST_WRITE_S: Final = 0.003
 """How long the first write of a sync takes while write-back is provoked, so that a write-back can get in before its flush."""
-_RELEASE_S: Final = 30
 _SET_FLAGS, _UP = 0x8914, 1
+_Step = Callable[[RecordedRun, int], Finding | None]
 
 
 @dataclass(slots=True, frozen=True)
@@ -51,6 +51,12 @@ class Outcome:
     """Why the file system refused the disk. The subject was not asked then."""
     disk: bytes = b""
     """The `Log.fingerprint` of what the cut has left."""
+    second_cuts: int = 0
+    """How many cuts of the recovery from it were judged."""
+    second_cut: Cut | None = None
+    """The one among them that has led to the finding."""
+    doubt: str = ""
+    """Why a cut of the recovery was not made, or not judged."""
 
     @property
     def judged(self) -> bool:
@@ -119,24 +125,66 @@ class TryCuts:
         images = Images(log, durable)
         os.ftruncate(image, os.fstat(durable).st_size)
         MOUNT.mkdir()
-        with calls.loop_device(f"/proc/self/fd/{image}") as loop:
+        with calls.loop_device(f"/proc/self/fd/{image}") as loop, RecoveryRecorder(run) as recorder:
             for cut in self.cuts:
                 images.make(cut.cut, cut.rng(), image)
-                loop.forget()
-                try:
-                    run.mounted_as().mount(loop.path, MOUNT)
-                except OSError as error:
-                    yield Outcome(cut, None, str(error.strerror))
-                    continue
-                shutil.rmtree(CONFIG, ignore_errors=True)
-                _copy_config(self.folder / recorded_run.CONFIG, CONFIG)
-                OUTPUT.unlink(missing_ok=True)
-                if DATA.stat().st_uid != sandbox.user()[0]:  # another user has made the recording
-                    sandbox.give(DATA)
-                finding = self.subject.judge(run, cut.cut.position)
-                calls.unmount(str(MOUNT), lazily=True)
-                _wait_for_release(loop.path)
-                yield Outcome(cut, finding, disk=log.fingerprint(cut.cut, cut.rng()))
+                outcome = self._try(self.subject.judge, run, cut, loop)
+                outcome = replace(outcome, disk=log.fingerprint(cut.cut, cut.rng()))
+                passed = outcome.judged and outcome.finding is None
+                if passed and cut.number % second_cut.EVERY == 0 and self.subject.survives_restarts(run):
+                    outcome = self._cut_recovery(outcome, run, recorder, images, image, loop)
+                yield outcome
+
+    def _try(self, step: _Step, run: RecordedRun, cut: NumberedCut, loop: calls.Loop) -> Outcome:
+        """Mount the disk, and let the subject take a step on it."""
+        loop.forget()
+        try:
+            run.mounted_as().mount(loop.path, MOUNT)
+        except OSError as error:
+            return Outcome(cut, None, str(error.strerror))
+        finding = self._take(step, run, cut)
+        calls.unmount(str(MOUNT), lazily=True)
+        wait_for_release(loop.path)
+        return Outcome(cut, finding)
+
+    def _take(self, step: _Step, run: RecordedRun, cut: NumberedCut) -> Finding | None:
+        shutil.rmtree(CONFIG, ignore_errors=True)
+        _copy_config(self.folder / recorded_run.CONFIG, CONFIG)
+        OUTPUT.unlink(missing_ok=True)
+        if DATA.stat().st_uid != sandbox.user()[0]:  # another user has made the recording
+            sandbox.give(DATA)
+        return step(run, cut.cut.position)
+
+    def _cut_recovery(
+        self, outcome: Outcome, run: RecordedRun, recorder: RecoveryRecorder, images: Images, image: int, loop: calls.Loop
+    ) -> Outcome:
+        """Returns the outcome of a cut that has passed, with that of some cuts of the recovery from it."""
+        first = outcome.cut
+        images.make(first.cut, first.rng(), image)
+        recovery = second_cut.saved_recovery(self.folder, run, first) or recorder.record(
+            first, image, lambda: self._take(self.subject.recover, run, first)
+        )
+        if isinstance(recovery, Finding):
+            if recovery.hung:  # the recorded disk is far slower, which is no fault of the program
+                return replace(outcome, doubt=f"a recovery was too slow to be recorded and cut: {recovery.text}")
+            return replace(outcome, finding=recovery.during("when the same disk was tried once more"))
+        tried = 0
+        for cut in recovery.cuts():
+            images.make(first.cut, first.rng(), image)
+            recovery.apply(cut, image)
+            second = self._try(self.subject.recover, run, first, loop)
+            if second.finding and second.finding.kind is Kind.CHECK_FAILED:
+                # A check need not expect to be interrupted, and may trip over its own temporary files.
+                text = second.finding.during(recovery.describe(cut)).text
+                outcome = replace(outcome, doubt=f"not counted: {text}; only the exit codes 10 to 12 are failures there")
+                continue
+            tried += second.judged
+            if second.finding:
+                if second.judged:
+                    with contextlib.suppress(OSError):  # the failure counts, even if an earlier test's folder is read-only
+                        recovery.save(self.folder)
+                return replace(outcome, finding=second.finding.during(recovery.describe(cut)), second_cuts=tried, second_cut=cut)
+        return replace(outcome, second_cuts=tried)
 
 
 def _copy_config(source: Path, target: Path) -> None:
@@ -145,18 +193,6 @@ def _copy_config(source: Path, target: Path) -> None:
         return [path.name for path in paths if not (path.is_symlink() or path.is_file() or path.is_dir())]
 
     shutil.copytree(source, target, symlinks=True, ignore=special)
-
-
-def _wait_for_release(disk: str) -> None:
-    """Wait until the kernel has let go of an unmounted file system. Until then it may still write, into the next cut's image."""
-    deadline = time.monotonic() + _RELEASE_S
-    while True:
-        try:
-            return os.close(os.open(disk, os.O_RDONLY | os.O_EXCL))
-        except OSError as error:
-            if error.errno != errno.EBUSY or time.monotonic() > deadline:
-                raise
-        time.sleep(0.005)
 
 
 def _isolate() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import mmap
 import os
 import shutil
@@ -19,6 +20,7 @@ from sim.local.system_calls import Loop, loop_device, memory_file, private_mount
 
 SIZE: Final = 16 << 20
 """Default size of the disk in bytes. ext4 needs about 8 MiB to have a journal."""
+_RELEASE_S: Final = 30
 
 
 class Unsupported(Exception):
@@ -79,6 +81,22 @@ class Device:
             yield
         finally:
             unmount(str(self.folder))
+
+    def wait_for_release(self) -> None:
+        """After a recording, wait until `image` may be replaced. Raises OSError."""
+        wait_for_release(self._recorded.path)
+
+
+def wait_for_release(disk: str) -> None:
+    """Wait until the kernel has let go of an unmounted file system. Until then it may still write, into the next cut's image."""
+    deadline = time.monotonic() + _RELEASE_S
+    while True:
+        try:
+            return os.close(os.open(disk, os.O_RDONLY | os.O_EXCL))
+        except OSError as error:
+            if error.errno != errno.EBUSY or time.monotonic() > deadline:
+                raise
+        time.sleep(0.005)
 
 
 @contextlib.contextmanager

@@ -10,9 +10,9 @@ from click.testing import CliRunner
 
 from sim.cli.partition.disk import disk
 from sim.crash import recorded_run
+from sim.crash.comparison import compare
 from sim.crash.recorded_run import NumberedCut, RecordedRun, Write, choose
 from sim.crash.surroundings import surroundings
-from sim.crash.comparison import compare
 from sim.local.recorded_disk.files import Extent, NameChanges
 from sim.local.recorded_disk.images import Images
 from sim.local.recorded_disk.recording import FLUSH, LOSSES, Cut, Log, Recording, write_head
