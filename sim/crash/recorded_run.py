@@ -169,15 +169,19 @@ def choose(run: RecordedRun, log: Log, seed: int, numbers: Sequence[int], losses
         rng = Random(f"{seed} {number}")
         ((aim, _, positions),) = rng.choices(aims, [weight for _, weight, _ in aims])
         weights: Mapping[str, float] = _WEIGHTS
+        overtakes = False
         # These draws have a stream of their own, so that a recording of format 1 keeps its cuts.
         draw = Random(f"{seed} {number} kernel").random()
         if number == _FIRST_IDLE_CUT and run.kernel.idle:
             aim, positions = _IDLE, run.kernel.idle[:1]
         elif kernel_aim := next((one for one in kernel_aims if one.low <= draw < one.high), None):
             aim, positions, weights = kernel_aim.text, kernel_aim.positions, kernel_aim.weights
+            overtakes = kernel_aim.overtakes and "writes" in losses
         allowed = [loss for loss in weights if loss in losses]
         (loss,) = rng.choices(allowed, [weights[loss] for loss in allowed])
-        cuts.append(NumberedCut(number, seed, Cut(min(max(rng.choice(positions), run.first), run.end), loss), aim))
+        position = min(max(rng.choice(positions), run.first), run.end)
+        cut = Cut(position, "writes", keeps_only_last=True) if overtakes else Cut(position, loss)
+        cuts.append(NumberedCut(number, seed, cut, aim))
     return sorted(cuts, key=lambda one: (one.cut.position, one.number))
 
 
@@ -190,6 +194,8 @@ class _KernelAim:
     high: float
     positions: list[int]
     weights: Mapping[str, float]
+    overtakes: bool = False
+    """The page that was written back reaches the disk, and no other unflushed write does. Random losses rarely hit that."""
 
 
 def _kernel_aims(run: RecordedRun, log: Log) -> list[_KernelAim]:
@@ -202,8 +208,9 @@ def _kernel_aims(run: RecordedRun, log: Log) -> list[_KernelAim]:
     between = "between a write-back and the next flush"
     aims = [
         _KernelAim(_IDLE, 0, 0.08, run.kernel.idle, _WRITE_BACK_WEIGHTS),
-        _KernelAim(between, 0.08, 0.28, write_backs, _WRITE_BACK_WEIGHTS),
-        _KernelAim(between, 0.28, 0.63, before_flushes, _WRITE_BACK_WEIGHTS),
+        _KernelAim(between, 0.08, 0.33, write_backs, _WRITE_BACK_WEIGHTS, overtakes=True),
+        _KernelAim(between, 0.33, 0.43, write_backs, _WRITE_BACK_WEIGHTS),
+        _KernelAim(between, 0.43, 0.63, before_flushes, _WRITE_BACK_WEIGHTS),
         _KernelAim("after a commit of the file system's journal", 0.63, 0.78, commits, _WEIGHTS),
     ]
     return [aim for aim in aims if aim.positions]

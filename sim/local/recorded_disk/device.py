@@ -104,8 +104,8 @@ def device(
     folder: Path, size: int = SIZE, flush_s: float = 0, *, file_system: FileSystem = DEFAULT, first_write_s: float = 0
 ) -> Iterator[Device]:
     """Make a disk with an empty file system. `folder`: an empty folder for mount points. `size`: in bytes; only what is written
-    takes memory. `flush_s`: how long a recorded flush takes, and `first_write_s` the first write after it. The calling process
-    gets a mount namespace of its own. Raises Unsupported, OSError."""
+    takes memory. `flush_s`: how long a recorded flush takes, and `first_write_s` each of the first writes after it. The calling
+    process gets a mount namespace of its own. Raises Unsupported, OSError."""
     program = mkfs(file_system)
     try:
         private_mounts()

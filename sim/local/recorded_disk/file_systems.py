@@ -90,7 +90,8 @@ class Ext4(FileSystem):
         folder = "a missing sync of a folder, if anything else is synced (try --file-system btrfs)"
         if {"noauto_da_alloc", "auto_da_alloc=0"} & set(self.options.split(",")):
             return f"ext4 hides {folder}"
-        return f"ext4 hides a missing sync of a file that replaces another (auto_da_alloc; try --file-system xfs), and {folder}"
+        file = "a missing sync of a file that replaces another (auto_da_alloc; try --file-system xfs)"
+        return f"ext4 mostly hides {file}, and {folder}"
 
     def journal(self, image: int) -> list[tuple[int, int]]:
         tree = os.pread(image, 60, self._JOURNAL_EXTENTS)
@@ -168,6 +169,15 @@ class Btrfs(FileSystem):
 
 FILE_SYSTEMS: Final[dict[str, type[FileSystem]]] = {kind.name: kind for kind in (Ext4, Xfs, Btrfs)}
 DEFAULT: Final = Ext4()
+
+
+def has_given_up(folder: Path) -> bool:
+    """Whether a mounted file system has met damage of its own. ext4 and btrfs then turn read-only, and xfs shuts down."""
+    try:
+        os.listdir(folder)
+        return bool(os.statvfs(folder).f_flag & os.ST_RDONLY)
+    except OSError as error:
+        return error.errno in (errno.EIO, errno.EUCLEAN, errno.EBADMSG)
 
 
 def why_refused(file_system: FileSystem, error: OSError) -> str:

@@ -37,6 +37,8 @@ _WRITE_HEAD: Final = _REQUEST.size + 40
 _ATTRIBUTES: Final = struct.Struct("<QIIQQQQQQIIIIIIIIII")
 _INIT_REPLY: Final = struct.Struct("<IIIIHHIIHHI28x")
 
+_SLOW_WRITES: Final = 2
+"""The first write after a flush is often a write-back that has waited for it, and only the second is the program's."""
 _MAX_BYTES: Final = 1 << 20
 """Maximum size of one read or write."""
 _ASYNC_READ, _BIG_WRITES, _ASYNC_DIRECT_IO, _MAX_PAGES = 1 << 0, 1 << 5, 1 << 15, 1 << 22
@@ -51,12 +53,12 @@ def mount_file(device: int, file: str) -> None:
 
 class Recorder:
     """Answers the kernel's messages about the file. `image`: file with the content of the disk. `log`: file, opened for
-    appending, that receives every write and flush. `flush_s`: how long a flush takes. `first_write_s`: how long the first
-    write after a flush takes."""
+    appending, that receives every write and flush. `flush_s`: how long a flush takes. `first_write_s`: how long each of
+    the first writes after a flush takes."""
 
     def __init__(self, image: int, log: int, flush_s: float = 0, first_write_s: float = 0) -> None:
         self._first_write_s = first_write_s
-        self._flushed = True
+        self._slow_writes_left = _SLOW_WRITES
         self._flush_s = flush_s
         self._image = image
         self._log = log
@@ -113,9 +115,9 @@ class Recorder:
     def _write(self, message: bytes) -> bytes:
         _, offset, size = _TRANSFER.unpack_from(message, _REQUEST.size)
         data = memoryview(message)[_WRITE_HEAD : _WRITE_HEAD + size]
-        if self._flushed and self._first_write_s:
+        if self._slow_writes_left and self._first_write_s:
+            self._slow_writes_left -= 1
             time.sleep(self._first_write_s)
-        self._flushed = False
         self._record(offset, data)
         os.pwrite(self._image, data, offset)
         return struct.pack("<II", size, 0)
@@ -124,7 +126,7 @@ class Recorder:
         if self._flush_s:
             time.sleep(self._flush_s)  # first: what is acknowledged meanwhile must stand before the flush
         os.write(self._log, FLUSH)
-        self._flushed = True
+        self._slow_writes_left = _SLOW_WRITES
         return b""
 
 

@@ -37,6 +37,8 @@ class Cut:
 
     position: int
     loss: str
+    keeps_only_last: bool = False
+    """With the loss `writes`: the last write has overtaken all others, and is the only one that survives."""
 
     def __str__(self) -> str:
         lost = self.loss if self.loss in ("nothing", "everything") else f"some {self.loss}"
@@ -92,7 +94,11 @@ class Log:
         """Yields those parts of the writes since the last flush that reach the disk in spite of a cut."""
         if cut.loss == "everything":
             return
-        for offset, start, end in self.entries[self.flushed(cut.position) : self.count(cut.position)]:
+        unflushed = self.entries[self.flushed(cut.position) : self.count(cut.position)]
+        if cut.keeps_only_last:
+            yield from unflushed[-1:]
+            return
+        for offset, start, end in unflushed:
             size = LOSSES[cut.loss]
             if not size or offset < SUPERBLOCK or offset in self._superblocks:
                 size = end - start
