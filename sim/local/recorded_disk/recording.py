@@ -111,13 +111,15 @@ class Log:
         flushed = self.flushed(cut.position)
         # Flushed or not makes no difference for what is on the disk. So find the first byte of the log that is missing there.
         missing = self._next_data(self.entries[flushed - 1].end if flushed else 0)
-        later_parts = hashlib.sha256()
+        later_edges: list[int] = []
         for part in self.survivors(cut, rng):
             if part.start == missing:
                 missing = self._next_data(part.end)
+            elif later_edges and later_edges[-1] == part.start:
+                later_edges[-1] = part.end  # all sectors of a block are the same as the block
             else:
-                later_parts.update(_HEAD.pack(part.start, part.end))
-        return missing.to_bytes(8) + later_parts.digest()
+                later_edges += [part.start, part.end]
+        return hashlib.sha256(repr([missing, *later_edges]).encode()).digest()
 
     def _next_data(self, position: int) -> int:
         """Returns the first position from this one on that holds data of a write, or the end of the log."""

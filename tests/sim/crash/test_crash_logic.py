@@ -1,5 +1,6 @@
 """The parts of the crash test that need no disk."""
 
+import json
 import os
 from collections import Counter
 from pathlib import Path
@@ -11,8 +12,11 @@ from click.testing import CliRunner
 from sim.cli.partition.disk import disk
 from sim.crash import recorded_run
 from sim.crash.comparison import compare
-from sim.crash.recorded_run import NumberedCut, RecordedRun, Write, choose
-from sim.crash.surroundings import surroundings
+from sim.crash.recorded_run import DirtyFiles, KernelActivity, NumberedCut, RecordedRun, Write, choose
+from sim.crash.result import Evidence, TriedRun, verdict
+from sim.crash.surroundings import surroundings, unsynced_files
+from sim.crash.worker import Outcome
+from sim.local.recorded_disk.file_systems import Xfs
 from sim.local.recorded_disk.files import Extent, NameChanges
 from sim.local.recorded_disk.images import Images
 from sim.local.recorded_disk.recording import FLUSH, LOSSES, Cut, Log, Recording, write_head
@@ -147,6 +151,8 @@ def test_a_recording_is_read_back_unless_its_log_is_cut_short(tmp_path: Path):
         ("--system sqlite --cut 3", "--recording"),
         ("--system sqlite --seconds 0", "--seconds must be from"),
         ("--system sqlite --without-fdatasync", "sqlite-no-sync"),
+        ("--system sqlite --file-system xfs --size 100", "at least 300 for xfs"),
+        ("--no-write-back", "--no-write-back needs --system"),
         ("--seconds 3", "--seconds needs --system"),
     ],
 )
@@ -154,3 +160,75 @@ def test_options_that_do_not_fit_are_refused(words, error):
     done = CliRunner().invoke(disk, words.split())
     assert done.exit_code == 2
     assert error in done.output
+
+
+def test_a_recording_of_format_1_is_of_ext4_and_keeps_its_cuts(tmp_path: Path):
+    data = log_of(*[(8192, b"x" * 512), None] * 20)
+    write = {"key": "k", "value": "v", "began": 0, "acknowledged": 544, "refused": False}
+    fields = {"format": 1, "subject": "s", "first": 0, "end": len(data), "writes": [write], "name_changes": [], "extents": []}
+    (tmp_path / recorded_run.RUN).write_text(json.dumps(fields))
+    (tmp_path / recorded_run.BEFORE).write_bytes(b"\0")
+    (tmp_path / recorded_run.LOG).write_bytes(data)
+    run, log = recorded_run.load(tmp_path)
+    assert str(run.mounted_as()) == "ext4"
+    cuts = [(one.number, one.cut.position, one.cut.loss) for one in choose(run, log, 0, range(1, 6), list(LOSSES))]
+    assert cuts == [
+        (1, 544, "everything"),
+        (2, 544, "sectors"),
+        (5, 544, "sectors"),
+        (4, 5439, "blocks"),
+        (3, 9247, "everything"),
+    ]
+
+
+def test_some_cuts_keep_a_write_back_and_lose_the_write_before_it_if_the_losses_allow():
+    log = Log(log_of(*[(8192, b"l" * 4096), (16384, b"d" * 4096), None] * 10))
+    kernel = KernelActivity(write_backs=[entry.end for entry in log.entries[1::3]])
+    run = RecordedRun(subject="s", end=len(log.log), writes=[Write("k", "v", 0, 0)], kernel=kernel)
+    cuts = choose(run, log, 0, range(1, 201), list(LOSSES))
+    assert sum([part.offset for part in log.survivors(one.cut, one.rng())] == [16384] for one in cuts) > 40
+    assert {one.cut.loss for one in choose(run, log, 0, range(1, 201), ["everything"])} == {"everything"}
+
+
+def test_two_cuts_have_the_same_fingerprint_exactly_if_they_leave_the_same_disk():
+    writes = [None if place % 4 == 3 else (4096 + place * 1024, bytes([place + 1]) * 1024) for place in range(12)]
+    recording = Recording(bytes(1 << 15), log_of(None, *writes, None))
+    pairs, disk = set(), memoryview(bytearray(1 << 15))
+    for number, cut in enumerate(recording.draw(Random(0), 400)):
+        list(recording.disks([cut], Random(number), disk))
+        pairs.add((recording.fingerprint(cut, Random(number)), bytes(disk)))
+    assert 20 < len(pairs) == len(dict(pairs)) == len({content for _, content in pairs})
+
+
+def test_no_cut_tears_a_superblock():
+    log = Log(log_of((65536, bytes(4096))), superblocks=[65536])
+    kept = {sum(part.end - part.start for part in log.survivors(Cut(len(log.log), "sectors"), Random(seed))) for seed in range(9)}
+    assert kept == {0, 4096}
+
+
+def test_unsynced_files_are_those_with_dirty_pages_or_unflushed_writes():
+    log = Log(log_of((8192, bytes(4096)), None, (12288, bytes(4096)), (1 << 20, bytes(4096)), None))
+    ends = [entry.end for entry in log.entries]
+    dirty = [DirtyFiles(ends[1], 3, {"table": 8192}), DirtyFiles(ends[4], 0, {})]
+    extents = [Extent(8192, 8192, "wal", 0), Extent(1 << 20, 4096, "ext4's journal", 0)]
+    run = RecordedRun(subject="s", extents=extents, kernel=KernelActivity(shows_dirty_pages=True, dirty=dirty))
+    assert unsynced_files(run, log, ends[3]) == [
+        "table: 8 KiB only in memory",
+        "2 more files with data only in memory",
+        "wal: 4 KiB written, but not flushed",
+    ]
+    assert unsynced_files(run, log, ends[4]) == []
+
+
+@pytest.mark.parametrize(("refused", "exit_code"), [(1, 0), (2, 2)])
+def test_a_disk_that_cannot_be_mounted_is_not_counted_and_each_run_needs_enough_others(tmp_path: Path, refused, exit_code):
+    cut = NumberedCut(1, 0, Cut(0, "nothing"), "")
+    recorded = RecordedRun(subject="--run", writes=[Write("", "1", 0, 0)])
+    same, unmountable = Outcome(cut, None, disk=b"same"), Outcome(cut, None, "bad superblock")
+    runs = [
+        TriedRun(recorded, tmp_path, False, [same] * 4),
+        TriedRun(recorded, tmp_path, True, [unmountable] * refused + [same] * (4 - refused)),
+    ]
+    result = verdict(Evidence(planned_cuts=8, file_system=Xfs(), seed=0, folder=tmp_path, system={}, runs=runs), [])
+    assert (result.exit_code, result.cuts, result.distinct_disks) == (exit_code, 8 - refused, 2)
+    assert ("xfs hides" in str(result)) == result.passed
