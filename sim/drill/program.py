@@ -174,6 +174,10 @@ class Drill(ABC, Generic[AnyWorld]):
         self.cluster.run(self._main)
         self._write_facts()
 
+    def hints(self) -> list[str]:
+        """Return what may explain why `run` has raised an exception."""
+        return self.surprises
+
     def _show_progress(self, phase: str | None = None) -> None:
         """Report the current state to the progress display. `phase`: a description of what happens now; None if it has not
         changed."""

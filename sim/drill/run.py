@@ -121,7 +121,7 @@ def _carry_out(kind: type[Drill[AnyWorld]], running: AbstractContextManager[AnyW
         known = [leaf for leaf in found if isinstance(leaf, ClientError | ClusterError | LinksError | Undrawable | OSError)]
         if len(known) < len(found):
             raise
-        hints = [*drill.surprises, *stalls_before_abort(order.folder, drill.cluster.begin_us)] if drill else []
+        hints = [*drill.hints(), *stalls_before_abort(order.folder, drill.cluster.begin_us)] if drill else []
         message = "; ".join([str(known[0]), *hints])
         raise ClusterError(f"the run was not possible: {message}") from None
 

@@ -11,6 +11,7 @@ from node.io.client.types import EventHook
 from sim.drill.failovers import Failovers
 from sim.drill.load import Load, OperationRecorder
 from sim.drill.program import SAMPLE_S, Drill
+from sim.drill.systems.adapter_errors import AdapterErrors
 from sim.drill.systems.failovers import SystemFailovers
 from sim.drill.systems.load import SystemLoad
 from sim.drill.systems.observer import Observer
@@ -24,10 +25,18 @@ class SystemDrill(Drill[SystemWorld]):
 
     _observer: Observer
     _system_load: SystemLoad
+    _adapter_errors: AdapterErrors | None = None
+
+    def hints(self) -> list[str]:
+        """A run that ends early has no verdict to show the adapter's errors. One in `leads` looks like a lack of a leader."""
+        errors = self._adapter_errors.records() if self._adapter_errors else []
+        suspects = [error for error in errors if error["bug"] or not error["returned"]]
+        return [*self.surprises, *(f"the adapter's `{error['method']}` failed: {error['example']}" for error in suspects)]
 
     @contextlib.asynccontextmanager
     async def _connect(self, events: EventHook) -> AsyncIterator[NodeView]:
         async with Observer(self.cluster).polling() as self._observer:
+            self._adapter_errors = self._observer.adapter_errors
             yield ObserverView(self._observer)
 
     async def _new_load(self, recorder: OperationRecorder, events: EventHook) -> Load:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import textwrap
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final
 
@@ -56,18 +57,25 @@ def _findings(verdict: RunVerdict, all_checks: bool) -> Iterator[tuple[str, str]
     if all_checks:
         yield from (("holds", _described(check, counted=True)) for check in checks if check["passed"])
         yield from (("not made", f"{check['name']}: {check['reason']}") for check in not_made)
-    for error in verdict.get("adapter_errors", ()):
-        # Calls fail during any fault. Only what a fault does not explain is always shown.
-        if all_checks or error["bug"] or not error["returned"]:
-            yield (
-                "adapter",
-                f"{error['method']} failed {error['count']:,} times on {', '.join(error['nodes'])}: {error['example']}",
-            )
+    yield from (("adapter", text) for text in _adapter_errors(verdict, all_checks))
     if verdict["passed"]:
         hint = "" if all_checks else "; --checks and the report list them"
         yield "PASSED", f"all {len(checks)} checks hold{hint}"
     if not_made and not all_checks:
         yield "not made", ", ".join(check["name"] for check in not_made)
+
+
+def _adapter_errors(verdict: RunVerdict, in_full: bool) -> Iterator[str]:
+    """Calls fail during any fault. So those that a fault can explain are only counted, unless `in_full`."""
+    counts: Counter[str] = Counter()
+    for error in verdict.get("adapter_errors", ()):
+        if in_full or error["bug"] or not error["returned"]:
+            calls = f"{error['count']:,} call{'s' * (error['count'] > 1)}"
+            yield f"{calls} of {error['method']} failed on {', '.join(error['nodes'])}: {error['example']}"
+        else:
+            counts[error["method"]] += error["count"]
+    if counts:
+        yield f"failed calls: {', '.join(f'{method} {count:,}' for method, count in counts.items())}; --checks shows why"
 
 
 def _described(check: CheckJson, counted: bool) -> str:

@@ -21,6 +21,10 @@ class WrongResult(TypeError):
     """A method has returned something that its contract does not allow."""
 
 
+class ReturnedFalse(Exception):
+    """`write` has returned False. By its contract that is an acknowledgement, but the adapter may have meant a failure."""
+
+
 def is_bug(system: System, error: BaseException, kinds: tuple[type[BaseException], ...] = _BUGS) -> bool:
     """Return whether an exception is of these kinds and was raised by the adapter's own code. Client libraries raise all kinds of
     exceptions when a connection breaks."""

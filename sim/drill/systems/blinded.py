@@ -7,6 +7,7 @@ from typing import Final
 
 from sim.check.records import AdapterErrorRecord
 from sim.check.verdict import Check, NotMade
+from sim.drill.systems.adapter_errors import ReturnedFalse
 
 _READS: Final = ("general_linearizable", "reads_were_written")
 _KEPT: Final = ("writes_kept", "overwrites_kept", "replicas_complete", "refused_stay_out")
@@ -39,11 +40,15 @@ def weigh_adapter_errors(
             continue
         void.append(reason)
         blinded = dict.fromkeys(_BLINDS[method], reason) | blinded
+    doubt = next((error["example"] for error in errors if error["example"].startswith(ReturnedFalse.__name__)), "")
     weighed: list[Check | NotMade] = []
     for result in results:
         # A call that raises has an unknown outcome, so a loss or a stale read is real all the same. A pause may not be.
         if isinstance(result, Check) and result.name in blinded and (result.passed or result.name in _TIMES):
             weighed.append(NotMade(name=result.name, reason=blinded[result.name]))
+        elif isinstance(result, Check) and doubt and not result.passed and result.name in (*_KEPT, *_READS):
+            void.append(f"{result.name} may have failed because of the adapter's `write` ({doubt})")
+            weighed.append(NotMade(name=result.name, reason=f"{doubt}. Found: {result.detail}"))
         else:
             weighed.append(result)
     return [*weighed, *unused.values()]

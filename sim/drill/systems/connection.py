@@ -15,7 +15,7 @@ import trio
 
 from node import escape
 from node.admin.errors import ClusterError
-from sim.drill.systems.adapter_errors import AdapterErrors, WrongResult, is_bug
+from sim.drill.systems.adapter_errors import AdapterErrors, ReturnedFalse, WrongResult, is_bug
 from sim.systems.system import TIMEOUT_S, Node, Refused, System
 
 ABANDON_S: Final = 2 * TIMEOUT_S + 1
@@ -87,7 +87,7 @@ class NodeConnection:
         """Store a value. Raises CallFailed."""
         write: Callable[[Any, str, str], object] = self._system.write
         if await self.call(lambda connection: write(connection, key, value), method="write") is False:
-            self._errors.raised("write", self.node.name, ValueError("it returned False, which counts as an acknowledgement"))
+            self._errors.raised("write", self.node.name, ReturnedFalse("to return is to acknowledge; raise if a write fails"))
         return True
 
     async def leads(self) -> bool:

@@ -80,7 +80,7 @@ def judge(folder: Path, scenario: Scenario, say: Callable[[str], None] = lambda 
     passed = {check.name: check.passed for check in checks}
     verdict |= {
         "acked_updates": len(acked),
-        "acked_updates_lost": len(lost),
+        "acked_updates_lost": len(lost) if "writes_kept" in passed else 0,
         "linearizable": not lost and passed.get("overwrites_kept", True) and passed.get("general_linearizable", False),
         "protocol": facts["system"]["name"],
         "system": facts["system"],

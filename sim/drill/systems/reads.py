@@ -71,6 +71,8 @@ def _check_linearizable(run: RecordedRun, operations: Sequence[Operation], ops: 
         if not tested:
             void.append(f"no stale read was possible: {untested[0]}")
         return NotMade(name=LINEARIZABLE, reason=f"no violation was found, but {'; '.join(untested)}")
+    if _silent_during_faults(run, operations):
+        return NotMade(name=LINEARIZABLE, reason="no violation was found, but no read was answered during any fault")
     detail = f"{len(ops):,} operations on {len(verdict.cells)} registers are linearizable"
     return Check(LINEARIZABLE, True, "; ".join([detail, *tested]), len(ops))
 
@@ -93,6 +95,15 @@ def _why_blind(run: RecordedRun, operations: Sequence[Operation]) -> str:
         if errors and node not in refusing and not any(o.node == node for o in answered):
             return f"{node} never answered a read ({errors[-1]})"
     return ""
+
+
+def _silent_during_faults(run: RecordedRun, operations: Sequence[Operation]) -> bool:
+    """A single node that is paused or killed can answer nothing, and has no replica that could be stale."""
+    spans = [(fault["at_us"], fault["until_us"]) for fault in run.facts["faults"]]
+    if not spans or len(run.facts["nodes"]) == 1:
+        return False
+    answered = [o for o in operations if o.op == "query" and o.outcome == "ok"]
+    return not any(begin <= o.invoke and (o.returned or 0) <= end for o in answered for begin, end in spans)
 
 
 def _isolations(run: RecordedRun, operations: Sequence[Operation]) -> tuple[list[str], list[str]]:
