@@ -207,6 +207,7 @@ class _WorldKeys(TypedDict, total=False):
     # A local cluster
     cluster: str
     attached: bool
+    other_version: bool
     # A simulated cluster
     real_s: float
     oracles: OraclesRecord

@@ -235,6 +235,24 @@ def exit_code(verdict: RunVerdict) -> int:
     return VOID if verdict["void"] else PASSED
 
 
+def is_empty(check: CheckJson) -> bool:
+    """Return whether a check had nothing to check. It keeps its place in `checks`, but must not be said to hold."""
+    return check["passed"] and not check["counted"]
+
+
+def empty_checks(verdict: RunVerdict) -> list[NotMade]:
+    """Return the checks that had nothing to check, as checks that were not made."""
+    empty = filter(is_empty, verdict["checks"])
+    return [{"name": check["name"], "reason": f"it had nothing to check ({check['detail']})"} for check in empty]
+
+
+def checks_not_made(verdict: RunVerdict) -> list[NotMade]:
+    """Return all checks that were not made. Verdicts of earlier releases do not list the empty ones in `not_made`."""
+    listed = verdict.get("not_made", [])
+    names = {check["name"] for check in listed}
+    return [*listed, *(check for check in empty_checks(verdict) if check["name"] not in names)]
+
+
 def write_verdict(verdict: RunVerdict, folder: Path) -> Path:
     """Write `verdict.json` into a run's folder. Raises OSError."""
     path = folder / "verdict.json"

@@ -36,6 +36,7 @@ TOOL = "check-history"
 CODES = {Outcome.LINEARIZABLE: 0, Outcome.NOT: 1, Outcome.UNDECIDED: 3}
 UNREADABLE = 2
 CHECKER_FAILED = 4
+NOTHING_CHECKED = "Nothing was checked: no operation completed with :ok."
 
 
 def read(file: str, model: str, form: str | None, order: str | None) -> LoadedHistory:
@@ -140,7 +141,7 @@ def verdict_json(loaded: LoadedHistory, verdict: Verdict, notes: list[str]) -> d
         "passed_over_events": loaded.passed_over,
         "passed_over_lines": loaded.other_lines,
         "passed_over_fields": loaded.other_fields,
-        "notes": notes,
+        "notes": notes if loaded.answered else [*notes, NOTHING_CHECKED],
         "seconds": round(verdict.seconds, 6),
         "failed": operation_json(loaded.ops, failure.failed) if failure and failure.failed is not None else None,
         "cells": [cell_json(loaded.ops, cell) for cell in verdict.cells],
@@ -214,7 +215,7 @@ def print_verdict(loaded: LoadedHistory, verdict: Verdict, notes: list[str]) -> 
     for note in notes:
         console.print(Text(note, style="yellow"), soft_wrap=True)
     if not loaded.answered:
-        console.print("Nothing was checked: no operation completed with :ok.", style="yellow")
+        console.print(NOTHING_CHECKED, style="yellow")
     if verdict.failure is not None:
         cells = [verdict.failure]
     else:

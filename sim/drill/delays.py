@@ -18,7 +18,7 @@ from sim.check.records import FaultRecord, RunRecord
 from sim.check.run.availability import RANK_LIMIT_US, acknowledgements, failure, gaps, watched_faults, watched_heals, windows_of
 from sim.check.run.goodput import MILLION, WELL, Goodput
 from sim.check.run.stalls import Delay, Lateness, excuse, name_busy_machine, read_stalls
-from sim.check.run.under_attack import BUSY, HOSTILE, operations_during, percentile_99_ms
+from sim.check.run.under_attack import BUSY, HOSTILE, operations_during, percentile_99_ms, unanswered_during
 from sim.check.verdict import RunVerdict
 from sim.report.run_folder import iterate_metrics
 from sim.scenario.scenario import Scenario
@@ -218,6 +218,7 @@ class _Run:
         if math.isinf(normal_ms):
             return Lateness([])
         attacked = operations_during(self._operations, self._faults(HOSTILE))
+        attacked += unanswered_during(self._operations, self._faults(HOSTILE))
         # The percentile is interpolated, so it may be too high with exactly one slow operation in a hundred.
         tolerated = max(0, len(attacked) - 1) // 100
         return Lateness(_late_queries(attacked, int(self._required.max_times_slower * normal_ms * 1000)), tolerated)

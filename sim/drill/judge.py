@@ -34,15 +34,20 @@ from sim.check.run.availability import (
     ends_of_effects,
     longest_gap,
     rank_availability,
+    watched_faults,
+    watched_heals,
     windows_of,
     write_outages,
     write_service,
 )
+from sim.check.run.damaged_disks import check_damage_repaired
 from sim.check.run.goodput import Goodput, as_json, check_goodput, goodput
 from sim.check.run.replicated import NodeState
 from sim.check.run.under_attack import check_under_attack
 from sim.check.verdict import Check, Cut, Quality, Requirements, RunFacts, RunVerdict, write_verdict
 from sim.drill.delays import weigh_stalls
+from sim.drill.exposure import Exposure
+from sim.drill.omissions import omissions
 from sim.drill.poison import check_recovery
 from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
 from sim.local.folder.layout import load as load_cluster
@@ -66,8 +71,7 @@ class RecordedRun:
     operations: list[Operation]
     """All requests of the clients, with their outcomes."""
     data_folders: dict[str, Path]
-    """Node -> its data folder. Leaves out Byzantine nodes, and nodes whose disk the run has damaged. Their data is not
-    checked."""
+    """Node -> its data folder. Leaves out Byzantine nodes, and nodes whose disk the run has damaged or erased."""
     byzantine: dict[str, str]
     """Byzantine node -> how it was to misbehave (a strategy of `sim.faults.byzantine`)."""
     lies: dict[str, dict[str, int]]
@@ -150,8 +154,13 @@ def judge(
         signatures = signatures or _signatures_of(Path(facts["cluster"]))
         more += check_signed_messages(run.data_folders, signatures, run.byzantine)
         more.append(check_evidence(facts["evidence"], signatures, run.byzantine))
+    damaged = {name: folder / node["data"] for name, node in facts["nodes"].items() if node.get("disk") == "damage"}
+    if damaged:
+        say("checking the journals that were damaged")
+        more.append(check_damage_repaired(operations, run.data_folders, damaged, members))
     qualities: dict[str, Quality] = {}
     void = reasons_for_void(run, scenario)
+    void += Exposure(facts, operations, scenario).correct_records()
     if facts.get("attached"):
         # The cluster was running before the drill. Its log also contains commands of other clients, which would distort the
         # ranking quality and the values of keys. So neither is checked.
@@ -174,6 +183,8 @@ def judge(
     )
     verdict["alarms"] = alarms.as_json(_alarms(folder, scenario, run))
     add_description(verdict, run, scenario, served)
+    if not_made := omissions(verdict, facts, scenario):
+        verdict["not_made"] = not_made
     weigh_stalls(verdict, folder, facts, operations, scenario, served, stopping=_stopping(run, scenario))
     write_verdict(verdict, folder)
     return verdict
@@ -383,7 +394,14 @@ def check_progress(run: RecordedRun, required: Requirements) -> list[Check]:
     for fault in run.facts["faults"]:
         if fault.get("stops"):
             during.detail += f"; {describe_fault(fault)} may stop writes, because {fault['stops']}"
-    return [during, check_progress_after(run.operations, windows, bound, end_us, dark)]
+    after = check_progress_after(run.operations, windows, bound, end_us, dark)
+    watched = list(watched_faults(windows, bound, dark))
+    if skipped := [window.name for window in windows if window.progress and window not in watched]:
+        during.detail += f"; not checked, because too short or not alone: {', '.join(skipped)}"
+    watched = [window for window, _ in watched_heals(acknowledgements(run.operations), windows, bound, end_us, dark)]
+    if skipped := [window.name for window in windows if window not in watched]:
+        after.detail += f"; not checked, because a fault, a cut or the end of the load was in the way: {', '.join(skipped)}"
+    return [during, after]
 
 
 def stopping_cuts(run: RecordedRun, protocol: ProtocolDescription) -> dict[int, str]:

@@ -183,7 +183,7 @@ class DrillResult:
 
     @property
     def not_made(self) -> dict[str, str]:
-        """The checks that do not apply to another program, or could not be made, as on a busy machine: name -> why."""
+        """The checks that had nothing to check, do not apply, or could not be made, as on a busy machine: name -> why."""
         return {check["name"]: check["reason"] for check in self.verdict.get("not_made", ())}
 
     @property
@@ -242,7 +242,7 @@ class PreparedDrill:
             self.scenario, self.seed, self.folder, world=options.world, links=options.links, against=options.against,
             before=options.before, stream=self.stream, subject=self.subject, command=self.command, watcher=watcher, say=say,
         )  # fmt: skip
-        checks = {row["name"]: Check(row["name"], row["passed"], row["detail"], row["counted"]) for row in verdict["checks"]}
+        checks = {row["name"]: Check(**row) for row in verdict["checks"]}
         return DrillResult(
             passed=exit_code(verdict) == PASSED,
             summary=sentence(verdict),

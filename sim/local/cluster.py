@@ -41,9 +41,12 @@ class DrillCluster:
     """Implements `sim.drill.world.Cluster`, which describes the operations. Clients connect over TLS, and the supervisor
     carries out the faults."""
 
-    def __init__(self, cluster: layout.Cluster, begin_us: int, run: Path, attached: bool = False) -> None:
+    def __init__(
+        self, cluster: layout.Cluster, begin_us: int, run: Path, attached: bool = False, other_version: bool = False
+    ) -> None:
         """`cluster`: the contents of cluster.toml. `begin_us`: when the run began (by `now_us`). `run`: the run's folder.
-        `attached`: the cluster was running before, so its log also contains commands that are not from this run."""
+        `attached`: the cluster was running before, so its log also contains commands that are not from this run.
+        `other_version`: the nodes began with the program of another checkout."""
         self.links = cluster.network
         self.begin_us = begin_us
         self.nodes = cluster.nodes
@@ -54,6 +57,7 @@ class DrillCluster:
         self._cluster = cluster
         self._run = run
         self._attached = attached
+        self._other_version = other_version
         self._parent_pids: list[int] = []
 
     def run(self, program: Callable[[], Awaitable[None]]) -> None:
@@ -178,7 +182,7 @@ class DrillCluster:
 
     def facts(self) -> WorldRecord:
         """Return the facts for run.json that only a local cluster has."""
-        return {"cluster": str(self._cluster.folder.resolve()), "attached": self._attached}
+        return {"cluster": str(self._cluster.folder.resolve()), "attached": self._attached, "other_version": self._other_version}
 
 
 @contextlib.contextmanager
@@ -205,7 +209,8 @@ def started(scenario: Scenario, folder: Path, links: str, before: Path | None = 
     begin_us = now_us()
     command = None if before is None else node_command(before)
     control.start(made.folder, die_with_parent=True, node_command=command)
-    cluster = DrillCluster(made, begin_us, folder)
+    other_version = before is not None and before.resolve() != Path(__file__).resolve().parents[2]
+    cluster = DrillCluster(made, begin_us, folder, other_version=other_version)
     run_id = cluster.control.namespaces
     with marked(made.folder, folder):
         try:

@@ -15,7 +15,7 @@ import jinja2
 from markupsafe import Markup
 
 from sim.check.run.availability import REJOIN_US, rates
-from sim.check.verdict import RunVerdict, sentence
+from sim.check.verdict import RunVerdict, checks_not_made, is_empty, sentence
 from sim.report.data import Run, later_gaps, load_run
 from sim.report.facts import shown_in_page
 from sim.report.svg import duration
@@ -56,6 +56,8 @@ def page(run: Run) -> str:
         run=run,
         v=verdict,
         state=state,
+        made=[check for check in verdict["checks"] if not is_empty(check)],
+        not_made=checks_not_made(verdict),
         sentence=sentence(verdict),
         style=Markup((_HERE / "style.css").read_text(encoding="utf-8")),
         cards=_system_cards(verdict) if "system" in verdict else _cards(verdict),

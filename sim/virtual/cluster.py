@@ -22,6 +22,7 @@ import trio
 
 from consensus import marks
 from consensus.core import NEVER, CoreView
+from node.admin.errors import ClusterError
 from node.io.client.client import Client
 from node.io.client.types import EventHook
 from node.io.config import plugins
@@ -324,7 +325,7 @@ class VirtualCluster:
 
     async def pause(self, node: str, quiet: bool = False) -> int:
         """Pause a node's process. `quiet`: do not record this as a fault."""
-        self.world.hosts[node].pause(NEVER)
+        self._powered_host(node).pause(NEVER)
         return self.now() if quiet else self._begin_on_node(node, "pause")
 
     async def resume(self, node: str, quiet: bool = False) -> int:
@@ -334,14 +335,14 @@ class VirtualCluster:
 
     async def kill(self, node: str) -> int:
         """Kill a node's process. Its machine still runs: it keeps the written data and resets the client connections."""
-        self.world.hosts[node].kill()
+        self._powered_host(node).kill()
         for dialler in self._diallers.values():
             dialler.reset(node)
         return self._begin_on_node(node, "kill")
 
     async def upgrade(self, node: str) -> int:
         """Shut down a node in an orderly way, and start it again. On virtual time there is only one version of the program."""
-        host = self.world.hosts[node]
+        host = self._powered_host(node)
         host.leave()
         await trio.sleep(SHUTDOWN_S)
         host.kill()
@@ -363,8 +364,9 @@ class VirtualCluster:
 
     async def hang(self, node: str) -> int:
         """Let a node's disk hang: no sync returns until `unhang`."""
+        host = self._powered_host(node)
         done = self._begin_on_node(node, "hang")
-        self.world.hosts[node].stall = ActiveFault(self.world, self._under_way[node])
+        host.stall = ActiveFault(self.world, self._under_way[node])
         return done
 
     async def unhang(self, node: str) -> int:
@@ -386,6 +388,12 @@ class VirtualCluster:
         """Delete all files of a node that does not run."""
         self.world.excused[node] = "its disk was erased"
         self.world.hosts[node].wipe()
+
+    def _powered_host(self, node: str) -> Host:
+        """Raises ClusterError if the node has no power, like a real cluster: there is no process that a fault could hit."""
+        if not self.world.power.powered(node):
+            raise ClusterError(f"node {node} has no power")
+        return self.world.hosts[node]
 
     def _begin_on_node(self, node: str, kind: str) -> int:
         self._under_way[node] = self._begin(kind, {"node": node})

@@ -13,6 +13,8 @@ from sim.check.verdict import Check
 
 HOSTILE = "hostile"
 BUSY = "busy"
+MAX_MORE_UNANSWERED = 0.01
+"""The share of operations that an attack may leave without an answer: as many as the 99th percentile leaves out."""
 
 
 def check_under_attack(operations: Sequence[Operation], faults: Sequence[FaultRecord], max_ratio: float) -> list[Check]:
@@ -27,19 +29,25 @@ def check_under_attack(operations: Sequence[Operation], faults: Sequence[FaultRe
         attacked, normal = operations_during(operations, attacks), operations_during(operations, controls)
         attack_ms, control_ms = percentile_99_ms(attacked), percentile_99_ms(normal)
         attack_terms, control_terms = (sum(fault["elections"] for fault in kind) for kind in (attacks, controls))
+        # The percentile knows only answered operations. An attack must not look good because its victims got no answer.
+        attack_lost, control_lost = (_share_unanswered(operations, kind) for kind in (attacks, controls))
+        starved = attack_lost > control_lost + MAX_MORE_UNANSWERED
+        unanswered = f"; {attack_lost:.1%} of the operations got no answer during the attack" if starved else ""
+        # The number of new terms is negative if no node told its term at the end of a fault.
+        terms_known = all(fault["elections"] >= 0 for fault in [*attacks, *controls])
         checks = [
             Check(
                 "latency_under_attack",
-                attack_ms <= max_ratio * control_ms,
+                attack_ms <= max_ratio * control_ms and not starved,
                 f"99th percentile latency: {attack_ms:.1f} ms during the attack, {control_ms:.1f} ms while a harmless program "
-                f"used as much CPU time; allowed {max_ratio:g} times as much",
+                f"used as much CPU time; allowed {max_ratio:g} times as much{unanswered}",
                 min(len(attacked), len(normal)),
             ),
             Check(
                 "leader_under_attack",
-                attack_terms <= control_terms,
+                attack_terms <= control_terms or not terms_known,
                 f"{attack_terms} new terms during the attack, {control_terms} while the harmless program ran",
-                1,
+                int(terms_known),
             ),
         ]
     memory = [(node, use) for attack in attacks for node, use in attack.get("memory", {}).items()]
@@ -66,6 +74,16 @@ def operations_during(operations: Sequence[Operation], faults: Sequence[FaultRec
         for o in operations
         if o.returned is not None and o.outcome == "ok" and any(f["at_us"] <= o.invoke < f["until_us"] for f in faults)
     ]
+
+
+def unanswered_during(operations: Sequence[Operation], faults: Sequence[FaultRecord]) -> list[Operation]:
+    """Return the operations that began during one of the faults, and did not succeed."""
+    return [o for o in operations if o.outcome != "ok" and any(f["at_us"] <= o.invoke < f["until_us"] for f in faults)]
+
+
+def _share_unanswered(operations: Sequence[Operation], faults: Sequence[FaultRecord]) -> float:
+    unanswered = len(unanswered_during(operations, faults))
+    return unanswered / max(1, unanswered + len(operations_during(operations, faults)))
 
 
 def percentile_99_ms(operations: Sequence[Operation]) -> float:

@@ -9,7 +9,7 @@ from typing import Final
 
 from rich.text import Text
 
-from sim.check.verdict import BUSY_MACHINE, CheckJson, RunVerdict, sentence
+from sim.check.verdict import BUSY_MACHINE, CheckJson, RunVerdict, checks_not_made, is_empty, sentence
 from sim.report.data import later_gaps
 from sim.report.difference import Row
 
@@ -49,7 +49,8 @@ def summary(verdict: RunVerdict, width: int, all_checks: bool = False) -> Iterat
 
 def _findings(verdict: RunVerdict, all_checks: bool) -> Iterator[tuple[str, str]]:
     """Yield pairs of a mark and a text, the worst first."""
-    checks, not_made = verdict["checks"], verdict.get("not_made", [])
+    checks = [check for check in verdict["checks"] if not is_empty(check)]
+    not_made = checks_not_made(verdict)
     yield from (("FAILED", _described(check, all_checks)) for check in checks if not check["passed"])
     # A busy machine comes first, because it explains the other reasons.
     for reason in sorted(verdict["void_reasons"], key=lambda reason: not reason.startswith(BUSY_MACHINE)):

@@ -100,6 +100,7 @@ def test_a_history_without_successful_operations_passes_with_the_remark_that_not
     assert done.returncode == 0
     assert "Nothing was checked" in done.stdout
     assert words in done.stdout
+    assert "Nothing was checked" in json.loads(run("-", "--model", "cas-register", "--json", text=lines).stdout)["notes"][0]
 
 
 def test_ignored_events_and_lines_are_reported() -> None:

@@ -26,16 +26,25 @@ def lines(verdict: Any, all_checks: bool = False) -> list[str]:
     return found
 
 
+def counting(verdict: Any) -> list[str]:
+    return [check["name"] for check in verdict["checks"] if check["counted"]]
+
+
 def test_a_passed_drill_has_a_few_lines_with_the_ndcg_among_all_items(passed: Any) -> None:
     shown = lines(passed)
-    assert shown[0].startswith(f"PASSED    all {len(passed['checks'])} checks hold; --checks")
+    assert shown[0].startswith(f"PASSED    all {len(counting(passed))} checks hold; --checks")
     assert "NDCG@10 among all items: 0.0412 with cuts, 0.0413 without" in shown
     assert len(shown) <= 6
 
 
 def test_the_flag_lists_every_check(passed: Any) -> None:
     listed = [line.split()[1] for line in lines(passed, all_checks=True) if line.startswith("holds")]
-    assert listed == [check["name"] for check in passed["checks"]]
+    assert listed == counting(passed)
+
+
+def test_a_check_that_had_nothing_to_check_is_not_said_to_hold(passed: Any) -> None:
+    assert "refused_stay_out" not in counting(passed)
+    assert "not made  refused_stay_out" in lines(passed)
 
 
 @pytest.mark.parametrize("all_checks", [False, True])
@@ -54,7 +63,7 @@ def test_a_failure_comes_first_and_then_why_the_run_is_void(passed: Any, all_che
 
 def test_checks_that_were_not_made_are_named_and_the_flag_says_why(passed: Any) -> None:
     verdict = passed | {"not_made": [{"name": "writes_kept", "reason": "no node could be read"}]}
-    assert "not made  writes_kept" in lines(verdict)
+    assert "not made  writes_kept, refused_stay_out" in lines(verdict)
     assert "not made  writes_kept: no node could be read" in lines(verdict, all_checks=True)
 
 

@@ -1,0 +1,141 @@
+"""Decides whether the cuts and faults of a drill of our own cluster could have done harm.
+
+The handler of a fault only knows that it was carried out. That it hit a node which took no part, a leader that was gone already,
+or a cluster that nobody wrote to, shows in the record of the whole run.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from sim.check.history import Operation
+from sim.check.records import CutRecord, FaultRecord, RunRecord
+from sim.check.run.availability import acknowledgements, describe_fault
+from sim.scenario.scenario import MEMBERS, Scenario
+
+RECENT_US: Final = 1_000_000
+"""A write that was under way this long before a cut or fault is still exposed to it. Without this margin, a short fault would be
+void by chance."""
+_LASTING: Final = ("damage", "erase", "upgrade")
+"""Kinds of faults that change a node for good. They also matter if it becomes a member later."""
+_STOPPING: Final = ("kill", "pause", "damage")
+"""Kinds of faults during which the node does not run."""
+
+
+class Exposure:
+    """What was at stake during each cut and fault of a finished run."""
+
+    def __init__(self, facts: RunRecord, operations: Sequence[Operation], scenario: Scenario) -> None:
+        self._facts = facts
+        self._scenario = scenario
+        load = scenario.writes if scenario.workload.machine == "ranking" else scenario.workload
+        deadline_us = int(load.deadline_s * 1e6)
+        self._writes = [(o.invoke, o.returned or o.invoke + deadline_us) for o in operations if o.op == "write"]
+        """When each write was sent, and when it was answered or given up."""
+        self._acks = acknowledgements(operations)
+
+    def correct_records(self) -> list[str]:
+        """Take back `bit` of each fault that could do no harm, and `leader_domain` of each cut that hit only a former leader.
+        Returns why the run proves nothing; an empty list if everything could have done harm."""
+        facts = self._facts
+        if facts["load_end_us"] == facts["load_begin_us"]:  # an oracle has ended the run, so its record is incomplete
+            return []
+        # Decide first: the decisions about later faults depend on `bit` of earlier ones.
+        harmless = [(fault, why) for fault in facts["faults"] if fault["bit"] and (why := self._why_fault_is_harmless(fault))]
+        reasons = [f"{describe_fault(fault)} could do no harm: {why}" for fault, why in harmless]
+        for number, cut in enumerate(facts["cuts"], 1):
+            if why := self._why_cut_is_harmless(cut):
+                reasons.append(f"cut {number} (of {cut['domain']}) could do no harm: {why}")
+            if all(self._is_down(node, cut["at_us"]) for node in cut["nodes"]):
+                cut["leader_domain"] = False
+        for fault, _ in harmless:
+            fault["bit"] = False
+        return [*reasons, *self._nothing_to_lose()]
+
+    def _why_fault_is_harmless(self, fault: FaultRecord) -> str:
+        kind, node, leader = fault["kind"], fault["node"], fault["leader"]
+        begin_us, end_us = fault["at_us"], fault["until_us"]
+        if begin_us >= self._facts["load_end_us"]:
+            return "the load had ended"
+        if kind == MEMBERS and self._members_after(fault) == self._members_at(begin_us):
+            return "these were the members already"
+        if node is not None and not self._takes_part(node, begin_us, math.inf if kind in _LASTING else end_us):
+            return f"{node} was no member, or had lost its files"
+        # Under BFT the nodes lead in turn, also those that are down.
+        aims_at_leader = "leader" in fault["what"] and self._facts["protocol"] != "bft"
+        if aims_at_leader and leader is not None and self._is_down(leader, begin_us):
+            return f"there was no leader, because {leader} was down already"
+        if kind == "hang" and not self._was_written(begin_us, end_us):
+            return "no write was under way, so no sync had to wait"
+        if kind == "hang" and node is not None and self._is_cut_off(node, begin_us, end_us):
+            return f"no write could reach {node}, so no sync had to wait"
+        if not self._was_written(begin_us - RECENT_US, end_us):
+            return "no write was under way"
+        return ""
+
+    def _why_cut_is_harmless(self, cut: CutRecord) -> str:
+        begin_us, end_us = cut["at_us"], cut.get("restored_at_us") or math.inf
+        if not any(self._takes_part(node, begin_us, end_us) for node in cut["nodes"]):
+            return "its nodes were no members, or had lost their files"
+        if begin_us >= self._facts["load_end_us"]:
+            return "the load had ended"
+        if not self._was_written(begin_us - RECENT_US, end_us):
+            return "no write was under way"
+        return ""
+
+    def _nothing_to_lose(self) -> Iterator[str]:
+        cuts = self._facts["cuts"]
+        if cuts and self._acks and self._acks[0] > max(cut["at_us"] for cut in cuts):
+            yield "no write had been acknowledged before any cut, so none could be lost"
+
+    def _was_written(self, begin_us: int, end_us: float) -> bool:
+        """Return whether a write was under way in this time."""
+        return any(sent_us <= end_us and done_us >= begin_us for sent_us, done_us in self._writes)
+
+    def _faults_on(self, node: str, kinds: Sequence[str]) -> list[FaultRecord]:
+        return [fault for fault in self._facts["faults"] if fault["bit"] and fault["node"] == node and fault["kind"] in kinds]
+
+    def _was_erased(self, node: str, before_us: int) -> bool:
+        return any(fault["at_us"] < before_us for fault in self._faults_on(node, ["erase"]))
+
+    def _is_down(self, node: str, at_us: int) -> bool:
+        """Return whether a cut or fault that began earlier has taken the node away at this time."""
+        spans = [(cut["at_us"], cut.get("restored_at_us") or math.inf) for cut in self._facts["cuts"] if node in cut["nodes"]]
+        spans += [(fault["at_us"], fault["until_us"]) for fault in self._faults_on(node, _STOPPING)]
+        return self._was_erased(node, at_us) or any(begin_us < at_us < end_us for begin_us, end_us in spans)
+
+    def _is_cut_off(self, node: str, begin_us: int, end_us: int) -> bool:
+        """Return whether a node could get no new entry in all this time: its network had no power, or it heard no other member
+        and did not lead."""
+        for cut in self._facts["cuts"]:
+            if node in cut["nodes"] and cut["at_us"] <= begin_us and end_us <= (cut.get("restored_at_us") or math.inf):
+                return True
+        senders = self._members_at(begin_us) - {node}
+        for fault in self._facts["faults"]:
+            covers = fault["kind"] == "partition" and fault["at_us"] <= begin_us and end_us <= fault["until_us"]
+            if covers and fault["leader"] != node and all(f"{sender}>{node}" in fault["pairs"] for sender in senders):
+                return True
+        return False
+
+    def _takes_part(self, node: str, begin_us: int, end_us: float) -> bool:
+        """Return whether a node has its files at `begin_us`, and is or becomes a member at some time until `end_us`."""
+        if self._was_erased(node, begin_us):
+            return False
+        changes = [change for change in self._changes() if change["at_us"] <= end_us and begin_us <= change["until_us"]]
+        return node in self._members_at(begin_us) or any(node in self._members_after(change) for change in changes)
+
+    def _changes(self) -> list[FaultRecord]:
+        return [fault for fault in self._facts["faults"] if fault["kind"] == MEMBERS]
+
+    def _members_after(self, change: FaultRecord) -> set[str]:
+        return set(self._scenario.faults[change["number"] - 1].members)
+
+    def _members_at(self, at_us: int) -> set[str]:
+        """Return the members according to the last change that was committed by then."""
+        members = set(list(self._facts["nodes"])[: self._scenario.cluster.founders or None])
+        for change in self._changes():
+            if change["bit"] and change["at_us"] + change["counts"]["change_us"] <= at_us:
+                members = self._members_after(change)
+        return members
