@@ -24,6 +24,7 @@ class Timetable:
         self._failovers = failovers
         self._open_ends_s = [plan.end_s for plan in plans if plan.wait_for_failover_s]
         """The planned ends of those that may be prolonged, and are not over yet."""
+        self._prolonged_ends_s: set[float] = set()
         self._begin = trio.current_time() if failovers is not None else 0.0
         self._delay_s = 0.0
         """How much later than planned everything begins."""
@@ -36,6 +37,8 @@ class Timetable:
         finally:
             if plan.wait_for_failover_s and plan.end_s in self._open_ends_s:
                 self._open_ends_s.remove(plan.end_s)
+                if plan.end_s in self._prolonged_ends_s:
+                    self._postpone(plan.end_s)  # only now, because to heal a fault takes time too
 
     async def wait_until(self, at_s: float) -> None:
         """Wait for a time of the scenario. Call it when the load begins."""
@@ -66,4 +69,4 @@ class Timetable:
         if self._failovers is None:
             await trio.sleep(disturbance.planned_s)
         elif await self._failovers.hold(disturbance):
-            self._postpone(disturbance.plan.end_s)
+            self._prolonged_ends_s.add(disturbance.plan.end_s)

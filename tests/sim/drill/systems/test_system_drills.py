@@ -66,7 +66,9 @@ def test_a_system_that_never_starts_cannot_be_drilled(tmp_path: Path) -> None:
 def test_a_power_cut_loses_what_sqlite_has_not_synced_and_a_kill_does_not(tmp_path: Path) -> None:
     if reason := in_isolation(lambda machine: machine.no_disks):
         pytest.skip(reason)
-    assert drill(tmp_path / "cut", "sqlite-no-sync").verdict["acked_updates_lost"] > 0
+    cut = drill(tmp_path / "cut", "sqlite-no-sync")
+    assert cut.verdict["acked_updates_lost"] > 0
+    assert "O_DIRECT" in cut.not_made["loss_of_unflushed_writes"]
     killed = drill(tmp_path / "killed", "sqlite-no-sync", kill_only=True)
     assert killed.passed, killed.summary
     samples = map(json.loads, (killed.folder / "stalls.jsonl").read_text().splitlines())
