@@ -5,6 +5,7 @@ so that little must be read after each cut."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from random import Random
@@ -92,7 +93,7 @@ class WriteSource:
             return largest
         if self._rng.random() < 0.7:
             return self._rng.randint(largest // 2, largest)
-        return round(SHORT_BYTES * (largest / SHORT_BYTES) ** self._rng.random())  # every order of magnitude alike
+        return round(SHORT_BYTES * math.pow(largest / SHORT_BYTES, self._rng.random()))  # every order of magnitude alike
 
 
 def after_recovery(writes: Sequence[Write], position: int) -> list[tuple[str, str]]:
