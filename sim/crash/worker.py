@@ -27,7 +27,7 @@ from sim.crash.write_back import kernel_activity
 from sim.local import sandbox
 from sim.local import system_calls as calls
 from sim.local.recorded_disk.device import Unsupported, device, wait_for_release
-from sim.local.recorded_disk.file_systems import FileSystem
+from sim.local.recorded_disk.file_systems import FileSystem, has_given_up
 from sim.local.recorded_disk.files import NameChanges, extents
 from sim.local.recorded_disk.images import Images, copy_sparse
 from sim.local.recorded_disk.recording import Cut
@@ -48,7 +48,7 @@ class Outcome:
     cut: NumberedCut
     finding: Finding | None
     unmountable: str = ""
-    """Why the file system refused the disk. The subject was not asked then."""
+    """Why the file system refused the disk. The subject is not judged then."""
     disk: bytes = b""
     """The `Log.fingerprint` of what the cut has left."""
     second_cuts: int = 0
@@ -142,9 +142,13 @@ class TryCuts:
             run.mounted_as().mount(loop.path, MOUNT)
         except OSError as error:
             return Outcome(cut, None, str(error.strerror))
-        finding = self._take(step, run, cut)
+        # Damage may show only when it is read. What the program makes of that is not its fault.
+        finding = None if has_given_up(MOUNT) else self._take(step, run, cut)
+        given_up = has_given_up(MOUNT)
         calls.unmount(str(MOUNT), lazily=True)
         wait_for_release(loop.path)
+        if given_up:
+            return Outcome(cut, None, "it was mounted, but then found itself damaged")
         return Outcome(cut, finding)
 
     def _take(self, step: _Step, run: RecordedRun, cut: NumberedCut) -> Finding | None:

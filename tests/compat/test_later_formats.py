@@ -30,6 +30,7 @@ from node.storage import segment, snapshot
 from node.storage.journal import Identity
 from sim.bench import results
 from sim.check.audit.folders import ReadOnlyDisk
+from sim.crash import recorded_run
 from sim.local import disaster
 from sim.local.folder import layout
 from sim.report import run_folder
@@ -182,5 +183,5 @@ def test_the_reference_page_has_the_present_versions():
         "durability marks": durability_marks.VERSION, "applied entries": applied_log.FORMAT, "cluster folder": layout.VERSION,
         "backup": disaster.VERSION, "node and client configuration": config_file.FORMAT, "scenario": scenario.FORMAT,
         "plan": plan.FORMAT, "run folder": run_folder.FORMAT, "benchmark result": results.FORMAT,
-        "exported model, campaign summary": 1,
+        "recording of a crash test": recorded_run.FORMAT, "exported model, campaign summary": 1,
     }  # fmt: skip
