@@ -59,7 +59,8 @@ class Ridethrough(System):
     nodes = 3
     settings = "defaults; Raft, TLS, linearizable reads"
     promise = "A write is acknowledged when a majority of the nodes have it on disk, and operations are linearizable."
-    reads_own_copy = True
+    reads_own_copy = False
+    """The client turns to another node when the preferred one is slow."""
 
     def version(self) -> str:
         return VERSION
@@ -107,10 +108,7 @@ class Ridethrough(System):
 
         async def read(client: Client) -> None:
             for key in left:
-                answerer, value = await _query(client, connection.node, key)
-                if answerer != connection.node:  # the client turns to another node if this one does not answer
-                    raise ConnectionError(f"{answerer} has answered in place of {connection.node}")
-                if value is not None:
+                if (value := (await _query(client, connection.node, key))[1]) is not None:
                     found[key] = value
 
         async def read_all(client: Client) -> None:

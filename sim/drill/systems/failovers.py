@@ -12,7 +12,7 @@ from node.admin.errors import ClusterError
 from sim.check.history import Operation
 from sim.drill.failovers import POLL_S, Disturbance, Failovers
 from sim.drill.live import Live
-from sim.drill.systems.connection import CallFailed, NodeConnection
+from sim.drill.systems.connection import CallFailed
 from sim.drill.systems.observer import Observer
 from sim.systems.system import offers
 
@@ -120,9 +120,11 @@ class SystemFailovers(Failovers):
         world, system = self._world, self._system
         survivors, method = [world.place_of(name) for name in names], f"{type(system).__name__}.promote"
         # The connection provides a thread in the clients' network, and a time limit.
-        with contextlib.closing(NodeConnection(system, survivors[0])) as connection:
+        with contextlib.closing(self._observer.connect(survivors[0])) as connection:
             try:
-                leader = await connection.call(lambda _: system.promote(tuple(survivors), world.places), PROMOTE_S)
+                leader = await connection.call(
+                    lambda _: system.promote(tuple(survivors), world.places), PROMOTE_S, method="promote"
+                )
             except CallFailed as error:
                 raise ClusterError(f"{method}: {error}") from None
         if leader not in survivors:

@@ -237,7 +237,7 @@ class FinalReader:
             problem = f"{node} could not be read ({failure}); {world.log_end(node)}"
             if failure.adapter_at_fault:
                 agreement.adapter_bug = f"the adapter could not read {node}: {failure}"
-            elif self._observer.serves(node):
+            elif self._observer.serves(node) and node not in self._rounds_seen:  # it failed in every round
                 agreement.failures.append(problem)
             else:
                 agreement.late.append(problem)

@@ -103,6 +103,18 @@ def test_a_node_that_cannot_be_read_has_failed_only_if_it_claims_to_be_ready(rea
     assert (agreement.failures, agreement.late) == ((problems, []) if ready else ([], problems))
 
 
+def test_a_node_whose_last_reading_alone_has_failed_is_only_late() -> None:
+    stores = {"n1": data(*"ab"), "n2": data(*"ab")}
+
+    def store(node: str, now: float) -> Data:
+        if node == "n2" and now >= RECOVERY_S:
+            raise CallFailed("timed out")
+        return stores[node]
+
+    agreement = read_back(store).agreement
+    assert (agreement.failures, agreement.late) == ([], ["n2 could not be read (timed out); its log"])
+
+
 def test_a_standby_may_refuse_to_be_read() -> None:
     shared = data(*"ab")
 
