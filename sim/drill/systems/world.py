@@ -145,7 +145,8 @@ class SystemWorld:
             code, tail = sandbox.run_to_end(command, seconds=INSTALL_S, **self._options(node))
             if code != 0:
                 how = f"did not end within {INSTALL_S:g} s" if code is None else f"ended with code {code}"
-                raise ClusterError(f"{self.subject.name}: `{method}` of {node.name}: {command[0]} {how}: {_one_line(tail)}")
+                output = _one_line(tail) or "it printed nothing"
+                raise ClusterError(f"{self.subject.name}: `{method}` of {node.name}: {command[0]} {how}: {output}")
 
     def _launch(self, node: Node) -> None:
         command = self._ask("command", lambda: _words(self.subject.system.command(node, self.places)))
