@@ -27,10 +27,11 @@ from node.ranking.commands import (
     encode_result,
     show,
 )
+from node.ranking.fallback import Fallback
 from node.ranking.ids import Id
 from node.ranking.layout import LEARNED, LIMIT, RECORDED
 from node.ranking.learner import Learner
-from node.ranking.queries import ImportProgress, Rank, Ranking, Rows, decode_query, rank
+from node.ranking.queries import ImportProgress, Rank, Ranking, Rows, decode_query, decode_ranking, rank
 from node.ranking.ranker import Ranker
 from node.ranking.rows import encode_rows
 from node.ranking.settings import FIXED, RankingSettings
@@ -47,6 +48,7 @@ PRODUCTS_A_TURN: Final = 16_000_000
 
 _CONFIGURE: Final = int(Kind.CONFIGURE)
 _INTERACTIONS: Final = frozenset({Kind.OBSERVE, Kind.IMPORT, Kind.OBSERVE_SIGNED, Kind.IMPORT_SIGNED})
+_WITHDRAWALS: Final = frozenset({Kind.HIDE, Kind.DELETE})
 _MALFORMED: Final = encode_result(Status.MALFORMED, "this is no valid command of any kind that model 2 knows")
 """Results are part of the state. With this one, the wording of `check` may change."""
 _COLUMNS: Final = {Table.USER: "users", Table.ITEM: "items", Table.HISTORY: "history", Table.BIAS: "biases"}
@@ -93,6 +95,7 @@ class RankingMachine:
         self._state = state
         self._learner = Learner(state)
         self._ranker = Ranker(state, self.settings.static)
+        self.fallback = Fallback(state, self._popular)
 
     # ---------------------------------------------------------------------------------------------- commands
 
@@ -108,6 +111,7 @@ class RankingMachine:
         """Apply commands in order and return one result for each (`commands.decode_result` reads it). A malformed command raises
         no error; its result says what is wrong."""
         self._state.work()
+        self.fallback.state_changes()
         results = apply_each(commands, self._apply_one, _failed)
         self._learner.flush()
         return results
@@ -123,6 +127,8 @@ class RankingMachine:
             return UNKNOWN_KIND
         if fields[0] not in _INTERACTIONS:
             self._learner.flush()
+        if fields[0] in _WITHDRAWALS:
+            self.fallback.items_are_withdrawn()
         return self._handlers[fields[0]](fields)
 
     def cost(self, commands: Sequence[bytes]) -> int:
@@ -184,6 +190,8 @@ class RankingMachine:
         self._learner.users += user_slots
         self._learner.items += item_slots
         self._surge.add(item_slots)
+        if values and min(values) < 0:
+            self.fallback.has_dislikes = True
         self._learner.values += values if values is not None else [1] * len(users)
         return None
 
@@ -417,13 +425,12 @@ class RankingMachine:
         popular items are no acceptable answer to this query (`node.machine.HasCheaperQueries`)."""
         try:
             wanted = decode_query(query)
+            return self.fallback.query_instead_of(wanted) if isinstance(wanted, Rank) else None
         except QueryError:
             return None
-        if not isinstance(wanted, Rank) or (wanted.user is None and not wanted.session) or wanted.candidates is not None:
-            return None
-        if wanted.strict or wanted.exclude_seen or wanted.exclude or not wanted.fallback:
-            return None
-        return rank(None, wanted.k, version=wanted.version)
+
+    def _popular(self, k: int, version: str) -> list[Id]:
+        return decode_ranking(self.query(rank(None, k, version=version))).items
 
     def queries_a_turn(self) -> int:
         """Return how many rankings of all items fit into a turn (`node.machine.HasCostlyQueries`)."""

@@ -27,6 +27,8 @@ from node.ranking.commands import SERVING, show
 from node.ranking.ids import EXPECTED, Id, are_small_integers, large_as_text, stored
 
 MAX_K: Final = 1000
+SPARE_ITEMS: Final = 100
+"""An overloaded node looks up so many more popular items than requested, to replace those that it must leave out."""
 MAX_CANDIDATES: Final = 10_000
 MAX_EXCLUDED: Final = 10_000
 MAX_SESSION: Final = 1000

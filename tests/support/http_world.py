@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from dataclasses import dataclass
+from types import SimpleNamespace
 from typing import Any
 
 import msgpack
@@ -69,6 +70,7 @@ class FakeNode:
         self.node, self.cluster, self.domain, self.machine = "n1", "c0ffee01", "east", "ranking"
         self.protocol = "raft"
         self.fresh_us = 1_000_000
+        self._machine_without_restrictions = SimpleNamespace(fallback=SimpleNamespace(revision=object(), has_dislikes=False))
         self.proofs: dict[int, Proof] = {}
         self.asked: list[tuple[queries.Rank | None, Consistency, int, int]] = []
         """All queries: (query, consistency, maximum age, patience), with times in microseconds."""
@@ -114,6 +116,12 @@ class FakeNode:
 
     def read_now(self, read: Any) -> Any:
         return None
+
+    def between_turns(self, look: Callable[[], Any]) -> Any:
+        return look()
+
+    def current_machine(self) -> object:
+        return self._machine_without_restrictions
 
     def _popular(self, k: int) -> Answer:
         """Returns the popular items, which the HTTP interface requests by itself every second."""

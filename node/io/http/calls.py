@@ -52,6 +52,13 @@ class Backend(Protocol):
         """Answer queries with `Consistency.ANY` in this thread (`node.requests.queries.QueryScheduler.read_now`). Returns None if
         they must go through `query`: the replica is busy, or would refuse them."""
 
+    def between_turns(self, look: Callable[[], T]) -> T | None:
+        """Returns the result of `look`, during which the state does not change, even if queries are waiting. Returns None if the
+        replica's turn does not end soon."""
+
+    def current_machine(self) -> object:
+        """Returns the replica's state machine. Outside of `between_turns`, another thread may be changing it."""
+
     async def submit(self, command: bytes, deadline_s: float, caller: str) -> Result:
         """Submit a command to the leader, in a client session that belongs to `caller`. It is applied at most once. Returns its
         result after it was committed and applied.

@@ -5,14 +5,17 @@ of requests in progress reaches a limit. The limit falls when new requests have 
 
 Refused clients retry, at this node or at another, so refusals would make the overload worse. That is why the node prefers popular
 items. It fetches their list from its replica once a second. Sending it takes as little time as refusing the request.
+
+Items that were hidden or deleted since then are left out, and so are those that the user dislikes (`node.ranking.fallback`).
 """
 
 from __future__ import annotations
 
 import json
 import time
+from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
@@ -25,13 +28,20 @@ from node.io.http.tensors import HEADER_LENGTH, split_body
 from node.io.http.wire import Head, HttpError, Response, unavailable, unpack_body
 from node.protocol import Answer, Code, Consistency
 from node.ranking import queries
-from node.ranking.queries import Ranking
+from node.ranking.ids import Id
+from node.ranking.queries import SPARE_ITEMS, Ranking
 from node.requests.queries import OWN
+
+if TYPE_CHECKING:
+    from node.ranking.fallback import Fallback
+
+Places = tuple[int, ...]
+"""Positions in the list of popular items."""
 
 FETCH_INTERVAL_S: Final = 1.0
 """Time between two fetches of the list."""
 LIST_SIZE: Final = 100
-"""Number of items in the list."""
+"""Most items that a user can get from the list. It has `SPARE_ITEMS` more."""
 MAX_POPULAR_CELLS: Final = 1000
 """Maximum number of items in one response: the number of users times `k`, the number of items for each."""
 MAX_PARSED_BODY_BYTES: Final = 2048
@@ -60,6 +70,9 @@ class PopularItems:
         self._latest: tuple[Answer, Ranking] | None = None
         """The replica's latest answer with the list. None before the first answer, and after `fetch` has discarded the list."""
         self._fetched_at = 0.0
+        self._available: Places = ()
+        """The items of the list that were neither hidden nor deleted at `_revision` (`Fallback.revision`)."""
+        self._revision: object = None
         self._rendered: dict[tuple[Any, ...], Response] = {}
         """Cached responses without `id`. The key is everything in a request that changes the response."""
         self._rendered_since = 0.0
@@ -73,11 +86,15 @@ class PopularItems:
     async def fetch(self) -> None:
         """Fetch the list from the replica. If the replica does not answer in time or is busy, the old list stays. If it refuses
         for another reason, the list is discarded."""
-        query, asked = queries.rank(None, LIST_SIZE), time.monotonic()
+        query, asked = queries.rank(None, LIST_SIZE + SPARE_ITEMS), time.monotonic()
+        # Read before the query, so that an item that is hidden meanwhile is noticed.
+        fallback = self._fallback()
+        revision = None if fallback is None else fallback.revision
         with trio.move_on_after(FETCH_INTERVAL_S):
             answer = await self._backend.query(query, Consistency.ANY, 0, int(FETCH_INTERVAL_S * 1e6), OWN)
             if isinstance(answer, Answer):
                 self._latest, self._fetched_at = (answer, queries.decode_ranking(answer.result)), asked
+                self._available, self._revision = tuple(range(len(self._latest[1].items))), revision
             elif answer.code != Code.BUSY:
                 self._latest = None
             self._rendered.clear()
@@ -85,7 +102,7 @@ class PopularItems:
     def response(self, head: Head, body: bytes) -> Response | None:
         """Returns a response with popular items to a rank request. Returns None if they do not fit the request: it forbids this
         fallback, requires a recent state, restricts the items, asks for too many, or is invalid. Also returns None if this node
-        has no list."""
+        has no list, or cannot fit it to the users (`_places_for`)."""
         if self._latest is None or head.path != INFER_PATH or len(body) > MAX_PARSED_BODY_BYTES:
             return None
         try:
@@ -96,25 +113,68 @@ class PopularItems:
         users, k = len(wanted.users), wanted.parameters.k
         if not _accepts_popular_items(wanted) or k > LIST_SIZE or users * k > MAX_POPULAR_CELLS:
             return None
+        latest = self._latest
+        rows = self._places_for(wanted.users, k, latest[1].items)
+        if rows is None:
+            return None
         now = time.monotonic()
         if now - self._rendered_since > REUSE_S or len(self._rendered) >= MAX_CACHED:
             self._rendered.clear()
             self._rendered_since = now
-        key = (users, k, wanted.parameters.ids, wanted.ignored, wanted.outputs)
+        key = (rows, k, wanted.parameters.ids, wanted.ignored, wanted.outputs)
         rendered = self._rendered.get(key)
         if rendered is None:
-            rendered = self._rendered[key] = self._render(wanted, self._latest, now)
+            rendered = self._rendered[key] = self._render(wanted, latest, rows, now)
         return _with_identity(rendered, wanted.identity)
 
-    def _render(self, wanted: Inference, latest: tuple[Answer, Ranking], now: float) -> Response:
+    def _fallback(self) -> Fallback | None:
+        """Returns None at a witness, which has no model."""
+        return getattr(self._backend.current_machine(), "fallback", None)
+
+    def _places_for(self, users: Sequence[Id | None], k: int, items: list[Id]) -> tuple[Places, ...] | None:
+        """Returns for each user which `k` of the list's `items` to send. Returns None if too few are left for one of them, or if
+        the state must be read and the replica's turn does not end soon."""
+        fallback = self._fallback()
+        if fallback is None:
+            return None
+        if fallback.revision is self._revision and not fallback.has_dislikes:
+            rows: tuple[Places, ...] | None = (self._available[:k],) * len(users)
+        else:
+            rows = self._backend.between_turns(lambda: self._read_places(users, k, items))
+        if rows is None:
+            return None
+        is_whole_catalogue = len(items) < LIST_SIZE + SPARE_ITEMS
+        needed = min(1, len(items)) if is_whole_catalogue else k
+        return rows if all(len(places) >= needed for places in rows) else None
+
+    def _read_places(self, users: Sequence[Id | None], k: int, items: list[Id]) -> tuple[Places, ...] | None:
+        """The part of `_places_for` that reads the state."""
+        fallback = self._fallback()  # the turn that has just ended may have installed a snapshot
+        if fallback is None:
+            return None
+        if fallback.revision is not self._revision:
+            withdrawn = fallback.withdrawn(items)
+            self._available = tuple(place for place, item in enumerate(items) if item not in withdrawn)
+            self._revision = fallback.revision
+        rows = []
+        for user in users:
+            places = self._available
+            if disliked := fallback.disliked(user, items):
+                places = tuple(place for place in places if items[place] not in disliked)
+            rows.append(places[:k])
+        return tuple(rows)
+
+    def _render(self, wanted: Inference, latest: tuple[Answer, Ranking], rows: tuple[Places, ...], now: float) -> Response:
         answer, ranking = latest
         if answer.age is not None:
             age = answer.age + int((now + REUSE_S - self._fetched_at) * 1e6)
             answer = replace(answer, age=age, tier=answer.tier if age <= self._backend.fresh_us else "stale")
-        k = wanted.parameters.k
-        ranking = replace(ranking, items=ranking.items[:k], scores=ranking.scores[:k])
-        rows = [(answer, ranking)] * len(wanted.users)
-        return response_to(replace(wanted, identity=None), rows, self._backend)
+        rankings = {places: _part(ranking, places) for places in dict.fromkeys(rows)}
+        return response_to(replace(wanted, identity=None), [(answer, rankings[places]) for places in rows], self._backend)
+
+
+def _part(ranking: Ranking, places: Places) -> Ranking:
+    return replace(ranking, items=[ranking.items[place] for place in places], scores=[ranking.scores[place] for place in places])
 
 
 def _with_identity(rendered: Response, identity: str | None) -> Response:

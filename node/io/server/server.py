@@ -69,7 +69,7 @@ ELECTION_S: Final = 0.4
 MESSAGES_US: Final = 20_000
 """A turn stops handling messages from peers and disk threads after this time. The rest waits for the next turn."""
 TURN_WAIT_S: Final = 0.005
-"""Longest time that `Node.read_now` waits for the end of a turn."""
+"""Longest time that `Node.between_turns` waits for the end of a turn."""
 SHORTEST_WAIT_S: Final = 0.0002
 """Shortest wait for a deadline of the replica. It prevents a busy loop if the replica reports a deadline in the past again and
 again."""
@@ -372,14 +372,23 @@ class Node:
 
     def read_now(self, read: Read[T]) -> tuple[Answer, list[T]] | None:
         """Like `Replica.read_now`, between two turns. Also returns None if a turn takes long. Called in the HTTP thread."""
+        return self.between_turns(lambda: self.replica.read_now(read, now_us()))
+
+    def between_turns(self, look: Callable[[], T]) -> T | None:
+        """Return the result of `look`, during which no turn begins. Returns None if a turn takes long, or the node has failed.
+        Called in the HTTP thread."""
         if not self._entry_lock.acquire(True, TURN_WAIT_S):
             return None
         self._state_lock.acquire()
         self._entry_lock.release()
         try:
-            return self.replica.read_now(read, now_us()) if self._readable and self._failure is None else None
+            return look() if self._readable and self._failure is None else None
         finally:
             self._state_lock.release()
+
+    def current_machine(self) -> object:
+        """Return the replica's state machine. Called in the HTTP thread."""
+        return self.replica.state.machine
 
     def _take_turn(self) -> float | None:
         """Pass received messages to the replica, and carry out the effects that it returns. Returns the same as `_turn`. Raises

@@ -470,3 +470,46 @@ async def test_another_thread_reads_the_state_only_between_turns(tmp_path: Path,
             await client.query(query)
     assert set(during) == {None}
     assert node.read_now(read) is None
+
+
+class _WatchedLock:
+    """A lock that calls `on_wait` when a thread has to wait for it."""
+
+    def __init__(self, on_wait: Callable[[], None]) -> None:
+        self._lock, self._on_wait = threading.Lock(), on_wait
+        self.release = self._lock.release
+
+    def acquire(self) -> None:
+        if not self._lock.acquire(blocking=False):
+            self._on_wait()
+            self._lock.acquire()
+
+
+async def test_no_turn_begins_while_another_thread_reads_the_state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The reader asks for a turn, and goes on reading until that turn either waits or begins."""
+    events: list[str] = []
+    reading, decided = threading.Event(), threading.Event()
+
+    def note(event: str) -> None:
+        if reading.is_set():
+            events.append(event)
+            decided.set()
+
+    def read(machine: Any) -> list[bytes]:
+        reading.set()
+        node.reactor.call_soon(node.reactor.wake)
+        decided.wait(30)
+        reading.clear()
+        return []
+
+    def take_messages(until: int) -> None:
+        note("a turn begins")
+        Node._take_messages(node, until)
+
+    async with running(RealCluster(tmp_path / "c", 1)) as node:
+        await wait_for_leader(node)
+        monkeypatch.setattr(server, "TURN_WAIT_S", 30)
+        monkeypatch.setattr(node, "_state_lock", _WatchedLock(lambda: note("a turn waits")))
+        monkeypatch.setattr(node, "_take_messages", take_messages)
+        assert await trio.to_thread.run_sync(node.read_now, read) is not None
+    assert events == ["a turn waits"]
