@@ -47,6 +47,8 @@ class Format:
     member: str | None = None
     """The file in an archive."""
     sheet: str | None = None
+    earlier: bool = False
+    """Read as release 31bbd3b0 did, mistakes included, so that an import that it began or finished has the same rows."""
 
 
 class Table(ABC):
