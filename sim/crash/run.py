@@ -56,10 +56,10 @@ def run_crash_test(
     out: str | Path | None = None,
     recording: str | Path | None = None,
     cut: int | None = None,
+    progress: Callable[[str], None] = lambda message: None,
     file_system: str | None = None,
     mount_options: str | None = None,
     write_back: bool = True,
-    progress: Callable[[str], None] = lambda message: None,
 ) -> CrashResult:
     """Record two runs of a system, or of the shell command `run`, and try power cuts of them. During the second run, the kernel's
     write-back is provoked. The arguments are the options of `ridethrough crash-test`. Needs root. All work is done in other

@@ -264,7 +264,6 @@ def run_drill(
     machine: str | None = None,
     system: str | System | type[System] | None = None,
     kill_only: bool = False,
-    allow_stale_reads: bool = False,
     seed: int | None = None,
     world: Literal["local", "virtual"] = "local",
     links: Literal["relay", "namespaces"] = "relay",
@@ -274,6 +273,7 @@ def run_drill(
     synthetic: bool = False,
     out: str | Path | None = None,
     progress: Callable[[str], None] = lambda line: None,
+    allow_stale_reads: bool = False,
 ) -> DrillResult:
     """Run a drill, check it and write its report. The arguments are the options of `ridethrough drill run`.
 
