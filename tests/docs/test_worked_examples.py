@@ -25,7 +25,8 @@ from sim.virtual.world import observed
 pytestmark = pytest.mark.simulation
 
 ROOT = Path(__file__).parents[2]
-EXAMPLES = sorted((ROOT / "sim/examples").glob("[a-z]*.py"))
+SYSTEMS = ("mongodb", "sentinel", "standbys")
+EXAMPLES = sorted(path for path in (ROOT / "sim/examples").glob("[a-z]*.py") if path.stem not in SYSTEMS)
 PAGE = (ROOT / "docs/how-to/bring-your-own.md").read_text(encoding="utf-8")
 LEADER = "sim.examples.fixed_leader:FixedLeader"
 BANK = {"machine": "sim.examples.bank:Bank", "oracles": ("sim.examples.bank_total:BankTotal",)}
@@ -41,6 +42,13 @@ def test_an_example_has_at_most_100_lines_and_the_page_links_to_it(path: Path) -
     assert len(path.read_text(encoding="utf-8").splitlines()) <= 100 or path.stem == "paxos"  # a whole protocol
     assert f"(../../sim/examples/{path.name})" in PAGE
     assert path.stem in PAGE
+
+
+@pytest.mark.parametrize("name", SYSTEMS)
+def test_the_page_on_other_systems_runs_each_example_system_and_links_to_it(name: str) -> None:
+    page = (ROOT / "docs/how-to/drill-another-system.md").read_text(encoding="utf-8")
+    assert f"--system sim.examples.{name}:" in page
+    assert f"(../../sim/examples/{name}.py)" in page
 
 
 def test_the_example_protocol_passes_random_plans() -> None:
