@@ -93,7 +93,7 @@ class RecordedRun:
     bursts: int = 0
     """If the lines of `--run` arrived as if through a buffer: at how many moments."""
     check_is_blind: bool = False
-    """`--check` accepts an empty folder."""
+    """`--check` accepts an empty folder, and files that hold noise."""
     check_repeats: bool = False
     """`--check` accepts a folder that it has judged before."""
     max_value_bytes: int = 0

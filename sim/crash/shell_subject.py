@@ -24,6 +24,7 @@ from sim.crash.subject import (
     Kind,
     Session,
     empty_in_place_of,
+    garbled_in_place_of,
     with_output,
 )
 from sim.local import sandbox
@@ -139,8 +140,20 @@ class ShellSubject:
         run.notes.append("not checked: writes after a recovery, unless --check itself writes, restarts and reads")
         if again is not None:
             run.notes.append(f"not checked: a restart after a recovery, or a cut during one; when run twice, {again.text}")
+        self._find_what_the_check_sees(run)
+
+    def _find_what_the_check_sees(self, run: RecordedRun) -> None:
+        """A check of integrity alone accepts an empty folder, and still has its use. One that also accepts noise has none."""
+        seconds = min(self.timeout, _EMPTY_S + 2 * run.read_s)
         with empty_in_place_of(DATA):
-            run.check_is_blind = self._ask(run, run.end, min(self.timeout, _EMPTY_S + 2 * run.read_s)) is None
+            sees_loss = self._ask(run, run.end, seconds) is not None
+        if sees_loss:
+            return
+        with garbled_in_place_of(DATA):
+            sees_damage = self._ask(run, run.end, seconds) is not None
+        run.check_is_blind = not sees_damage
+        if sees_damage:
+            run.notes.append("not checked: lost writes; --check rejects damaged files, but it also accepts an empty folder")
 
     def learn(self, run: RecordedRun) -> None:
         self._check_repeats = run.check_repeats

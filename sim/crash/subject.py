@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from pathlib import Path
+from random import Random
 from typing import Final, Protocol
 
 from sim.crash.recorded_run import RecordedRun
@@ -21,6 +22,7 @@ CONFIG: Final = PLACE / "config"
 OUTPUT: Final = PLACE / "program.log"
 
 TAIL_LINES: Final = 10
+_MAX_NOISE_BYTES: Final = 1 << 16
 MAX_LOG_BYTES: Final = 1 << 30
 """The load ends early when the disk's log, which is in memory, has this size."""
 POLL_S: Final = 0.002
@@ -98,6 +100,22 @@ class Subject(Protocol):
 def with_output(text: str, lines: list[str]) -> str:
     """Returns an error text, followed by a program's last lines."""
     return "\n".join([text, *(f"  | {line}" for line in lines)])
+
+
+@contextlib.contextmanager
+def garbled_in_place_of(folder: Path) -> Iterator[None]:
+    """Hide a folder behind one whose files have the same names, and hold noise."""
+    folders = [path for path in sorted(folder.rglob("*")) if path.is_dir()]
+    sizes = {path: path.stat().st_size for path in folder.rglob("*") if path.is_file() and not path.is_symlink()}
+    with empty_in_place_of(folder):
+        for path in folders:
+            path.mkdir()
+            sandbox.give(path)
+        noise = Random(0).randbytes(_MAX_NOISE_BYTES)
+        for path, size in sizes.items():
+            path.write_bytes(noise[:size])
+            sandbox.give(path)
+        yield
 
 
 @contextlib.contextmanager

@@ -16,8 +16,8 @@ def void_reasons(cuts: Sequence[tuple[RecordedRun, int]], undecided: Sequence[Fi
         yield f"the recovery from {count} was not over in time ({undecided[0].text})"
     if any(run.check_is_blind for run, _ in cuts):
         yield (
-            "--check also accepts an empty folder (let it fail if acknowledged data is missing, and let --run keep its data in "
-            "$RIDETHROUGH_DATA)"
+            "--check also accepts an empty folder, and files that hold noise (let it fail if acknowledged data is missing, and "
+            "let --run keep its data in $RIDETHROUGH_DATA)"
         )
     if cuts and not any(write.promised(position) for run, position in cuts for write in run.writes):
         yield "no write was acknowledged before any of the cuts (give more --cuts)"
