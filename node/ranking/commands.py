@@ -16,10 +16,10 @@ Ids of users and items are integers or texts (`node.ranking.ids`).
     UPSERT    [7, [[item, bias | nil, title | nil], ...]]   1 .. 256 items
     IMPORT    [8, source, first row, users, items, values | nil]
 
-A machine runs model 1 until CONFIGURE switches it to model 2. Only model 2 carries out the later kinds. Model 1 answers them
+A machine runs model 1 until CONFIGURE switches it to model 2 or 3. Only these carry out the later kinds. Model 1 answers them
 byte for byte like a node that does not know them.
 
-    CONFIGURE [9, 2, names, values, expected revision | nil]     the model's number and all its settings
+    CONFIGURE [9, 2 | 3 | nil, names, values, expected revision | nil]     the model's number and all its settings
     OBSERVE_SIGNED [10, ...]   IMPORT_SIGNED [11, ...]           like OBSERVE and IMPORT; values may be negative
     HIDE      [12, items, hidden]       DELETE [13, items]       FORGET [14, users]       1 .. 256 ids
     SET       [15, table, row ids, values, add]                  like DELTA, but rows may have any length
@@ -39,10 +39,10 @@ import msgpack
 
 from consensus.wire import SMALL, unpack_arrays
 from node.ranking.ids import EXPECTED, Id, are_small_integers, large_as_text, stored
-from node.ranking.settings import MODEL, ModelSettings, RankingSettings
+from node.ranking.settings import ModelSettings, RankingSettings
 
-FORMAT: Final = 3
-"""Version of the command format. Version 2 added text ids and IMPORT, and version 3 the kinds of model 2."""
+FORMAT: Final = 4
+"""Version of the command format. Version 2 added text ids and IMPORT, version 3 the kinds of model 2, and version 4 model 3."""
 MAX_ROWS: Final = 256
 """Maximum number of interactions, delta rows or items in one command."""
 MAX_VALUE: Final = 1_000_000
@@ -81,7 +81,8 @@ class Kind(IntEnum):
     of each source. If the rows of a command are not the next ones, the command records nothing. So each row is recorded exactly
     once, however often an import is interrupted and repeated."""
     CONFIGURE = 9
-    """Switch to model 2, which keeps what model 1 has learned, or change its settings."""
+    """Set the settings, and switch to the named model if it is a later one. That keeps what was learned. Without a number, model
+    1 becomes model 3, and the others stay."""
     OBSERVE_SIGNED = 10
     IMPORT_SIGNED = 11
     HIDE = 12
@@ -185,7 +186,7 @@ UNKNOWN_KIND: Final = encode_result(Status.MALFORMED, "a ranking command is [kin
 must stay. `decode_result` turns them into advice."""
 _HOW_TO_SWITCH: Final = (
     "the model does not know this kind of command; nothing was changed. Negative values, hiding, deleting, forgetting, setting"
-    " factors and resetting need model 2: switch to it with `ridethrough model configure model=2`"
+    " factors and resetting need model 2 or later: switch with `ridethrough model configure model=3`"
 )
 
 
@@ -260,11 +261,12 @@ def upsert_items(items: Sequence[tuple[Id, int | None, str | None]]) -> bytes:
     return _pack(Kind.UPSERT, [list(item) for item in items])
 
 
-def configure(settings: ModelSettings | None = None, expected: int | None = None) -> bytes:
+def configure(settings: ModelSettings | None = None, expected: int | None = None, *, model: int | None = None) -> bytes:
     """Return a CONFIGURE command with all `settings` (None: the defaults). `expected`: the command has no effect unless the
-    settings have this revision (`queries.stats`); that of model 1 is 0. None: any revision."""
+    settings have this revision (`queries.stats`); that of model 1 is 0. None: any revision. `model`: switch to this model, 2 or
+    3, unless the machine has a later one. None: model 1, with which every machine begins, becomes model 3; the others stay."""
     table = (settings or ModelSettings()).to_table()
-    return _pack(Kind.CONFIGURE, MODEL, list(table), list(table.values()), expected)
+    return _pack(Kind.CONFIGURE, model, list(table), list(table.values()), expected)
 
 
 def hide(items: Sequence[Id]) -> bytes:
@@ -346,7 +348,7 @@ class UnknownToModel1(CommandError):
 
 def decode(command: bytes, settings: RankingSettings) -> list[Any]:
     """Return [kind, *fields] of a command. The name of a table is replaced by its `Table`, and ids by the form in which they are
-    stored (`ids.stored`). CONFIGURE becomes [kind, ModelSettings, expected]. Raises CommandError if the command is malformed."""
+    stored (`ids.stored`). CONFIGURE becomes [kind, ModelSettings, expected, model]. Raises CommandError if it is malformed."""
     fields = _unpack(command)
     if type(fields) is not list or not fields or type(fields[0]) is not int or fields[0] not in _FIELDS:
         raise UnknownToModel1(_HOW_TO_SWITCH)
@@ -395,8 +397,8 @@ def _check(fields: list[Any], settings: RankingSettings) -> None:
 
 def _check_configure(fields: list[Any]) -> None:
     _, model, names, values, expected = fields
-    if type(model) is not int or model != MODEL:
-        raise CommandError(f"CONFIGURE: this release knows the settings of model {MODEL}, not of model {show(model)}")
+    if model is not None and (type(model) is not int or model not in (2, 3)):
+        raise CommandError(f"CONFIGURE: this release knows the settings of models 2 and 3, not of model {show(model)}")
     defaults = ModelSettings().to_table()
     if names != list(defaults) or type(values) is not list or len(values) != len(defaults):
         raise CommandError(f"CONFIGURE needs these names, and a value for each: {', '.join(defaults)}")
@@ -404,7 +406,7 @@ def _check_configure(fields: list[Any]) -> None:
     if expected is not None and (type(expected) is not int or expected < 0):
         raise CommandError(f"CONFIGURE: the expected revision must be an integer from 0, or nil; not {show(expected)}")
     try:
-        fields[1:] = ModelSettings(*values), expected
+        fields[1:] = ModelSettings(*values), expected, model
     except ValueError as error:
         raise CommandError(str(error)) from None
 

@@ -12,7 +12,7 @@ import msgpack
 import numpy as np
 
 from node.machine import QueryError, apply_each
-from node.ranking import costs, layout, recent, snapshots, switching
+from node.ranking import costs, layout, recent, snapshots, switching, withheld
 from node.ranking.commands import (
     FORMAT,
     LIVE,
@@ -54,6 +54,8 @@ _MALFORMED: Final = encode_result(Status.MALFORMED, "this is no valid command of
 _COLUMNS: Final = {Table.USER: "users", Table.ITEM: "items", Table.HISTORY: "history", Table.BIAS: "biases"}
 # Keys of `State.extra`: how often the settings were set, how many items are hidden, and how many rows were removed.
 _REVISION, _HIDDEN, _FORGOTTEN, _DELETED = "revision", "hidden", "forgotten", "deleted"
+_NEXT_DELETED: Final = "next_deleted"
+"""The key of `State.extra` with the row of `State.deleted_ids` that the next deleted id takes."""
 
 
 class RankingMachine:
@@ -312,7 +314,7 @@ class RankingMachine:
         return encode_result(Status.OK, state.item_count - before)
 
     def _configure(self, fields: list[Any]) -> bytes:
-        _, settings, expected = fields
+        _, settings, expected, named = fields
         state = self._state
         model, revision = state.model, state.extra.get(_REVISION, 0)
         if expected is not None and expected != revision:
@@ -322,13 +324,16 @@ class RankingMachine:
             if value is not None and value != getattr(settings, name):
                 text = f"{name} is {value}, and can be changed only while there are no users and no items; nothing was changed"
                 return encode_result(Status.CONFLICT, text)
-        user_bytes, item_bytes = bytes_of_rows(settings)
+        if named is None:
+            named = 3 if model == 1 else model
+        new_model = max(model, named)
+        user_bytes, item_bytes = bytes_of_rows(settings, new_model)
         full = self._too_large(
             state.user_count * (user_bytes - state.user_bytes) + state.item_count * (item_bytes - state.item_bytes)
         )
         if full:
             return full
-        state.switch(settings)
+        state.switch(settings, new_model)
         if model == 1:
             state.extra[recent.CLOCK], first = recent.from_counts(state.popularity[: state.item_count], settings)
             state.assign("recent", first)
@@ -339,13 +344,37 @@ class RankingMachine:
 
     def _hide(self, fields: list[Any]) -> bytes:
         state = self._state
-        slots, wanted = state.item_slots.find(list(dict.fromkeys(fields[1]))), layout.HIDDEN if fields[2] else 0
+        items, wanted = list(dict.fromkeys(fields[1])), layout.HIDDEN if fields[2] else 0
+        slots = state.item_slots.find(items)
+        unused = []
+        if state.model > 2:
+            unused = [item for item in _unknown(items, slots) if (item in state.hidden_ids) != bool(wanted)]
+        full = self._no_room_to_hide(unused) if wanted else None
+        if full:
+            return full
+        for item in unused:
+            if wanted:
+                state.hidden_ids.put(state.hidden_ids.rows, item)
+            else:
+                state.hidden_ids.remove(item)
         changing = [slot for slot in slots if slot >= 0 and state.hidden[slot] != wanted]
         for slot in changing:
             state.touch(ITEMS, slot)
             state.hidden[slot] = wanted
-        state.extra[_HIDDEN] += len(changing) if wanted else -len(changing)
-        return encode_result(Status.OK, len(changing), slots.count(-1))
+        changed = len(changing) + len(unused)
+        state.extra[_HIDDEN] += changed if wanted else -changed
+        return encode_result(Status.OK, changed, slots.count(-1))
+
+    def _no_room_to_hide(self, unused: list[Id]) -> bytes | None:
+        """Return the result FULL if these ids, which are no items, cannot be hidden. Else return None."""
+        held = len(self._state.hidden_ids)
+        if held + len(unused) > withheld.MAX_HIDDEN_IDS:
+            return encode_result(
+                Status.FULL,
+                f"{held} of at most {withheld.MAX_HIDDEN_IDS} ids are hidden before their first use; unhide or delete some, or"
+                " make items of them by giving them titles; nothing was changed",
+            )
+        return self._too_large(withheld.bytes_of(unused))
 
     def _delete(self, fields: list[Any]) -> bytes:
         state, items = self._state, list(dict.fromkeys(fields[1]))
@@ -353,7 +382,23 @@ class RankingMachine:
         state.extra[_HIDDEN] -= state.hidden[list(known.values())].tolist().count(layout.HIDDEN)
         state.remove_items(list(known))
         state.extra[_DELETED] += len(known)
+        if state.model > 2:
+            # A job that sends the same deletions again and again must not push other ids out.
+            self._remember_deleted([item for item in items if item in known or item not in state.deleted_ids])
+            for item in items:
+                if item in state.hidden_ids:
+                    state.hidden_ids.remove(item)
+                    state.extra[_HIDDEN] -= 1
         return encode_result(Status.OK, len(known), len(items) - len(known))
+
+    def _remember_deleted(self, items: list[Id]) -> None:
+        """Keep these ids out of rankings until they are used again. A deletion must never fail for lack of room, so each takes
+        the place of the oldest one if need be."""
+        state = self._state
+        for item in items:
+            row = state.extra.get(_NEXT_DELETED, 0)
+            state.deleted_ids.put(row, item)
+            state.extra[_NEXT_DELETED] = (row + 1) % withheld.MAX_DELETED_IDS
 
     def _forget(self, fields: list[Any]) -> bytes:
         state, users = self._state, list(dict.fromkeys(fields[1]))
@@ -483,15 +528,16 @@ class RankingMachine:
     @property
     def format_in_use(self) -> int:
         """The oldest format of commands whose machines can have this state."""
-        return FORMAT if self._state.model > 1 else switching.MODEL_1_FORMAT
+        return switching.FORMAT_OF_MODEL[self._state.model]
 
     def format_of(self, command: bytes) -> int:
         """Return the oldest format that has this well-formed command."""
         return switching.format_of(command)
 
     def begins_with(self, command: bytes) -> bool:
-        """Return whether the command belongs to a later model than this one, which has neither users nor items yet."""
-        return self.format_in_use < self.format_of(command) and not (self._state.user_count or self._state.item_count)
+        """Return whether the command belongs to a later model, and this machine still has model 1 and neither users nor items."""
+        state = self._state
+        return state.model == 1 and not (state.user_count or state.item_count) and self.format_in_use < self.format_of(command)
 
     # ------------------------------------------------------------------------------------ digest and snapshot
 

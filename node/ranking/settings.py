@@ -104,16 +104,16 @@ _MODEL_BOUNDS: Final[dict[str, tuple[int, int]]] = _BOUNDS | {
     "max_weight": (1, 64),
     "allowance": (1, 1 << 16),
 }
-MODEL: Final = 2
-"""The number of the model that `ModelSettings` describe. A machine runs model 1 until it applies a CONFIGURE command."""
+MODEL: Final = 3
+"""The newest model, which new clusters get. A machine runs model 1 until it applies a CONFIGURE command."""
 FIXED: Final = ("factors", "history", "neighbours")
 """The settings that give the tables their shape. They can be changed only while there are no users and no items."""
 
 
 @dataclass(slots=True, frozen=True)
 class ModelSettings:
-    """All settings of model 2. They stand in the log (`commands.configure`), so changing a default here changes no existing
-    cluster. Raises ValueError if a value is out of range. Those without a description are as in `RankingSettings`."""
+    """All settings of models 2 and 3. They stand in the log (`commands.configure`), so changing a default here changes no
+    existing cluster. Raises ValueError if a value is out of range. Those without a description are as in `RankingSettings`."""
 
     factors: int = 16
     history: int = 64

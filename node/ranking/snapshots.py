@@ -29,10 +29,24 @@ from node.ranking.ids import FIRST_TEXT
 from node.ranking.layout import PAGE_ITEMS, Int64s
 from node.ranking.settings import ModelSettings, RankingSettings
 from node.ranking.slots import Slots, Texts
-from node.ranking.state import BY_NAME, COLUMNS, ITEMS, NEIGHBOURS, PAGES, USERS, Column, Image, PublishedVersion, State, Version
+from node.ranking.state import (
+    BY_NAME,
+    COLUMNS,
+    ITEMS,
+    MODEL_KEY,
+    NEIGHBOURS,
+    PAGES,
+    USERS,
+    Column,
+    Image,
+    PublishedVersion,
+    State,
+    Version,
+)
 from node.ranking.store import Array, FrozenColumn, Values, with_room, zeros
+from node.ranking.withheld import IdList
 
-FORMAT: Final = 2
+FORMAT: Final = 3
 CHUNK_BYTES: Final = 1 << 20
 """Maximum bytes of a chunk."""
 
@@ -59,6 +73,9 @@ def write(image: Image) -> Sequence[bytes]:
             sizes, joined = texts.to_arrays(image.tables[table].rows)
             arrays[f"{name}_sizes"] = _constant(sizes if name == "title" else sizes[sizes > 0])
             arrays[f"{name}_bytes"] = _constant(joined)
+    for name, ids in image.withheld.items():
+        sizes, joined = ids.texts.to_arrays(ids.rows)
+        arrays |= {f"{name}_id_sizes": _constant(sizes), f"{name}_id_bytes": _constant(joined)}
     head: dict[str, Any] = {
         "format": image.model,
         "settings": image.settings.to_table(),
@@ -126,7 +143,7 @@ def _read(manifest: dict[str, Any], chunks: Sequence[bytes], settings: RankingSe
             found = manifest["settings"].get(name)
             if found != value:
                 raise ValueError(f"the ranking snapshot was made with {name} = {reprlib.repr(found)}; this machine has {value!r}")
-    state = State(settings if manifest["format"] == 1 else ModelSettings(**manifest["settings"]))
+    state = State(settings if manifest["format"] == 1 else ModelSettings(**manifest["settings"]), manifest["format"])
     arrays, rooms = _arrays(manifest["arrays"], chunks)
     if not manifest["versions"] or manifest["versions"][0][0] != LIVE:
         raise ValueError("the ranking snapshot does not begin with its live tables")
@@ -151,6 +168,8 @@ def _read(manifest: dict[str, Any], chunks: Sequence[bytes], settings: RankingSe
     if state.model > 1:
         state.extra = dict(extras[0])
         state.pool[: layout.MAX_PAGE] = manifest["pool"]
+    if state.model > 2:
+        state.deleted_ids, state.hidden_ids = _id_list(arrays, "deleted_id"), _id_list(arrays, "hidden_id")
     for place, (name, learned) in enumerate(manifest["versions"][1:], 1):
         state.versions[name] = _version(arrays, place, learned, extras[place], rows, state)
     state.frozen = bool(manifest["frozen"])
@@ -234,7 +253,7 @@ def _version(
     if version.user_count > rows[USERS] or version.item_count > rows[ITEMS] or type(learned) is not int:
         raise ValueError("a version in the ranking snapshot has more rows than users or items exist, or `learned` is no integer")
     for column in state.columns():
-        if column.is_versioned(1 if extra is None else state.model):
+        if column.is_versioned(1 if extra is None else extra.get(MODEL_KEY, 2)):
             _check_column(arrays, f"{place}.{column.name}", column, version.rows(column.name), rows, state)
             version.columns[column.name] = Values(arrays[f"{place}.{column.name}"])
     published = PublishedVersion(version.columns, version.user_count, version.item_count, learned, extra)
@@ -254,6 +273,11 @@ def _slots(arrays: dict[str, Array], what: str, model: int) -> Slots:
         return Slots.of(codes, texts)
     except ValueError as error:
         raise ValueError(f"the ranking snapshot {error}") from None
+
+
+def _id_list(arrays: dict[str, Array], name: str) -> IdList:
+    rows = len(arrays[f"{name}_sizes"])
+    return IdList(_texts(arrays, name, np.arange(rows), rows), rows)
 
 
 def _texts(arrays: dict[str, Array], name: str, slots: Int64s, rows: int) -> Texts:

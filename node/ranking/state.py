@@ -21,9 +21,10 @@ from node.ranking.commands import LIVE
 from node.ranking.digests import BlockHashes, FrozenTable, Gradual, Steps
 from node.ranking.ids import FIRST_TEXT, Id
 from node.ranking.layout import BLOCK, LAST_PAGE, LIMIT, PAGE_ITEMS, Int32s, Int64s
-from node.ranking.settings import ModelSettings, RankingSettings
+from node.ranking.settings import MODEL, ModelSettings, RankingSettings
 from node.ranking.slots import Slots, Texts
 from node.ranking.store import PORTION_BYTES, Array, FrozenColumn, Table, Values, row_bytes, with_room, zeros
+from node.ranking.withheld import IdList
 
 USERS: Final = "users"
 ITEMS: Final = "items"
@@ -100,6 +101,9 @@ COLUMNS: Final = (
 """All columns. Their order is part of the digest."""
 BY_NAME: Final = {column.name: column for column in COLUMNS}
 NEIGHBOUR_COLUMNS: Final = tuple(column.name for column in COLUMNS if column.table == NEIGHBOURS)
+
+MODEL_KEY: Final = "model"
+"""From model 3 on, `State.extra` has the number of the model under this key. So a version tells which model published it."""
 
 ROW_COST: Final = {1: 200, 2: 24}
 """Model -> approximate bytes that a row needs in addition to its columns. Model 1 counts ids and counts as part of this."""
@@ -245,6 +249,7 @@ class Image:
         self.serving = state.serving
         self.imports = list(state.imports.items())
         self.extra = deepcopy(state.extra)
+        self.withheld = {"deleted": state.deleted_ids.freeze(), "hidden": state.hidden_ids.freeze()} if self.model > 2 else {}
         self.pool: list[int] = state.pool[: layout.MAX_PAGE].tolist()
         self.versions = {name: FrozenVersion(version, whole) for name, version in state.versions.items()}
         self.titles = state.titles.copy()
@@ -279,6 +284,7 @@ class Image:
         ]
         if self.model > 1:
             small += [self.imports, sorted(self.extra.items()), self.pool]
+            small += [(ids.rows, ids.digest) for ids in self.withheld.values()]
         elif self.imports:  # left out if there are none, so that the digests in older snapshots stay valid
             small.append(self.imports)
         return digests.combine(self.model, small, tables)
@@ -288,13 +294,17 @@ class State:
     """Everything that commands change. Each of `COLUMNS` is an attribute. Only its first `user_count` or `item_count` rows are in
     use; the others are zero. The array is replaced when it grows, and by `assign` and `reset`."""
 
-    def __init__(self, settings: RankingSettings | ModelSettings) -> None:
+    def __init__(self, settings: RankingSettings | ModelSettings, model: int = 1) -> None:
         self.settings = settings
         self.tables = {name: Table() for name in BLOCK_ROWS}
         self.user_guard, self.item_guard, self.neighbour_guard, self.page_guard = (table.guard for table in self.tables.values())
         self.user_slots = Slots()
         self.item_slots = Slots()
         self.titles = Texts()
+        self.deleted_ids = IdList()
+        """A ring buffer with the ids of the latest deletions. Some may have become items again."""
+        self.hidden_ids = IdList()
+        """Ids that are hidden, and are no items yet."""
         self.imports: dict[str, int] = {}
         """Source of an import -> how many of its rows have been recorded."""
         self.import_bytes = 0
@@ -316,7 +326,7 @@ class State:
         self._live: Version | None = None
         """Kept between queries, because making its views takes a tenth of the time of a ranking."""
         self.limit(1 << 62)
-        self.switch(settings)
+        self.switch(settings, model)
 
     def __getattr__(self, name: str) -> Any:
         """Return a column. Just after `reset`, this has to copy it: if a few rows are enough, use `some`."""
@@ -336,15 +346,16 @@ class State:
     def _values(self, name: str) -> Values:
         return self.tables[BY_NAME[name].table].columns[name]
 
-    def switch(self, settings: RankingSettings | ModelSettings) -> None:
-        """Use other settings. The first `ModelSettings` begin model 2, whose new columns are zero. The width of a column can
-        change only while there are no rows."""
-        model = 2 if isinstance(settings, ModelSettings) else 1
+    def switch(self, settings: RankingSettings | ModelSettings, model: int) -> None:
+        """Use other settings, and perhaps a later model, whose new columns are zero. The width of a column can change only while
+        there are no rows."""
         self.settings = settings
+        if model > 2:
+            self.extra[MODEL_KEY] = model
         if model != self.model:
             self.model = model
             self._hashes = {name: BlockHashes(model) for name in self.tables}
-            self._digest = None
+            self._digest = self._live = None
             for table in self.tables.values():
                 table.touch_all()
             for version in self.versions.values():
@@ -358,7 +369,7 @@ class State:
                         version.put(column.name, Values(zeros(column.shape(0, settings), column.kind)))
         for version in self.versions.values():
             self.complete(version)
-        self.user_bytes, self.item_bytes = bytes_of_rows(settings)
+        self.user_bytes, self.item_bytes = bytes_of_rows(settings, model)
 
     def columns(self) -> list[Column]:
         """Return the columns of the present model."""
@@ -395,7 +406,8 @@ class State:
         not count, so the result is the same on every replica."""
         rows = self.user_count * self.user_bytes + self.item_count * self.item_bytes
         texts = self.titles.size + self.user_texts.size + self.item_texts.size + self.import_bytes
-        return rows + texts + sum(version.size() for version in self.versions.values())
+        withheld = self.deleted_ids.size() + self.hidden_ids.size() if self.model > 2 else 0
+        return rows + texts + withheld + sum(version.size() for version in self.versions.values())
 
     def limit(self, most: int) -> None:
         """Tell the lists of seen items that the size of the state is limited to `most` bytes."""
@@ -433,6 +445,11 @@ class State:
         self._append(NEIGHBOURS, len(items))
         self.item_ids[slots.start : slots.stop] = self._codes(items, self.item_slots, ITEMS)
         self.initialise(slots.start, slots.stop)
+        if self.hidden_ids:
+            for slot, item in zip(slots, items, strict=True):
+                if item in self.hidden_ids:
+                    self.hidden_ids.remove(item)
+                    self.hidden[slot] = layout.HIDDEN
         return slots
 
     def initialise(self, start: int, stop: int) -> None:
@@ -500,6 +517,10 @@ class State:
                 else:
                     codes.append(_UNKNOWN + place)
         return np.array(codes, np.int64), np.array(slots, np.int64)
+
+    def is_withheld(self, item: Id) -> bool:
+        """Return whether an id that is no item must be left out of rankings, because it was deleted or is hidden."""
+        return item in self.deleted_ids or item in self.hidden_ids
 
     def item_id(self, code: int, candidates: list[Id] | None) -> Id:
         """Return the id of an item. `code`: the item's code in the result of the method `candidates`. `candidates`: the ids that
@@ -636,16 +657,17 @@ class State:
         return self.begin_digest()[1].finish()
 
 
-_VERSIONED: Final = {model: [column for column in COLUMNS if column.is_versioned(model)] for model in (1, 2)}
+_VERSIONED: Final = {model: [column for column in COLUMNS if column.is_versioned(model)] for model in (1, 2, 3)}
 
 
-def bytes_of_rows(settings: RankingSettings | ModelSettings) -> tuple[int, int]:
+def bytes_of_rows(settings: RankingSettings | ModelSettings, model: int = MODEL) -> tuple[int, int]:
     """Return the approximate bytes of memory for each user, and for each item without its title."""
     if isinstance(settings, RankingSettings):
         return 4 * (settings.factors + settings.history) + ROW_COST[1], 8 * settings.factors + ROW_COST[1]
     sizes = dict.fromkeys(BLOCK_ROWS, 0)
     for column in COLUMNS:
-        sizes[column.table] += np.dtype(column.kind).itemsize * prod(column.shape(1, settings))
+        if column.model <= model:
+            sizes[column.table] += np.dtype(column.kind).itemsize * prod(column.shape(1, settings))
     return ROW_COST[2] + sizes[USERS], ROW_COST[2] + sizes[ITEMS] + sizes[NEIGHBOURS]
 
 

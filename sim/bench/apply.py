@@ -53,7 +53,7 @@ class ApplyFigures:
 
 
 def measure_apply(
-    interactions: int = 100_000, batch: int = 4, seed: int = 1, *, group: int = 16, stream: Stream | None = None, model: int = 2
+    interactions: int = 100_000, batch: int = 4, seed: int = 1, *, group: int = 16, stream: Stream | None = None, model: int = 3
 ) -> ApplyFigures:
     """Apply interactions to the ranking machine, then rank, digest, snapshot and restore. Returns the times.
 
@@ -67,8 +67,8 @@ def measure_apply(
         stream = synthetic(users, 9066, interactions, seed=seed)
     stream = stream.head(interactions)
     machine = ranking.RankingMachine(RankingSettings(seed=seed))
-    if model == 2:
-        machine.apply([commands.configure(ModelSettings(seed=seed))])
+    if model > 1:
+        machine.apply([commands.configure(ModelSettings(seed=seed), model=model)])
     encoded = [commands.observe(pairs) for pairs in stream.batches(batch)]
     machine.apply(stream.catalogue_commands())
     machine.digest()
@@ -141,7 +141,7 @@ class ApplyResult(TypedDict):
     """The fields of an `ApplyFigures` for each batch size."""
 
 
-def run(interactions: int = 100_000, batches: tuple[int, ...] = (4, 16, 64, 256), seed: int = 1, model: int = 2) -> ApplyResult:
+def run(interactions: int = 100_000, batches: tuple[int, ...] = (4, 16, 64, 256), seed: int = 1, model: int = 3) -> ApplyResult:
     """Returns the results for each batch size (interactions per command), and the environment."""
     figures = [asdict(measure_apply(interactions, batch, seed, model=model)) for batch in batches]
     return {"environment": environment(), "apply": figures}

@@ -29,7 +29,7 @@ from sim.workload.synthetic import synthetic as make_synthetic
     show_default=True,
     help="How many interactions at the end of the stream are ranked.",
 )
-@click.option("--model", "number", type=click.IntRange(1, 2), default=2, show_default=True, help="The model.")
+@click.option("--model", "number", type=click.IntRange(1, 3), default=3, show_default=True, help="The model.")
 def main(ratings: Path | None, synthetic: bool, batches: tuple[int, ...], last: int, number: int) -> None:
     """The model learns from each interaction of a stream. In the last part of the stream (--last), it first ranks the item among
     99 sampled others, and for some interactions among all items. Prints HR@10 and NDCG@10 as drills measure them.
@@ -44,7 +44,7 @@ def main(ratings: Path | None, synthetic: bool, batches: tuple[int, ...], last: 
     baseline = quality.sampled_popularity(stream, questions)
     echo(f"popularity          HR@10 {baseline.hr_at_10:.4f}   NDCG@10 {baseline.ndcg_at_10:.4f}")
     for batch in batches:
-        machine = quality.model(ModelSettings() if number == 2 else None)
+        machine = quality.model(ModelSettings() if number > 1 else None, number)
         sampled, full = quality.evaluate(machine, stream, questions, quality.FullRanking.of(stream, last), batch=batch)
         echo(
             f"model, batch {batch:3}    HR@10 {sampled.hr_at_10:.4f}   NDCG@10 {sampled.ndcg_at_10:.4f}   "

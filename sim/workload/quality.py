@@ -28,6 +28,7 @@ from node.machine import Machine
 from node.ranking import ModelSettings, RankingMachine, commands, queries
 from node.ranking.ids import Id
 from node.ranking.loops import mix
+from node.ranking.settings import MODEL
 from sim.workload.stream import DEPTH, MIN_ITEMS, DataError, Stream
 
 GAINS: Final = [*(1 / math.log2(place + 2) for place in range(DEPTH)), 0.0]
@@ -58,11 +59,11 @@ def compiled(signature: str) -> Callable[[Any], Any]:
     return compile_
 
 
-def model(settings: ModelSettings | None) -> RankingMachine:
-    """Return an empty machine that runs model 2 with these settings, or model 1 if there are none."""
+def model(settings: ModelSettings | None, number: int = MODEL) -> RankingMachine:
+    """Return an empty machine that runs model `number` with these settings, or model 1 if there are none."""
     machine = RankingMachine()
     if settings is not None:
-        result = commands.decode_result(machine.apply([commands.configure(settings)])[0])
+        result = commands.decode_result(machine.apply([commands.configure(settings, model=number)])[0])
         if not result.ok:
             raise DataError(f"the model refused its settings: {result.text}")
     return machine

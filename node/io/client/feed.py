@@ -40,7 +40,7 @@ Ids = Id | Iterable[Id]
 """One id, or any number of them."""
 
 _CONNECTING_S: Final = 1.5
-"""A member that has just started may need this long to connect to the others. The switch to model 2 waits for that."""
+"""A member that has just started may need this long to connect to the others. The switch of the model waits for that."""
 
 
 class Declined(ClientError):
@@ -151,7 +151,7 @@ class Feed:
         return await self._write(factor_batches(table, rows))
 
     async def configure(self, **changes: int) -> int:
-        """Change settings and limits of the model, such as `max_users=5_000_000`. `model=2` switches a cluster of an earlier
+        """Change settings and limits of the model, such as `max_users=5_000_000`. `model=3` switches a cluster of an earlier
         release, for good. Returns 0 if nothing had to be changed. Raises BadCommand if a name or value is wrong, or unless all
         members are upgraded and running."""
         try:

@@ -292,7 +292,7 @@ def _factors(tables: list[str], most: int) -> Schema:
 FACTORS: Final = {
     "anyOf": [_factors([name for name in TABLE_NAMES if name != "bias"], manage.MAX_FACTORS), _factors(["bias"], 1)]
 }
-_SETTINGS: Final = {"model": {"enum": [1, 2]}} | {
+_SETTINGS: Final = {"model": {"enum": [1, 2, 3]}} | {
     name: integer_schema(*model_bounds(name)) for name in ModelSettings().to_table()
 }
 CONFIGURE: Final = table({}, {"settings": nullable(table({}, _SETTINGS)), **_DEADLINE})
@@ -437,7 +437,7 @@ _OPERATIONS: Final = {
     "POST /v2/models/{name}/delete": _write("Remove items from all versions", OF_ITEMS, COUNTED, 409),
     "POST /v2/models/{name}/forget": _write("Remove users from all versions", OF_USERS, COUNTED, 409),
     "POST /v2/models/{name}/factors": _write("Set factors that were trained elsewhere", FACTORS, FACTORS_SET, 409),
-    "POST /v2/models/{name}/configure": _write("Change settings, or switch to model 2", CONFIGURE, CONFIGURED, 409),
+    "POST /v2/models/{name}/configure": _write("Change settings, or switch to a later model", CONFIGURE, CONFIGURED, 409),
     "GET /v2/models/{name}/settings": _Operation("The model's settings and limits", SETTINGS, errors=(404,)),
     "GET /v2/models/{name}": _MODEL,
     "GET /v2/models/{name}/versions/{version}": _MODEL,

@@ -17,7 +17,7 @@ from sim.cli.bench.output import show_environment, show_table
 )
 @click.option("--batch", "batches", multiple=True, type=click.IntRange(1, 256), help="Interactions per command. May be repeated.")
 @click.option("--seed", default=1, type=click.IntRange(0, 2**31 - 2), show_default=True, help="Decides the interactions.")
-@click.option("--model", default=2, type=click.IntRange(1, 2), show_default=True, help="The number of the ranking model.")
+@click.option("--model", default=3, type=click.IntRange(1, 3), show_default=True, help="The number of the ranking model.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
 def apply_(interactions: int, batches: tuple[int, ...], seed: int, model: int, as_json: bool) -> None:
     """Measure how many interactions (a user took an item) per second the ranking model applies on one core."""

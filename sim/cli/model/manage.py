@@ -43,7 +43,7 @@ def _with_feed(folder: Path, use: Callable[[Feed], Awaitable[T]]) -> T:
 def configure(assignments: tuple[str, ...], folder: Path) -> dict[str, Any]:
     """Show the model's settings and limits, or change some, such as max_users=5000000.
 
-    model=2 switches a cluster of an earlier release to model 2. It keeps what was learned, and cannot be undone. All members must
+    model=3 switches a cluster of an earlier release to model 3. It keeps what was learned, and cannot be undone. All members must
     be upgraded and running."""
     changes = parse(assignments)
 

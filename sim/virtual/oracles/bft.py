@@ -77,7 +77,8 @@ class BftLog(CommittedLog):
         if formats is None:
             return False
         first = self.world.settings.first_command
-        return group == [LIMITS, NEEDS, formats.newest_format] or (bool(first) and group == [FIRST, first])
+        needs = [[LIMITS, NEEDS, known] for known in range(1, formats.newest_format + 1)]
+        return group in needs or (bool(first) and group == [FIRST, first])
 
 
 class Chain(Oracle):

@@ -36,7 +36,7 @@ class RankingWorkload:
         version = f"v{rng.randrange(6)}"
         return rng.choice(
             (
-                commands.configure(ModelSettings(max_seen=rng.choice((64, 100)), half_life=rng.choice((100, 1000)))),
+                commands.configure(ModelSettings(max_seen=rng.choice((64, 100)), half_life=rng.choice((100, 1000))), model=2),
                 commands.publish(version),
                 commands.rollback(version, reset=rng.random() < 0.5),
                 commands.hide([self._item()]),
@@ -62,6 +62,6 @@ class RankingWorkload:
         self._sizes = variant
 
 
-RANKING: Final = MachineSubject("ranking", RankingMachine, RankingWorkload, commands.configure())
+RANKING: Final = MachineSubject("ranking", RankingMachine, RankingWorkload, commands.configure(model=2))
 SWITCHING: Final = MachineSubject("ranking", RankingMachine, RankingWorkload)
 """A cluster that begins with model 1, until a client switches it: `--machine sim.virtual.stock.ranking:SWITCHING`."""

@@ -53,7 +53,7 @@ def rows(machine: RankingMachine, table: str, version: str = "live", details: bo
 
 def new(**settings: int) -> RankingMachine:
     machine = RankingMachine()
-    assert do(machine, commands.configure(ModelSettings(**settings))).fields == (1, 1)
+    assert do(machine, commands.configure(ModelSettings(**settings), model=2)).fields == (1, 1)
     return machine
 
 
@@ -106,10 +106,10 @@ def test_the_switch_keeps_factors_popularity_and_published_versions() -> None:
     feed(machine, visits())
     do(machine, commands.publish("old"))
     ranking, items = ask(machine, 3), rows(machine, "items")
-    assert do(machine, commands.configure(expected=1)).status == Status.CONFLICT
-    assert "factors is 16" in do(machine, commands.configure(ModelSettings(factors=8))).text
+    assert do(machine, commands.configure(expected=1, model=2)).status == Status.CONFLICT
+    assert "factors is 16" in do(machine, commands.configure(ModelSettings(factors=8), model=2)).text
     assert stats(machine)["model"] == 1
-    assert do(machine, commands.configure(expected=0)).ok
+    assert do(machine, commands.configure(expected=0, model=2)).ok
     assert (stats(machine)["model"], stats(machine)["settings"]) == (2, ModelSettings().to_table())
     assert ask(machine, 3) == ranking
     assert (rows(machine, "items").vectors == items.vectors).all()
@@ -121,7 +121,7 @@ def test_a_switch_that_would_exceed_the_memory_is_refused() -> None:
     machine = RankingMachine()
     feed(machine, [(1, item) for item in range(100)])
     machine.limit(stats(machine)["bytes"])
-    assert do(machine, commands.configure()).status == Status.FULL
+    assert do(machine, commands.configure(model=2)).status == Status.FULL
 
 
 def test_limits_can_be_changed_and_removed_rows_do_not_count() -> None:
@@ -130,7 +130,7 @@ def test_limits_can_be_changed_and_removed_rows_do_not_count() -> None:
     assert do(machine, commands.observe([(3, 1)])).status == Status.FULL
     machine.apply([commands.forget_users([1]), commands.delete_items([1])])
     feed(machine, [(3, 3)])
-    assert do(machine, commands.configure(ModelSettings(max_users=1, max_items=3))).fields == (2, 2)
+    assert do(machine, commands.configure(ModelSettings(max_users=1, max_items=3), model=2)).fields == (2, 2)
     feed(machine, [(3, 4)])
 
 
@@ -144,7 +144,7 @@ def test_limits_can_be_changed_and_removed_rows_do_not_count() -> None:
         (commands.set_factors("bias", [1], [[1, 2]]), "a bias is one integer"),
         (commands.rollback("live", reset=True), "reserved"),
         (msgpack.packb([9, 2, ["factors"], [16], None]), "needs these names"),
-        (msgpack.packb([9, 3, [], [], None]), "not of model 3"),
+        (msgpack.packb([9, 4, [], [], None]), "not of model 4"),
     ],
 )
 def test_a_malformed_command_is_explained_and_changes_nothing(command: bytes, words: str) -> None:

@@ -53,7 +53,7 @@ def log(seed: int, length: int = 300) -> list[list[tuple[Id, Id, int]] | bytes]:
             rng.choice([commands.freeze(), commands.unfreeze(), commands.unfreeze()]),
         ]
         if step == length // 10:
-            made += [commands.publish("v0"), commands.configure(SECOND)]
+            made += [commands.publish("v0"), commands.configure(SECOND, model=2)]
         made.append([(user(), item(), rng.choice(values)) for _ in range(6)] if rng.random() < 0.7 else rng.choice(others))
     return made
 
@@ -110,7 +110,7 @@ def test_the_factors_add_their_exact_scalar_product_at_any_width(factors: int, c
     rng, machine = Random(factors), RankingMachine()
     user, *items = ([rng.randint(-MAX_BIAS, MAX_BIAS) for _ in range(factors)] for _ in range(6))
     given = [commands.set_factors("user", [0], [user]), commands.set_factors("item", list(range(5)), items)]
-    machine.apply([commands.configure(ModelSettings(factors=factors)), *given])
+    machine.apply([commands.configure(ModelSettings(factors=factors), model=2), *given])
     _, _, ranked, scores = msgpack.unpackb(machine.query(queries.rank(0, 5, candidates)))
     products = {item: sum(a * b for a, b in zip(user, row, strict=True)) for item, row in enumerate(items)}
     assert dict(zip(ranked, scores, strict=True)) == {item: products[item] for item in candidates or range(5)}
@@ -123,7 +123,9 @@ def at_the_bounds() -> list[str]:
         factors=128, history=256, window=256, negatives=1, rate=65536, history_rate=65536, bias_rate=65536, decay=1 << 24,
         neighbours=3, neighbour_weight=4096, recent_weight=4096, half_life=100, max_weight=64, allowance=1 << 16,
     )  # fmt: skip
-    machine.apply([commands.configure(settings), commands.freeze(), commands.observe([(0, step % 2) for step in range(256)])])
+    machine.apply(
+        [commands.configure(settings, model=2), commands.freeze(), commands.observe([(0, step % 2) for step in range(256)])]
+    )
     state = machine._state
     found = []
     for signs in ([MAX_BIAS, MAX_BIAS], [MAX_BIAS, -MAX_BIAS]):
@@ -164,7 +166,10 @@ def test_rankings_and_learning_copy_only_the_neighbours_that_they_need_after_a_p
     def machine() -> RankingMachine:
         made = RankingMachine()
         made.apply(
-            [commands.configure(), *(commands.observe([(user, user * 7 + step) for step in range(30)]) for user in range(900))]
+            [
+                commands.configure(model=2),
+                *(commands.observe([(user, user * 7 + step) for step in range(30)]) for user in range(900)),
+            ]
         )
         made.apply([commands.publish("v")])
         return made

@@ -20,7 +20,7 @@ from node.state.state import ReplicatedState
 
 OBSERVE, SWITCH = commands.observe([(1, 2)]), commands.configure()
 FIRST = commands.configure(ModelSettings(max_users=7))
-NEEDS = [blocks.LIMITS, "format", 3]
+NEEDS = [blocks.LIMITS, "format", 4]
 
 
 class Leader:
@@ -52,7 +52,7 @@ class Leader:
 
 
 @pytest.mark.parametrize("command", [SWITCH, commands.hide([1]), commands.observe([(1, 2, -1)]), b"\xdc\x00\x02\xcc\x0d\x91\x01"])
-@pytest.mark.parametrize(("peers", "why"), [({"n2": 3, "n3": 2}, "n3 runs an older release"), ({"n2": 3}, "does not hear n3")])
+@pytest.mark.parametrize(("peers", "why"), [({"n2": 4, "n3": 2}, "n3 runs an older release"), ({"n2": 4}, "does not hear n3")])
 def test_a_new_command_is_refused_unless_every_member_is_known_to_have_it(command, peers, why):
     leader = Leader(peers)
     [refused] = leader.submit(1, OBSERVE, command, OBSERVE)
@@ -63,19 +63,35 @@ def test_a_new_command_is_refused_unless_every_member_is_known_to_have_it(comman
 
 
 def test_the_switch_stops_older_releases_and_later_commands_need_no_other_member():
-    leader = Leader({"n2": 3, "n3": 3})
+    leader = Leader({"n2": 4, "n3": 4})
     assert not leader.submit(1, OBSERVE, SWITCH)
     assert leader.commit()[0] == NEEDS
-    assert (leader.stats["model"], leader.stats["users"], leader.gate.needed()) == (2, 1, 3)
+    assert (leader.stats["model"], leader.stats["users"], leader.gate.needed()) == (3, 1, 4)
     leader.gate.peers = {}
     assert not leader.submit(3, commands.hide([2]))
     assert len(leader.commit()) == 1
 
 
+def test_a_cluster_of_model_2_with_an_older_member_can_change_its_settings_but_not_its_model():
+    leader = Leader({"n2": 4, "n3": 3})
+    assert not leader.submit(1, commands.configure(model=2))
+    leader.commit()
+    assert not leader.submit(2, switching.change_command(leader.stats, {"max_users": 5}))
+    leader.commit()
+    switch = switching.change_command(leader.stats, {"model": 3})
+    [refused] = leader.submit(3, switch)
+    assert "n3 runs an older release" in refused.reason
+    assert (leader.stats["model"], leader.stats["settings"]["max_users"], leader.gate.needed()) == (2, 5, 3)
+    leader.gate.peers = {"n2": 4, "n3": 4}
+    assert not leader.submit(4, switch)
+    assert leader.commit()[0] == NEEDS
+    assert (leader.stats["model"], leader.stats["settings"]["max_users"], leader.gate.needed()) == (3, 5, 4)
+
+
 def test_a_switch_that_may_be_in_the_log_is_not_refused_for_good():
-    leader = Leader({"n2": 3, "n3": 3})
+    leader = Leader({"n2": 4, "n3": 4})
     assert not leader.submit(1, SWITCH)
-    leader.gate.peers = {"n2": 3}
+    leader.gate.peers = {"n2": 4}
     assert not leader.submit(1, SWITCH), "it was proposed here before"
     for term, code in ((-1, Code.NOT_LEADER), (3, Code.BUSY)):
         leader.gate.term = term
@@ -87,7 +103,7 @@ def test_a_switch_that_may_be_in_the_log_is_not_refused_for_good():
 def test_every_block_of_a_new_cluster_has_the_first_command_until_it_is_applied(monkeypatch):
     monkeypatch.setattr(RankingMachine, "block_bytes", 1 << 20)
     leader = Leader({}, FIRST)
-    assert leader.gate.needed() == 3
+    assert leader.gate.needed() == 4
     for seq in range(1, blocks.MAX_GROUPS + 1):
         leader.submit(seq, OBSERVE)
     made = leader.writes.blocks()
@@ -97,7 +113,7 @@ def test_every_block_of_a_new_cluster_has_the_first_command_until_it_is_applied(
     for block in reversed(made):
         leader.apply(block)
     stats = leader.stats
-    assert (stats["model"], stats["revision"], stats["settings"]["max_users"]) == (2, 1, 7)
+    assert (stats["model"], stats["revision"], stats["settings"]["max_users"]) == (3, 1, 7)
     leader.writes.propose_first_command()
     assert not leader.writes.blocks()
 
@@ -111,8 +127,8 @@ def test_the_first_command_does_not_switch_a_cluster_that_has_data():
 
 
 def test_an_entry_of_a_later_format_stops_the_node():
-    with pytest.raises(ApplyFailed, match="format version 4; this program reads up to version 3"):
-        Leader({}).apply(encode_block([blocks.needs_group(4)]))
+    with pytest.raises(ApplyFailed, match="format version 5; this program reads up to version 4"):
+        Leader({}).apply(encode_block([blocks.needs_group(5)]))
 
 
 @pytest.mark.parametrize(
@@ -120,7 +136,7 @@ def test_an_entry_of_a_later_format_stops_the_node():
     [
         (NEEDS, True),
         ([blocks.FIRST, FIRST], True),
-        ([blocks.LIMITS, "format", 4], False),
+        ([blocks.LIMITS, "format", 5], False),
         ([blocks.LIMITS, "format", "3"], False),
         ([blocks.LIMITS, 2, 1, 1, 1], False),
         ([blocks.FIRST, b"\x00"], False),
@@ -138,11 +154,13 @@ def test_bft_members_vote_only_for_unsigned_groups_that_every_one_of_them_can_ap
 def test_settings_alone_never_switch_a_cluster():
     old = switching.model_of({})
     assert switching.change_command(old, {}) == b""
-    with pytest.raises(ValueError, match="model=2 switches"):
+    with pytest.raises(ValueError, match="model=3 switches"):
         switching.change_command(old, {"max_users": 5})
     new = {"model": 2, "revision": 4, "settings": ModelSettings(max_items=9).to_table()}
     assert switching.change_command(new, {"model": 2}) == b""
-    assert switching.change_command(new, {"max_users": 5}) == commands.configure(ModelSettings(max_users=5, max_items=9), 4)
+    assert switching.change_command(new, {"max_users": 5}) == commands.configure(
+        ModelSettings(max_users=5, max_items=9), 4, model=2
+    )
     with pytest.raises(ValueError, match="no way back"):
         switching.change_command(new, {"model": 1})
 

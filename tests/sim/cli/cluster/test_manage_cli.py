@@ -53,7 +53,7 @@ def ranked(cluster, parameters=None, **inputs):
 def test_the_commands_of_the_page_do_what_it_says(cluster):
     lines = re.findall(r"^ridethrough model (.*)$", PAGE.read_text(encoding="utf-8"), re.M)
     got = {line: run(cluster, *shlex.split(line)) for line in lines}
-    assert (got["configure"]["model"], got["configure"]["settings"]["max_users"]) == (2, 50)
+    assert (got["configure"]["model"], got["configure"]["settings"]["max_users"]) == (3, 50)
     assert got["rank --user 2 --exclude-seen --exclude 14"]["items"] == [12]
     assert got["rank --session 10 --exclude-seen"]["items"][0] == got["rank --similar-to 10"]["items"][0] == 11
     assert [got[line]["changed"] for line in ("hide 11", "unhide 11", "delete 12", "forget 1")] == [1] * 4
@@ -63,7 +63,7 @@ def test_the_commands_of_the_page_do_what_it_says(cluster):
     assert "factors" in run(cluster, "configure", "factors=8", code=1)["error"]
 
     facts = run(cluster, "export", "after", "--version", "live", "--format", "parquet")
-    assert (facts["model"], facts["settings"]["max_items"]) == (2, 1_000_000)
+    assert (facts["model"], facts["settings"]["max_items"]) == (3, 1_000_000)
     items = parquet.read_table("after/items.parquet").to_pydict()
     assert (items["id"], items["hidden"]) == (["10", "11", "13"], [False] * 3)
     assert items["recent_popularity"][0] > 0
@@ -169,9 +169,9 @@ def test_a_cluster_keeps_model_1_and_recovery_keeps_model_and_settings(tmp_path)
     with LocalCluster(tmp_path / "old", nodes=1, settings={"ranking": {"model": 1}}) as old, old.feed() as feed:
         run(old, "backup", str(tmp_path / "empty"))
         feed.observe(1, 2)
-        with pytest.raises(Declined, match="configure model=2"):
+        with pytest.raises(Declined, match="configure model=3"):
             feed.hide(2)
-        with pytest.raises(BadCommand, match="model=2 switches"):
+        with pytest.raises(BadCommand, match="model=3 switches"):
             feed.configure(max_users=5)
         assert http(old, "forget", {"users": [1]})["status"] == 409
         assert run(old, "configure", "model=2", "max_items=77")["users"] == 1
@@ -190,4 +190,4 @@ def test_deployed_nodes_begin_with_model_2(tmp_path, platform):
     assert "max_users" in cli.inside("deploy", str(cli.folder), *platform.split(), "--set", "max_users=0", code=2).stderr
     cli.inside("deploy", str(cli.folder), *platform.split(), "--set", "max_users=9")
     config, _ = config_file.load(next(cli.folder.glob("nodes/*/config.toml")), check_files=False)
-    assert config.ranking == {"model": 2, "max_users": 9}
+    assert config.ranking == {"model": 3, "max_users": 9}
