@@ -77,6 +77,25 @@ async def test_an_item_leaves_the_fallback_as_soon_as_it_is_withdrawn(protocol: 
     assert await node.from_list(7) == node.from_replica(7) == [1, 3, 4]
 
 
+async def test_a_request_that_excludes_items_gets_no_fallback() -> None:
+    node = OverloadedNode()
+    await node.fetch()
+    body = ask_for(7, k=3)
+    body["inputs"].append({"name": "exclude", "datatype": "INT64", "shape": [1], "data": [1]})
+    assert (await request(node.app, "POST", INFER, body)).status == 503
+    assert (await request(node.app, "POST", INFER, ask_for(7, k=3, exclude_seen=True))).status == 503
+    assert node.model.cheaper(queries.rank(7, 3, exclude=[1])) is None
+    assert node.model.cheaper(queries.rank(7, 3, exclude_seen=True)) is None
+
+
+async def test_an_id_that_was_hidden_before_its_first_use_stays_out_of_the_fallback() -> None:
+    node = OverloadedNode()
+    node.do(commands.hide([999]))
+    node.do(commands.observe([(3000 + user, 999) for user in range(100)]))
+    await node.fetch()
+    assert await node.from_list(7) == node.from_replica(7) == [1, 2, 3]
+
+
 async def test_an_item_that_is_hidden_while_the_list_is_on_its_way_is_left_out() -> None:
     node = OverloadedNode()
     node.after_query = lambda: node.do(commands.hide([1]))
