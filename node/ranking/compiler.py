@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import importlib.metadata
+import importlib.util
 import os
 import sys
 from collections.abc import Callable, Sequence
@@ -81,12 +82,20 @@ def _cache_name() -> str:
     """Return the name of the cache file. It contains a hash of everything that the machine code depends on."""
     checksum = hashlib.sha256()
     for source in _SOURCES:
-        checksum.update((Path(__file__).parent / source).read_bytes())
+        checksum.update(_as_imported(source))
     versions = (sys.version, np.__version__, llvmlite.__version__, _numba_version())
     machine = (llvm.get_process_triple(), llvm.get_host_cpu_name(), llvm.get_host_cpu_features().flatten())
     options = sorted((name, value) for name, value in os.environ.items() if name.startswith("NUMBA_"))
     checksum.update(repr((versions, machine, options, DATA_OFFSET, SHAPE_OFFSET, STRIDES_OFFSET)).encode())
     return f"machine-code.{checksum.hexdigest()[:24]}"
+
+
+def _as_imported(source: str) -> bytes:
+    """Return the text of one of `_SOURCES`. An import hook may replace that of the file, as for a mutant. Such a process must
+    neither load the code of the file's text, nor store its own code under that name."""
+    spec: Any = importlib.util.find_spec(f"node.ranking.{source.removesuffix('.py')}")
+    text: bytes = spec.loader.get_data(spec.origin)
+    return text
 
 
 def _numba_version() -> str:

@@ -34,6 +34,10 @@ class _Loader(SourceLoader):
     def get_code(self, fullname: str) -> CodeType:
         return compile(self._text, self.path, "exec", dont_inherit=True)
 
+    def get_data(self, path: str) -> bytes:
+        """The cache of the model's machine code is keyed by this (`node.ranking.compiler`)."""
+        return self._text.encode() if path == self.path else super().get_data(path)
+
 
 class Finder(importlib.abc.MetaPathFinder):
     """Finds only the modules that the mutants change."""
