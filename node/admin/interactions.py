@@ -115,13 +115,20 @@ class InteractionFile:
         if role not in self.places:
             raise missing(self.table, role)
         where, sample = f"{self.table.name}, {self.column(role)}", self.sample(role)
+        earlier = self.reading.form.earlier
         if role in ("user", "item"):
-            self._ids.append(Ids(self.column(role), sample, self.reading.exact_ids))
+            self._ids.append(Ids(self.column(role), sample, self.reading.exact_ids, earlier=earlier))
             return self._ids[-1]
         if role == "time":
             cells = (row[1] for _, row in self.table.rows((self.places["user"], self.places[role])) if not isinstance(row, str))
-            return Times(where, sample, self.reading.time_format, lambda: cells)
-        return title_of if role == "title" else Numbers(where, sample, self.table.separator, self.reading.decimal)
+            return Times(where, sample, self.reading.time_format, lambda: cells, earlier=earlier, notes=self.table.notes)
+        if role == "title":
+            return title_of
+        numbers = Numbers(where, sample, self.table.separator, self.reading.decimal, earlier=earlier)
+        if role == "value" and self.places[role] in self.table.late_columns:
+            self.table.notes.append(f"only a part of the table has {self.column(role)}; in rows without it, it counts as 1")
+            return lambda cell: 1.0 if cell is None else numbers(cell)
+        return numbers
 
     def rows(self, readers: dict[str, Callable[[Any], Any]], step: Step = unwatched) -> Iterator[list[Any]]:
         """Yield what `readers` (role -> function) make of each row. Rows that they refuse go to `skipped`."""
@@ -162,7 +169,9 @@ class InteractionFile:
         lines = []
         for reason in self.skipped.values():
             more = ", ..." if reason.count > len(reason.first) else ""
-            where = f"{self.table.row_name}{'s' if reason.count > 1 else ''} {', '.join(map(str, reason.first))}{more}"
+            where = (
+                f"{self.table.row_name}{'s' if reason.count > 1 else ''} {', '.join(map(self.table.locate, reason.first))}{more}"
+            )
             lines.append(f"{reason.count:,} skipped, {where}: {reason.text}")
         return lines
 

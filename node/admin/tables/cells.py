@@ -1,7 +1,7 @@
 """Understands the cells of one column as ids, numbers or times.
 
 Each reader is made from a sample of its column, because a cell alone is often ambiguous: `2.0` is a number among numbers, and a
-title among titles.
+title among titles. With `earlier`, a reader gives what it gave in release 31bbd3b0 (see `Format.earlier`).
 """
 
 from __future__ import annotations
@@ -17,21 +17,33 @@ from typing import Any, Final
 
 from dateutil import parser
 
+from node.admin.tables.dates import (
+    DAY_FIRST,
+    MONTH_FIRST,
+    ORDERS,
+    SHORT_DATE,
+    DateOrder,
+    ShortDate,
+    compact_us,
+    since_1970_us,
+    split_date,
+)
+from node.admin.tables.placeholders import MISSING, is_missing, may_be_missing
 from node.admin.tables.source import UnreadableTable
 from node.ranking.ids import EXPECTED, Id, stored
 
-MISSING: Final = frozenset(
-    {"NULL", "null", "(null)", "\\N", "NA", "N/A", "n/a", "<NA>", "NaN", "nan", "NaT", "None", "nil", "undefined", "-", "?"}
-)
-"""How databases, R, pandas and people write that there is no value."""
+__all__ = ["MISSING", "BadCell", "Ids", "Numbers", "RoundedFloat", "Times"]
+
 _BLANKS: Final = " \t\r\n\xa0\u2009\u200b\u202f\ufeff"
 _AS_THEY_ARE: Final = "--exact-ids takes ids as they are"
 _SPREADSHEET_ERROR: Final = re.compile(r"#(N/A|NV|REF!|VALUE!|NAME\?|DIV/0!|NUM!|NULL!|##+)")
 _ROUNDED: Final = re.compile(r"\d([.,]\d+)?[eE]\+\d\d")
+_EXPONENT: Final = re.compile(r"-?\d([.,]\d+[eE]\+?|[eE]\+)\d{1,3}")
 _GROUPED: Final = re.compile(r"[1-9]\d{0,2}([,.'’ \xa0\u2009\u202f])\d{3}(?:\1\d{3})*", re.ASCII)
 _WHOLE: Final = re.compile(r"(\d+)[.,]0+", re.ASCII)
 _PROTECTED: Final = re.compile(r'="(.*)"')
 _DAY_OF_MONTH: Final = re.compile(r"\d\d?[-. ]+(Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec)|[A-Z][a-z]{2}-\d\d")
+_MANY_DIGITS: Final = 99
 _EXACT_FLOATS: Final = 1e15
 """Spreadsheets keep 15 digits."""
 
@@ -40,18 +52,32 @@ class BadCell(Exception):
     """A cell cannot be understood. The text follows the name of the column: "is not a number"."""
 
 
+class RoundedFloat(float):
+    """A number from a column of 16- or 32-bit floats that is too large for this type to hold every integer."""
+
+
 class Ids:
     """Reads ids in the form in which the model stores them."""
 
-    def __init__(self, column: str, sample: Sequence[Any], exact: bool) -> None:
+    def __init__(self, column: str, sample: Sequence[Any], exact: bool, *, earlier: bool = False) -> None:
         """`exact`: take texts as they are."""
+        self._earlier = earlier
         self._column = column
         self._exact = exact
         texts = [text for cell in sample if cell is not None and (text := str(cell).strip(_BLANKS)) and text not in MISSING]
+        if not earlier:
+            texts = [text.removeprefix("-") for text in texts if not is_missing(text)]
         self._numeric = 2 * sum(re.fullmatch(r"\d[\d.,'’\s]*([eE]\+\d+)?", text) is not None for text in texts) >= len(texts)
         self._is_isbn = "isbn" in column.lower()
         self.notes: dict[str, str] = {}
         """What was corrected or looks damaged, with the first example of each kind."""
+        integers = [int(text) for text in texts if text.isdecimal() and len(text) < 30]
+        self._only_integers = len(integers) >= max(20, 0.9 * len(texts))
+        self._fewest_digits = _MANY_DIGITS
+        self._padded = ""
+        """An id that is filled up with zeros."""
+        if not exact and integers.count(0) > 2 and min(filter(None, integers), default=0) > 100:
+            self._note("such as {} are far below the others, and may stand for a missing value; if so, remove their rows", 0)
 
     def __call__(self, cell: Any) -> Id:
         """Raises BadCell."""
@@ -59,8 +85,10 @@ class Ids:
             cell = self._typed(cell)
         elif not cell.isdigit():
             cell = cell if self._exact else self._cleaned(cell)
-        elif len(cell) < 7 and "1" <= cell[0] <= "9" and cell.isascii():  # the commonest ids, and none that looks damaged
-            return int(cell)
+        elif self._fewest_digits <= len(cell) < 7 and "1" <= cell[0] <= "9" and cell.isascii():
+            return int(cell)  # the commonest ids, and none that looks damaged
+        if type(cell) is int and cell < 0 and not self._earlier:
+            cell = str(cell)  # as it is in CSV; the model's integers begin at 0
         found = stored(cell)
         if found is None:
             if isinstance(cell, str) and re.search("[\udc80-\udcff]", cell):
@@ -71,11 +99,38 @@ class Ids:
                 self._note("such as {} are too short for an ISBN; a spreadsheet may have dropped leading zeros", cell)
             elif found >= _EXACT_FLOATS and found % 10 == 0:
                 self._note_rounded(str(found))
-        elif type(found) is str and len(found) > 15 and found.isdigit() and not self._exact:
-            self._note_rounded(found)
+        if not self._exact:
+            self._examine(found)
         return found
 
+    def _examine(self, found: Id) -> None:
+        """Refuse a mark for a missing value, and note what looks like one or looks damaged."""
+        text = str(found)
+        if type(found) is str and not self._earlier and is_missing(text):
+            raise BadCell(f"is a mark for a missing value; {_AS_THEY_ARE}")
+        digits = text.removeprefix("-")
+        if may_be_missing(text) or (self._only_integers and not any(map(str.isdigit, text))):
+            self._note(
+                "such as {} may stand for a missing value, but are taken as ids; if they are none, remove their rows", found
+            )
+        elif digits.isdigit():
+            if type(found) is str:
+                self._note_rounded(digits)
+            if digits[0] != "0":
+                self._fewest_digits = min(self._fewest_digits, len(digits))
+            elif len(digits) > 3:
+                self._padded = digits
+            if self._fewest_digits < len(self._padded):
+                self._note(
+                    "such as {} have leading zeros, and shorter ones have none; a program may have dropped them", self._padded
+                )
+
     def _typed(self, cell: Any) -> Any:
+        if type(cell) is RoundedFloat and not self._exact:
+            raise BadCell(
+                "is in a column of float32 or float16, which rounds such ids, so that several become one; "
+                f"export it again as integers or text; {_AS_THEY_ARE}"
+            )
         if isinstance(cell, float | Decimal):
             if cell != cell:
                 return None
@@ -101,20 +156,23 @@ class Ids:
             return text
         if _SPREADSHEET_ERROR.fullmatch(text):
             raise BadCell("is an error of a spreadsheet")
-        if _ROUNDED.fullmatch(text):
+        if (_ROUNDED if self._earlier else _EXPONENT).fullmatch(text):
             raise BadCell(f"was rounded by a spreadsheet, so export it again with the column as text; {_AS_THEY_ARE}")
         if protected := _PROTECTED.fullmatch(text):  # keeps a spreadsheet from changing the id
             return protected[1]
         if _DAY_OF_MONTH.fullmatch(text):
             self._note("such as {} look like dates; a spreadsheet may have changed them", text)
+        sign = "-" if text.startswith("-") and not self._earlier else ""
+        whole, grouped = _WHOLE.fullmatch(text, len(sign)), _GROUPED.fullmatch(text, len(sign))
         if not self._numeric:
+            if whole and not grouped:
+                self._note("such as {} stay texts, because the first ids are no numbers; write integers without decimals", text)
             return text
-        whole, grouped = _WHOLE.fullmatch(text), _GROUPED.fullmatch(text)
         if whole and grouped:
             raise BadCell(f"has a decimal mark or a thousands separator, so write it without; {_AS_THEY_ARE}")
         if whole or grouped:
             self._note(f"such as {{}} are read as integers; {_AS_THEY_ARE}", text)
-            return whole[1] if whole else re.sub(r"\D", "", text)
+            return sign + (whole[1] if whole else re.sub(r"\D", "", text))
         return text
 
     def _note_rounded(self, digits: str) -> None:
@@ -135,13 +193,24 @@ _WRITTEN: Final = {
 """Decimal mark -> numbers with this mark, and perhaps with groups of thousands."""
 
 
+def _shown_mark(text: str) -> str | None:
+    """Return the decimal mark if a number can have only one of the two."""
+    fits = [mark for mark in ".," if _WRITTEN[mark].fullmatch(text)]
+    return fits[0] if len(fits) == 1 else None
+
+
 class Numbers:
     """Reads numbers with a decimal point or a decimal comma, and with separators of thousands."""
 
-    def __init__(self, where: str, sample: Sequence[Any], separator: str, mark: str | None) -> None:
+    def __init__(self, where: str, sample: Sequence[Any], separator: str, mark: str | None, *, earlier: bool = False) -> None:
         """`where`: file and column, for errors. `separator`: that of the file's fields. `mark`: the decimal mark, if known."""
         texts = [cell.strip(_BLANKS) for cell in sample if isinstance(cell, str)]
-        shown = {fits[0] for text in texts if len(fits := [one for one in ".," if _WRITTEN[one].fullmatch(text)]) == 1}
+        shown = {one for text in texts if (one := _shown_mark(text))}
+        self._earlier = earlier
+        self._shown: dict[str, str] = {}
+        """Decimal mark -> a cell that can only have this one."""
+        self._assumed: dict[str, str] = {}
+        """Decimal mark -> a cell that was read with it, but could have the other one."""
         self._where = where
         self._separator = separator
         self._said = mark
@@ -168,12 +237,25 @@ class Numbers:
         marks = self._said or ".,"
         if two_ways := _TWO_WAYS.fullmatch(text):
             marks = self._mark or self._likely(text, two_ways[1])
+            self._assumed.setdefault(marks, text)
+        elif shown := _shown_mark(text):
+            self._shown.setdefault(shown, text)
+        if not self._said and not self._earlier:
+            self._check_assumption()
         if "." in marks and _PLAIN.fullmatch(text):
             return text
         for mark in marks:
             if _WRITTEN[mark].fullmatch(text):
                 return re.sub(rf"[^-\d{mark}]", "", text).replace(",", ".")
         return None
+
+    def _check_assumption(self) -> None:
+        for assumed, other in (".,", ",."):
+            if assumed in self._assumed and other in self._shown:
+                raise UnreadableTable(
+                    f"{self._where}: {self._assumed[assumed]!r} seems to have another decimal mark than {self._shown[other]!r}",
+                    "name the decimal mark with --decimal point or --decimal comma",
+                )
 
     def _likely(self, text: str, sign: str) -> str:
         """Return the decimal mark for a number such as 12.000. Where the comma is the decimal mark, files have semicolons or
@@ -188,11 +270,9 @@ class Numbers:
         )
 
 
-DAY_FIRST: Final = "day-first"
-MONTH_FIRST: Final = "month-first"
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND: Final = timedelta(microseconds=1)
-_SHORT_DATE: Final = re.compile(r"(\d\d?)([-/.]) ?(\d\d?)\2 ?(\d{4}|\d\d)(?!\d)[ ,T]*(.*)", re.ASCII)
+_YEAR_LAST: Final = re.compile(r"[0-3]?\d[0-3]\d(19[89]|20[0-4])\d", re.ASCII)
 _CLOCK: Final = re.compile(r"(\d\d?):(\d\d)(?::(\d\d))?", re.ASCII)
 _ZONES: Final = {
     "UTC": 0, "GMT": 0, "Z": 0, "CET": 1, "CEST": 2, "EST": -5, "EDT": -4, "CST": -6, "CDT": -5, "MST": -7, "MDT": -6, "PST": -8,
@@ -203,43 +283,113 @@ _UNITS: Final = ((1e17, 0.001), (1e14, 1.0), (1e11, 1000.0), (0.0, 1_000_000.0))
 
 
 class Times:
-    """Reads times as microseconds since 1970. A time without a zone is UTC. Other numbers, such as a spreadsheet's days or
-    20260131, are taken as seconds, which keeps their order."""
+    """Reads times as microseconds since 1970. A time without a zone is UTC. Where the first cells are points in time, each cell
+    may have its own form and unit. Other numbers, such as a spreadsheet's days or a counter, are taken in one unit, which keeps
+    their order."""
 
-    def __init__(self, where: str, sample: Sequence[Any], form: str | None, column: Callable[[], Iterable[Any]]) -> None:
-        """`form`: `DAY_FIRST`, `MONTH_FIRST`, a pattern of `strptime`, or None. `column` yields all cells; it is called if only
-        they can show whether days or months come first. Raises UnreadableTable."""
+    def __init__(
+        self,
+        where: str,
+        sample: Sequence[Any],
+        form: str | None,
+        column: Callable[[], Iterable[Any]],
+        *,
+        earlier: bool = False,
+        notes: list[str] | None = None,
+    ) -> None:
+        """`form`: one of `ORDERS`, a pattern of `strptime`, or None. `column` yields all cells; it is called if only they can
+        show the order of day, month and year. `notes` gets what was assumed. Raises UnreadableTable."""
         self._where = where
-        self._pattern = None if form in (DAY_FIRST, MONTH_FIRST) else form
-        self._day_first = {DAY_FIRST: True, MONTH_FIRST: False}.get(form or "")
-        self._numbers = Numbers(where, (), "", None)
+        self._earlier = earlier
+        self._notes = [] if notes is None else notes
+        self._noted: set[str] = set()
+        self._zoned: set[bool] = set()
+        self._order = form if form in ORDERS else None
+        self._pattern = None if self._order else form
+        self._numbers = Numbers(where, (), "", None, earlier=True)  # `_number` settles the decimal mark
         numbers = sorted(number for cell in sample if (number := self._number(cell)) is not None)
         self._numeric = 2 * len(numbers) > sum(cell not in (None, "") for cell in sample)
         middle = abs(numbers[len(numbers) // 2]) if numbers else 0
         self._unit = next(unit for least, unit in _UNITS if middle >= least)
-        if form is None and any(isinstance(cell, str) and _SHORT_DATE.fullmatch(cell.strip(_BLANKS)) for cell in sample):
-            self._day_first = _shows_day_first(column())
+        self._largest = max(map(abs, numbers), default=0)
+        stated = [number for number in numbers if number > 0]  # 0 and -1 stand for "unknown"
+        self._since_1970 = 2 * sum(since_1970_us(number) is not None for number in stated) > len(stated)
+        points = sum((since_1970_us(number) or compact_us(number)) is not None for number in stated)
+        self._has_points = not self._numeric or self._since_1970 or points >= 0.9 * len(stated)
+        """Whether the first cells are points in time."""
+        texts = [cell.strip(_BLANKS) for cell in sample if isinstance(cell, str)]
+        self._dates = DateOrder(where, (), self._notes)
+        if form is None and earlier:
+            if any(map(SHORT_DATE.fullmatch, texts)):
+                self._order = _first_shown_order(column())
+        elif form is None:
+            if any(map(split_date, texts)):
+                self._dates = DateOrder(where, (cell.strip(_BLANKS) for cell in column() if isinstance(cell, str)), self._notes)
+            if not self._has_points and len(set(stated)) > 1 and all(_YEAR_LAST.fullmatch(f"{one:.0f}") for one in stated):
+                raise UnreadableTable(
+                    f"{where}: numbers such as {stated[0]:.0f} look like dates with the year last",
+                    "give their pattern, such as --time-format %d%m%Y",
+                )
 
     def __call__(self, cell: Any) -> int:
         """Raises BadCell, and UnreadableTable if a date can be read in two ways."""
-        if self._numeric and self._pattern is None:
+        if self._pattern is None and (self._numeric or not self._earlier):
             if type(cell) is str and cell.isdigit() and cell.isascii():
                 number: float | None = float(cell)
             elif isinstance(cell, str) and _ROUNDED.fullmatch(cell) and len(cell) <= len("1.23457E+09"):
                 raise BadCell("was rounded by a spreadsheet")
+            elif isinstance(cell, str) and ":" in cell:
+                number = None
             else:
                 number = self._number(cell)
-            if number is None or abs(number * self._unit) >= 1 << 62:
-                raise BadCell("is not a number like the other times")
-            return round(number * self._unit)
+            if type(cell) is RoundedFloat:
+                self._note("such as {} are float32, which has rounded them, so rows that are close in time may be swapped", cell)
+            if number is not None and not self._earlier:
+                return self._of_number(number)
+            if self._earlier or not self._has_points:
+                return self._in_common_unit(number)
         try:
             moment = self._moment(cell)
+            self._compare_zones(cell, moment)
             return ((moment if moment.tzinfo else moment.replace(tzinfo=UTC)) - _EPOCH) // _MICROSECOND
         except UnreadableTable:
             raise
         except (ValueError, ArithmeticError, re.error):
             advice = f"as {self._pattern}" if self._pattern else "with year, month and day; --time-format gives a pattern"
             raise BadCell(f"is not a time {advice}") from None
+
+    def _of_number(self, number: float) -> int:
+        point_us = since_1970_us(number)
+        if not self._has_points:
+            if abs(number) > 100 * self._largest and (point_us or compact_us(number)):
+                self._note("such as {} look like dates, and the first ones do not; all are sorted as plain numbers", int(number))
+            return self._in_common_unit(number)
+        if point_us := point_us or compact_us(number):
+            return point_us
+        if self._numeric and (self._since_1970 or not self._largest or number <= 0):
+            time_us = self._in_common_unit(number)
+            if not 1e14 < abs(time_us) < 1e16:  # within three years of 1970, or centuries away
+                self._note("such as {} are far from the others; they may be in another unit, or stand for a missing time", number)
+            return time_us
+        raise BadCell("is a number that is no date like the other times; --time-format gives a pattern")
+
+    def _in_common_unit(self, number: float | None) -> int:
+        if number is None or abs(number * self._unit) >= 1 << 62:
+            raise BadCell("is not a number like the other times")
+        return round(number * self._unit)
+
+    def _compare_zones(self, cell: Any, moment: datetime) -> None:
+        if moment.year < 1971 and moment.month == moment.day == 1:  # the zero of Go, .NET, spreadsheets and Unix
+            self._note("such as {} may stand for a missing time; their rows come first", cell)
+        elif (moment.tzinfo is None) not in self._zoned and isinstance(cell, str) and ":" in cell:
+            self._zoned.add(moment.tzinfo is None)
+            if len(self._zoned) > 1:
+                self._note("are written with and without a zone, from {} on; those without are taken as UTC", cell)
+
+    def _note(self, text: str, example: object) -> None:
+        if text not in self._noted:
+            self._noted.add(text)
+            self._notes.append(f"times {text.format(repr(example)[:40])}")
 
     def _number(self, cell: Any) -> float | None:
         try:
@@ -253,36 +403,35 @@ class Times:
         text = str(cell).strip(_BLANKS)
         if self._pattern:
             return datetime.strptime(text, self._pattern)  # noqa: DTZ007
-        if short := _SHORT_DATE.fullmatch(text):
-            return self._short(short)
         try:
             return datetime.fromisoformat(text)
         except ValueError:
+            short = split_date(text)
+        if short is None or (self._earlier and not SHORT_DATE.fullmatch(text)):
             return _written(text)
+        day, rest = self._day(short[0]), short[1]
+        if clock := _CLOCK.fullmatch(rest or "0:00"):
+            return datetime(day.year, day.month, day.day, int(clock[1]), int(clock[2]), int(clock[3] or 0))  # noqa: DTZ001
+        return _written(f"{day} {rest}")
 
-    def _short(self, found: re.Match[str]) -> datetime:
-        one, two, year = int(found[1]), int(found[3]), int(found[4])
-        day_first = self._day_first
-        if day_first is None and (day_first := _shows_day_first([found[0]])) is None and one != two:
-            raise UnreadableTable(
-                f"{self._where}: does the day or the month come first in {found[0]!r}?",
-                f"say it with --time-format {DAY_FIRST} or --time-format {MONTH_FIRST}",
-            )
-        day, month = (one, two) if day_first else (two, one)
-        if year <= 99:
-            year += 1900 if year > 68 else 2000  # as POSIX does
-        if clock := _CLOCK.fullmatch(found[5] or "0:00"):
-            return datetime(year, month, day, int(clock[1]), int(clock[2]), int(clock[3] or 0), tzinfo=UTC)
-        return _written(f"{date(year, month, day)} {found[5]}")
+    def _day(self, written: ShortDate) -> date:
+        order = self._order
+        if order is None and self._earlier:
+            order = _first_shown_order([str(written)])
+            if order is None and int(written.first) != int(written.second):
+                raise UnreadableTable(f"{self._where}: does the day or the month come first in '{written}'?")
+            order = order or MONTH_FIRST
+        return written.read(order) if order else self._dates.read(written)
 
 
-def _shows_day_first(cells: Iterable[Any]) -> bool | None:
+def _first_shown_order(cells: Iterable[Any]) -> str | None:
+    """How release 31bbd3b0 chose the order: by the first date that shows it."""
     for cell in cells:
-        if isinstance(cell, str) and (found := _SHORT_DATE.fullmatch(cell.strip(_BLANKS))):
+        if isinstance(cell, str) and (found := SHORT_DATE.fullmatch(cell.strip(_BLANKS))):
             if int(found[3]) > 12:
-                return False
+                return MONTH_FIRST
             if int(found[1]) > 12 or found[2] == ".":
-                return True
+                return DAY_FIRST
     return None
 
 

@@ -2,88 +2,42 @@
 
 from __future__ import annotations
 
-import json
 import re
 import warnings
 import zipfile
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
-from importlib.util import find_spec
 from itertools import islice
 from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final
 
 from node.admin.tables.delimited import SEPARATORS, SPACES, Splitter, find_encoding, read_lines
-from node.admin.tables.source import Source, UnreadableTable, listed
+from node.admin.tables.nested import JsonLines, Parquet
+from node.admin.tables.parts import Parts, is_in_parts
+from node.admin.tables.source import EmptyFile, Source, UnreadableTable, listed
+from node.admin.tables.table import MAX_COLUMNS, SAMPLE, Format, KnowsHeader, Row, Table, column_keys
 
-SAMPLE: Final = 200
-"""Number of rows from which separator, header and columns are found."""
-BATCH: Final = 4096
-"""Number of rows of a Parquet file that are decoded together."""
-MAX_COLUMNS: Final = 16_384
+__all__ = ["SAMPLE", "Format", "Row", "Table", "open_table"]
+
 MAX_WORKBOOK_PART_BYTES: Final = 128 << 20
 """Maximum unpacked bytes of a part of a workbook that is kept in memory. That is every part except the sheets."""
 MAX_SHEET_BYTES: Final = 1 << 30
 _DATA: Final = re.compile(r"[-+]?\d[\d.,:/ TZ+-]*")
 """A number or a time, which is no name of a column."""
-
-Row = tuple[int, Sequence[Any] | str]
-"""The number of a line or row, from 1, and the values of the requested columns. A malformed row has its text instead."""
-KnowsHeader = Callable[[Sequence[str]], bool]
-"""Says whether these cells are the names of columns that the caller looks for."""
-
-
-@dataclass(frozen=True, slots=True)
-class Format:
-    """What the user says about a file. None: find it out."""
-
-    separator: str | None = None
-    encoding: str | None = None
-    header: bool | None = None
-    member: str | None = None
-    """The file in an archive."""
-    sheet: str | None = None
-    earlier: bool = False
-    """Read as release 31bbd3b0 did, mistakes included, so that an import that it began or finished has the same rows."""
-
-
-class Table(ABC):
-    """Rows in columns with names. Without a header, the names are the numbers from 1."""
-
-    row_name = "row"
-    malformed = ""
-    """What is wrong with a malformed row."""
-    separator = ""
-    has_header: bool | None = True
-    """None: the first row is taken as the header, but nothing shows that it is one."""
-
-    def __init__(self, source: Source) -> None:
-        self.name = source.name
-        self.columns: list[str] = []
-        self.notes: list[str] = []
-        """What was assumed or left out. Complete when all rows have been read."""
-        self._source = source
-
-    @property
-    def share_read(self) -> float:
-        """How much has been read, from 0 to 1."""
-        return self._source.share_read
-
-    @abstractmethod
-    def rows(self, columns: Sequence[int]) -> Iterator[Row]:
-        """Yield the rows from the first on, with two or more columns. Empty rows are left out. Raises UnreadableTable."""
-
-    def sample(self, columns: Sequence[int]) -> list[Sequence[Any]]:
-        """Return the values of the first rows that are well-formed."""
-        return [values for _, values in islice(self.rows(columns), SAMPLE) if not isinstance(values, str)]
+_DIGIT: Final = re.compile(r"\d")
 
 
 def open_table(path: Path, form: Format, knows: KnowsHeader, stack: ExitStack, watch: Callable[[float], None]) -> Table:
-    """Open a file, or standard input if `path` is `-`. `stack` closes it. Raises UnreadableTable."""
+    """Open a file, a folder, or standard input if `path` is `-`. `stack` closes it. Raises UnreadableTable."""
+    if is_in_parts(path, form):
+        return Parts(path, form, lambda part, form, stack: _open_file(part, form, knows, stack, lambda share: None), stack, watch)
+    return _open_file(path, form, knows, stack, watch)
+
+
+def _open_file(path: Path, form: Format, knows: KnowsHeader, stack: ExitStack, watch: Callable[[float], None]) -> Table:
     source = Source(path, form.member, stack)
     if form.member is not None and source.member is None:
         raise UnreadableTable(f"{source.name}: this is no archive", "leave out --member")
@@ -92,18 +46,22 @@ def open_table(path: Path, form: Format, knows: KnowsHeader, stack: ExitStack, w
     if form.sheet is not None:
         raise UnreadableTable(f"{source.name}: this is no workbook", "leave out --sheet")
     if source.head.startswith(b"PAR1"):
-        return _Parquet(source)
+        return Parquet(source, form)
     encoding = form.encoding or find_encoding(source, watch)
     start = source.head.decode(encoding, "ignore").lstrip("\ufeff \t\r\n")
     if not start and len(source.head) < 4096:
-        raise UnreadableTable(f"{source.name}: the file is empty")
+        raise EmptyFile(f"{source.name}: the file is empty")
     if re.match(r'\[\s*\{|\{\s*\n\s*"', start):
         raise UnreadableTable(
             f"{source.name}: this is one JSON document, not JSON Lines with an object on each line; `jq -c '.[]'` converts a list"
         )
     if re.match(r"<(\?xml|!doctype|html|table)", start, re.IGNORECASE):
         raise UnreadableTable(f"{source.name}: this is HTML or XML, not a table; perhaps a download has failed")
-    table = _JsonLines(source, encoding) if re.match(r"\{\s*[\"}]", start) else _DelimitedGrid(source, encoding, form, knows)
+    table: Table
+    if re.match(r"\{\s*[\"}]", start):
+        table = JsonLines(source, encoding, form, watch)
+    else:
+        table = _DelimitedGrid(source, encoding, form, knows)
     if encoding == "cp1252" and form.encoding is None:
         table.notes.append("the text is not UTF-8, and is read as Windows-1252 (Latin-1); --encoding names another encoding")
     return table
@@ -121,6 +79,16 @@ def _is_empty(cells: Sequence[object]) -> bool:
 
 class _Grid(Table):
     """Cells in lines, of which any may be the header."""
+
+    def __init__(self, source: Source, form: Format, knows: KnowsHeader) -> None:
+        super().__init__(source.name)
+        self._source = source
+        self._form = form
+        self._knows = knows
+
+    @property
+    def share_read(self) -> float:
+        return self._source.share_read
 
     @abstractmethod
     def _records(self) -> Iterator[tuple[int, Sequence[Any]]]: ...
@@ -160,19 +128,60 @@ class _Grid(Table):
 
     def rows(self, columns: Sequence[int]) -> Iterator[Row]:
         values, widths, first, header, key = itemgetter(*columns), self._widths, self._first, self._header, columns[0]
+        follows_headers = not self._form.earlier and self._form.header is not False
+        names = {name.casefold() for name in self.columns if name and header is not None}
         for number, cells in self._records():
             if number < first:
                 continue
-            if len(cells) not in widths:
+            fits = len(cells) in widths
+            cell = cells[key] if fits else None
+            # Most rows are shown to be data by one cell, which is faster than looking at all.
+            if type(cell) is str and cell.isdigit():
+                yield number, values(cells)
+            elif fits and header is not None and cells[1:] == header[1:] and _first_text(cells) == _text(header[0]):
+                continue  # files that were joined repeat their header
+            elif follows_headers and _may_be_name(cell, names) and self._is_later_header(cells, names):
+                places = self._places_below(number, cells, columns)
+                values, key, header = itemgetter(*places), places[0], cells
+                widths = self._widths if len(cells) == len(self._header or ()) else {len(cells)}
+            elif not fits:
                 if not _is_empty(cells):
                     yield number, self.separator.join(map(str, cells))
-            # Most rows are shown to be data by one cell, which is faster than looking at all.
-            elif type(cell := cells[key]) is str and cell.isdigit():
-                yield number, values(cells)
-            elif header is not None and cells[1:] == header[1:] and _text(cells[0]).lstrip("\ufeff") == _text(header[0]):
-                continue  # files that were joined repeat their header
             elif (type(cell) is str and cell[:1].isalnum()) or not _is_empty(cells):
                 yield number, values(cells)
+
+    def _is_later_header(self, cells: Sequence[Any], names: set[str]) -> bool:
+        texts = [_text(cell).strip('\ufeff"') for cell in cells]
+        if any(map(_DATA.fullmatch, texts)):
+            return False
+        return len(names.intersection(map(str.casefold, texts))) > 1 or self._knows(texts)
+
+    def _places_below(self, number: int, header: Sequence[Any], columns: Sequence[int]) -> list[int]:
+        """Return where the columns are below the header of another file that was appended. Raises UnreadableTable."""
+        where = f"{self.name}, {self.row_name} {number}"
+        known, keys = column_keys(self.columns), column_keys(header)
+        advice = "give the files the same header before you join them, or import each by itself"
+        if self._header is None:
+            raise UnreadableTable(
+                f"{where}: a header below rows that have none: {listed(header)}", f"{advice}; --no-header reads it as a row"
+            )
+        if lacking := [self.columns[column] for column in dict.fromkeys(columns) if known[column] not in keys]:
+            raise UnreadableTable(f"{where}: another header, which lacks {listed(lacking)}: {listed(header)}", advice)
+        if added := [name for name, key in zip(header, keys, strict=True) if key[0] and key not in known]:
+            note = f"another header adds columns that are not read: {listed(added)}; name the files one by one, not joined"
+            self.notes += [note] * (note not in self.notes)
+        return [keys.index(known[column]) for column in columns]
+
+
+def _first_text(cells: Sequence[object]) -> str:
+    return _text(cells[0]).lstrip("\ufeff")
+
+
+def _may_be_name(cell: object, names: set[str]) -> bool:
+    """A quick test that most ids fail."""
+    if type(cell) is not str:
+        return cell is None
+    return not _DIGIT.search(cell) or cell.casefold() in names
 
 
 def _usual_width(rows: Sequence[Sequence[object]]) -> int:
@@ -192,7 +201,7 @@ class _DelimitedGrid(_Grid):
     row_name = "line"
 
     def __init__(self, source: Source, encoding: str, form: Format, knows: KnowsHeader) -> None:
-        super().__init__(source)
+        super().__init__(source, form, knows)
         self._encoding = encoding
         lines, size = [], 0
         for line in islice(read_lines(source, encoding), SAMPLE):
@@ -243,7 +252,7 @@ class _Workbook(_Grid):
     def __init__(self, source: Source, form: Format, knows: KnowsHeader, stack: ExitStack) -> None:
         import openpyxl  # takes a quarter of a second
 
-        super().__init__(source)
+        super().__init__(source, form, knows)
         for part in zipfile.ZipFile(source.unpacked()).infolist():
             limit = MAX_SHEET_BYTES if part.filename.startswith("xl/worksheets/") else MAX_WORKBOOK_PART_BYTES
             if part.file_size > limit and part.filename.endswith(".xml"):
@@ -287,79 +296,3 @@ class _Workbook(_Grid):
                 if not _is_empty(cells):
                     width = self._width or len(cells)
                     yield number, [*cells[:width], *[None] * (width - len(cells))]
-
-
-class _JsonLines(Table):
-    row_name = "line"
-    malformed = "the line is not a JSON object, or is nested too deeply"
-
-    def __init__(self, source: Source, encoding: str) -> None:
-        super().__init__(source)
-        self._encoding = encoding
-        sample = (found for _, found in islice(self._objects(), SAMPLE) if isinstance(found, dict))
-        self.columns = list(dict.fromkeys(key for found in sample for key in found))
-        if not self.columns:
-            raise UnreadableTable(f"{self.name}, line 1: {self.malformed}")
-
-    def _objects(self) -> Iterator[tuple[int, dict[str, Any] | str]]:
-        for number, line in enumerate(read_lines(self._source, self._encoding), 1):
-            try:
-                found = json.loads(line)
-            except (ValueError, RecursionError):
-                found = None
-            if type(found) is dict:
-                yield number, found
-            elif line.strip():
-                yield number, line.strip()
-
-    def rows(self, columns: Sequence[int]) -> Iterator[Row]:
-        names = [self.columns[column] for column in columns]
-        for number, found in self._objects():
-            yield number, found if isinstance(found, str) else tuple(map(found.get, names))
-
-
-class _Parquet(Table):
-    def __init__(self, source: Source) -> None:
-        super().__init__(source)
-        if find_spec("pyarrow") is None:
-            raise UnreadableTable(
-                f"{self.name}: Parquet needs the package pyarrow, the optional extra `tables`: "
-                "pip install pyarrow; CSV needs no package"
-            )
-        import pyarrow
-        from pyarrow import parquet
-
-        self._errors: tuple[type[Exception], ...] = (pyarrow.ArrowException, OSError, ValueError, OverflowError, KeyError)
-        self._read = 0
-        try:
-            # Without these two options, whole row groups are read ahead, and memory grows with the file.
-            self._file: Any = parquet.ParquetFile(source.unpacked(), buffer_size=1 << 20, pre_buffer=False)
-            self.columns = self._file.schema_arrow.names
-        except self._errors as error:
-            raise UnreadableTable(f"{self.name}: not a Parquet file: {error}") from None
-
-    @property
-    def share_read(self) -> float:
-        return self._read / max(1, int(self._file.metadata.num_rows))
-
-    def rows(self, columns: Sequence[int]) -> Iterator[Row]:
-        self._read = 0
-        names = [self.columns[column] for column in columns]
-        try:
-            for batch in self._file.iter_batches(BATCH, columns=list(dict.fromkeys(names))):
-                values = zip(*(_values(batch.column(name)) for name in names), strict=True)
-                yield from enumerate(values, self._read + 1)
-                self._read += batch.num_rows
-        except self._errors as error:
-            raise UnreadableTable(f"{self.name}: cannot be read after row {self._read}: {error}") from None
-
-
-def _values(column: Any) -> list[Any]:
-    import pyarrow
-
-    if pyarrow.types.is_timestamp(column.type):  # Python's times have no nanoseconds, and zones would need a database
-        column = column.cast(pyarrow.timestamp("us"), safe=False)
-    elif pyarrow.types.is_float32(column.type):  # 3.7 is 3.70000005 otherwise
-        return [None if text is None else float(text) for text in column.cast(pyarrow.string()).to_pylist()]
-    values: list[Any] = column.to_pylist()
-    return values

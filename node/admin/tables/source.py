@@ -58,6 +58,10 @@ class UnreadableTable(ValueError):
         self.flag = flag
 
 
+class EmptyFile(UnreadableTable):
+    """A file has no bytes, or only white space."""
+
+
 class Source:
     """The unpacked bytes of a file, which can be read several times. Temporary copies are closed by `stack`."""
 
@@ -177,7 +181,7 @@ class Source:
         if len(found) != 1:
             raise UnreadableTable(
                 f"{self.name}: which file of the archive has the interactions? It has {listed(list(files))}",
-                "name one with --member",
+                "name one with --member; if they are parts of one table, unpack them and name their folder",
             )
         self.member = found[0]
         self.name = f"{self.name} ({self.member})"

@@ -56,7 +56,7 @@ def _picture(ctx: click.Context, param: click.Parameter, path: Path) -> Path:
 
 @click.command()
 @click.argument(
-    "file", type=click.Path(path_type=Path, allow_dash=True), help="A table of interactions; `-` reads standard input."
+    "file", type=click.Path(path_type=Path, allow_dash=True), help="A table, or a folder of its parts; `-` reads standard input."
 )
 @click.option(
     "--compare", "models", metavar="SETTINGS", multiple=True, callback=_models,

@@ -35,7 +35,7 @@ SHOWN_ROWS: Final = 10
 
 @click.command("import")
 @click.argument(
-    "file", type=click.Path(path_type=Path, allow_dash=True), help="A table of interactions; `-` reads standard input."
+    "file", type=click.Path(path_type=Path, allow_dash=True), help="A table, or a folder of its parts; `-` reads standard input."
 )
 @click.option("--dry-run", is_flag=True, help="Check the file and show its first rows as understood; needs no cluster.")
 @click.option("--skip-invalid", is_flag=True, help="Import the other rows if some cannot be imported.")

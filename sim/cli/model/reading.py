@@ -14,7 +14,7 @@ from node.admin import progress
 from node.admin.columns import NAMES
 from node.admin.errors import ClusterError
 from node.admin.interactions import InteractionFile, ReadOptions, Survey, Watch
-from node.admin.tables.cells import DAY_FIRST, MONTH_FIRST
+from node.admin.tables.dates import ORDERS
 from node.admin.tables.delimited import SPACES
 from node.admin.tables.readers import Format
 from sim.cli.command_line import Finite
@@ -37,6 +37,9 @@ def _encoding(ctx: click.Context, param: click.Parameter, name: str | None) -> s
 
 
 _OPTIONS: Final = (
+    click.argument(
+        "more_files", nargs=-1, type=click.Path(path_type=Path), metavar="[MORE]...", help="More files or folders of that table."
+    ),
     click.option("--user", metavar="COLUMN", help="Column with the ids of users: its name, or its number from 1."),
     click.option("--item", metavar="COLUMN", help="Column with the ids of items."),
     click.option("--title", metavar="COLUMN", help="Column with the titles of items."),
@@ -49,7 +52,7 @@ _OPTIONS: Final = (
     click.option(
         "--time-format",
         metavar="FORM",
-        help=f"How times are written: {DAY_FIRST}, {MONTH_FIRST}, or a pattern such as '%d/%m/%Y %H:%M'.",
+        help=f"How times are written: {', '.join(ORDERS)}, or a pattern such as '%d/%m/%Y %H:%M'.",
     ),
     click.option("--exact-ids", is_flag=True, help="Take ids as they are, also NULL, 401.0 and those with spaces around them."),
     click.option("--header/--no-header", default=None, help="Whether the first row has the names of the columns."),
@@ -74,7 +77,7 @@ def reading_of(options: dict[str, Any]) -> ReadOptions:
         raise click.UsageError("--rating only names the column for --min-rating; give that, too")
     return ReadOptions(
         columns={role: options.pop(role) for role in NAMES},
-        form=Format(**{name: options.pop(name) for name in ("separator", "encoding", "header", "member", "sheet")}),
+        form=Format(**{name: options.pop(name) for name in ("separator", "encoding", "header", "member", "sheet", "more_files")}),
         decimal={"point": ".", "comma": ","}.get(options.pop("decimal")),
         **options,
     )

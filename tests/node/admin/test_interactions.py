@@ -41,7 +41,7 @@ def read(tmp_path_factory):
     def read(content, **options):
         path.write_bytes(content.encode() if isinstance(content, str) else content)
         columns = {role: options.pop(role, None) for role in ("user", "item", "value", "rating", "time", "title")}
-        form = Format(**{name: options.pop(name, None) for name in Format.__slots__})
+        form = Format(**{name: options.pop(name) for name in Format.__slots__ if name in options})
         with ExitStack() as stack:
             found = Survey(InteractionFile(path, ReadOptions(columns=columns, form=form, **options), stack), stack)
             rows = [row for chunk in found.rows.chunks() for row in chunk]
