@@ -42,6 +42,9 @@ STALL_TIMEOUT_S: Final = 300.0
 PAUSE_S: Final = 0.2
 """Wait between two attempts while the cluster does not answer."""
 
+_LOST_ROWS: Final = "was the model reset, or the cluster's data replaced?"
+_TOO_MANY_SOURCES: Final = ". Model 3 has no such limit: switch with `ridethrough model configure model=3`"
+
 
 class ImportStopped(Exception):
     """The import cannot continue now. It can be repeated later, and then continues where it stopped."""
@@ -179,7 +182,8 @@ class Importer:
             return
         result = commands.decode_result(outcome.result)
         if not result.ok:
-            raise ImportStopped(f"the model refused the rows from number {sent.first + 1} on: {result.text}")
+            advice = _TOO_MANY_SOURCES if "imports already" in result.text else ""
+            raise ImportStopped(f"the model refused the rows from number {sent.first + 1} on: {result.text}{advice}")
         self.index = max(self.index, outcome.index)
         rows_in_state = result.fields[1]
         if rows_in_state < sent.first + len(sent.rows):
@@ -204,7 +208,7 @@ class Importer:
         self._sent.clear()
         recorded = await self._ask(problem)
         if recorded < first:
-            raise ImportStopped(f"the cluster has {recorded:,} rows, but had confirmed {first:,}; was its data replaced?")
+            raise ImportStopped(f"the cluster has {recorded:,} rows, but had confirmed {first:,}; {_LOST_ROWS}")
         if recorded <= self.recorded:
             await self._wait(problem)
         self._reached(recorded)

@@ -65,7 +65,7 @@ class Kind(IntEnum):
     """Record that users interacted with items, and learn from it. Unknown users and items are created."""
     DELTA = 2
     """Add numbers to rows of a table of the live version. For external trainers. The rows must exist. FREEZE does not prevent
-    this."""
+    this. A row has a number for each factor. Before model 3, it must have as many as in model 1."""
     PUBLISH = 3
     """Copy the live tables to a new version, and let it serve. It then answers the queries that name no version."""
     ROLLBACK = 4
@@ -79,23 +79,26 @@ class Kind(IntEnum):
     IMPORT = 8
     """Like OBSERVE, for the rows of a file or another source, from row number `first row` on. The state counts the recorded rows
     of each source. If the rows of a command are not the next ones, the command records nothing. So each row is recorded exactly
-    once, however often an import is interrupted and repeated."""
+    once, however often an import is interrupted and repeated. Only a RESET of model 3 lowers a count."""
     CONFIGURE = 9
     """Set the settings, and switch to the named model if it is a later one. That keeps what was learned. Without a number, model
     1 becomes model 3, and the others stay."""
     OBSERVE_SIGNED = 10
     IMPORT_SIGNED = 11
     HIDE = 12
-    """Keep items out of all rankings of all versions, or let them in again. The model still learns about hidden items."""
+    """Keep items out of all rankings of all versions, or let them in again. The model still learns about hidden items. Model 3
+    can also hide an id that is no item yet."""
     DELETE = 13
-    """Remove items from all versions. If the id is used again, it is a new item."""
+    """Remove items from all versions. If the id is used again, it is a new item. Until then, model 3 leaves it out of
+    candidates."""
     FORGET = 14
     """Remove users, with their ids, histories and factors, from all versions. If the id is used again, it is a new user."""
     SET = 15
     """Replace rows of a table of the live version by factors that were trained elsewhere. Unknown users or items are created.
     FREEZE does not prevent this."""
     RESET = 16
-    """Like ROLLBACK, and also set all that the live version has learned, and popularity, back to that version."""
+    """Like ROLLBACK, and also set all that the live version has learned, and popularity, back to that version. In model 3,
+    so are the counts of imports."""
 
 
 class Status(IntEnum):
@@ -346,14 +349,15 @@ class UnknownToModel1(CommandError):
     """A malformed command that is of no kind of model 1. Model 1 answers it with UNKNOWN_KIND."""
 
 
-def decode(command: bytes, settings: RankingSettings) -> list[Any]:
+def decode(command: bytes, settings: RankingSettings | None = None) -> list[Any]:
     """Return [kind, *fields] of a command. The name of a table is replaced by its `Table`, and ids by the form in which they are
-    stored (`ids.stored`). CONFIGURE becomes [kind, ModelSettings, expected, model]. Raises CommandError if it is malformed."""
+    stored (`ids.stored`). CONFIGURE becomes [kind, ModelSettings, expected, model]. Raises CommandError if it is malformed.
+    `settings` is ignored; callers of earlier releases pass it."""
     fields = _unpack(command)
     if type(fields) is not list or not fields or type(fields[0]) is not int or fields[0] not in _FIELDS:
         raise UnknownToModel1(_HOW_TO_SWITCH)
     try:
-        _check(fields, settings)
+        _check(fields)
     except CommandError as error:
         if fields[0] in _OF_MODEL_1:
             raise
@@ -370,7 +374,7 @@ def _unpack(command: bytes) -> Any:
         raise CommandError("a ranking command must be one msgpack value; these bytes are not") from error
 
 
-def _check(fields: list[Any], settings: RankingSettings) -> None:
+def _check(fields: list[Any]) -> None:
     kind = fields[0]
     if len(fields) != 1 + _FIELDS[kind]:
         raise CommandError(f"{Kind(kind).name} has {_FIELDS[kind]} fields behind its kind, not {len(fields) - 1}")
@@ -380,7 +384,7 @@ def _check(fields: list[Any], settings: RankingSettings) -> None:
         _check_source(fields)
         _check_interactions(fields, 3)
     elif kind == Kind.DELTA:
-        _check_delta(fields, settings)
+        _check_delta(fields)
     elif kind == Kind.UPSERT:
         _check_upsert(fields)
     elif kind in (Kind.PUBLISH, Kind.ROLLBACK, Kind.RESET):
@@ -489,15 +493,16 @@ def _check_column(column: list[Any], what: str, low: int, high: int, row: str) -
             raise CommandError(f"{row} {place}: {what} must be an integer from {low} to {high}, not {show(value)}")
 
 
-def _check_delta(fields: list[Any], settings: RankingSettings) -> None:
+def _check_delta(fields: list[Any]) -> None:
     _, table, rows, deltas = fields
     if type(table) is not str or table not in TABLE_NAMES:
         raise CommandError(f"DELTA names table {show(table)}; there are: {', '.join(TABLE_NAMES)}")
-    width = 1 if table == "bias" else settings.factors
     if type(rows) is not list or not 1 <= len(rows) <= MAX_ROWS:
         raise CommandError(f"DELTA needs a list of 1 to {MAX_ROWS} row ids")
-    if type(deltas) is not list or len(deltas) != width * len(rows):
-        raise CommandError(f"DELTA of {len(rows)} rows of table {table} needs {width * len(rows)} integers")
+    if table == "bias" and (type(deltas) is not list or len(deltas) != len(rows)):
+        raise CommandError(f"DELTA of {len(rows)} rows of table bias needs {len(rows)} integers")
+    if type(deltas) is not list or not deltas or len(deltas) % len(rows):
+        raise CommandError(f"DELTA of {len(rows)} rows of table {table} needs one integer for each factor of each row")
     fields[2] = _stored_ids(rows, "id", "row")
     _check_column(deltas, "delta", -(1 << 31), (1 << 31) - 1, "number")
     fields[1] = TABLE_NAMES[table]

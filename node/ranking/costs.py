@@ -11,7 +11,6 @@ from typing import Any, Final
 
 from node.ranking.commands import Kind, decode
 from node.ranking.layout import PAGE_ITEMS
-from node.ranking.settings import RankingSettings
 from node.ranking.state import State
 
 _ORDINARY: Final = frozenset(
@@ -27,22 +26,24 @@ _ERASE: Final = 24
 """Work for erasing any rows from one version."""
 _ERASED_A_UNIT: Final = 2
 """So many rows of one version, or pages of a list of seen items, are erased in a unit."""
+_LISTED_ID: Final = 8
+"""Work for entering an id in a list of `node.ranking.lists`, or removing it."""
 _VERSION: Final = 256
 """Work for beginning a version, a reset or new settings."""
 _COPIED_A_UNIT: Final = 1024
 """So many bytes of a version are copied in a unit."""
 
 
-def extra_bytes(commands: Sequence[bytes], state: State, settings: RankingSettings, block_bytes: int) -> int:
-    """Return the work of `commands` beyond their length. `settings`: those of model 1. No command counts for more than
-    `block_bytes`, which gives it an entry of its own."""
+def extra_bytes(commands: Sequence[bytes], state: State, block_bytes: int) -> int:
+    """Return the work of `commands` beyond their length. No command counts for more than `block_bytes`, which gives it an entry
+    of its own."""
     extra = 0
     for command in commands:
         if command[:2] in _ORDINARY:
             continue
         # A command that is malformed or triggers a bug gets its result when it is applied. It must not stop the replicas here.
         with suppress(Exception):
-            extra += min(_work(decode(command, settings), state), block_bytes)
+            extra += min(_work(decode(command), state), block_bytes)
     return extra
 
 
@@ -57,11 +58,17 @@ def _work(fields: list[Any], state: State) -> int:
         return _VERSION + state.live().size() // _COPIED_A_UNIT
     if kind == Kind.CONFIGURE:
         return _VERSION
+    if kind == Kind.HIDE:
+        return _listing(len(fields[1]), state)
     if kind == Kind.DELETE:
-        return _erasing(len(fields[1]), state)
+        return _erasing(len(fields[1]), state) + _listing(len(fields[1]), state)
     if kind == Kind.FORGET:
         return _erasing(len(fields[1]), state) + _pages_of(fields[1], state) // _ERASED_A_UNIT
     return 0
+
+
+def _listing(ids: int, state: State) -> int:
+    return _LISTED_ID * ids if state.model > 2 else 0
 
 
 def _erasing(rows: int, state: State) -> int:

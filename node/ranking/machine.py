@@ -12,7 +12,7 @@ import msgpack
 import numpy as np
 
 from node.machine import QueryError, apply_each
-from node.ranking import costs, layout, recent, snapshots, switching, withheld
+from node.ranking import costs, import_counts, layout, lists, recent, snapshots, switching
 from node.ranking.commands import (
     FORMAT,
     LIVE,
@@ -42,7 +42,11 @@ from node.ranking.surge import Surge
 _ROW_BYTES: Final = 8
 """Bytes of an interaction with integer ids in a command."""
 MAX_IMPORTS: Final = 1024
-"""Maximum number of sources from which rows can be imported. For each, the state contains the number of rows recorded so far."""
+"""Maximum number of sources from which models 1 and 2 can import rows. Like the next two, this is part of the log's meaning."""
+MAX_DELETED_IDS: Final = 100_000
+"""Model 3 remembers the ids of so many of the latest deletions."""
+MAX_HIDDEN_IDS: Final = 100_000
+"""In model 3, so many ids can be hidden before their first use."""
 PRODUCTS_A_TURN: Final = 16_000_000
 """Scoring an item takes a product for each factor. With fewer than 16, its other parts take most of the time."""
 
@@ -104,7 +108,7 @@ class RankingMachine:
     def check(self, command: bytes) -> str | None:
         """Return None if the command is well formed, else what is wrong, where, and how to correct it."""
         try:
-            decode(command, self.settings)
+            decode(command)
         except CommandError as error:
             return str(error)
         return None
@@ -120,7 +124,7 @@ class RankingMachine:
 
     def _apply_one(self, command: bytes) -> bytes:
         try:
-            fields = decode(command, self.settings)
+            fields = decode(command)
         except UnknownToModel1:
             return UNKNOWN_KIND if self._state.model == 1 else _MALFORMED
         except CommandError as error:
@@ -139,7 +143,7 @@ class RankingMachine:
 
     def extra_bytes(self, commands: Sequence[bytes]) -> int:
         """Return for how many bytes these commands count in addition to their length (`node.machine.HasSlowCommands`)."""
-        return costs.extra_bytes(commands, self._state, self.settings, self.block_bytes)
+        return costs.extra_bytes(commands, self._state, self.block_bytes)
 
     def limit(self, most: int) -> None:
         """Limit the state to about `most` bytes (`node.machine.LargeMachine`)."""
@@ -157,23 +161,25 @@ class RankingMachine:
 
     def _import(self, fields: list[Any]) -> bytes:
         _, source, first, users, items, values = fields
-        imports = self._state.imports
-        reached = imports.get(source, 0)
+        reached = self._state.imported(source)
         if first != reached:  # these rows are recorded already, or earlier ones are missing
             return encode_result(Status.OK, 0, reached)
-        if source not in imports:
-            if len(imports) >= MAX_IMPORTS:
-                return encode_result(
-                    Status.FULL, f"the state counts the rows of {MAX_IMPORTS} imports already; nothing was changed"
-                )
-            full = self._too_large(len(source.encode()))
-            if full:
-                return full
-        full = self._collect(users, items, values)
+        full = self._no_room_for_source(source) or self._collect(users, items, values)
         if full:
             return full
         self._state.count_import(source, reached + len(users))
         return encode_result(Status.OK, len(users), reached + len(users))
+
+    def _no_room_for_source(self, source: str) -> bytes | None:
+        """Return the result FULL if the state cannot count the rows of a source. Else return None."""
+        state = self._state
+        if state.model > 2:
+            return None if source in state.import_counts else self._too_large(import_counts.SOURCE_BYTES)
+        if source in state.imports:
+            return None
+        if len(state.imports) >= MAX_IMPORTS:
+            return encode_result(Status.FULL, f"the state counts the rows of {MAX_IMPORTS} imports already; nothing was changed")
+        return self._too_large(len(source.encode()))
 
     def _collect(self, users: list[Id], items: list[Id], values: list[int] | None) -> bytes | None:
         """Add interactions to those that the learner will record. Create unknown users and items. If there is no room for them,
@@ -210,6 +216,13 @@ class RankingMachine:
             if row not in slots:
                 what = "user" if table == Table.USER else "item"
                 return encode_result(Status.UNKNOWN, f"row {place}: there is no {what} {row}; nothing was changed")
+        width = len(deltas) // len(rows)
+        # Rows as long as those of model 1 have always been filled up with zeros. Earlier releases kept all others out of the log.
+        if table != Table.BIAS and width != self.settings.factors:
+            if width != state.settings.factors:
+                return self._other_width(width)
+            if state.model < 3:
+                return encode_result(Status.CONFLICT, f"a DELTA with {width} factors needs model 3; nothing was changed")
         return self._too_wide(rows, deltas) or self._write(table, slots.find(rows), deltas, add=True)
 
     def _set(self, fields: list[Any]) -> bytes:
@@ -226,9 +239,11 @@ class RankingMachine:
 
     def _too_wide(self, rows: list[Id], values: list[int]) -> bytes | None:
         """Return the result CONFLICT if there are more values for each row than the model has factors, else None."""
-        width, factors = len(values) // len(rows), self._state.settings.factors
-        if width <= factors:
-            return None
+        width = len(values) // len(rows)
+        return None if width <= self._state.settings.factors else self._other_width(width)
+
+    def _other_width(self, width: int) -> bytes:
+        factors = self._state.settings.factors
         return encode_result(
             Status.CONFLICT, f"these rows have {width} factors, but the model has {factors}; nothing was changed"
         )
@@ -267,6 +282,7 @@ class RankingMachine:
         if fields[0] == Kind.RESET:
             state, published = self._state, self._state.versions[version]
             state.reset(published)
+            state.import_counts.reset(version)
             self._surge.clear()
             state.counters[LEARNED], state.extra[recent.CLOCK] = published.learned, recent.clock(published)
         self._state.serving = version
@@ -368,13 +384,13 @@ class RankingMachine:
     def _no_room_to_hide(self, unused: list[Id]) -> bytes | None:
         """Return the result FULL if these ids, which are no items, cannot be hidden. Else return None."""
         held = len(self._state.hidden_ids)
-        if held + len(unused) > withheld.MAX_HIDDEN_IDS:
+        if held + len(unused) > MAX_HIDDEN_IDS:
             return encode_result(
                 Status.FULL,
-                f"{held} of at most {withheld.MAX_HIDDEN_IDS} ids are hidden before their first use; unhide or delete some, or"
+                f"{held} of at most {MAX_HIDDEN_IDS} ids are hidden before their first use; unhide or delete some, or"
                 " make items of them by giving them titles; nothing was changed",
             )
-        return self._too_large(withheld.bytes_of(unused))
+        return self._too_large(lists.bytes_of(unused))
 
     def _delete(self, fields: list[Any]) -> bytes:
         state, items = self._state, list(dict.fromkeys(fields[1]))
@@ -398,7 +414,7 @@ class RankingMachine:
         for item in items:
             row = state.extra.get(_NEXT_DELETED, 0)
             state.deleted_ids.put(row, item)
-            state.extra[_NEXT_DELETED] = (row + 1) % withheld.MAX_DELETED_IDS
+            state.extra[_NEXT_DELETED] = (row + 1) % MAX_DELETED_IDS
 
     def _forget(self, fields: list[Any]) -> bytes:
         state, users = self._state, list(dict.fromkeys(fields[1]))
@@ -452,7 +468,7 @@ class RankingMachine:
         if wanted is None:
             return self._stats()
         if isinstance(wanted, ImportProgress):
-            rows: bytes = msgpack.packb(self._state.imports.get(wanted.source, 0))
+            rows: bytes = msgpack.packb(self._state.imported(wanted.source))
             return rows
         if isinstance(wanted, Rows):
             return encode_rows(self._state, self._version(wanted.version)[1], wanted.table, wanted.first, wanted.details)
@@ -532,7 +548,7 @@ class RankingMachine:
 
     def format_of(self, command: bytes) -> int:
         """Return the oldest format that has this well-formed command."""
-        return switching.format_of(command)
+        return switching.format_of(command, self.settings)
 
     def begins_with(self, command: bytes) -> bool:
         """Return whether the command belongs to a later model, and this machine still has model 1 and neither users nor items."""

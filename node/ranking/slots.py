@@ -68,9 +68,9 @@ class Texts:
     def to_arrays(self, rows: int) -> tuple[Int64s, Bytes]:
         """Return the size of the text of each of `rows` rows, and all texts joined."""
         sizes, joined = np.zeros(-(-rows // BLOCK) * BLOCK, np.int64), np.empty(self.size, np.uint8)
-        filled = 0
-        for first in range(0, len(self._blocks), BLOCK):
-            raw = np.frombuffer(b"".join(self._blocks[first : first + BLOCK]), np.uint8)
+        blocks, filled = self._blocks[: len(sizes) // BLOCK], 0  # a list that has shrunk has more, which are empty
+        for first in range(0, len(blocks), BLOCK):
+            raw = np.frombuffer(b"".join(blocks[first : first + BLOCK]), np.uint8)
             ends = np.flatnonzero(raw == 0)
             sizes[first * BLOCK :][: len(ends)] = np.diff(ends, prepend=-1) - 1
             joined[filled:][: len(raw) - len(ends)] = raw[raw != 0]

@@ -13,6 +13,7 @@ from __future__ import annotations
 import reprlib
 from bisect import bisect_right
 from collections.abc import Sequence
+from functools import partial
 from itertools import accumulate
 from math import prod
 from typing import Any, Final
@@ -26,7 +27,9 @@ from node.ranking import layout
 from node.ranking.commands import LIVE
 from node.ranking.digests import Gradual
 from node.ranking.ids import FIRST_TEXT
+from node.ranking.import_counts import ImportCounts
 from node.ranking.layout import PAGE_ITEMS, Int64s
+from node.ranking.lists import IdList, TextList
 from node.ranking.settings import ModelSettings, RankingSettings
 from node.ranking.slots import Slots, Texts
 from node.ranking.state import (
@@ -44,7 +47,6 @@ from node.ranking.state import (
     Version,
 )
 from node.ranking.store import Array, FrozenColumn, Values, with_room, zeros
-from node.ranking.withheld import IdList
 
 FORMAT: Final = 3
 CHUNK_BYTES: Final = 1 << 20
@@ -73,9 +75,9 @@ def write(image: Image) -> Sequence[bytes]:
             sizes, joined = texts.to_arrays(image.tables[table].rows)
             arrays[f"{name}_sizes"] = _constant(sizes if name == "title" else sizes[sizes > 0])
             arrays[f"{name}_bytes"] = _constant(joined)
-    for name, ids in image.withheld.items():
-        sizes, joined = ids.texts.to_arrays(ids.rows)
-        arrays |= {f"{name}_id_sizes": _constant(sizes), f"{name}_id_bytes": _constant(joined)}
+    for name, frozen in image.lists.items():
+        sizes, joined = frozen.texts.to_arrays(frozen.rows)
+        arrays |= {f"{name}_sizes": _constant(sizes), f"{name}_bytes": _constant(joined)}
     head: dict[str, Any] = {
         "format": image.model,
         "settings": image.settings.to_table(),
@@ -163,15 +165,16 @@ def _read(manifest: dict[str, Any], chunks: Sequence[bytes], settings: RankingSe
     state.item_slots = _slots(arrays, "item", state.model)
     state.titles = _texts(arrays, "title", np.arange(rows[ITEMS]), rows[ITEMS])
     for source, count in manifest.get("imports", []):
-        state.count_import(source, count)
+        state.count_early_import(source, count)
     extras: list[Any] = manifest["extra"] if state.model > 1 else [None] * len(manifest["versions"])
     if state.model > 1:
         state.extra = dict(extras[0])
         state.pool[: layout.MAX_PAGE] = manifest["pool"]
-    if state.model > 2:
-        state.deleted_ids, state.hidden_ids = _id_list(arrays, "deleted_id"), _id_list(arrays, "hidden_id")
     for place, (name, learned) in enumerate(manifest["versions"][1:], 1):
         state.versions[name] = _version(arrays, place, learned, extras[place], rows, state)
+    if state.model > 2:
+        state.deleted_ids, state.hidden_ids = IdList(_list(arrays, "deleted_id")), IdList(_list(arrays, "hidden_id"))
+        state.import_counts = ImportCounts.restored(partial(_list, arrays), state.versions)
     state.frozen = bool(manifest["frozen"])
     state.serving = manifest["serving"]
     _check(state, rows[PAGES])
@@ -275,9 +278,9 @@ def _slots(arrays: dict[str, Array], what: str, model: int) -> Slots:
         raise ValueError(f"the ranking snapshot {error}") from None
 
 
-def _id_list(arrays: dict[str, Array], name: str) -> IdList:
+def _list(arrays: dict[str, Array], name: str) -> TextList:
     rows = len(arrays[f"{name}_sizes"])
-    return IdList(_texts(arrays, name, np.arange(rows), rows), rows)
+    return TextList(_texts(arrays, name, np.arange(rows), rows), rows)
 
 
 def _texts(arrays: dict[str, Array], name: str, slots: Int64s, rows: int) -> Texts:

@@ -20,11 +20,12 @@ from node.ranking import compiled, digests, layout
 from node.ranking.commands import LIVE
 from node.ranking.digests import BlockHashes, FrozenTable, Gradual, Steps
 from node.ranking.ids import FIRST_TEXT, Id
+from node.ranking.import_counts import ImportCounts
 from node.ranking.layout import BLOCK, LAST_PAGE, LIMIT, PAGE_ITEMS, Int32s, Int64s
+from node.ranking.lists import FrozenList, IdList
 from node.ranking.settings import MODEL, ModelSettings, RankingSettings
 from node.ranking.slots import Slots, Texts
 from node.ranking.store import PORTION_BYTES, Array, FrozenColumn, Table, Values, row_bytes, with_room, zeros
-from node.ranking.withheld import IdList
 
 USERS: Final = "users"
 ITEMS: Final = "items"
@@ -249,7 +250,11 @@ class Image:
         self.serving = state.serving
         self.imports = list(state.imports.items())
         self.extra = deepcopy(state.extra)
-        self.withheld = {"deleted": state.deleted_ids.freeze(), "hidden": state.hidden_ids.freeze()} if self.model > 2 else {}
+        self.lists: dict[str, FrozenList] = {}
+        """By their names in a snapshot."""
+        if self.model > 2:
+            self.lists = {"deleted_id": state.deleted_ids.freeze(), "hidden_id": state.hidden_ids.freeze()}
+            self.lists |= state.import_counts.freeze(state.versions)
         self.pool: list[int] = state.pool[: layout.MAX_PAGE].tolist()
         self.versions = {name: FrozenVersion(version, whole) for name, version in state.versions.items()}
         self.titles = state.titles.copy()
@@ -284,7 +289,7 @@ class Image:
         ]
         if self.model > 1:
             small += [self.imports, sorted(self.extra.items()), self.pool]
-            small += [(ids.rows, ids.digest) for ids in self.withheld.values()]
+            small += [(one.rows, one.digest) for one in self.lists.values()]
         elif self.imports:  # left out if there are none, so that the digests in older snapshots stay valid
             small.append(self.imports)
         return digests.combine(self.model, small, tables)
@@ -306,7 +311,9 @@ class State:
         self.hidden_ids = IdList()
         """Ids that are hidden, and are no items yet."""
         self.imports: dict[str, int] = {}
-        """Source of an import -> how many of its rows have been recorded."""
+        """Source of an import -> how many of its rows models 1 and 2 have recorded."""
+        self.import_counts = ImportCounts()
+        """The counts that model 3 has changed since."""
         self.import_bytes = 0
         """Bytes of the names of imports in UTF-8."""
         self.counters: Int64s = np.zeros(layout.COUNTERS_SIZE, np.int64)
@@ -406,8 +413,8 @@ class State:
         not count, so the result is the same on every replica."""
         rows = self.user_count * self.user_bytes + self.item_count * self.item_bytes
         texts = self.titles.size + self.user_texts.size + self.item_texts.size + self.import_bytes
-        withheld = self.deleted_ids.size() + self.hidden_ids.size() if self.model > 2 else 0
-        return rows + texts + withheld + sum(version.size() for version in self.versions.values())
+        lists = self.deleted_ids.size() + self.hidden_ids.size() + self.import_counts.size() if self.model > 2 else 0
+        return rows + texts + lists + sum(version.size() for version in self.versions.values())
 
     def limit(self, most: int) -> None:
         """Tell the lists of seen items that the size of the state is limited to `most` bytes."""
@@ -533,8 +540,19 @@ class State:
         self.touch(ITEMS, slot)
         self.titles[slot] = title
 
+    def imported(self, source: str) -> int:
+        """Return how many rows of a source are recorded."""
+        return self.import_counts.get(source) or self.imports.get(source, 0)
+
     def count_import(self, source: str, rows: int) -> None:
         """Note that `rows` rows of a source have been recorded in total."""
+        if self.model > 2:
+            self.import_counts.put(source, rows)
+        else:
+            self.count_early_import(source, rows)
+
+    def count_early_import(self, source: str, rows: int) -> None:
+        """Like `count_import`, as models 1 and 2 do it."""
         if source not in self.imports:
             self.import_bytes += len(source.encode())
         self.imports[source] = rows
@@ -620,6 +638,8 @@ class State:
         columns = {column: Values(zeros(frozen[column].shape, frozen[column].dtype), frozen[column]) for column in live.columns}
         self._copying += [columns[column] for column in dict.fromkeys([*_RANKED_WHOLE, *columns]) if column in columns]
         self.versions[name] = PublishedVersion(columns, live.user_count, live.item_count, live.learned, deepcopy(live.extra))
+        if self.model > 2:
+            self.import_counts.publish(name, dropped)
         self.serving = name
         return dropped[0] if dropped else None
 

@@ -23,7 +23,7 @@ _UNKNOWN_KIND: Final[str] = msgpack.unpackb(commands.UNKNOWN_KIND)[1]
 _UNKNOWN_MODEL: Final = "this release knows the settings of model 2, not of model"
 """What a release without model 3 says to the switch."""
 _LAST_KIND_OF_MODEL_1: Final = int(commands.Kind.IMPORT)
-_LAST_KIND_OF_MODEL_2: Final = int(commands.Kind.RESET)
+_DELTA: Final = int(commands.Kind.DELTA)
 _CONFIGURE: Final = int(commands.Kind.CONFIGURE)
 
 
@@ -31,13 +31,17 @@ class OtherModel(ValueError):
     """The changes are not possible with the model that the cluster has."""
 
 
-def format_of(command: bytes) -> int:
-    """Return the oldest format that has this well-formed command."""
+def format_of(command: bytes, settings: RankingSettings) -> int:
+    """Return the oldest format that has this well-formed command. `settings`: those of model 1."""
     # Nearly always, a short array begins with a small number. But msgpack allows longer encodings of both.
     kind = command[1] if command[0] >> 4 == 9 and command[1] < 0x80 else msgpack.unpackb(command)[0]
+    if kind == _DELTA:
+        _, table, rows, deltas = msgpack.unpackb(command)
+        if table != "bias" and len(deltas) != len(rows) * settings.factors:
+            return FORMAT_OF_MODEL[3]
     if kind <= _LAST_KIND_OF_MODEL_1:
         return MODEL_1_FORMAT
-    if kind > _LAST_KIND_OF_MODEL_2 or (kind == _CONFIGURE and msgpack.unpackb(command)[1] != 2):
+    if kind == _CONFIGURE and msgpack.unpackb(command)[1] != 2:
         return FORMAT_OF_MODEL[3]
     return FORMAT_OF_MODEL[2]
 

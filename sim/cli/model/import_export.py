@@ -143,7 +143,10 @@ class _Import:
                 await check_room(client, survey.users, survey.items)
             if survey.dislikes and (await model_stats(client))["model"] == 1:
                 raise ClusterError(f"the file has negative values: {NEEDS_MODEL_2}")
-            if survey.titles:
+            # Titles are set before the first row. Setting them again would bring back items that were deleted since.
+            if survey.titles and before:
+                say("titles are left as they are, because these rows were imported before")
+            elif survey.titles:
                 await importer.set_titles(survey.titles)
             return facts | await _send(importer, survey.rows, began)
 

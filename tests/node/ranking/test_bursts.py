@@ -22,9 +22,9 @@ Make = Callable[[int], bytes]
 """Returns the command with a given number in a burst."""
 
 
-def filled() -> RankingMachine:
+def filled(model: int = 3) -> RankingMachine:
     machine = RankingMachine()
-    machine.apply([commands.configure(SETTINGS)])
+    machine.apply([commands.configure(SETTINGS, model=model)])
     machine.apply([commands.observe([(row, row) for row in range(start, start + 250)]) for start in range(0, ROWS, 250)])
     machine.apply([commands.observe([(user, item) for item in range(100)]) for user in range(3)])  # lists of several pages
     machine.apply([commands.publish("first"), commands.publish("second")])
@@ -103,13 +103,13 @@ def test_publishing_and_resetting_an_unchanged_model_copies_nothing(monkeypatch:
 
 
 def test_600_pairs_of_publish_and_reset_leave_the_digest_that_release_31bbd3b0_gives_for_them_one_by_one() -> None:
-    machine = filled()
+    machine = filled(2)
     machine.apply(rounds("nothing", range(600)))
     assert machine.digest().hex()[:16] == "0d4ba9f8acc82e68"
 
 
 def test_deleting_and_forgetting_many_rows_gives_the_snapshot_of_release_31bbd3b0() -> None:
-    machine = filled()
+    machine = filled(2)
     machine.apply([commands.hide([5, 6, 7]), commands.upsert_item(6, title="six"), commands.publish("third")])
     results = machine.apply([commands.delete_items([6, 900, 6, "none", 5]), commands.forget_users([2, 77, 0, "none", 2])])
     assert [decode_result(result).fields for result in results] == [(3, 1), (3, 1)]

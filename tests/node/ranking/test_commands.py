@@ -84,7 +84,7 @@ def test_builders_make_commands_that_check_accepts() -> None:
         (pack(1, [1], [1], [float("nan")]), "interaction 0: value must be an integer from 1 to 1000000, not nan"),
         (pack(1, [1], [1], [1, 1]), "as many values"),
         (pack(2, "users", [1], [1] * 4), "there are: user, item, history, bias"),
-        (pack(2, "user", [1], [1] * 3), "needs 4 integers"),
+        (pack(2, "bias", [1, 2], [1] * 4), "needs 2 integers"),
         (pack(2, "user", [1], [1, 2, 3, 1 << 31]), "number 3: delta"),
         (pack(3, "", None), "1 to 64 printable"),
         (pack(3, "live", None), "reserved"),
