@@ -1,5 +1,5 @@
-"""The arithmetic of model 2, which blends the factors of `node.ranking.loops` with two kinds of counts. The rules of that module
-apply.
+"""The arithmetic of models 2 and 3, which blend the factors of `node.ranking.loops` with two kinds of counts. The rules of that
+module apply.
 
     score(u, i) = factors(u, i) + neighbour_weight * (share of i among the neighbours of u's latest items)
                                 + recent_weight * (share of i in recent popularity)
@@ -29,10 +29,12 @@ from node.ranking.layout import (
     EPOCH_SHIFT,
     HALF_LIFE,
     KNOWN,
+    KNOWN_USERS,
     LEARNED,
     MAX_LOAD,
     MAX_STRENGTH,
     MAX_WEIGHT,
+    MODEL_NUMBER,
     ONE,
     PAGE_ITEMS,
     PENALTY,
@@ -43,7 +45,10 @@ from node.ranking.layout import (
     SHRINK,
     SKIP,
     SLOT,
+    TRAFFIC,
     UNKNOWN_SCORE,
+    UNLEARNED,
+    UNTRAINED_SCORE,
 )
 from node.ranking.loops import LOOPS as LOOPS
 from node.ranking.loops import context_of, descend
@@ -55,6 +60,15 @@ LONGEST_CONTEXT: Final = 4
 """See `node.ranking.loops.descend`."""
 FADE: Final = 52429
 """In a ranking, each item of the history counts 0.8 times as much as the next one."""
+MIN_CROWD: Final = 12
+MAX_CROWD: Final = 100
+USERS_PER_CROWD_MEMBER: Final = 8
+"""In model 3, it takes a *crowd* of interactions of others to lower a user's load by one. So the floods of up to that many
+accounts fade. The crowd grows with the number of users, because on a small site an honest user has a large share of the
+traffic."""
+LEAST_TRAFFIC: Final = ONE // 8
+"""A faded interaction still lowers the loads of others like this part of one. Otherwise a site with very few users, which looks
+like a flood, would stop learning altogether."""
 _AMOUNT: Final = (1 << 32) - 1
 
 
@@ -62,42 +76,78 @@ _AMOUNT: Final = (1 << 32) - 1
 
 
 @part
-def _count(table: Any, row: Any, length: Any, item: Any) -> Any:
-    """Return how many of the first `length` entries of a row are the item."""
-    found, wanted = np.int32(0), np.int32(item)
+def _count(table: Any, row: Any, length: Any, entry: Any, mask: Any) -> Any:
+    """Return how many of the first `length` entries of a row equal `entry` in the bits of `mask`."""
+    found, wanted = np.int32(0), np.int32(entry)
     for place in range(length):
-        found = np.int32(found + (np.int32(table[row, place] & SLOT) == wanted))
+        found = np.int32(found + (np.int32(table[row, place] & mask) == wanted))
     return np.int64(found)
 
 
 @part
-def _repeats(user: Any, item: Any, ring: Any, total: Any, seen_last: Any, seen_count: Any, pages: Any) -> Any:
-    """Return how often the user is remembered to have interacted with the item, up to MAX_REPEATS."""
-    found = _count(ring, user, min(total[user], ring.shape[1]), item)
+def _repeats(user: Any, entry: Any, mask: Any, ring: Any, total: Any, seen_last: Any, seen_count: Any, pages: Any) -> Any:
+    """Return how many remembered entries of the user equal `entry` in the bits of `mask`, up to MAX_REPEATS."""
+    found = _count(ring, user, min(total[user], ring.shape[1]), entry, mask)
     page, left = seen_last[user], int(seen_count[user])
     while left > 0 and found < MAX_REPEATS:
         page = pages[page, 0]
         # A whole row, with the link to the next page, suits vector instructions better.
-        found += _count(pages, page, 1 + min(left, PAGE_ITEMS), item) - int((pages[page, 0] & SLOT) == item)
+        found += _count(pages, page, 1 + min(left, PAGE_ITEMS), entry, mask) - int((pages[page, 0] & mask) == entry)
         left -= PAGE_ITEMS
     return min(found, MAX_REPEATS)
 
 
 @part
-def _vote(value: Any, repeats: Any, load: Any, rule: Any) -> Any:
-    """Return how much an interaction counts, in Q16. Three rules bound what one user can contribute:
+def _mark_unlearned(
+    user: Any, first: Any, ring: Any, total: Any, seen_last: Any, seen_count: Any, pages: Any, guard: Any
+) -> None:
+    """Set the flag UNLEARNED in the remembered entries of a user, from the user's interaction number `first` on."""
+    width = ring.shape[1]
+    oldest_in_ring = max(total[user] - width, 0)
+    for number in range(max(first, oldest_in_ring), total[user]):
+        ring[user, number % width] |= UNLEARNED
+    first_in_list = seen_count[user] - (oldest_in_ring - first)
+    page = seen_last[user]
+    for start in range(0, seen_count[user], PAGE_ITEMS):
+        page = pages[page, 0]
+        for place in range(max(start, first_in_list), min(start + PAGE_ITEMS, seen_count[user])):
+            touch(guard, page)
+            pages[page, 1 + place - start] |= UNLEARNED
+
+
+@part
+def _charge_load(user: Any, stamps: Any, rule: Any) -> Any:
+    """Add an interaction to a user's load in model 3, and return the part of it that counts, in Q16.
+
+    The load rises by that part, and falls as the clock `rule[TRAFFIC]` advances with the interactions of others. The user's stamp
+    is the reading of this clock at which the load will be zero. Between one allowance and two, the part falls to nothing. So
+    interaction n of a flood counts (allowance / n)**2, and all of them together twice the allowance."""
+    allowance = rule[ALLOWANCE]
+    if allowance == MAX_LOAD:  # the rule is turned off
+        return ONE
+    load = max(stamps[user] - rule[TRAFFIC], 0)
+    room = min(max(2 * ONE - load // allowance, 0), ONE)
+    counted = (room * room) >> 16
+    # The size of the table would not do: it depends on how many interactions are learned in one call.
+    rule[KNOWN_USERS] = max(rule[KNOWN_USERS], user + 1)
+    crowd = min(max(rule[KNOWN_USERS] // USERS_PER_CROWD_MEMBER, MIN_CROWD), MAX_CROWD)
+    rule[TRAFFIC] += max(counted, LEAST_TRAFFIC) // crowd
+    stamps[user] = rule[TRAFFIC] + load + counted
+    return counted
+
+
+@part
+def _vote(value: Any, repeats: Any, rule: Any) -> Any:
+    """Return how much an interaction counts before the user's load is considered, in Q16.
 
     - The weight grows from 1 for value 1 towards `max_weight`, and is halfway there at value 5.
-    - Repeats count a quarter, an eighth, and so on. So all of them together count less than half of the first time.
-    - Beyond the `allowance`, the vote falls with the square of the user's load. So a flood counts like twice the allowance."""
+    - Repeats count a quarter, an eighth, and so on. So all of them together count less than half of the first time."""
     if repeats == MAX_REPEATS:
         return 0
     size = abs(value)
     vote = ONE + (rule[MAX_WEIGHT] - 1) * ONE * (size - 1) // (size + 3)
     if repeats:
         vote >>= repeats + 1
-    if load > rule[ALLOWANCE]:
-        vote = vote * rule[ALLOWANCE] * rule[ALLOWANCE] // (load * load)
     return vote
 
 
@@ -143,6 +193,9 @@ def _link_history(
     for back in range(min(total[user], REACH, width)):
         place = (place if place else width) - 1
         entry = np.int64(ring[user, place])
+        if entry & UNLEARNED:
+            earlier[back] = -1
+            continue
         other = earlier[back] = entry & SLOT
         twice = other == item
         for later in range(back):
@@ -160,28 +213,45 @@ def _link_history(
     "void(int64[::1], int64[::1], int64[::1], int64, int32[:, ::1], int32[:, ::1], int32[:, ::1], int32[::1], int32[:, ::1],"
     "int64[::1], int64[::1], int64[::1], uint8[::1], int32[:, ::1], int32[:, ::1], int32[::1], int32[::1], int64[::1],"
     "int32[::1], int32[::1], int32[:, ::1], int64[::1], int64[::1], int64[::1], int64[::1], int64[::1], int64[::1], int64[::1],"
-    "int64[::1], int64[::1], int64[::1], uint8[::1])"
+    "int64[::1], int64[::1], int64[::1], uint8[::1], int64[::1], uint8[::1])"
 )
 def learn(
     users: Any, items: Any, values: Any, learning: Any, U: Any, V: Any, P: Any, b: Any, ring: Any, total: Any, popularity: Any,
     recent: Any, hidden: Any, neighbours: Any, strengths: Any, sums: Any, loads: Any, stamps: Any, seen_last: Any,
     seen_count: Any, pages: Any, pool: Any, user_guard: Any, item_guard: Any, neighbour_guard: Any, page_guard: Any, rule: Any,
-    counters: Any, context: Any, gradient: Any, earlier: Any, dislikes: Any,
+    counters: Any, context: Any, gradient: Any, earlier: Any, dislikes: Any, taught: Any, untrained: Any,
 ) -> None:  # fmt: skip
-    """Like `node.ranking.loops.observe`, for model 2. `values` may be negative. `rule[CLOCK]` is advanced. `earlier` is a buffer
-    with REACH elements."""
-    width = ring.shape[1]
+    """Like `node.ranking.loops.observe`, for models 2 and 3. `values` may be negative. The elements CLOCK, TRAFFIC and
+    KNOWN_USERS of `rule` are advanced. `earlier` is a buffer with REACH elements. Model 2 uses neither `taught` nor
+    `untrained`."""
+    width, is_model_3 = ring.shape[1], rule[MODEL_NUMBER] >= 3
+    # In model 3, a dislike is no repeat of a like, so it can take that back.
+    repeat_mask = SLOT | DISLIKED | UNLEARNED if is_model_3 else SLOT
     for event in range(users.shape[0]):
         user, item, value = users[event], items[event], values[event]
         counters[KNOWN] = max(counters[KNOWN], item + 1)
         touch(user_guard, user)
         touch(item_guard, item)
-        # A user's load rises by one with each own interaction, and falls by one with every two of others.
-        load = min(max(np.int64(loads[user]) - ((counters[RECORDED] - stamps[user] + 1) >> 1), 0) + 1, MAX_LOAD)
-        repeats = _repeats(user, item, ring, total, seen_last, seen_count, pages)
-        vote = _vote(value, repeats, load, rule)
+        if is_model_3:
+            if taught[user] < total[user]:  # the user's first interaction since a reset
+                _mark_unlearned(user, taught[user], ring, total, seen_last, seen_count, pages, page_guard)
+                stamps[user] = 0  # or the load of the undone interactions would fade them when they are sent again
+            taught[user] = total[user] + 1
+        entry = item | (DISLIKED if value < 0 else 0)
+        repeats = _repeats(user, entry & repeat_mask, repeat_mask, ring, total, seen_last, seen_count, pages)
+        vote = _vote(value, repeats, rule)
+        if is_model_3:
+            vote = (vote * _charge_load(user, stamps, rule)) >> 16
+        else:
+            # The load rises by one with each own interaction, and falls by half of those of others since then, rounded up.
+            load = min(max(np.int64(loads[user]) - ((counters[RECORDED] - stamps[user] + 1) >> 1), 0) + 1, MAX_LOAD)
+            loads[user], stamps[user] = load, counters[RECORDED] + 1
+            if load > rule[ALLOWANCE]:
+                vote = vote * rule[ALLOWANCE] * rule[ALLOWANCE] // (load * load)
 
         if learning and vote:
+            if is_model_3 and value > 0:
+                untrained[item] = 0
             descend(
                 user, item, value > 0, min(vote, ONE), LONGEST_CONTEXT, U, V, P, b, ring, total, item_guard, rule, counters,
                 context, gradient,
@@ -204,12 +274,11 @@ def learn(
         place = total[user] % width
         if total[user] >= width and rule[SEEN_LIMIT] > 0:
             push(user, ring[user, place], rule[SEEN_LIMIT], seen_last, seen_count, pages, page_guard, pool)
-        ring[user, place] = item | (DISLIKED if value < 0 else 0) | (REPEATED if repeats else 0)
+        ring[user, place] = entry | (REPEATED if repeats else 0)
         total[user] += 1
         if value < 0:
             dislikes[user] = 1
         counters[RECORDED] += 1
-        loads[user], stamps[user] = load, counters[RECORDED]
 
 
 # ----------------------------------------------------------------------------------------------------------- ranking
@@ -258,20 +327,33 @@ def _add_row(row: Any, scale: Any, neighbours: Any, strengths: Any, scores: Any,
 
 
 @inlined
+def _is_overruled(user: Any, ring: Any, newest: Any, back: Any) -> Any:
+    """Return whether the user has changed their mind about the item that is `back` entries before the newest."""
+    opposite = (ring[user, newest - back] & (SLOT | DISLIKED)) ^ DISLIKED
+    found = False
+    for later in range(back):
+        found |= ring[user, newest - later] & (SLOT | DISLIKED) == opposite
+    return found
+
+
+@inlined
 def _score_neighbours(
-    user: Any, ring: Any, total: Any, window: Any, weight: Any, neighbours: Any, strengths: Any, sums: Any, scores: Any,
-    every: Any, places: Any,
+    model: Any, user: Any, ring: Any, total: Any, window: Any, weight: Any, neighbours: Any, strengths: Any, sums: Any,
+    scores: Any, every: Any, places: Any,
 ) -> None:  # fmt: skip
     """Add to `scores`, which are zero, the neighbours of the user's last `window` items. Subtract those of disliked ones."""
     known, width = sums.shape[0], ring.shape[1]
     length = min(total[user], width)
     share, newest = weight << 32, (total[user] - 1) % width
+    flags = 0
     for back in range(min(length, window)):
+        flags |= ring[user, newest - back]
         _prefetch_row(ring[user, newest - back] & SLOT, neighbours, strengths)
+    may_be_overruled = model >= 3 and flags & DISLIKED != 0
     for back in range(min(length, window)):
         entry = np.int64(ring[user, newest - back])  # a negative index counts from the end
         row = entry & SLOT
-        if row < known:
+        if row < known and not (may_be_overruled and _is_overruled(user, ring, newest, back)):
             scale = share // (np.int64(sums[row]) + SHRINK)
             _add_row(row, -scale if entry & DISLIKED else scale, neighbours, strengths, scores, every, places)
             # An item with few interactions borrows the neighbours of its strong neighbours.
@@ -317,12 +399,16 @@ def _product(V: Any, slot: Any, narrow: Any) -> Any:
 
 
 @inlined
-def _add_recent(recent: Any, epoch: Any, scale: Any, hidden: Any, slots: Any, scores: Any) -> None:
+def _add_recent(
+    recent: Any, epoch: Any, scale: Any, hidden: Any, untrained: Any, untrained_score: Any, least: Any, slots: Any, scores: Any
+) -> None:
     known = recent.shape[0]
     scale &= _AMOUNT  # changes nothing, but allows a faster multiplication
     if slots.shape[0] == 0:
         for slot in range(known):
-            score = scores[slot] + ((_faded(recent[slot], epoch) * scale) >> 16)
+            votes = (_faded(recent[slot], epoch) * scale) >> 16
+            trained_score = max(scores[slot] + votes, least)
+            score = untrained_score + votes if untrained[slot] else trained_score
             scores[slot] = SKIP if hidden[slot] else score
         for slot in range(known, scores.shape[0]):
             scores[slot] = SKIP if hidden[slot] else UNKNOWN_SCORE
@@ -331,34 +417,39 @@ def _add_recent(recent: Any, epoch: Any, scale: Any, hidden: Any, slots: Any, sc
         if slot >= 0 and hidden[slot]:
             scores[place] = SKIP
         elif 0 <= slot < known:
-            scores[place] += (_faded(recent[slot], epoch) * scale) >> 16
+            votes = (_faded(recent[slot], epoch) * scale) >> 16
+            scores[place] = untrained_score + votes if untrained[slot] else max(scores[place] + votes, least)
         else:
             scores[place] = UNKNOWN_SCORE
 
 
-@loop("void(int64[::1], int64, int64, uint8[::1], int64[::1], int64[::1])")
-def add_recent(recent: Any, epoch: Any, scale: Any, hidden: Any, slots: Any, scores: Any) -> None:
-    """Add recent popularity, times `scale` in Q16, to `scores`. Items beyond `recent` get UNKNOWN_SCORE, and hidden ones SKIP."""
-    _add_recent(recent, epoch, scale, hidden, slots, scores)
+@loop("void(int64[::1], int64, int64, uint8[::1], uint8[::1], int64, int64, int64[::1], int64[::1])")
+def add_recent(
+    recent: Any, epoch: Any, scale: Any, hidden: Any, untrained: Any, untrained_score: Any, least: Any, slots: Any, scores: Any
+) -> None:
+    """Add recent popularity, times `scale` in Q16, to `scores`. Items beyond `recent` get UNKNOWN_SCORE, and hidden ones SKIP.
+    Untrained items start from `untrained_score` instead of their score, and the others get at least `least`."""
+    _add_recent(recent, epoch, scale, hidden, untrained, untrained_score, least, slots, scores)
 
 
 @loop(
     "void(int64, int32[:, ::1], int64[::1], int64, int32[:, ::1], int32[:, ::1], int32[:, ::1], int32[::1], int64, int32[:, ::1],"
-    "int32[:, ::1], int32[::1], int64[::1], int64, int64, uint8[::1], int64[::1], int64[::1], int32[::1], int64[::1], int32[::1])"
+    "int32[:, ::1], int32[::1], int64[::1], int64, int64, uint8[::1], int64[::1], int64[::1], int32[::1], int64[::1], int32[::1],"
+    "uint8[::1], int64)"
 )
 def blend(
     user: Any, ring: Any, total: Any, window: Any, U: Any, V: Any, P: Any, b: Any, weight: Any, neighbours: Any, strengths: Any,
     sums: Any, recent: Any, clock: Any, recent_weight: Any, hidden: Any, slots: Any, scores: Any, places: Any, context: Any,
-    narrow: Any,
+    narrow: Any, untrained: Any, model: Any,
 ) -> None:  # fmt: skip
-    """Like `node.ranking.loops.score`, for model 2: the factors, the neighbours times `weight`, and recent popularity."""
+    """Like `node.ranking.loops.score`, for models 2 and 3: the factors, the neighbours times `weight`, and recent popularity."""
     every, known, factors = slots.shape[0] == 0, V.shape[0], V.shape[1]
     for place in range(scores.shape[0]):
         scores[place] = 0
     _enter(slots, places, 1)
-    _score_neighbours(user, ring, total, window, weight, neighbours, strengths, sums, scores, every, places)
+    _score_neighbours(model, user, ring, total, window, weight, neighbours, strengths, sums, scores, every, places)
     _enter(slots, places, 0)
-    context_of(user, -1, known, window, U, P, ring, total, context)
+    context_of(user, -1, DISLIKED, known, window, U, P, ring, total, context)
     for f in range(factors):
         narrow[f] = context[f]
     if every and factors == DOT_WIDTH:  # the default width, at which a loop over the factors costs more than their products
@@ -371,7 +462,7 @@ def blend(
             if 0 <= slot < known:
                 scores[place] += (np.int64(b[slot]) << 16) + _product(V, slot, narrow)
     scale = (recent_weight << 34) // (ONE + ((clock >> (EPOCH_SHIFT - 16)) & 0xFFFF))
-    _add_recent(recent, clock >> EPOCH_SHIFT, scale, hidden, slots, scores)
+    _add_recent(recent, clock >> EPOCH_SHIFT, scale, hidden, untrained, UNTRAINED_SCORE, UNKNOWN_SCORE, slots, scores)
 
 
 @inlined

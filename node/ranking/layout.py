@@ -26,12 +26,18 @@ SKIP: Final = -(1 << 62) - 1
 """Score of an item that must not be returned."""
 PENALTY: Final = 1 << 61
 """What an item loses for a user who dislikes it. That is more than any two scores differ."""
+UNTRAINED_SCORE: Final = -(3 << 58)
+"""From model 3 on, what an untrained item has in place of its factors and neighbours. Lower than the score of every trained item,
+but not so low that it looks like a PENALTY."""
 
 # An entry of a user's history is the slot of an item. Model 2 adds flags.
 SLOT: Final = (1 << 24) - 1
 DISLIKED: Final = 1 << 24
 REPEATED: Final = 1 << 25
 """The user had interacted with the item before."""
+UNLEARNED: Final = 1 << 26
+"""Model 3: a reset has undone what the interaction taught. It still counts in rankings, but no longer in learning."""
+ENTRY_FLAGS: Final = DISLIKED | REPEATED | UNLEARNED
 
 # Values in the column `hidden`, other than 0.
 HIDDEN: Final = 1
@@ -62,7 +68,12 @@ SEEN_LIMIT: Final = 10
 """How many of a user's items are kept beyond the ring."""
 CLOCK: Final = 11
 """No setting, but the clock of recent popularity, which the loop advances."""
-RULE_SIZE: Final = 12
+MODEL_NUMBER: Final = 12
+TRAFFIC: Final = 13
+"""No setting either, but the clock by which the loads of model 3 fall."""
+KNOWN_USERS: Final = 14
+"""Nor is this: 1 + the highest slot of a user whose load model 3 has charged."""
+RULE_SIZE: Final = 15
 
 # Indexes in the array `counters`, which is part of the state.
 DRAWS: Final = 0

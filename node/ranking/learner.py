@@ -22,6 +22,12 @@ _RULE: Final = {
     layout.WINDOW: "window",
 }
 """Index in the array `rule` -> name of the setting."""
+_TRAFFIC: Final = "traffic"
+"""The key of `State.extra` with the clock by which the loads of model 3 fall."""
+_KNOWN_USERS: Final = "known_users"
+"""The key of `State.extra` that keeps `rule[KNOWN_USERS]`."""
+_ABSENT: Final = (np.zeros(0, np.int64), np.zeros(0, np.uint8))
+"""Stand-ins for the columns `taught` and `untrained`, which model 2 lacks."""
 
 
 class Learner:
@@ -38,6 +44,7 @@ class Learner:
         self._rule: Int64s = np.zeros(layout.RULE_SIZE, np.int64)
         self._rule[list(_RULE)] = [getattr(settings, name) for name in _RULE.values()]
         if isinstance(settings, ModelSettings):
+            self._rule[layout.MODEL_NUMBER] = state.model
             self._rule[layout.MAX_WEIGHT] = settings.max_weight
             self._rule[layout.ALLOWANCE] = settings.allowance
             self._rule[layout.HALF_LIFE] = settings.half_life
@@ -68,12 +75,19 @@ class Learner:
             else:
                 neighbours = [state.neighbours, state.strengths, state.strength_sums]
             rule[layout.CLOCK] = state.extra[CLOCK]
+            # The clock starts where no stamp of model 2 is ahead of it.
+            rule[layout.TRAFFIC] = state.extra.get(_TRAFFIC, state.counters[layout.RECORDED])
+            rule[layout.KNOWN_USERS] = state.extra.get(_KNOWN_USERS, 0)
+            of_model_3 = (state.some("taught", users), state.untrained) if state.model >= 3 else _ABSENT
             compiled.learn(
                 *common, state.recent, state.hidden, *neighbours, state.loads, state.stamps, state.seen_last, state.seen_count,
                 state.pages, state.pool, state.user_guard, state.item_guard, state.neighbour_guard, state.page_guard, rule,
-                state.counters, self._context, self._gradient, self._earlier, state.dislikes,
+                state.counters, self._context, self._gradient, self._earlier, state.dislikes, *of_model_3,
             )  # fmt: skip
             state.extra[CLOCK] = int(rule[layout.CLOCK])
+            if state.model >= 3:
+                state.extra[_TRAFFIC] = int(rule[layout.TRAFFIC])
+                state.extra[_KNOWN_USERS] = int(rule[layout.KNOWN_USERS])
         self.users.clear()
         self.items.clear()
         self.values.clear()

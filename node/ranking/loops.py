@@ -42,6 +42,7 @@ from node.ranking.layout import (
     SKIP,
     SLOT,
     UNKNOWN_SCORE,
+    UNLEARNED,
     WINDOW,
     Int64s,
 )
@@ -124,10 +125,12 @@ def initialise(table: Any, start: Any, stop: Any, scale: Any, stream: Any) -> No
 
 
 @_part
-def context_of(user: Any, left_out: Any, known: Any, window: Any, U: Any, P: Any, ring: Any, total: Any, context: Any) -> Any:
+def context_of(
+    user: Any, left_out: Any, flags: Any, known: Any, window: Any, U: Any, P: Any, ring: Any, total: Any, context: Any
+) -> Any:
     """Compute context(u) in Q16 over the last `window` items of the user's history (`ring`), and write it to `context`. The item
-    `left_out`, disliked ones and those with a row number of `known` or more are skipped. `total`: for each user, how many items
-    were ever written to `ring`. Returns the number of items used."""
+    `left_out`, entries with one of `flags`, and items with a row number of `known` or more are skipped. `total`: for each user,
+    how many items were ever written to `ring`. Returns the number of items used."""
     factors = context.shape[0]
     for f in range(factors):
         context[f] = 0
@@ -137,7 +140,7 @@ def context_of(user: Any, left_out: Any, known: Any, window: Any, U: Any, P: Any
     for back in range(min(total[user], window)):
         entry = ring[user, (last - back) % width]
         h = entry & SLOT
-        if h != left_out and h < known and not entry & DISLIKED:
+        if h != left_out and h < known and not entry & flags:
             length += 1
             for f in range(factors):
                 context[f] += np.int64(P[h, f])
@@ -162,7 +165,7 @@ def descend(
     A step changes a score in proportion to the square of the context's length. Steps that overshoot make the context longer, and
     the factors explode. So unless `longest` is 0, a step changes a score no more than with a context of that length."""
     factors, width, known, decay, window = U.shape[1], ring.shape[1], counters[KNOWN], rule[DECAY], rule[WINDOW]
-    length = context_of(user, item, known, window, U, P, ring, total, context)
+    length = context_of(user, item, DISLIKED | UNLEARNED, known, window, U, P, ring, total, context)
     if longest:
         square = 1
         for f in range(factors):
@@ -204,7 +207,7 @@ def descend(
     for back in range(min(total[user], window)):
         entry = ring[user, (total[user] - 1 - back) % width]
         h = entry & SLOT
-        if h != item and not entry & DISLIKED:
+        if h != item and not entry & (DISLIKED | UNLEARNED):
             touch(item_guard, h)
             for f in range(factors):
                 P[h, f] = clamp(np.int64(P[h, f]) + gradient[f])
@@ -327,7 +330,7 @@ def score(
     older version, with fewer users and items than `ring` refers to. `context` and `narrow` are buffers with one element for each
     factor."""
     factors = V.shape[1]
-    context_of(user, -1, known, window, U, P, ring, total, context)
+    context_of(user, -1, DISLIKED, known, window, U, P, ring, total, context)
     for f in range(factors):
         narrow[f] = context[f]
     every = slots.shape[0] == 0

@@ -257,6 +257,8 @@ class RankingMachine:
         for slot, row in zip(slots, given, strict=True):
             self._state.touch(USERS if table == Table.USER else ITEMS, slot)
             target[slot] = np.clip(target[slot] + row, -LIMIT, LIMIT) if add else row
+        if table in (Table.ITEM, Table.BIAS):
+            self._state.mark_trained(slots)
         return encode_result(Status.OK, len(slots))
 
     def _publish(self, fields: list[Any]) -> bytes:
@@ -323,6 +325,7 @@ class RankingMachine:
             if bias is not None:
                 state.touch(ITEMS, slot)
                 state.biases[slot] = bias
+                state.mark_trained([slot])
             if title is not None:
                 state.set_title(slot, title)
         # From now on, the new items can be drawn as negative samples, even before anybody has interacted with them.
@@ -350,6 +353,8 @@ class RankingMachine:
         if full:
             return full
         state.switch(settings, new_model)
+        if model < 3 <= new_model:
+            state.assign("taught", state.total[: state.user_count])
         if model == 1:
             state.extra[recent.CLOCK], first = recent.from_counts(state.popularity[: state.item_count], settings)
             state.assign("recent", first)

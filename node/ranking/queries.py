@@ -94,7 +94,8 @@ class Ranking:
     `source` is `model`, `popularity` or `static`. `version` is the name of the version that answered. Scores are integers. Their
     meaning depends on the source: `model`: the score in Q32 (value x 2**32); `popularity`: in model 1 the sum of the
     values of all interactions with the item, in model 2 its recent popularity in Q16; `static`: the position, counted from the
-    end of the list. A candidate that the version does not know has the score -2**62 and comes last."""
+    end of the list. A candidate that the version does not know has the score -2**62 and comes last. From model 3 on, an item
+    without training has about -3 * 2**58 in the source `model`."""
 
     source: str
     version: str
@@ -123,7 +124,7 @@ def rank(
 
     `exclude`: up to 10,000 items that must not be returned. `session`: up to 1,000 items that the visitor has just taken, the
     latest last. They count as the end of the user's history, or as the whole history if `user` is None or unknown, also for
-    `exclude_seen`. Nothing is recorded. Unknown items in either list are ignored."""
+    `exclude_seen`. Nothing is recorded. Unknown items in a session do not change any score."""
     fields = (int(QueryKind.RANK), large_as_text(user), k, _listed(candidates), exclude_seen, version, strict)
     more = _listed(exclude) or None, _listed(session) or None
     if any(more):

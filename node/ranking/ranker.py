@@ -1,4 +1,4 @@
-"""Answers the queries RANK and SIMILAR (`node.ranking.queries`) from the state of either model."""
+"""Answers the queries RANK and SIMILAR (`node.ranking.queries`) from the state of any model."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from node.machine import QueryError
 from node.ranking import compiled, recent
 from node.ranking.commands import show
 from node.ranking.ids import Id
-from node.ranking.layout import RECORDED, SHRINK, SKIP, SLOT, UNKNOWN_SCORE, Int32s, Int64s
+from node.ranking.layout import RECORDED, SHRINK, SKIP, SLOT, UNKNOWN_SCORE, UNTRAINED_SCORE, Bytes, Int32s, Int64s
 from node.ranking.queries import MODEL, POPULARITY, STATIC, Rank, Ranking
 from node.ranking.settings import ModelSettings
 from node.ranking.state import NEIGHBOUR_COLUMNS, State, Version
-from node.ranking.store import grown
+from node.ranking.store import grown, zeros
 
 History = tuple[int, Int32s, Int64s]
 """(row, rings, totals): a row of arrays like `State.ring` and `State.total`."""
@@ -37,6 +37,7 @@ class Ranker:
         self._context: Int64s = np.zeros(state.settings.factors, np.int64)
         self._narrow: Int32s = np.zeros(state.settings.factors, np.int32)
         self._places: Int32s = np.zeros(0, np.int32)
+        self._none_untrained: Bytes = np.zeros(0, np.uint8)
 
     def rank(self, wanted: Rank, users: Iterable[Id | None], name: str, version: Version) -> Iterator[Ranking]:
         """Yield the answer to a query for each of `users`, who count instead of `wanted.user`. `name`: that of the version. The
@@ -45,11 +46,13 @@ class Ranker:
         identities, slots = state.candidates(wanted.candidates, wanted.has_text_candidates)
         if self._blend and len(self._places) < state.item_count:
             self._places = grown(self._places, state.item_count)
+            self._none_untrained = zeros((len(self._places),), np.uint8)
         session, excluded = self._known(wanted.session), self._known(wanted.exclude)
         if wanted.exclude_seen:
             excluded += session
         if wanted.similar_to is not None:
             excluded += self._known([wanted.similar_to])
+        withheld = self._withheld_candidates(wanted, slots)
         size = min(wanted.k, len(identities))
         top_scores, top_items = np.empty(size, np.int64), np.empty(size, np.int64)
         has_texts = bool(state.item_texts) or wanted.has_text_candidates
@@ -67,10 +70,26 @@ class Ranker:
                 self._apply_history(user, wanted.exclude_seen, slots, scores)
             if excluded:
                 _leave_out(excluded, slots, scores)
+            if withheld:
+                scores[withheld] = SKIP
             filled = compiled.best(scores, identities, top_scores, top_items, size) if size else 0
             codes: list[Any] = top_items.tolist()[:filled]
             items = [state.item_id(code, wanted.candidates) for code in codes] if has_texts else codes
             yield Ranking(source, name, items, top_scores.tolist()[:filled])
+
+    def _withheld_candidates(self, wanted: Rank, slots: Int64s) -> list[int]:
+        """Return the places of those candidates that are no items, and must not be returned: excluded, deleted or hidden ids."""
+        state = self._state
+        if wanted.candidates is None or state.model < 3:
+            return []
+        unknown = (slots < 0).nonzero()[0].tolist()
+        if not unknown:
+            return []
+        excluded = set(wanted.exclude or ())
+        if wanted.exclude_seen:
+            excluded.update(wanted.session or ())
+        ids = wanted.candidates
+        return [place for place in unknown if ids[place] in excluded or state.is_withheld(ids[place])]
 
     def _shared_arguments(self, wanted: Rank, session: list[int], slots: Int64s, version: Version) -> Blending | None:
         """Return what `_blending` does if that is the same for all known users, as it usually is. Gathering it takes as long as
@@ -95,7 +114,8 @@ class Ranker:
             return MODEL, self._model_scores(user, history, slots, version)
         if self._state.counters[RECORDED]:
             return POPULARITY, self._popularity_scores(slots, version)
-        return STATIC, self._leave_out_hidden(self._state.live(), slots, self._static_scores(wanted.candidates))
+        scores = self._static_scores(wanted.candidates)
+        return STATIC, self._leave_out_hidden(self._state.live(), self._none_untrained, slots, scores)
 
     def _known(self, items: list[Id] | None) -> list[int]:
         """Return the slots of those items that exist."""
@@ -152,11 +172,18 @@ class Ranker:
         return scores, (
             ring, total, blend.window, *tables, blend.neighbour_weight, *neighbours, version.recent, recent.clock(version),
             blend.recent_weight, self._state.hidden, slots, scores, self._places, self._context, self._narrow,
+            self._untrained(version), self._state.model,
         )  # fmt: skip
 
-    def _leave_out_hidden(self, version: Version, slots: Int64s, scores: Int64s) -> Int64s:
+    def _untrained(self, version: Version) -> Bytes:
+        """Return the column `untrained` of a version, or zeros before model 3."""
+        return version.untrained if self._state.model >= 3 else self._none_untrained
+
+    def _leave_out_hidden(self, version: Version, untrained: Bytes, slots: Int64s, scores: Int64s) -> Int64s:
+        """Leave out hidden items, and put `untrained` ones behind the others."""
         if self._blend:
-            compiled.add_recent(version.recent, 0, 0, self._state.hidden, slots, scores)
+            hidden = self._state.hidden
+            compiled.add_recent(version.recent, 0, 0, hidden, untrained, UNTRAINED_SCORE, UNKNOWN_SCORE, slots, scores)
         return scores
 
     def _apply_history(self, user: int, exclude_seen: bool, slots: Int64s, scores: Int64s) -> None:
@@ -171,7 +198,7 @@ class Ranker:
             _leave_out(state.ring[user, : min(int(state.total[user]), state.settings.history)], slots, scores)
 
     def _similarities(self, item: Id, slots: Int64s, name: str, version: Version) -> Int64s:
-        """Return how much each item is like `item`: by the angle between their factors, and in model 2 also as neighbours."""
+        """Return how much each item is like `item`: by the angle between their factors, and from model 2 on as neighbours."""
         slot = self._state.item_slots.get(item)
         if slot is None or slot >= version.item_count:
             raise QueryError(f"item {show(item)} is unknown" + ("" if slot is None else f" to version {name!r}, which is older"))
@@ -187,14 +214,18 @@ class Ranker:
                     # Divided by the sums of both, so that a popular item is not like every other.
                     mean = isqrt((int(sums[slot]) + SHRINK) * (int(sums[other]) + SHRINK))
                     scores[slots == other if len(slots) else other] += (self._blend.neighbour_weight * strength << 32) // mean
-        return self._leave_out_hidden(version, slots, scores)
+        return self._leave_out_hidden(version, self._untrained(version), slots, scores)
 
     def _popularity_scores(self, slots: Int64s, version: Version) -> Int64s:
         if self._blend:
             if not recent.clock(version):  # a version of model 1, or from before the first interaction
                 version = self._state.live()
             scores: Int64s = np.zeros(len(slots) or self._state.item_count, np.int64)
-            compiled.add_recent(version.recent, *recent.in_votes(version, self._blend), self._state.hidden, slots, scores)
+            epoch, scale = recent.in_votes(version, self._blend)
+            # A trained item whose votes have all faded still comes before an untrained one without votes.
+            least = 1 if self._state.model >= 3 else 0
+            untrained = self._untrained(version)
+            compiled.add_recent(version.recent, epoch, scale, self._state.hidden, untrained, 0, least, slots, scores)
             return scores
         counts: Int64s = self._state.popularity[: self._state.item_count]
         if not len(slots):

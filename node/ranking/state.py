@@ -79,7 +79,7 @@ COLUMNS: Final = (
     Column("history", ITEMS, "<i4", width="factors", versioned=1, bounds=_PARAMETER),
     Column("biases", ITEMS, "<i4", versioned=1, bounds=_PARAMETER),
     # A ring buffer with the slots of a user's latest items, and how many have ever been written to it.
-    Column("ring", USERS, "<i4", width="history", bounds=(0, ITEMS), flags=layout.DISLIKED | layout.REPEATED),
+    Column("ring", USERS, "<i4", width="history", bounds=(0, ITEMS), flags=layout.ENTRY_FLAGS),
     Column("total", USERS, "<i8", bounds=_COUNT),
     # The sum of the values of an item's interactions.
     Column("popularity", ITEMS, "<i8", versioned=2, bounds=(-(1 << 62), 1 << 62)),
@@ -87,7 +87,8 @@ COLUMNS: Final = (
     Column("seen_last", USERS, "<i4", bounds=(0, PAGES), model=2),
     Column("seen_count", USERS, "<i4", bounds=(0, 1 << 20), model=2),
     Column("pages", PAGES, "<i4", width=1 + PAGE_ITEMS, model=2),
-    # How busy a user has been lately, and the number of all interactions at the user's last one (`node.ranking.blend_loops`).
+    # How busy a user has been lately, and the number of all interactions at the user's last one. Model 3 keeps both in `stamps`
+    # (`node.ranking.blend_loops`).
     Column("loads", USERS, "<i4", bounds=(0, layout.MAX_LOAD), model=2),
     Column("stamps", USERS, "<i8", bounds=_COUNT, model=2),
     # 1 if a user has ever disliked an item. The others' histories need not be searched for that.
@@ -98,6 +99,10 @@ COLUMNS: Final = (
     Column("neighbours", NEIGHBOURS, "<i4", width="neighbours", versioned=2, bounds=(0, ITEMS), model=2),
     Column("strengths", NEIGHBOURS, "<i4", width="neighbours", versioned=2, bounds=(0, layout.MAX_STRENGTH), model=2),
     Column("strength_sums", NEIGHBOURS, "<i4", versioned=2, bounds=(0, layout.MAX_STRENGTH), model=2),
+    # What `total` was when the tables last learned from the user. It is lower than `total` if a reset has undone interactions.
+    Column("taught", USERS, "<i8", versioned=3, bounds=_COUNT, model=3),
+    # 1 until a like of the item is learned, or it is given factors or a bias.
+    Column("untrained", ITEMS, "|u1", versioned=3, bounds=(0, 1), model=3),
 )
 """All columns. Their order is part of the digest."""
 BY_NAME: Final = {column.name: column for column in COLUMNS}
@@ -115,7 +120,7 @@ ALL_ITEMS: Int64s = np.zeros(0, np.int64)
 """An empty array, which is used instead of a list of slots to mean all items."""
 _UNKNOWN: Final = 1 << 60
 """Codes from here on stand for unknown items with text ids: _UNKNOWN + the item's place among the candidates of a query."""
-_RANKED_WHOLE: Final = ("recent", "biases", "items")
+_RANKED_WHOLE: Final = ("recent", "untrained", "biases", "items")
 """The columns of which a ranking may read all rows. A new version copies them first."""
 _COPY_COST: Final = 4
 """Copying takes up to this many times as long as hashing, because the kernel has to provide each page."""
@@ -463,6 +468,13 @@ class State:
         """Give new rows of items their first factors."""
         # The rows are beyond those of the column's source, if it has one.
         compiled.initialise(self._values("items").raw, start, stop, self.settings.spread, self.settings.seed + _ITEM_STREAM)
+        if self.model > 2:
+            self._values("untrained").raw[start:stop] = 1
+
+    def mark_trained(self, slots: Sequence[int]) -> None:
+        """Note that these items were given factors or a bias. Their rows must have been touched."""
+        if self.model > 2:
+            self.some("untrained", slots)[list(slots)] = 0
 
     def _append(self, name: str, count: int) -> range:
         table = self.tables[name]

@@ -143,7 +143,7 @@ def use_every_loop() -> list[bytes]:
         chunks = machine.snapshot()
         machine = RankingMachine(RankingSettings(factors=4))
         machine.restore(chunks)
-    state = State(ModelSettings())
+    state = State(ModelSettings(), model=2)
     for user in range(IN_DICTIONARY + 2):
         state.add_users([user])
     state.seen_count[0] = 1
