@@ -78,10 +78,15 @@ class Ids:
         """An id that is filled up with zeros."""
         if not exact and integers.count(0) > 2 and min(filter(None, integers), default=0) > 100:
             self._note("such as {} are far below the others, and may stand for a missing value; if so, remove their rows", 0)
+        large = {number for number in integers if number >= 1 << 57}
+        if not exact and len(large) >= 5 and all(map(_is_a_float, large)):
+            self._note("such as {} all fit a 64-bit float; JavaScript or pandas may have rounded them", min(large))
 
     def __call__(self, cell: Any) -> Id:
         """Raises BadCell."""
         if type(cell) is not str:
+            if type(cell) is int and 0 < cell < 1_000_000 and not self._padded:
+                return cell
             cell = self._typed(cell)
         elif not cell.isdigit():
             cell = cell if self._exact else self._cleaned(cell)
@@ -182,6 +187,11 @@ class Ids:
     def _note(self, text: str, example: object) -> None:
         if text not in self.notes:
             self.notes[text] = f"{self._column}: ids {text.format(repr(example)[:40])}"
+
+
+def _is_a_float(number: int) -> bool:
+    """Whether an integer is what remains of a float, exactly or in its shortest decimal form."""
+    return number == float(number) or number == Decimal(repr(float(number)))
 
 
 _PLAIN: Final = re.compile(r"[-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?", re.ASCII)

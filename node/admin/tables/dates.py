@@ -16,6 +16,8 @@ YEAR_FIRST: Final = "year-first"
 ORDERS: Final = (DAY_FIRST, MONTH_FIRST, YEAR_FIRST)
 SHORT_DATE: Final = re.compile(r"(\d\d?)([-/.]) ?(\d\d?)\2 ?(\d{4}|\d\d)(?!\d)[ ,T]*(.*)", re.ASCII)
 """Three numbers of which the first is no full year, and then perhaps the time of day."""
+_ANY_SHORT_DATE: Final = re.compile(r"(\d\d?)([-/. ]) ?(\d\d?)\2 ?(\d{4}|\d\d?)(?![\d:])[ ,T]*(.*)", re.ASCII)
+"""Also with spaces between the numbers, and with a day of one digit at the end."""
 _DATE_LAST: Final = re.compile(r"(.{1,30}?),? (\d\d?([-/.])\d\d?\3(?:\d{4}|\d\d))(?!\d)(.*)", re.ASCII)
 _COMPACT: Final = re.compile(r"((?:19|20)\d\d)(\d\d)(\d\d)(?:(\d\d)(\d\d)(\d\d)?)?", re.ASCII)
 _FIRST_S: Final = 6e8
@@ -55,9 +57,9 @@ class ShortDate(NamedTuple):
         return self.sign.join((self.first, self.second, self.third))
 
     @property
-    def shape(self) -> tuple[str, int]:
+    def shape(self) -> tuple[str, bool]:
         """Dates of different shapes come from different programs, so one says nothing about the other."""
-        return self.sign, len(self.third)
+        return self.sign, len(self.third) == 4
 
     def read(self, order: str) -> date:
         """Raises ValueError."""
@@ -75,7 +77,7 @@ class ShortDate(NamedTuple):
 
 def split_date(text: str) -> tuple[ShortDate, str] | None:
     """Return the short date in a text, and the rest of the text. None: it has none."""
-    found = SHORT_DATE.fullmatch(text)
+    found = SHORT_DATE.fullmatch(text) or _ANY_SHORT_DATE.fullmatch(text)
     if found is None and (last := _DATE_LAST.fullmatch(text)):  # after the weekday, or after the time of day
         found = SHORT_DATE.fullmatch(f"{last[2]} {last[1]}{last[4]}")
     if found is None:
@@ -92,8 +94,10 @@ def _possible_orders(written: ShortDate) -> frozenset[str]:
         except ValueError:
             continue
         possible.add(order)
-    if len(written.first) != 2 or len(written.third) != 2:
+    if len(written.first) != 2 or len(written.third) == 4:
         possible.discard(YEAR_FIRST)
+    if len(written.third) == 1:
+        possible &= {YEAR_FIRST}
     return frozenset(possible)
 
 
@@ -103,8 +107,9 @@ class DateOrder:
     def __init__(self, where: str, texts: Iterable[str], notes: list[str]) -> None:
         """`texts`: the cells of the column. `notes` gets what was assumed. Raises UnreadableTable."""
         self._where = where
-        self._orders: dict[tuple[str, int], frozenset[str]] = {}
-        shapes: dict[tuple[str, int], dict[ShortDate, None]] = {}
+        self._orders: dict[tuple[str, bool], frozenset[str]] = {}
+        self.read = lru_cache(maxsize=1 << 12)(self._read)  # many rows have the same day
+        shapes: dict[tuple[str, bool], dict[ShortDate, None]] = {}
         for text in texts:
             if (found := split_date(text)) and _possible_orders(found[0]):
                 shapes.setdefault(found[0].shape, {})[found[0]] = None
@@ -137,7 +142,7 @@ class DateOrder:
                 notes.append(f"dates such as '{dates[0]}' are read with the year last; --time-format {YEAR_FIRST} changes that")
         return orders
 
-    def read(self, written: ShortDate) -> date:
+    def _read(self, written: ShortDate) -> date:
         """Raises ValueError if this is no date, and UnreadableTable if it can be read in two ways."""
         orders = self._orders.get(written.shape) or self._usual(_possible_orders(written), [written], [])
         readings = {written.read(order) for order in orders}

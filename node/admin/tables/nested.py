@@ -21,6 +21,7 @@ BATCH: Final = 4096
 """Number of rows of a Parquet file that are decoded together."""
 MAX_DEPTH: Final = 8
 """Maximum steps of a path."""
+MAX_MAP_KEYS: Final = 1000
 _EACH: Final = None
 
 FieldPath = tuple[str | None, ...]
@@ -172,10 +173,22 @@ class Parquet(Table):
         elif types.is_struct(kind):
             for field in kind:
                 yield from self._leaves((*path, field.name), field.type)
+        elif types.is_map(kind) and types.is_string(kind.key_type) and (keys := self._keys_of_map(path)):
+            for key in keys:
+                yield from self._leaves((*path, key), kind.item_type)
         elif is_list and types.is_struct(kind.value_type) and _EACH not in path:
             yield from self._leaves((*path, _EACH), kind.value_type)
         else:
             yield path
+
+    def _keys_of_map(self, path: FieldPath) -> list[str]:
+        """Reads the whole column, because the schema does not have the keys. Returns none if they are too many for columns."""
+        keys: dict[str, None] = {}
+        for batch in self._file.iter_batches(BATCH, columns=[path[0]]):
+            keys.update(dict.fromkeys(_array(batch, path).keys.unique().to_pylist()))
+            if len(keys) > MAX_MAP_KEYS:
+                return []
+        return list(keys)
 
     @property
     def share_read(self) -> float:
@@ -229,8 +242,14 @@ class Parquet(Table):
 
 
 def _array(batch: Any, path: FieldPath) -> Any:
+    from pyarrow import compute, types
+
     array = batch.column(path[0])
     for key in path[1:]:
-        # Unlike `field`, `flatten` makes a field null where its struct is null.
-        array = array.flatten() if key is _EACH else array.flatten()[array.type.get_field_index(key)]
+        if key is _EACH:
+            array = array.flatten()
+        elif types.is_map(array.type):
+            array = compute.map_lookup(array, key, "last")
+        else:  # unlike `field`, `flatten` makes a field null where its struct is null
+            array = array.flatten()[array.type.get_field_index(key)]
     return array

@@ -138,6 +138,8 @@ class Parts(Table):
                 self.late_columns.add(place)
 
     def _add(self, file: Path, top: Path, form: Format, stack: ExitStack, keep: bool) -> None:
+        of_folders = _partitions(file, top)
+        form = replace(form, partitions=tuple(of_folders))
         try:
             table = self._open_file(file, form, stack)
         except EmptyFile:  # left by a task that had no rows
@@ -157,7 +159,7 @@ class Parts(Table):
         for key, name in zip(keys, names, strict=True):
             self._names.setdefault(key, name)
         self._add_notes(table)
-        partitions = {column_keys([name])[0]: value for name, value in _partitions(file, top).items()}
+        partitions = {column_keys([name])[0]: value for name, value in of_folders.items()}
         places = {key: place for place, key in enumerate(keys)}
         self._parts.append(_Part(file, form, table if keep else None, places, partitions))
 

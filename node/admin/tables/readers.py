@@ -226,6 +226,10 @@ class _DelimitedGrid(_Grid):
             share = sum(len(cells) == width for cells in wide) / len(rows) if wide and (width := _usual_width(wide)) else 0.0
             return any(knows([cell.strip() for cell in cells]) for cells in wide), share
 
+        # The folders of a partitioned table may leave only one column to its files.
+        one_name = bool(form.partitions and filled and re.fullmatch(r'"?\w+"?', filled[0]))
+        if separator is None and one_name and knows([filled[0].strip('"'), *form.partitions]):
+            separator = ","
         if separator is None:
             separator = max(SEPARATORS, key=fit)
             if fit(separator) < min((False, 0.5), fit(SPACES)):
@@ -233,12 +237,14 @@ class _DelimitedGrid(_Grid):
         self.separator = separator
         self._splitter = Splitter(self.name, separator, quote)
         sample = tried(separator) or list(islice(self._splitter.records(lines), 1))
-        if all(len(cells) < 2 for _, cells in sample):
+        if all(len(cells) < 2 for _, cells in sample) and not (one_name and separator == ","):
             start = filled[0][:60] if filled else ""
             raise UnreadableTable(
                 f"{self.name}: no columns were found in {start!r}", "name what is between them with --separator"
             )
         self._find_header(sample, form.header, knows)
+        if self.has_header is None and form.partitions and knows([*self.columns, *form.partitions]):
+            self.has_header = True
         self._splitter.width = max(self._widths)
 
     def _records(self) -> Iterator[tuple[int, Sequence[Any]]]:

@@ -33,6 +33,8 @@ class Format:
     sheet: str | None = None
     more_files: tuple[Path, ...] = ()
     """Files and folders whose rows follow those of the first."""
+    partitions: tuple[str, ...] = ()
+    """Columns that are not in the file, but in the names of its folders."""
     earlier: bool = False
     """Read as release 31bbd3b0 did, mistakes included, so that an import that it began or finished has the same rows."""
 

@@ -86,6 +86,14 @@ def test_parts_without_a_header_continue_the_one_before(read):
     assert read({"000000_0": "1\x012\n", "000001_0": "3\x014\n"})[1] == [(1, 2, 1), (3, 4, 1)]
 
 
+def test_the_folders_may_leave_one_column_to_the_files(read):
+    assert read({"user=1/a": 'item\nUp\n"Her, too"\n', "user=2/a": "item\n7\n"})[1] == [
+        (1, "Up", 1),
+        (1, "Her, too", 1),
+        (2, 7, 1),
+    ]
+
+
 PART = "user,item\n1,2\n"
 
 
@@ -130,6 +138,12 @@ def test_nested_fields_are_columns_and_each_element_of_a_list_is_a_row(read, wri
         read(write([{"a": [{"x": 1}], "b": [{"x": 2}]}]), user="a[].x", item="b[].x")
 
 
+def test_the_keys_of_a_map_in_parquet_are_columns(read):
+    rows = [{"user": 1, "more": [("page", "home")]}, {"user": 2, "more": None}, {"user": 3, "more": [("sku", "a")]}]
+    content = as_parquet(rows, {"user": "int8", "more": pyarrow.map_(pyarrow.string(), pyarrow.string())})
+    assert read(content, item="more.sku")[1] == [(3, "a", 1)]
+
+
 def test_negative_ids_mean_the_same_in_every_format(read):
     rows = [{"user": -7000000000000000001, "item": -5.0}]
     for content in ("user,item\n-7000000000000000001,-5.0\n", as_json(rows), as_parquet(rows)):
@@ -164,6 +178,7 @@ def test_what_stands_for_no_id_is_invalid_but_was_not_in_the_last_release(read, 
         (["Up", "Unknown"], "missing value"),
         ([*range(1, 30), "nobody"], "missing value"),
         ([0, 0, 0, 4711], "far below"),
+        ([int(float(7**21 * odd)) for odd in range(1, 11, 2)], "64-bit float"),
         (["00042", 42], "leading zeros"),
         (["a", "b", "c", 7, "7.0"], "stay texts"),
     ],
@@ -211,6 +226,7 @@ def test_each_time_may_have_its_own_unit_and_form(read):
         (["26-01-01", "25-12-31"], "--time-format year-first", "year-first"),
         (["26/01/01", "25/12/31"], "--time-format year-first", "year-first"),
         (["Sun 01/02/2026", "Fri 02/01/2026"], "--time-format day-first", "day-first"),
+        (["01 02 2026", "02 01 2026"], "--time-format day-first", "day-first"),
         (["01022026", "31012026"], "year last", "%d%m%Y"),
     ],
 )
@@ -224,6 +240,7 @@ def test_dates_with_two_readings_are_refused_with_the_option_that_settles_it(rea
 def test_all_dates_of_a_column_decide_on_their_order(read):
     with pytest.raises(UnreadableTable, match="'13/01/2026' and '01/14/2026' have day, month and year in different orders"):
         read(timed("13/01/2026", *["02/01/2026"] * 250, "01/14/2026"), time="t")
+    assert [row[1] for row in read(timed("26/1/15", "26/1/5", "25/12/31"), time="t")[1]] == [2, 1, 0]
     found, rows = read(timed("01.02.26", "31.01.26"), time="t")
     assert [row[1] for row in rows] == [1, 0]
     assert "year last" in found.warnings[0]
