@@ -55,7 +55,8 @@ def _in_natural_order(path: Path) -> tuple[list[str], str]:
     return [piece.zfill(30) if piece.isdigit() else piece for piece in re.split(r"(\d+)", path.name)], path.name
 
 
-def _files_in(folder: Path) -> Iterator[Path]:
+def _check_complete(folder: Path) -> None:
+    """Raise UnreadableTable if the files of a folder are not just the rows of its table."""
     for mark, kind in _VERSIONED.items():
         if any(folder.glob(mark)):
             raise UnreadableTable(
@@ -63,6 +64,10 @@ def _files_in(folder: Path) -> Iterator[Path]:
             )
     if any(path.is_file() for path in folder.glob("_temporary/**/*")):
         raise UnreadableTable(f"{folder}: it has files in _temporary, so the job that writes it has not finished")
+
+
+def _files_in(folder: Path) -> Iterator[Path]:
+    _check_complete(folder)
     stems: dict[str, Path] = {}
     for path in sorted(folder.iterdir(), key=_in_natural_order):
         if _NO_DATA.fullmatch(path.name):
@@ -76,16 +81,26 @@ def _files_in(folder: Path) -> Iterator[Path]:
         yield path
 
 
+def _as_in_their_folder(named: Sequence[Path]) -> list[Path]:
+    """Undo what a shell does for a `*`. Then `events/*` has the rows of `events` in the same order, and is the same import."""
+    paths = []
+    for path in named:
+        is_mark = path.name != ".." and _NO_DATA.fullmatch(path.name) and not path.name.endswith((".csv", ".jsonl", ".parquet"))
+        if is_mark and path.exists():
+            _check_complete(path.parent)
+        else:
+            paths.append(path)
+    if paths == sorted(paths, key=str):
+        paths.sort(key=lambda path: [_in_natural_order(Path(name)) for name in path.parts])
+    return paths
+
+
 def _find_files(named: Sequence[Path]) -> dict[Path, Path]:
     """Return file -> the folder in which it was found. Raises UnreadableTable."""
     found: dict[Path, Path] = {}
     real: dict[str, Path] = {}
     try:
-        for path in named:
-            if len(named) > 1 and path.exists() and path.name not in ("", "..") and _NO_DATA.fullmatch(path.name):
-                if path.name not in _VERSIONED:
-                    continue  # the shell has put it there for a *
-                path = path.parent
+        for path in _as_in_their_folder(named) if len(named) > 1 else named:
             for file in _files_in(path) if path.is_dir() else [path]:
                 if (target := os.path.realpath(file)) in real:
                     raise UnreadableTable(f"{file}: its rows would be read twice, because it is also given as {real[target]}")

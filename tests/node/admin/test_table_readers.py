@@ -79,6 +79,11 @@ def test_a_folder_is_one_table_whatever_the_format_and_column_order_of_its_parts
     assert read(folder, named=["item=c/part-1.json"])[1] == [rows[3]]
 
 
+def test_a_star_is_the_same_import_as_its_folder(read):
+    folder = {"_SUCCESS": "{}", "hour=10/a": "user,item\n1,10\n", "hour=2/a": "user,item\n1,2\n"}
+    assert read(folder, named=["_SUCCESS", "hour=10", "hour=2"])[1] == read(folder)[1] == [(1, 2, 1), (1, 10, 1)]
+
+
 def test_parts_without_a_header_continue_the_one_before(read):
     assert read({"xaa": "item,user\na,b\n", "xab": "c,d\ne,f\n", "xac": "1,2\n"})[1] == [
         ("b", "a", 1), ("d", "c", 1), ("f", "e", 1), (2, 1, 1),
