@@ -14,6 +14,7 @@ from numpy.typing import NDArray
 from node.admin.interactions import Interaction, Step, Watch, unwatched
 from node.ranking import ModelSettings, commands
 from node.ranking.ids import Id
+from node.ranking.settings import MODEL
 from sim.workload.baselines import Int64s, baselines
 from sim.workload.quality import GAINS, FullRanking, Lesson, Tally, model, predictable, prequential
 from sim.workload.stream import DEPTH, DataError
@@ -97,13 +98,16 @@ class Trial:
         """Return the questions, for one run."""
         return FullRanking(self.interactions(at, at + 1)[0][:2] for at in self.asked.tolist())
 
-    def compare(self, models: Mapping[str, ModelSettings | None], step: Step = unwatched) -> Evaluation:
-        """Evaluate the models (name -> settings; None: model 1), one after the other, and the baselines. Raises DataError if a
-        model refuses interactions."""
+    def compare(
+        self, models: Mapping[str, ModelSettings | None], step: Step = unwatched, *, numbers: Mapping[str, int] | None = None
+    ) -> Evaluation:
+        """Evaluate the models (name -> settings; None: model 1), one after the other, and the baselines. `numbers`: name -> the
+        model's number, if it is not the newest. Raises DataError if a model refuses interactions."""
         tallies = {}
         for name, settings in models.items():
+            machine = model(settings, (numbers or {}).get(name, MODEL))
             with step(name) as watch:
-                [tallies[name]] = prequential(model(settings), self.lessons(watch), self.exam())
+                [tallies[name]] = prequential(machine, self.lessons(watch), self.exam())
         with step(f"{ITEM_KNN} and {POPULARITY}") as watch:
             popular, tallies[ITEM_KNN] = baselines(self._users, self._items, self._liked, self.asked, watch)
         users = np.unique(self._users[self.asked], return_inverse=True)[1]

@@ -1,4 +1,4 @@
-"""Runs real nodes of the release 360b5e8b beside those of this one, up to the switch to model 2 and after it."""
+"""Runs real nodes of earlier releases beside those of this one, up to the switch of the model and after it."""
 
 from __future__ import annotations
 
@@ -22,7 +22,11 @@ ROWS = [(number % 37, number * number % 101) for number in range(600)]
 
 @pytest.fixture(scope="module")
 def released(tmp_path_factory):
-    done = subprocess.run(["git", "archive", "360b5e8b", "consensus", "node"], cwd=ROOT, capture_output=True, check=False)
+    return checkout("360b5e8b", tmp_path_factory)
+
+
+def checkout(commit, tmp_path_factory):
+    done = subprocess.run(["git", "archive", commit, "consensus", "node"], cwd=ROOT, capture_output=True, check=False)
     if done.returncode:
         pytest.skip("needs a clone with the commit of the release")
     folder = tmp_path_factory.mktemp("released")
@@ -32,10 +36,10 @@ def released(tmp_path_factory):
 
 
 class Mixed(LocalCluster):
-    """A cluster of model 1 whose nodes all begin with the release."""
+    """A cluster whose nodes all begin with the release."""
 
-    def __init__(self, folder, released, **options):
-        super().__init__(folder / "c", settings={"ranking": {"model": 1}}, **options)
+    def __init__(self, folder, released, model=1, **options):
+        super().__init__(folder / "c", settings={"ranking": {"model": model}}, **options)
         self.programs, self.released = folder, released
         made = self.init()
         create_journals(released, made)
@@ -115,6 +119,32 @@ def test_a_cluster_is_switched_only_without_old_members_and_refuses_them_afterwa
         cluster.start("n1", wait=60)
         answers = rankings(cluster, feed, serving)
         assert answers == [answers[0]] * len(serving)
+        assert not any("diverged" in cluster.log(name) for name in cluster.names)
+
+
+@pytest.mark.slow
+def test_model_2_ranks_as_in_its_release_and_is_switched_only_without_its_nodes(tmp_path, tmp_path_factory):
+    with Mixed(tmp_path, checkout("31bbd3b0", tmp_path_factory), model=2, nodes=3) as cluster, cluster.feed() as feed:
+        cluster.upgrade("n1")
+        cluster.upgrade("n2")
+        feed.publish("v")
+        feed.hide(["unused", 4])
+        feed.observe_many([*ROWS, (1, "unused"), (5, 9, -1)])
+        feed.delete_items(16)
+        feed.rollback("v", reset=True)
+        feed.observe_many(ROWS)
+        feed.rollback("live")
+        feed.configure(max_users=99)
+        with pytest.raises(BadCommand, match="every member must run a release"):
+            feed.configure(model=3)
+        answers = rankings(cluster, feed, cluster.names)
+        assert answers == [answers[0]] * 3
+        cluster.upgrade("n3")
+        feed.configure(model=3)
+        after = feed.stats()
+        assert (after["model"], after["settings"]["max_users"]) == (3, 99)
+        answers = rankings(cluster, feed, cluster.names)
+        assert answers == [answers[0]] * 3
         assert not any("diverged" in cluster.log(name) for name in cluster.names)
 
 

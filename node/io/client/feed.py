@@ -93,8 +93,8 @@ class Feed:
     Every write waits until a majority of the nodes has it on disk, and returns the index of its log entry. It raises Declined if
     the model does not carry it out. The other errors are those of `Client.submit`.
 
-    Negative values, `hide`, `delete_items`, `forget_users`, `set_factors` and `reset` need model 2. New clusters have it;
-    `configure` switches older ones."""
+    Negative values, `hide`, `delete_items`, `forget_users`, `set_factors` and `reset` need model 2 or 3. New clusters have
+    model 3; `configure` switches older ones."""
 
     def __init__(self, client: Client, *, read_own_writes: bool = True) -> None:
         """`read_own_writes`: a ranking includes all writes that this object has completed before."""
@@ -126,11 +126,12 @@ class Feed:
 
     async def rollback(self, version: str, *, expected: str | None = None, reset: bool = False) -> int:
         """Let an existing version serve. `version`: a published version, or `live`, the one that learns. `expected`: see
-        `publish`. `reset`: also set the model that learns, and popularity, back to this published version."""
+        `publish`. `reset`: also set the model that learns, and popularity, back to this published version. Rows that
+        were imported since can then be imported again."""
         return await self._write([commands.rollback(version, expected, reset=reset)])
 
     async def hide(self, items: Ids) -> Changed:
-        """Keep items out of all rankings, until `unhide`."""
+        """Keep items out of all rankings, until `unhide`. In model 3, an id can be hidden before its first use."""
         return await self._change(commands.hide, items)
 
     async def unhide(self, items: Ids) -> Changed:

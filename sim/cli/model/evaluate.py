@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from dataclasses import asdict, replace
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
 
@@ -16,6 +16,8 @@ from node.admin.interactions import Survey
 from node.admin.tables.source import UnreadableTable
 from node.io.terminal import echo
 from node.ranking import ModelSettings
+from node.ranking.settings import MODEL
+from node.ranking.switching import split_model
 from sim.cli import tables
 from sim.cli.cluster import model_settings
 from sim.cli.cluster.options import say, show, without_cluster
@@ -31,20 +33,28 @@ FEW_USERS: Final = 30
 _PICTURES: Final = (".svg", ".pdf", ".png")
 
 
-def _models(ctx: click.Context, param: click.Parameter, texts: tuple[str, ...]) -> dict[str, ModelSettings | None]:
-    models: dict[str, ModelSettings | None] = {DEFAULT: ModelSettings()}
+class _Model(NamedTuple):
+    number: int
+    settings: ModelSettings | None
+    """None for model 1."""
+
+
+def _models(ctx: click.Context, param: click.Parameter, texts: tuple[str, ...]) -> dict[str, _Model]:
+    models = {DEFAULT: _Model(MODEL, ModelSettings())}
     for text in texts:
         try:
             changes = model_settings.parse([part.strip() for part in text.split(",")])
         except ClusterError as error:
             raise click.BadParameter(str(error)) from None
-        if changes == {"model": 1}:
-            models["model 1"] = None
-            continue
         try:
-            models[",".join(f"{name}={value}" for name, value in changes.items())] = ModelSettings().changed(changes)
+            number, others = split_model(changes, MODEL)
+            settings = ModelSettings().changed(others)
         except ValueError as error:
-            raise click.BadParameter(f"{error}. model=1 stands alone" if "model" in changes else str(error)) from None
+            raise click.BadParameter(str(error)) from None
+        if number == 1 and others:
+            raise click.BadParameter("the settings of model 1 cannot be changed, so model=1 stands alone")
+        label = ",".join(f"{name}={value}" for name, value in changes.items()) if others else f"model {number}"
+        models[label] = _Model(number, settings if number > 1 else None)
     return models
 
 
@@ -60,7 +70,7 @@ def _picture(ctx: click.Context, param: click.Parameter, path: Path) -> Path:
 )
 @click.option(
     "--compare", "models", metavar="SETTINGS", multiple=True, callback=_models,
-    help="Also evaluate model=1, or the default model with other settings, such as factors=32,rate=6000. May be repeated.",
+    help="Also evaluate model=1, model=2, or other settings, such as factors=32,rate=6000. May be repeated.",
 )  # fmt: skip
 @click.option("--questions", type=click.IntRange(1), default=10_000, show_default=True, help="Predict at most this many rows.")
 @click.option(
@@ -72,7 +82,7 @@ def _picture(ctx: click.Context, param: click.Parameter, path: Path) -> Path:
 @reading_options
 @without_cluster
 def evaluate(
-    file: Path, models: dict[str, ModelSettings | None], questions: int, plot: Path, no_plot: bool, skip_invalid: bool,
+    file: Path, models: dict[str, _Model], questions: int, plot: Path, no_plot: bool, skip_invalid: bool,
     **options: Any,
 ) -> dict[str, Any]:  # fmt: skip
     """Measure how well the model predicts the interactions in a table, beside popularity and item-kNN. Needs no cluster.
@@ -90,10 +100,10 @@ def evaluate(
         with ExitStack() as stack:
             survey = read(file, reading, stack)
             name = survey.file.table.name
-            models = {label: settings and _with_room(settings, survey) for label, settings in models.items()}
+            tried = {label: model.settings and _with_room(model.settings, survey) for label, model in models.items()}
             _describe(survey, skip_invalid)
             trial = Trial(chain.from_iterable(survey.rows.chunks()), questions)
-        result = trial.compare(models, step)
+        result = trial.compare(tried, step, numbers={label: model.number for label, model in models.items()})
     except UnreadableTable as error:
         raise ClusterError(str(error)) from None
     except DataError as error:
@@ -109,7 +119,7 @@ def evaluate(
     return {
         "file": str(file),
         **asdict(result),
-        "settings": {label: settings and settings.to_table() for label, settings in models.items()},
+        "settings": {label: settings and settings.to_table() for label, settings in tried.items()},
         "skipped": survey.file.skipped_rows,
         "warnings": warnings,
         "plot": None if no_plot else str(plot),

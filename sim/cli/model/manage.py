@@ -82,7 +82,8 @@ def publish(version: str, expected: str | None, folder: Path) -> dict[str, Any]:
 def rollback(version: str, expected: str | None, reset: bool, folder: Path) -> dict[str, Any]:
     """Let an existing VERSION serve, or `live`, the one that learns.
 
-    After bad data, use --reset. Without it, the next `publish` brings back what was learned from that data."""
+    After bad data, use --reset. Without it, the next `publish` brings back what was learned from that data. With it,
+    files that were imported since VERSION can be imported again."""
     index = _with_feed(folder, lambda feed: feed.rollback(version, expected=expected, reset=reset))
     say(f"version {version} serves{', and learning goes on from it' if reset else ''}; durable at index {index}")
     return {"serving": version, "reset": reset, "index": index}
@@ -102,7 +103,7 @@ _items = click.argument("items", nargs=-1, required=True, type=ID, metavar="ITEM
 @_items
 @common
 def hide(items: tuple[Id, ...], folder: Path) -> dict[str, Any]:
-    """Keep items out of all rankings, until `unhide`."""
+    """Keep items out of all rankings, until `unhide`, also before their first use."""
     return _change(folder, lambda feed: feed.hide(items), "item", "hidden")
 
 

@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 from cluster_cli import Cli
 
+from node.ranking import ModelSettings, RankingMachine, queries
+from sim.workload import evaluation, quality
 from sim.workload.synthetic import trending
 
 pytestmark = pytest.mark.simulation
@@ -37,6 +39,20 @@ def test_models_are_compared_in_the_order_of_time_and_only_the_plot_is_written(c
     assert "item-kNN" in Path("evaluation.svg").read_text()
 
 
+def test_model_2_is_evaluated_as_model_2(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+    made = []
+
+    def model(settings: ModelSettings | None, number: int) -> RankingMachine:
+        machine = quality.model(settings, number)
+        made.append(queries.decode_stats(machine.query(queries.stats()))["model"])
+        return machine
+
+    monkeypatch.setattr(evaluation, "model", model)
+    options = ("--user", "who", "--compare", "model=2", "--compare", "model=2,factors=4", "--questions", "50", "--no-plot")
+    result = json.loads(cli.inside("evaluate", "clicks.csv", *options, "--json").stdout)
+    assert list(zip(result["settings"], made, strict=True)) == [("default model", 3), ("model 2", 2), ("model=2,factors=4", 2)]
+
+
 def test_an_order_by_item_within_one_time_gives_nothing_away(cli: Cli) -> None:
     """In the file, each user takes a run of items at one time. Rising runs are an artefact; others may be the true order."""
     names = random.Random(1).sample(range(1000), 200)
@@ -54,6 +70,7 @@ def test_an_order_by_item_within_one_time_gives_nothing_away(cli: Cli) -> None:
     ("options", "message"),
     [
         (("--compare", "speed=3"), "no model setting 'speed'"),
+        (("--compare", "model=1,factors=4"), "stands alone"),
         (("--compare", "factors"), "NAME=INTEGER"),
         (("--compare", "max_users=5"), "new users do not fit"),
         (("--plot", "missing/plot.svg"), "cannot be written"),

@@ -80,7 +80,7 @@ def test_http_and_a_feed_manage_the_same_model(cluster):
         assert feed.rank(None, 1, session=[500], exclude=500).items == [501]
         assert ranked(cluster, item=[500], user=[1]) == ranked(cluster, item=[999]) == ranked(cluster, exclude=[1]) == 400
 
-        assert http(cluster, "hide", {"items": [501, 999]})["result"] == {"count": 1, "unknown": 1}
+        assert http(cluster, "hide", {"items": [501, 999]})["result"] == {"count": 2, "unknown": 1}
         assert 501 not in feed.rank(2, 200).items
         assert feed.unhide(501).changed == 1
         feed.publish("v1")
@@ -94,7 +94,7 @@ def test_http_and_a_feed_manage_the_same_model(cluster):
         feed.observe_many([("Anna", 1), ("A", 1)])
         assert (feed.forget_users("Anna").changed, http(cluster, "forget", {"users": ["A"]})["result"]["count"]) == (1, 1)
 
-        assert http(cluster, "configure", {"settings": {"max_users": 3}})["result"] == {"model_before": 2, "revision": 2}
+        assert http(cluster, "configure", {"settings": {"max_users": 3}})["result"] == {"model_before": 3, "revision": 2}
         assert http(cluster, "settings")["settings"]["max_users"] == 3
         with pytest.raises(Declined, match="do not fit"):
             feed.observe("one too many", 1)
@@ -165,6 +165,20 @@ def test_a_forgotten_user_leaves_the_disk_when_the_page_says(tmp_path):
         assert not holders(data, name.encode())
 
 
+def test_a_finished_import_changes_nothing_until_a_reset_undoes_it(cluster):
+    Path("t.csv").write_text("user,item,title\n1,10,Kettle\n1,11,Heater\n2,10,Kettle\n")
+    with cluster.feed() as feed:
+        feed.publish("empty")
+        assert run(cluster, "import", "t.csv")["imported"] == 3
+        feed.delete_items([11])
+        feed.set_titles({10: "A kettle with a longer title"})
+        before = feed.stats()
+        assert run(cluster, "import", "t.csv")["imported"] == 0
+        assert feed.stats() == before
+        feed.rollback("empty", reset=True)
+        assert [run(cluster, "import", "t.csv")["imported"] for _ in range(2)] == [3, 0]
+
+
 def test_a_cluster_keeps_model_1_and_recovery_keeps_model_and_settings(tmp_path):
     with LocalCluster(tmp_path / "old", nodes=1, settings={"ranking": {"model": 1}}) as old, old.feed() as feed:
         run(old, "backup", str(tmp_path / "empty"))
@@ -185,7 +199,7 @@ def test_a_cluster_keeps_model_1_and_recovery_keeps_model_and_settings(tmp_path)
 
 
 @pytest.mark.parametrize("platform", ["--to systemd --host 127.0.0.1=A", "--to kubernetes --image i --nodes 1"])
-def test_deployed_nodes_begin_with_model_2(tmp_path, platform):
+def test_deployed_nodes_begin_with_model_3(tmp_path, platform):
     cli = Cli(tmp_path / "d")
     assert "max_users" in cli.inside("deploy", str(cli.folder), *platform.split(), "--set", "max_users=0", code=2).stderr
     cli.inside("deploy", str(cli.folder), *platform.split(), "--set", "max_users=9")
