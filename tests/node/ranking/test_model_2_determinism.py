@@ -1,5 +1,5 @@
-"""Tests that a log gives model 2 exactly the same state and answers: in any grouping, compiled or not, across snapshots, and in
-every release."""
+"""Tests that a log gives models 2 and 3 exactly the same state and answers: in any grouping, compiled or not, across snapshots,
+and in every release."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ SECOND = ModelSettings(
 )  # fmt: skip
 
 
-def log(seed: int, length: int = 300) -> list[list[tuple[Id, Id, int]] | bytes]:
-    """Return commands, and lists of interactions, with a switch after the first tenth."""
+def log(seed: int, length: int = 300, model: int = 2) -> list[list[tuple[Id, Id, int]] | bytes]:
+    """Return commands, and lists of interactions, with a switch to `model` after the first tenth."""
     rng = Random(seed)
 
     def user() -> Id:
@@ -53,13 +53,13 @@ def log(seed: int, length: int = 300) -> list[list[tuple[Id, Id, int]] | bytes]:
             rng.choice([commands.freeze(), commands.unfreeze(), commands.unfreeze()]),
         ]
         if step == length // 10:
-            made += [commands.publish("v0"), commands.configure(SECOND, model=2)]
+            made += [commands.publish("v0"), commands.configure(SECOND, model=model)]
         made.append([(user(), item(), rng.choice(values)) for _ in range(6)] if rng.random() < 0.7 else rng.choice(others))
     return made
 
 
-def encoded(seed: int, length: int = 300) -> list[bytes]:
-    return [entry if isinstance(entry, bytes) else commands.observe(entry) for entry in log(seed, length)]
+def encoded(seed: int, length: int = 300, model: int = 2) -> list[bytes]:
+    return [entry if isinstance(entry, bytes) else commands.observe(entry) for entry in log(seed, length, model)]
 
 
 def answers(machine: RankingMachine) -> list[bytes]:
@@ -70,12 +70,13 @@ def answers(machine: RankingMachine) -> list[bytes]:
     return [machine.query(query) for query in asked]
 
 
+@pytest.mark.parametrize("model", [2, 3])
 @pytest.mark.parametrize("seed", range(6))
-def test_grouping_snapshots_digests_and_queries_in_between_change_no_bit(seed: int) -> None:
+def test_grouping_snapshots_digests_and_queries_in_between_change_no_bit(seed: int, model: int) -> None:
     whole, single, rng = RankingMachine(FIRST), RankingMachine(FIRST), Random(seed)
-    results = whole.apply(encoded(seed))
+    results = whole.apply(encoded(seed, model=model))
     assert Status.FAILED not in {decode_result(result).status for result in results}
-    for entry in log(seed):
+    for entry in log(seed, model=model):
         for command in [entry] if isinstance(entry, bytes) else [commands.observe([one]) for one in entry]:
             single.apply([command])
         if rng.random() < 0.2:
@@ -87,21 +88,25 @@ def test_grouping_snapshots_digests_and_queries_in_between_change_no_bit(seed: i
     assert (answers(single), single.digest(), single.snapshot()) == (answers(whole), whole.digest(), whole.snapshot())
 
 
-def fingerprint() -> list[str]:
+def fingerprint(model: int = 2) -> list[str]:
     """Return the digest after a fixed log, and hashes of its results and of rankings."""
     machine = RankingMachine(FIRST)
-    results = machine.apply(encoded(1))
+    results = machine.apply(encoded(1, model=model))
     rankings = [*answers(machine)[1:], machine.query(queries.similar(2, 30, version="live"))]
     return [machine.digest().hex(), *(sha256(b"".join(parts)).hexdigest()[:16] for parts in (results, rankings))]
 
 
 def test_a_fixed_log_gives_what_it_gave_when_model_2_was_defined() -> None:
-    # If a value changes, old logs get another meaning. Then define a model 3; do not just replace the value.
+    # If a value changes, old logs get another meaning. Then define another model; do not just replace the value.
     assert fingerprint() == [
         "605f9540bc559728dd47491996a9d9c8ab1dcc95fb29e6750de61846bbc77c00",
         "2922ba3950706501",
         "2d0045a549c53c62",
     ]
+
+
+def test_a_fixed_log_gives_the_rankings_that_it_gave_when_model_3_was_defined() -> None:
+    assert fingerprint(model=3)[2] == "ed7531bb261b10eb"
 
 
 @pytest.mark.parametrize("factors", [3, 16, 21, 32])
@@ -116,7 +121,7 @@ def test_the_factors_add_their_exact_scalar_product_at_any_width(factors: int, c
     assert dict(zip(ranked, scores, strict=True)) == {item: products[item] for item in candidates or range(5)}
 
 
-def at_the_bounds() -> list[str]:
+def at_the_bounds(model: int) -> list[str]:
     """Return the digest and some answers of a model whose settings, parameters and counts are at their limits."""
     machine = RankingMachine()
     settings = ModelSettings(
@@ -124,7 +129,7 @@ def at_the_bounds() -> list[str]:
         neighbours=3, neighbour_weight=4096, recent_weight=4096, half_life=100, max_weight=64, allowance=1 << 16,
     )  # fmt: skip
     machine.apply(
-        [commands.configure(settings, model=2), commands.freeze(), commands.observe([(0, step % 2) for step in range(256)])]
+        [commands.configure(settings, model=model), commands.freeze(), commands.observe([(0, step % 2) for step in range(256)])]
     )
     state = machine._state
     found = []
@@ -148,7 +153,8 @@ def test_the_uncompiled_loops_give_the_same_bits_and_never_overflow() -> None:
     # The process treats warnings as errors. numpy warns when an integer overflows; compiled loops would not notice.
     code = (
         f"import json, runpy; m = runpy.run_path({str(Path(__file__))!r}); from node.ranking import blend_loops, compiled;"
-        "assert compiled.learn is blend_loops.learn; print(json.dumps([m['fingerprint'](), m['at_the_bounds']()]))"
+        "assert compiled.learn is blend_loops.learn;"
+        "print(json.dumps([[m['fingerprint'](model), m['at_the_bounds'](model)] for model in (2, 3)]))"
     )
     done = subprocess.run(
         [sys.executable, "-W", "error::RuntimeWarning", "-c", code],
@@ -159,7 +165,7 @@ def test_the_uncompiled_loops_give_the_same_bits_and_never_overflow() -> None:
         check=False,
     )
     assert done.returncode == 0, done.stderr
-    assert json.loads(done.stdout) == [fingerprint(), at_the_bounds()]
+    assert json.loads(done.stdout) == [[fingerprint(model), at_the_bounds(model)] for model in (2, 3)]
 
 
 def test_rankings_and_learning_copy_only_the_neighbours_that_they_need_after_a_publish_or_a_reset() -> None:

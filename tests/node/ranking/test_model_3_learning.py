@@ -96,6 +96,15 @@ def test_twenty_busy_accounts_are_a_flood_only_on_a_site_with_many_other_users()
     assert votes_of_a_flood(large, accounts=20) < 900
 
 
+def test_the_growing_number_of_users_fades_a_flood_alike_in_any_grouping() -> None:
+    rows = [row for step in range(300) for row in ((0, step), (1 + step, "honest"))]
+    whole, single = new(allowance=10), new(allowance=10)
+    feed(whole, rows)
+    for row in rows:
+        feed(single, [row])
+    assert single.digest() == whole.digest()
+
+
 def test_a_load_falls_again_with_the_interactions_of_others() -> None:
     machine = new(half_life=NO_DECAY, allowance=10)
     feed(machine, [(0, item) for item in range(200)])
