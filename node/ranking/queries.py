@@ -93,8 +93,8 @@ class Ranking:
 
     `source` is `model`, `popularity` or `static`. `version` is the name of the version that answered. Scores are integers. Their
     meaning depends on the source: `model`: the score in Q32 (value x 2**32); `popularity`: in model 1 the sum of the
-    values of all interactions with the item, from model 2 on its recent popularity in Q16; `static`: the position, counted from the
-    end of the list. A candidate that the version does not know has the score -2**62 and comes last. From model 3 on, an item
+    values of all interactions with the item, from model 2 on its recent popularity in Q16; `static`: the position, counted from
+    the end of the list. A candidate that the version does not know has the score -2**62 and comes last. From model 3 on, an item
     without training has about -3 * 2**58 in the source `model`."""
 
     source: str
