@@ -24,6 +24,12 @@ def reached() -> dict[str, int]:
     return dict(_reached)
 
 
+def restore(counts: dict[str, int]) -> None:
+    """Go back to the counts that `reached` has returned."""
+    _reached.clear()
+    _reached.update(counts)
+
+
 def clear() -> None:
     """Reset all counts."""
     _reached.clear()

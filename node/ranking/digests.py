@@ -14,6 +14,7 @@ from typing import Any, Final
 import msgpack
 import numpy as np
 
+from consensus.marks import sometimes
 from node.ranking.layout import Bytes, Int64s
 from node.ranking.slots import Texts
 from node.ranking.store import PORTION_BYTES, FrozenColumn, Table, as_bytes, grown
@@ -83,6 +84,8 @@ class BlockHashes:
 
     def _hash_blocks(self, table: FrozenTable, blocks: Int64s, length: int) -> int:
         """Hash blocks of `length` rows. Returns how many parts that was worth."""
+        if table.known is not None and next(iter(table.columns.values())).is_overtaken:
+            sometimes("a digest of the model is overtaken by writes")
         starts = blocks * table.block
         rows = (starts[:, None] + np.arange(length)).reshape(-1)
         joined = np.hstack([as_bytes(column.take(rows)).reshape(len(blocks), -1) for column in table.columns.values()])

@@ -21,6 +21,7 @@ from typing import Any, Final
 import msgpack
 import numpy as np
 
+from consensus.marks import sometimes
 from node.chunks import Lazy, rest
 from node.formats import check_version
 from node.ranking import layout
@@ -60,6 +61,8 @@ _KINDS: Final = {"<i8", "<i4", "|u1", *(np.dtype(column.kind).str for column in 
 def write(image: Image) -> Sequence[bytes]:
     """Return the chunks of a snapshot. Each is made when it is asked for."""
     live = {name: column for table in image.tables.values() for name, column in table.columns.items()}
+    if any(column.is_overtaken for column in live.values()):
+        sometimes("a snapshot of the model is overtaken by writes")
     versioned = [column.name for column in COLUMNS if column.is_versioned(image.model)]
     arrays = {name: column for name, column in live.items() if name not in versioned}
     arrays["counters"] = _constant(image.counters)

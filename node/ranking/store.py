@@ -21,6 +21,7 @@ from typing import Any, Final
 import numpy as np
 import numpy.typing as npt
 
+from consensus.marks import sometimes
 from node.ranking import compiled, layout
 from node.ranking.layout import MARK_SHIFT, Bytes, Int64s
 
@@ -124,6 +125,8 @@ class Values:
         """Copy the next rows of the source, if there are any: a portion, divided by `share`."""
         if self.source is None:
             return
+        if self._reached and self.source.is_overtaken:
+            sometimes("a column that is partly copied is overtaken by writes")
         stop = min(self.source.rows, self._reached + max(1, self.source.portion // share))
         rows = np.arange(self._reached, stop)
         portion, present = self.source.take(rows), np.flatnonzero(self.copied[self._reached : stop])
@@ -144,6 +147,11 @@ class _UndoLog:
         self._addressed = (places, saved, columns)  # keeps in memory what the header points to
         listed = [number for column, size in zip(columns, sizes, strict=True) for number in (column.ctypes.data, size)]
         self.header: Int64s = np.array([rows, 0, places.ctypes.data, saved.ctypes.data, sum(sizes), *listed, 0], np.int64)
+
+    @property
+    def has_rows(self) -> bool:
+        """Whether a row has been saved."""
+        return bool(self.header[layout.USED])
 
 
 class _Lease:
@@ -168,6 +176,11 @@ class FrozenColumn:
         self.depth: int = values.depth
         self._raw, self._source, self._copied = values.raw, values.source, values.copied.copy()
         self._lease, self._offset = lease, offset
+
+    @property
+    def is_overtaken(self) -> bool:
+        """Whether rows of the table have changed since it was frozen."""
+        return self._lease is not None and self._lease.log.has_rows
 
     def take(self, rows: Int64s) -> Array:
         """Return a copy of some rows."""
@@ -272,6 +285,7 @@ class Table:
             if values.source is not None and values.source.rows == self.rows and not values.may_differ:
                 unchanged[name] = values.source  # it has the same content, so the chain need not grow
             elif values.depth >= MAX_DEPTH:
+                sometimes("a chain of unfinished copies is cut")
                 values.whole()
         return unchanged | self.freeze([name for name in names if name not in unchanged])
 

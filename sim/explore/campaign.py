@@ -259,7 +259,7 @@ def run_campaign(
     *,
     first: int = 0,
     protocol: str = "raft",
-    machine: str = "kv",
+    machine: str | None = None,
     nodes: int | None = None,
     clients: int = Options().clients,
     faults: Sequence[str] = (),
@@ -286,7 +286,6 @@ def run_campaign(
             raise FaultError(f"{name} must be at least {least}, not {value}")
     options = Options(
         protocol=protocol,
-        machine=machine,
         nodes=nodes or usual_nodes(protocol),
         clients=clients,
         kinds=_names(faults),
@@ -296,7 +295,7 @@ def run_campaign(
         oracles=_names(oracles),
         themes=_names(themes),
     )
-    request = Request(options, faults=_names(plugin_faults))
+    request = Request(options, faults=_names(plugin_faults)).with_machine(machine)
     plugins.search_current_folder()
     check(request)
     campaign = Campaign(

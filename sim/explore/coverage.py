@@ -23,6 +23,7 @@ from typing import Final
 import consensus
 import node
 from node.io.config import plugins
+from sim.explore.machines import MIXED, family
 from sim.explore.swarm import Options, drawable, usual_nodes
 from sim.faults.fault import Fault, label
 from sim.virtual.faults import catalogue
@@ -72,11 +73,11 @@ CHANCE: Final = 0.001
 
 
 def shares_hold(options: Options) -> bool:
-    """Whether `OFTEN` and `SELDOM` apply to a campaign. They were measured with the built-in protocols, the built-in state
-    machine and the default number of nodes. No faults beyond what the protocol tolerates were allowed, and there were no themes
-    of the user's own."""
+    """Whether `OFTEN` and `SELDOM` apply to a campaign. They were measured with the built-in protocols, the key-value
+    store (which most seeds of a mixed campaign run) and the default number of nodes. No faults beyond what the protocol
+    tolerates were allowed, and there were no themes of the user's own."""
     usual = options.protocol in ("raft", "bft") and options.nodes == usual_nodes(options.protocol)
-    return options.machine == "kv" and usual and not (options.over_budget or options.themes)
+    return options.machine in ("kv", MIXED) and usual and not (options.over_budget or options.themes)
 
 
 def ineffective(had: Mapping[str, int], effective: Mapping[str, int]) -> list[str]:
@@ -190,6 +191,8 @@ OWN_MARKS: Final[dict[str, tuple[str, ...]]] = {
     ),
 }
 """Protocol -> marks that only this protocol can reach, in files that all protocols use."""
+RANKING_PLACE: Final = "node/ranking/"
+"""The folder whose marks only the ranking machine can reach."""
 
 
 @cache
@@ -199,10 +202,12 @@ def all_places() -> dict[str, str]:
 
 
 @cache
-def mark_places(protocol: str = "raft") -> dict[str, str]:
-    """Returns mark -> place in the code, for all marks that this protocol can reach. For a plugin protocol, these are the marks
-    that Raft can reach outside `consensus/raft/`. The result is cached, so callers must not change it."""
+def mark_places(protocol: str = "raft", machine: str = MIXED) -> dict[str, str]:
+    """Returns mark -> place in the code, for all marks that this protocol and machine can reach. For a plugin protocol, these
+    are the marks that Raft can reach outside `consensus/raft/`. The result is cached, so callers must not change it."""
     elsewhere = tuple(place for name in OWN_PLACES if name != protocol for place in OWN_PLACES[name])
+    if family(machine) not in (MIXED, "ranking"):
+        elsewhere += (RANKING_PLACE,)
     similar = protocol if protocol in OWN_MARKS else "raft"
     excluded = {mark for name in OWN_MARKS if name != similar for mark in OWN_MARKS[name]}
     return {mark: place for mark, place in all_places().items() if mark not in excluded and not place.startswith(elsewhere)}

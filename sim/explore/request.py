@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from node.io.config import plugins
+from sim.explore.machines import usual_machine
 from sim.explore.swarm import Options, draw, drawable, usual_nodes
 from sim.faults.fault import FaultError
 from sim.virtual import subjects
@@ -56,6 +57,17 @@ class Request:
         """The options from which plans are drawn: `options`, without the faults that the project's client cannot have."""
         return replace(self.options, without=(*self.options.without, *self.unsuited))
 
+    @property
+    def usual_machine(self) -> str:
+        """The machine that these options have if none is named."""
+        options = self.options
+        has_own_code = bool(self.plugins or self.faults or options.oracles or options.themes)
+        return usual_machine(options.protocol, has_own_code or self.project_client)
+
+    def with_machine(self, machine: str | None) -> Request:
+        """Returns the request with this machine, or for None with the usual one."""
+        return replace(self, options=replace(self.options, machine=self.usual_machine if machine is None else machine))
+
     def plan(self, seed: int) -> Plan:
         """Returns the plan for a seed. Raises FaultError for an unknown kind of fault."""
         return self.suited(draw(seed, self.drawn_from))
@@ -78,7 +90,7 @@ class Request:
     def plan_options(self) -> list[str]:
         """Returns the command-line options that, together with a seed, determine a plan and its run. Defaults are left out."""
         options = self.options
-        usual = Options(nodes=usual_nodes(options.protocol))
+        usual = Options(machine=self.usual_machine, nodes=usual_nodes(options.protocol))
         words: list[str] = []
         for name in ("protocol", "machine", "nodes", "clients"):
             value = getattr(options, name)

@@ -18,11 +18,12 @@ from sim.explore.coverage import (
     shares_hold,
     without_direction,
 )
+from sim.explore.machines import family
 from sim.explore.request import Request
 from sim.explore.statistics import until_first, wilson
 from sim.explore.worker import Batch
 from sim.virtual.plan import Plan
-from sim.virtual.result import CRASH, LIVENESS, OK, VIOLATION, RunResult
+from sim.virtual.result import ANSWERS_JUDGED, CRASH, LIVENESS, OK, VIOLATION, RunResult
 
 EXIT_OK, EXIT_VIOLATION, EXIT_BAD_INPUT, EXIT_LIVENESS, EXIT_VOID, EXIT_CRASH = 0, 1, 2, 3, 4, 5
 EXIT_INTERRUPTED, EXIT_CLOSED = 130, 141
@@ -30,6 +31,9 @@ EXITS: Final[Mapping[str, int]] = {OK: EXIT_OK, VIOLATION: EXIT_VIOLATION, LIVEN
 """Outcome of a run -> exit code."""
 GRAVEST_FIRST: Final = (VIOLATION, CRASH, LIVENESS)
 """The outcomes of failed runs, the worst first."""
+
+MIN_RANKING_SEEDS: Final = 5
+"""Of so many ranking seeds, one must reach the oracle. A single run may end earlier, for example because it has lost a quorum."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -39,6 +43,8 @@ class Summary:
 
     request: Request
     seeds: int = 0
+    machines: Counter[str] = field(default_factory=Counter)
+    """State machine -> how many seeds ran it."""
     outcomes: Counter[str] = field(default_factory=Counter)
     failures: list[RunResult] = field(default_factory=list)
     drawn: Counter[str] = field(default_factory=Counter)
@@ -91,6 +97,7 @@ class Summary:
 
     def _add(self, result: RunResult) -> None:
         self.seeds += 1
+        self.machines[family(result.plan.machine)] += 1
         self.outcomes[result.outcome] += 1
         if result.outcome != OK:
             self.failures.append(result)
@@ -127,8 +134,8 @@ class Summary:
     def places(self) -> dict[str, str]:
         """Returns mark -> place in the code, for every mark that the protocol can reach and every other mark that was reached.
         The place is empty if it is not known."""
-        protocol = self.request.options.protocol
-        known, everywhere = mark_places(protocol) | plugin_places(protocol), all_places()
+        protocol, machine = self.request.options.protocol, self.request.options.machine
+        known, everywhere = mark_places(protocol, machine) | plugin_places(protocol), all_places()
         return {**known, **{name: everywhere.get(name, "") for name in sorted(self.marks) if name not in known}}
 
     def unreached(self) -> list[str]:
@@ -144,6 +151,8 @@ class Summary:
             reasons.append("no leader was ever elected")
         if not self.acknowledged:
             reasons.append("no operation was ever acknowledged")
+        if self.machines["ranking"] >= MIN_RANKING_SEEDS and not self.notes[ANSWERS_JUDGED]:
+            reasons.append("no answer of the ranking machine was ever judged")
         if self.drawn and not any(self.effects.values()):
             reasons.append("no fault ever had an effect")
         if not self.drawn and menu(self.request.drawn_from):
@@ -224,6 +233,7 @@ class Summary:
         operations = self.operations or [0]
         return {
             "seeds": self.seeds,
+            "machines": dict(sorted(self.machines.items())),
             "failing": self.failing(),
             **self.rates(),
             "seconds": round(self.wall_s, 3),

@@ -11,6 +11,7 @@ from typing import Final
 
 from consensus.hashing import BLAKE3, SHA256
 from consensus.quorum import max_witnesses
+from sim.explore.machines import with_machine
 from sim.faults.catalogue import not_in_plans
 from sim.faults.fault import Fault, FaultError, Topology
 from sim.faults.themes import THEMES, Themes
@@ -53,6 +54,7 @@ class Options:
 
     protocol: str = "raft"
     machine: str = "kv"
+    """With `mixed` and `ranking`, each seed draws its own (`sim.explore.machines`)."""
     nodes: int = 5
     """Number of nodes. If it is 0, the protocol chooses a number for each seed."""
     clients: int = 5
@@ -84,6 +86,10 @@ def budget(nodes: int) -> int:
 def draw(seed: int, options: Options = Options(), mixed_share: float = MIXED_SHARE) -> Plan:
     """Returns the plan for a seed. Raises FaultError for an unknown kind of fault, and SubjectError for a theme that cannot be
     used."""
+    return with_machine(_draw(seed, options, mixed_share))
+
+
+def _draw(seed: int, options: Options, mixed_share: float) -> Plan:
     for kind in (*options.kinds, *options.without):
         if kind not in KINDS:
             raise FaultError(not_in_plans(kind, KINDS))

@@ -17,6 +17,7 @@ from node.io import fork
 from sim import engine
 from sim.engine import Engine
 from sim.engine.sources import OtherSources, fingerprint
+from sim.explore import machines
 from sim.explore.request import Request, check, play, prepare
 from sim.explore.time_limit import Hung, limited
 from sim.virtual.plan import Plan
@@ -51,6 +52,7 @@ _one_at_a_time: Final = fork.ProcessLocks()
 def processes(jobs: int, request: Request, method: str = "") -> AbstractContextManager[Engine]:
     """Start local worker processes. At the end of the `with` block, they finish their current seed and end. `method`: see
     `sim.engine.processes`."""
+    machines.preload(request.options.machine)  # here, so that only one process compiles and says so
     return engine.processes(jobs, partial(begin, request), method, graceful=True)
 
 
@@ -70,6 +72,7 @@ def begin(request: Request) -> None:
     global _own_process
     _own_process = True
     prepare(request)
+    machines.preload(request.options.machine)  # not within the time limit of a seed
     # A run creates few reference cycles, and all of its objects are freed together. Automatic collection would cost a tenth of
     # the time without any benefit.
     gc.collect()

@@ -14,7 +14,7 @@ from sim.check.run.acknowledged_writes import replay_history
 from sim.check.run.all_checks import check_answers
 from sim.check.run.replicated import NodeState
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.oracles.oracle import Violation
+from sim.virtual.oracles.oracle import Violation, committed
 from sim.virtual.timeline import MILLION
 
 GENERAL_EVERY: Final = 8
@@ -63,16 +63,6 @@ def _check_linearizability(world: BaseWorld) -> None:
         where = f"key {failure.key!r}: {failure.reason}" if failure is not None else "no order of the operations explains it"
         raise Violation("history: general checker", where)
     world.notes[f"general checker: {verdict.outcome.name.lower()}"] += 1
-
-
-def committed(world: BaseWorld) -> list[bytes] | None:
-    """Returns the entries of the committed log, or None if no oracle has recorded them."""
-    for oracle in world.observers.oracles:
-        log = getattr(oracle, "log", None)
-        if log is not None:
-            entries: list[bytes] = log()
-            return entries
-    return None
 
 
 def _in_world_time(world: BaseWorld) -> list[Operation]:

@@ -21,9 +21,8 @@ from consensus.core import CoreView
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.faults.lasting import add_permanent_fault, cut_links, make_sluggish
 from sim.virtual.faults.members import Operator, is_sound, with_learners
-from sim.virtual.final_checks import committed
 from sim.virtual.healing import MEMBERS_AGAIN_US, Healing, Stuck
-from sim.virtual.oracles.oracle import Violation
+from sim.virtual.oracles.oracle import Violation, committed
 from sim.virtual.oracles.raft_quorums import Voters, can_commit, can_work, is_quorum, names_of, voters_of
 
 REST_US: Final = 1_500_000

@@ -160,7 +160,8 @@ class Plan:
     protocol: Word = "raft"
     """`raft`, `bft`, or one given by the user. See `sim.virtual.subjects.protocol`."""
     machine: Word = "kv"
-    """The replicated state machine: `kv`, `ranking`, or one given by the user. See `sim.virtual.subjects.machine`."""
+    """The replicated state machine: `kv`, `ranking` or a variant of it, or one given by the user. See
+    `sim.virtual.subjects.machine`."""
     nodes: Annotated[int, Whole(1, MAX_NODES)] = 5
     clients: Annotated[int, Whole(1, MAX_CLIENTS)] = 5
     domains: Annotated[tuple[str, ...], _domains] = ("site/A/1", "site/A/2", "site/B/1", "site/B/2", "site/C/1")

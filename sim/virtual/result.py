@@ -19,6 +19,10 @@ VIOLATION: Final = "violation"
 OK: Final = "ok"
 """The outcomes of a run. `crash`: an exception in a node or in the simulator. `liveness`: no progress. `violation`: a wrong
 result. `ok`: none of these."""
+CHECKS_OF: Final = "ranking checks of "
+"""In `RunResult.notes`, this and the name of a promise count the comparisons of the oracle `ranking`."""
+ANSWERS_JUDGED: Final = "ranking answers judged"
+"""In `RunResult.notes`, this counts the answers to clients that the oracle `ranking` has judged."""
 
 
 @dataclass(slots=True)

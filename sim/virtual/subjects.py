@@ -29,6 +29,10 @@ STOCK: Final = {
     "raft": "sim.virtual.stock.raft:RAFT",
     "bft": "sim.virtual.stock.bft:BFT",
     "ranking": "sim.virtual.stock.ranking:RANKING",
+    "ranking/narrow": "sim.virtual.stock.shop:NARROW",
+    "ranking/wide": "sim.virtual.stock.shop:WIDE",
+    "ranking/from-model-1": "sim.virtual.stock.shop:FROM_MODEL_1",
+    "ranking/from-model-2": "sim.virtual.stock.shop:FROM_MODEL_2",
 }
 """Built-in subjects. Like plugins, they build on the simulator, and are only imported when they are used. That can take long: the
 ranking machine compiles its loops."""
@@ -113,6 +117,15 @@ class MachineSubject(MachineDescription):
     workload: Callable[[str, Random], Workload]
     first_command: bytes = b""
     """The command with which the nodes begin the log (`node.requests.formats`). Empty: none."""
+    oracles: tuple[type[Observer], ...] = ()
+    """The oracles for this machine, which know its commands and answers."""
+    source: Callable[[bytes], str] | None = None
+    """Answer -> its source (`sim.check.history.Operation.source`). Only an answer whose source is not `model` may be that to a
+    cheaper query. None: all are from the model."""
+
+    def source_of(self, answer: bytes) -> str:
+        """Returns the source of an answer."""
+        return "model" if self.source is None else self.source(answer)
 
 
 KEYS: Final = 5

@@ -190,9 +190,10 @@ def _clock(rng: Random, most: int) -> Clock:
 
 
 def oracles_of(plan: Plan) -> list[type[Observer]]:
-    """Returns the standard oracles, those of the protocol, and those named in the plan. Raises
+    """Returns the standard oracles, those of the protocol and the machine, and those named in the plan. Raises
     SubjectError if the protocol or an oracle cannot be used."""
-    found = [*STANDARD, *subjects.protocol(plan.protocol).oracles, *map(subjects.oracle, plan.oracles)]
+    found = [*STANDARD, *subjects.protocol(plan.protocol).oracles, *subjects.machine(plan.machine).oracles]
+    found += map(subjects.oracle, plan.oracles)
     # The final checks need an oracle that records the committed log.
     if not any(hasattr(kind, "log") for kind in found):
         found.append(CommittedLog)

@@ -49,7 +49,12 @@ def _protocols() -> dict[str, str]:
 
 def _machines() -> dict[str, str]:
     bring = "your own: a machine class with `workload(client, rng)`, or a sim.virtual.subjects.MachineSubject"
-    return {"kv": "a key-value store: registers with compare-and-set, and append-only lists", "module:Class": bring}
+    return {
+        "mixed": "the default: a third of the seeds run ranking, and the others kv",
+        "kv": "a key-value store: registers with compare-and-set, and append-only lists",
+        "ranking": "the ranking model, with all its commands and queries, and an oracle for its promises",
+        "module:Class": bring,
+    }
 
 
 def _scenarios() -> dict[str, str]:

@@ -63,7 +63,11 @@ _PLUGIN_OPTIONS = (
 
 _PLAN_OPTIONS = (
     click.option("--protocol", default=USUAL.protocol, show_default=True, metavar="raft|bft|MODULE:CLASS", help="The protocol."),
-    click.option("--machine", default=USUAL.machine, show_default=True, metavar="kv|MODULE:CLASS", help="The state machine."),
+    click.option(
+        "--machine", metavar="mixed|kv|ranking|MODULE:CLASS",
+        help="The state machine. With mixed, a third of the seeds run the ranking model, and the others the key-value store.  "
+        "[default: mixed; kv with code of your own or --project-client]",
+    ),
     click.option("--nodes", type=click.IntRange(1, 31), help="Number of nodes.  [default: 5; with bft 4, sometimes 6 or 7]"),
     click.option("--clients", default=USUAL.clients, show_default=True, type=click.IntRange(1, 64), help="Number of clients."),
     click.option("--fault", "kinds", multiple=True, metavar="KIND", help="Use only this kind of fault. May be repeated."),
@@ -91,7 +95,7 @@ def plan_options(command: Command) -> Command:
 
 def request(
     protocol: str,
-    machine: str,
+    machine: str | None,
     nodes: int | None,
     clients: int,
     kinds: tuple[str, ...],
@@ -109,7 +113,6 @@ def request(
     """Returns the `Request` for these values of the options that `plan_options` adds."""
     options = Options(
         protocol=protocol,
-        machine=machine,
         nodes=nodes or usual_nodes(protocol),
         clients=clients,
         kinds=kinds,
@@ -119,4 +122,4 @@ def request(
         oracles=oracles + own.oracles,
         themes=themes + own.themes,
     )
-    return Request(options, plugins, plugin_faults + own.faults, on_crash.replace("-", "_"), project_client)
+    return Request(options, plugins, plugin_faults + own.faults, on_crash.replace("-", "_"), project_client).with_machine(machine)

@@ -19,7 +19,7 @@ from sim.explore.campaign import FOR_EVER, Campaign, Progress
 from sim.explore.coverage import all_places
 from sim.explore.replay import seconds
 from sim.explore.summary import EXIT_BAD_INPUT, Summary
-from sim.virtual.result import OK, RunResult
+from sim.virtual.result import CHECKS_OF, OK, RunResult
 
 
 def fail(text: str, as_json: bool, code: int = EXIT_BAD_INPUT) -> NoReturn:
@@ -174,8 +174,15 @@ def _marks(summary: Summary, places: Mapping[str, str]) -> list[str]:
 
 def _figures(summary: Summary) -> list[str]:
     rates, operations, recovery = summary.rates(), summary.operations or [0], summary.recovery()
-    notes = ", ".join(f"{name} {count:,}" for name, count in sorted(summary.notes.items()) if name not in DIVERGED)
+    counts = {name: count for name, count in sorted(summary.notes.items()) if name not in DIVERGED}
+    notes = ", ".join(f"{name} {count:,}" for name, count in counts.items() if not name.startswith(CHECKS_OF))
+    checks = ", ".join(
+        f"{name.removeprefix(CHECKS_OF)} {count:,}" for name, count in counts.items() if name.startswith(CHECKS_OF)
+    )
+    machines = ", ".join(f"{name} {count:,}" for name, count in sorted(summary.machines.items()))
     lines = [
+        f"seeds by state machine: {machines or 'none'}",
+        *([f"checks of the ranking machine's promises: {checks}"] if checks else []),
         f"{summary.seeds:,} seeds in {summary.wall_s:.1f} s: {rates['seeds_per_second']:.1f} per second; per second of processor "
         f"time: {rates['seeds_per_core_second']:.1f}",
         f"simulated time: {summary.virtual_us / 1e6:,.0f} s in {summary.core_s:.1f} s of CPU time "

@@ -12,6 +12,7 @@ from dataclasses import replace
 from hashlib import sha256
 from pathlib import Path
 
+from sim.explore import machines
 from sim.explore.guided.changes import CLIENTS, sizes
 from sim.explore.request import Request, check_plan
 from sim.faults.fault import FaultError, ScheduleError
@@ -47,7 +48,8 @@ def _suits(plan: Plan, request: Request) -> bool:
     asked = request.drawn_from
     kinds = {fault.kind for fault in plan.schedule}
     return (
-        (plan.protocol, plan.machine) == (asked.protocol, asked.machine)
+        plan.protocol == asked.protocol
+        and machines.allows(asked.machine, plan.machine)
         and plan.clients in (asked.clients, min(asked.clients, CLIENTS))
         and (not asked.nodes or plan.nodes in sizes(asked))
         and plan.over_budget == asked.over_budget

@@ -21,6 +21,7 @@ from typing import Final
 
 from sim.engine import processes
 from sim.explore.guided.search import Guide
+from sim.explore.machines import allows
 from sim.explore.request import Request, play
 from sim.explore.swarm import Options
 from sim.virtual import plan as plans
@@ -40,7 +41,7 @@ ENOUGH: Final = 8
 def load(request: Request) -> list[Plan]:
     """Returns the plans for a campaign. There are none unless it has the usual options, for which they were chosen."""
     options = request.drawn_from
-    if request.project_client or replace(options, oracles=()) != Options():
+    if request.project_client or not allows(options.machine, "kv") or replace(options, machine="kv", oracles=()) != Options():
         return []
     return [replace(plan, oracles=options.oracles) for plan in _stored()]
 

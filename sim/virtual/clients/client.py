@@ -419,7 +419,7 @@ class Client:
             self._accept(operation, message)
 
     def _accept(self, operation: Operation, answer: Answer) -> None:
-        operation.source = "model"
+        operation.source = self.world.machine.source_of(answer.result)
         operation.index, operation.chain, operation.result = answer.index, answer.chain, answer.result
         operation.age_us, operation.tier = answer.age, answer.tier
         self._return(operation, "ok")

@@ -156,3 +156,13 @@ class JournalOracle(Oracle):
     def durable(self, host: Host, records: list[Any]) -> None:
         """The records of one journal write are on disk."""
         raise NotImplementedError
+
+
+def committed(world: BaseWorld) -> list[bytes] | None:
+    """Returns the entries of the committed log, or None if no oracle has recorded them."""
+    for oracle in world.observers.oracles:
+        log = getattr(oracle, "log", None)
+        if log is not None:
+            entries: list[bytes] = log()
+            return entries
+    return None

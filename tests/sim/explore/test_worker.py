@@ -172,7 +172,7 @@ def test_what_cannot_be_run_is_refused_before_anything_runs(request_: Request, e
 def test_the_replay_command_names_the_number_of_nodes_unless_it_is_the_protocols_default(
     options: Options, words: list[str]
 ) -> None:
-    assert Request(options).plan_options() == words
+    assert Request(options).with_machine(None).plan_options() == words
 
 
 def test_a_plugin_fault_is_drawn_and_named_in_the_replay_command() -> None:

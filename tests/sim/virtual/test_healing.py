@@ -10,9 +10,8 @@ from node.effects import Effects
 from node.protocol import Answer
 from sim.faults.fault import Fault
 from sim.virtual.clients.connection import SimulatedConnection
-from sim.virtual.final_checks import committed
 from sim.virtual.healing import Healing
-from sim.virtual.oracles.oracle import Violation
+from sim.virtual.oracles.oracle import Violation, committed
 from sim.virtual.plan import Plan
 from sim.virtual.world import World, observed
 

@@ -1,0 +1,318 @@
+"""What the manual promises about the ranking machine, as a reference that learns nothing: it only knows which users, items,
+versions and imports exist. It decodes commands, results and answers itself, and shares no code with `node.ranking`."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass
+from typing import Any, Final
+
+import msgpack
+
+Id = int | str
+Rows = dict[Id, tuple[bytes, ...]]
+"""Id -> the learned values of a user or an item."""
+
+OBSERVE, DELTA, PUBLISH, ROLLBACK, FREEZE, UNFREEZE, UPSERT, IMPORT = range(1, 9)
+CONFIGURE, OBSERVE_SIGNED, IMPORT_SIGNED, HIDE, DELETE, FORGET, SET, RESET = range(9, 17)
+RANK, STATS, IMPORTED, ROWS, SIMILAR = range(1, 6)
+OK, FAILED = 0, 6
+SEEN: Final = 4
+"""In every simulated model, `exclude_seen` covers at least this many of a user's latest interactions."""
+
+LEFT_OUT: Final = "items left out"
+USERS: Final = "forgotten users"
+VERSIONS: Final = "published versions"
+IMPORTS: Final = "imports"
+CONTENTS: Final = "contents"
+SNAPSHOTS: Final = "snapshots"
+"""The promises, by the names under which they are counted and reported."""
+
+
+class BrokenPromise(Exception):
+    """The machine does not behave as its manual says."""
+
+    def __init__(self, promise: str, text: str) -> None:
+        super().__init__(text)
+        self.promise = promise
+
+
+@dataclass(slots=True, kw_only=True)
+class RankQuery:
+    """A query RANK or SIMILAR."""
+
+    k: int
+    candidates: list[Id] | None
+    version: str
+    exclude: list[Id]
+    session: list[Id]
+    user: Id | None = None
+    similar_to: Id | None = None
+    exclude_seen: bool = False
+    strict: bool = False
+
+
+def _rank_query(fields: list[Any]) -> RankQuery:
+    if fields[0] == SIMILAR:
+        _, item, k, candidates, exclude, version = fields
+        return RankQuery(k=k, candidates=candidates, version=version, exclude=exclude or [], session=[], similar_to=item)
+    _, user, k, candidates, exclude_seen, version, strict = fields[:7]
+    exclude, session = fields[8:] or (None, None)
+    return RankQuery(
+        k=k, candidates=candidates, version=version, exclude=exclude or [], session=session or [], user=user,
+        exclude_seen=exclude_seen, strict=strict,
+    )  # fmt: skip
+
+
+def source_of(answer: bytes) -> str:
+    """Returns `popularity` or `static` for a ranking with that source, and `model` for every other answer."""
+    for source in ("popularity", "static"):
+        if answer[1:].startswith(msgpack.packb(source)):
+            return source
+    return "model"
+
+
+def rows_of(answer: list[Any]) -> Rows:
+    """Returns the factors and biases in a decoded answer to ROWS."""
+    ids = answer[1]
+    columns = [column for column in (answer[2], answer[5], answer[6]) if column]
+    sizes = [len(column) // len(ids) for column in columns]
+    return {
+        identity: tuple([column[place * size : (place + 1) * size] for column, size in zip(columns, sizes, strict=True)])
+        for place, identity in enumerate(ids)
+    }
+
+
+class Reference:
+    """Follows the commands of a log, and judges answers. Its methods raise BrokenPromise. `checked`: counts by promise how much
+    was compared."""
+
+    def __init__(self, checked: Counter[str]) -> None:
+        self.checked = checked
+        self.model = 1
+        self.max_versions = 4
+        self.users: dict[Id, list[Id | None]] = {}
+        """User -> the items of all interactions, the latest last. None stands for a deleted item."""
+        self.titles: dict[Id, str] = {}
+        """Item -> its title, for every item that exists."""
+        self.hidden: set[Id] = set()
+        self.deleted: set[Id] = set()
+        """The ids that model 3 has deleted. Some may be items again. No run deletes more than the machine remembers."""
+        self.forgotten: set[Id] = set()
+        """The ids of forgotten users. Some may be users again."""
+        self.dislikes: dict[Id, dict[Id, int]] = {}
+        """User -> item -> the number of the interaction that has disliked it, unless the user has liked it since."""
+        self.imports: dict[str, int] = {}
+        """File -> how many of its rows are recorded."""
+        self.imports_after_reset: dict[str, dict[str, int]] = {}
+        """Version -> the counts to which a reset of model 3 goes back: those at the PUBLISH, but at least those at the switch."""
+        self.recorded = 0
+        self.frozen = False
+        self.serving = "live"
+        self.versions: dict[str, dict[str, Rows]] = {}
+        """Name -> table -> its rows, as the live version had them at the PUBLISH, without those that were removed since."""
+
+    def expect(self, promise: str, what: str, found: object, expected: object) -> None:
+        self.checked[promise] += 1
+        if found != expected:
+            raise BrokenPromise(promise, f"{what}: {found!r}, but the log demands {expected!r}")
+
+    # ----------------------------------------------------------------------------------------------------- commands
+
+    def apply(self, command: list[Any], result: list[Any], live: dict[str, Rows]) -> None:
+        """Follow a decoded command with its result. `live`: for PUBLISH, the live tables just before it."""
+        if result[0] == FAILED:
+            raise BrokenPromise(CONTENTS, f"a command of kind {command[0]} has failed: {result[1]}")
+        if result[0] != OK:
+            return
+        kind = command[0]
+        if kind in (OBSERVE, OBSERVE_SIGNED):
+            self._record(*command[1:4])
+        elif kind in (IMPORT, IMPORT_SIGNED):
+            self._import(command, result)
+        elif kind == PUBLISH:
+            self._publish(command[1], result[2], live)
+        elif kind in (ROLLBACK, RESET):
+            self.serving = command[1]
+            if kind == RESET and self.model >= 3:
+                self.imports = dict(self.imports_after_reset[command[1]])
+        elif kind in (FREEZE, UNFREEZE):
+            self.frozen = kind == FREEZE
+        elif kind == UPSERT:
+            for item, _, title in command[1]:
+                self.titles[item] = self.titles.get(item, "") if title is None else title
+        elif kind == CONFIGURE:
+            self._switch(command[1])
+            self.max_versions = command[3][command[2].index("max_versions")]
+        elif kind == HIDE:
+            self._hide(command[1], command[2])
+        elif kind == DELETE:
+            self._delete(command[1])
+        elif kind == FORGET:
+            self._forget(command[1])
+        elif kind == SET:
+            self._create(command[1], command[2])
+
+    def _switch(self, model: int | None) -> None:
+        if self.model < 3:
+            self.imports_after_reset = {name: dict(self.imports) for name in self.versions}
+        if model is not None:
+            self.model = max(self.model, model)
+        elif self.model == 1:
+            self.model = 3
+
+    def _create(self, table: str, ids: list[Id]) -> None:
+        for identity in ids:
+            if table == "user":
+                self.users.setdefault(identity, [])
+            else:
+                self.titles.setdefault(identity, "")
+
+    def _record(self, users: list[Id], items: list[Id], values: list[int] | None) -> None:
+        self._create("item", items)
+        for user, item, value in zip(users, items, values or [1] * len(users), strict=True):
+            history = self.users.setdefault(user, [])
+            if value < 0:
+                self.dislikes.setdefault(user, {})[item] = len(history)
+            else:
+                self.dislikes.get(user, {}).pop(item, None)
+            history.append(item)
+        self.recorded += len(users)
+
+    def _import(self, command: list[Any], result: list[Any]) -> None:
+        source, first, users, items, values = command[1:6]
+        reached = self.imports.get(source, 0)
+        new = len(users) if first == reached else 0
+        self.expect(IMPORTS, f"new and all rows of {source} after those from {first} on", result[1:3], [new, reached + new])
+        if new:
+            self._record(users, items, values)
+            self.imports[source] = reached + new
+
+    def _publish(self, name: str, dropped: str | None, live: dict[str, Rows]) -> None:
+        self.expect(VERSIONS, f"{name} is published again while it exists", name in self.versions, False)
+        self.expect(VERSIONS, f"the serving version {self.serving} is dropped", dropped == self.serving, False)
+        if dropped is not None:
+            # The result names only the oldest one. After the limit was lowered, the next ones go as well.
+            spare = [other for other in self.versions if other != self.serving]
+            for other in spare[: len(self.versions) + 1 - self.max_versions]:
+                del self.versions[other]
+        self.versions[name] = live
+        self.imports_after_reset[name] = dict(self.imports)
+        self.serving = name
+
+    def _hide(self, items: list[Id], hidden: bool) -> None:
+        if hidden:
+            self.hidden.update(item for item in items if item in self.titles or self.model >= 3)
+        else:
+            self.hidden.difference_update(items)
+
+    def _delete(self, items: list[Id]) -> None:
+        gone = {item for item in items if item in self.titles}
+        self.hidden.difference_update(items)
+        if self.model >= 3:
+            self.deleted.update(items)
+        for item in gone:
+            del self.titles[item]
+            for tables in self.versions.values():
+                tables["items"].pop(item, None)
+        for history in self.users.values():
+            history[-SEEN:] = [None if item in gone else item for item in history[-SEEN:]]
+
+    def _forget(self, users: list[Id]) -> None:
+        for user in users:
+            self.users.pop(user, None)
+            self.dislikes.pop(user, None)
+            self.forgotten.add(user)
+            for tables in self.versions.values():
+                tables["users"].pop(user, None)
+
+    # ------------------------------------------------------------------------------------------------------ answers
+
+    def judge(self, query: list[Any], answer: Any) -> None:
+        """Judge the decoded answer to a decoded query."""
+        kind = query[0]
+        if kind == STATS:
+            self._judge_stats(answer)
+        elif kind == IMPORTED:
+            self.expect(IMPORTS, f"recorded rows of {query[1]}", answer, self.imports.get(query[1], 0))
+        elif kind == ROWS:
+            self._judge_rows(query, answer)
+        else:
+            self._judge_ranking(_rank_query(query), answer)
+
+    def judge_fallback(self, query: list[Any], answer: list[Any]) -> None:
+        """Judge what only the answer of an overloaded node must keep: it has no item that the user dislikes."""
+        user = _rank_query(query).user
+        if user in self.users:
+            latest = len(self.users[user]) - SEEN
+            dislikes = self.dislikes.get(user, {})
+            # An item that was deleted and created again is another one.
+            disliked = [item for item, number in dislikes.items() if number >= latest and self.users[user][number] == item]
+            self.expect(LEFT_OUT, "disliked items in the fallback", [item for item in answer[2] if item in disliked], [])
+
+    def judge_snapshot(self, snapshot: bytes) -> None:
+        """Judge the bytes of a snapshot: they have no text id of a forgotten user."""
+        texts = sorted(user for user in self.forgotten if isinstance(user, str) and user not in self.users)
+        self.expect(USERS, "forgotten users in a snapshot", [user for user in texts if user.encode() in snapshot], [])
+
+    def _resolved(self, version: str) -> str:
+        return self.serving if version == "serving" else version
+
+    def _judge_stats(self, stats: dict[str, Any]) -> None:
+        self.expect(USERS, "number of users", stats["users"], len(self.users))
+        self.expect(IMPORTS, "number of recorded interactions", stats["recorded"], self.recorded)
+        self.expect(VERSIONS, "versions", (stats["serving"], stats["versions"]), (self.serving, list(self.versions)))
+        self.expect(LEFT_OUT, "number of hidden ids", stats["hidden"], len(self.hidden))
+        found = stats["model"], stats["items"], stats["frozen"]
+        self.expect(CONTENTS, "model, number of items, frozen", found, (self.model, len(self.titles), self.frozen))
+
+    def _judge_rows(self, query: list[Any], answer: list[Any]) -> None:
+        table, version, first = query[1], self._resolved(query[2]), query[3]
+        ids = answer[1]
+        existing = list(self.users if table == "users" else self.titles)
+        if version != "live":
+            published = self.versions[version][table]
+            existing = list(published)
+            changed = [identity for identity, row in rows_of(answer).items() if published.get(identity) != row]
+            self.expect(VERSIONS, f"{table} that are new or have changed in {version}", changed, [])
+        promise = USERS if table == "users" else LEFT_OUT
+        self.expect(promise, f"removed {table} in {version}", [identity for identity in ids if identity not in existing], [])
+        reached = answer[7] if len(answer) > 7 else len(ids)
+        if first == 0 and reached == answer[0]:
+            self.expect(CONTENTS, f"{table} of {version}", ids, existing)
+        if table == "items":
+            self.expect(CONTENTS, "titles", answer[4], [self.titles[item] for item in ids])
+        else:
+            counts = [int.from_bytes(answer[3][start : start + 8], "little") for start in range(0, len(answer[3]), 8)]
+            self.expect(IMPORTS, f"interactions of the users {ids}", counts, [len(self.users[user]) for user in ids])
+
+    def _judge_ranking(self, query: RankQuery, answer: list[Any]) -> None:
+        source, version, items, scores = answer
+        self.expect(VERSIONS, "the version that answers", version, self._resolved(query.version))
+        self.expect(CONTENTS, "scores, best first", scores, sorted(scores, reverse=True))
+        if query.user is not None and query.user not in self.users:
+            self.expect(USERS, f"a strict query for the unknown user {query.user} is answered", query.strict, False)
+            if not query.session:
+                self.expect(USERS, f"the model ranks for the unknown user {query.user}", source == "model", False)
+        banned = self._banned(query)
+        offered = self.titles if query.candidates is None else query.candidates
+        allowed = {item for item in offered if item not in banned}
+        wrong = [f"{item} ({banned.get(item, 'deleted, or not offered')})" for item in items if item not in allowed]
+        self.expect(LEFT_OUT, f"items that this ranking by {source} must not have", wrong, [])
+        may_lack_dislikes = source != "model" and query.user in self.dislikes
+        if not (query.exclude_seen or may_lack_dislikes):  # these may leave out more than the reference knows
+            self.expect(CONTENTS, "number of different items in a ranking", len(set(items)), min(query.k, len(allowed)))
+
+    def _banned(self, query: RankQuery) -> dict[Id | None, str]:
+        """Returns item -> why the answer must not have it."""
+        banned: dict[Id | None, str] = {}
+        if query.exclude_seen:
+            history = [] if query.user is None else self.users.get(query.user, [])
+            banned |= dict.fromkeys((*history[-SEEN:], *query.session), "seen")
+        banned |= dict.fromkeys(query.exclude, "excluded")
+        if self.model < 3:  # these models return every candidate that is no item
+            banned = {item: reason for item, reason in banned.items() if item in self.titles}
+        banned |= {item: "deleted" for item in self.deleted if item not in self.titles}
+        banned |= dict.fromkeys(self.hidden, "hidden")
+        banned[query.similar_to] = "the item itself"
+        return banned

@@ -1,0 +1,200 @@
+"""Trials for those promises of the ranking machine that the log of a run cannot show: they need thousands of commands, or items
+about which nobody else has said anything.
+
+A trial continues a copy of the state that a run has reached, with users and items of its own. It uses only commands and queries,
+and its bounds are those of the manual, so it knows nothing of how the model computes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from random import Random
+from typing import Any, Final
+
+import msgpack
+
+from node.ranking import ModelSettings, RankingMachine, commands, queries
+from node.ranking.rows import decode_rows
+from sim.virtual.oracles.ranking_reference import OK, BrokenPromise, Id, Reference
+
+FLOODS: Final = "floods"
+RELEARNING: Final = "learning after a reset"
+UNTRAINED: Final = "untrained items"
+DISLIKES: Final = "dislikes"
+FACTORS: Final = "added factors"
+MANY_IMPORTS: Final = "many imports"
+MANY_RESETS: Final = "many resets"
+"""The promises, by the names under which they are counted and reported."""
+
+LONG_SHARE: Final = 0.25
+"""Share of the runs after which each of the two long trials is made."""
+ALLOWANCE: Final = 4
+FLOOD_ITEMS: Final = 80
+IMPORTS: Final = 1100
+"""More files than models 1 and 2 can count."""
+RESETS: Final = 200
+FRAMES: Final = 120
+"""The resets get only so much of Python's stack. So they exhaust it if each copy refers to the one before."""
+_ONE: Final = 1 << 16
+
+
+def _free_frames() -> int:
+    """Returns how many calls can still be nested."""
+    try:
+        return _free_frames() + 1
+    except RecursionError:
+        return 0
+
+
+def _call_nested(depth: int, work: Callable[[], object]) -> None:
+    """Call `work` within `depth` other calls. Lowering the limit of recursion instead would affect all threads."""
+    if depth > 0:
+        _call_nested(depth - 1, work)
+    else:
+        work()
+
+
+class Trials:
+    """The trials on one copy of a state. They raise BrokenPromise. `reference` counts their comparisons."""
+
+    def __init__(self, snapshot: Sequence[bytes], reference: Reference, rng: Random) -> None:
+        self._machine = RankingMachine()
+        self._machine.restore(snapshot)
+        self._reference = reference
+        self._rng = rng
+        self._promise = ""
+        self._names = 0
+        present = ModelSettings(**self._stats()["settings"]) if reference.model > 1 else ModelSettings()
+        # With this half-life, no vote fades measurably during a trial.
+        self._settings = replace(present, max_items=10_000, max_versions=4, max_seen=100, half_life=1 << 20, allowance=256)
+
+    def run(self) -> None:
+        """Make the short trials, and perhaps long ones."""
+        trials: dict[str, Callable[[], None]] = {
+            DISLIKES: self._dislike,
+            RELEARNING: self._relearn,
+            UNTRAINED: self._rank_untrained,
+            FACTORS: self._add_factors,
+            FLOODS: self._flood,
+        }
+        if self._rng.random() < LONG_SHARE:
+            trials[MANY_IMPORTS] = self._import_many_files
+        if self._rng.random() < LONG_SHARE:
+            trials[MANY_RESETS] = self._reset_many_times
+        for self._promise, trial in trials.items():
+            try:
+                self._apply(commands.configure(self._settings, model=3), commands.unfreeze())
+                trial()
+            except BrokenPromise:
+                raise
+            except Exception as error:
+                raise BrokenPromise(self._promise, f"the machine raises {type(error).__name__}: {error}") from error
+
+    def _expect(self, what: str, found: object, expected: object) -> None:
+        self._reference.expect(self._promise, what, found, expected)
+
+    def _expect_between(self, what: str, found: float, least: float, most: float) -> None:
+        self._reference.checked[self._promise] += 1
+        if not least <= found <= most:
+            raise BrokenPromise(self._promise, f"{what}: {found:.2f}, but it must be between {least:.2f} and {most:.2f}")
+
+    def _new(self, count: int) -> list[str]:
+        """Returns names that nothing has had yet, for users, items, versions or files."""
+        self._names += count
+        return [f"trial-{number}" for number in range(self._names - count, self._names)]
+
+    def _apply(self, *batch: bytes) -> None:
+        """Apply commands that must succeed."""
+        for command, result in zip(batch, self._machine.apply(batch), strict=True):
+            status, *fields = msgpack.unpackb(result)
+            if status != OK:
+                raise BrokenPromise(self._promise, f"a valid command of kind {msgpack.unpackb(command)[0]} ends with {fields}")
+
+    def _stats(self) -> dict[str, Any]:
+        stats: dict[str, Any] = msgpack.unpackb(self._machine.query(queries.stats()))
+        return stats
+
+    def _live(self, column: str, items: Sequence[Id]) -> list[Any]:
+        """Returns the values of some items in a field of `TableRows`."""
+        found: dict[Id, Any] = {}
+        first = 0
+        while True:
+            rows = decode_rows(self._machine.query(queries.rows("items", commands.LIVE, first, details=True)))
+            found |= zip(rows.ids, getattr(rows, column).tolist(), strict=True)
+            assert rows.next is not None
+            first = rows.next
+            if first == rows.total:
+                return [found[item] for item in items]
+
+    def _votes(self, items: Sequence[Id]) -> float:
+        return float(sum(self._live("recent", items)) / _ONE)
+
+    # ------------------------------------------------------------------------------------------------------- trials
+
+    def _dislike(self) -> None:
+        user, item = self._new(2)
+        self._apply(commands.observe([(user, item)]))
+        self._expect_between("the votes of one like", self._votes([item]), 0.95, 1.05)
+        self._apply(commands.observe([(user, item, -1)]))
+        self._expect_between("the votes of a like and then a dislike", self._votes([item]), 0, 0.05)
+
+    def _relearn(self) -> None:
+        user, version, *items = self._new(5)
+        likes = commands.observe([(user, item) for item in items])
+        self._apply(commands.publish(version), *[likes] * self._rng.choice((1, 8)), commands.rollback(version, reset=True))
+        self._expect_between("the votes that are left after a reset", self._votes(items), 0, 0)
+        biases = self._live("biases", items)
+        self._apply(likes)
+        self._expect_between("the votes of 3 likes that are sent again after a reset", self._votes(items), 2.85, 3.15)
+        self._expect("these likes train the biases", self._live("biases", items) != biases, True)
+
+    def _rank_untrained(self) -> None:
+        fan, visitor, version, trained, listed, unlearned, other = self._new(7)
+        self._apply(
+            commands.observe([(fan, trained), (visitor, other)]),
+            commands.set_factors("bias", [trained], [[-100 * _ONE]]),  # far below the score that a new item would get by chance
+            commands.publish(version),
+            commands.observe([(fan, unlearned)]),
+            commands.rollback(version, reset=True),
+            commands.upsert_item(listed, title="New"),
+        )
+        answer = self._machine.query(queries.rank(visitor, 1, [listed, unlearned, trained], version=commands.LIVE))
+        self._expect("the best of two untrained items and a trained one", queries.decode_ranking(answer).items, [trained])
+
+    def _add_factors(self) -> None:
+        (item,) = self._new(1)
+        steps = list(range(1, self._settings.factors + 1))
+        self._apply(commands.set_factors("item", [item], [steps]), commands.delta("item", [item], [steps]))
+        self._expect("the factors after a DELTA", self._live("vectors", [item]), [[2 * step for step in steps]])
+
+    def _flood(self) -> None:
+        users, items = self._new(self._rng.choice((1, 2, 3))), self._new(FLOOD_ITEMS)
+        self._apply(
+            commands.configure(replace(self._settings, allowance=ALLOWANCE)),
+            commands.observe([(user, item) for item in items for user in users]),
+        )
+        # Alone, an account counts twice the allowance. The others' interactions give it a little more room.
+        what = f"the votes of each of {len(users)} accounts with {FLOOD_ITEMS} likes in turn, and an allowance of {ALLOWANCE}"
+        self._expect_between(what, self._votes(items) / len(users), ALLOWANCE, 5 * ALLOWANCE)
+
+    def _import_many_files(self) -> None:
+        user, item, *sources = self._new(2 + IMPORTS)
+        imports = [commands.import_rows(source, 0, [user], [item]) for source in sources]
+        expected = self._stats()["recorded"] + IMPORTS
+        self._apply(*imports)
+        self._machine.apply(imports)  # the machine may refuse a repetition, but must not record it
+        self._expect(f"interactions after {IMPORTS} files of one row were imported twice", self._stats()["recorded"], expected)
+
+    def _reset_many_times(self) -> None:
+        user, item = self._new(2)
+        self._apply(commands.observe([(user, item)]))
+        before = self._live("vectors", [item])
+        batch = []
+        for version in self._new(RESETS):
+            # A column that has not changed since the last reset needs no new copy.
+            change = commands.delta("user", [user], [[1] * self._settings.factors])
+            batch += [commands.publish(version), commands.rollback(version, reset=True), change]
+        depth = _free_frames() - FRAMES
+        _call_nested(depth, lambda: self._apply(*batch))
+        _call_nested(depth, self._machine.digest)
+        self._expect(f"an item's factors after {RESETS} resets to the present", self._live("vectors", [item]), before)

@@ -1,0 +1,120 @@
+"""Tests of the seeds that run the ranking machine: which they are, what they send, and what their oracle finds."""
+
+from __future__ import annotations
+
+from collections import Counter
+from random import Random
+from typing import Any
+
+import pytest
+
+from node.ranking import RankingMachine, ranker, store
+from node.ranking.commands import Kind, decode_result
+from node.ranking.fallback import Fallback
+from node.ranking.queries import QueryKind
+from node.ranking.state import State
+from node.ranking.store import FrozenColumn
+from sim.explore.machines import MIXED, RANKING_WEIGHTS, family
+from sim.explore.request import Request
+from sim.explore.summary import Summary
+from sim.explore.swarm import Options, draw
+from sim.virtual import plan as plans
+from sim.virtual import subjects
+from sim.virtual.oracles import ranking_reference as promises
+from sim.virtual.oracles import ranking_trials as trials
+from sim.virtual.oracles.ranking import JudgedMachine
+from sim.virtual.oracles.ranking_reference import BrokenPromise, Reference
+from sim.virtual.result import ANSWERS_JUDGED
+from sim.virtual.world import observed
+
+
+def judged(variant: str) -> Counter[str]:
+    """Apply the commands of one client to a judged machine. Returns the numbers of comparisons."""
+    subject, rng = subjects.machine(variant), Random(1)
+    workload = subject.workload("c1", rng)
+    checked: Counter[str] = Counter()
+    machine = JudgedMachine(Reference(checked), rng, workload.query)
+    machine.apply([subject.first_command] if subject.first_command else [])
+    for seq in range(1, 400):
+        machine.apply([workload.command(1, seq)])
+        machine.verify()
+    machine.finish()
+    return checked
+
+
+def test_a_third_of_the_seeds_run_the_ranking_machine_and_the_others_keep_their_plans() -> None:
+    mixed = [draw(seed, Options(machine=MIXED)) for seed in range(150)]
+    assert {plan.machine for plan in mixed} == {"kv", *RANKING_WEIGHTS}
+    assert 35 < sum(family(plan.machine) == "ranking" for plan in mixed) < 65
+    for plan in mixed:
+        assert plan == draw(plan.seed, Options(machine=family(plan.machine)))
+        assert plans.loads(plans.dumps(plan)).machine == plan.machine
+
+
+def test_code_of_the_users_own_keeps_the_key_value_store_and_a_replay_names_an_unusual_machine() -> None:
+    assert Request().with_machine(None).options.machine == MIXED
+    for request in (Request(Options(protocol="a:B")), Request(Options(oracles=("a:B",))), Request(plugins=("a",))):
+        assert request.with_machine(None).options.machine == "kv"
+    assert Request().with_machine("kv").plan_options() == ["--machine", "kv"]
+
+
+@pytest.mark.parametrize("answers", [0, 1])
+def test_a_campaign_is_void_if_its_ranking_seeds_had_no_answer_judged(answers: int) -> None:
+    summary = Summary(request=Request(), seeds=5, machines=Counter(ranking=5), notes=Counter({ANSWERS_JUDGED: answers}))
+    assert ("no answer of the ranking machine was ever judged" in summary.void()) == (answers == 0)
+
+
+def test_the_workload_succeeds_with_every_kind_of_command_and_sends_every_kind_of_query() -> None:
+    workload = subjects.machine("ranking/from-model-1").workload("c1", Random(1))
+    commands = [workload.command(1, seq) for seq in range(1, 1500)]
+    results = map(decode_result, RankingMachine().apply(commands))
+    assert {command[1] for command, result in zip(commands, results, strict=True) if result.ok} == set(Kind)
+    assert {workload.query()[1] for _ in range(200)} == set(QueryKind)
+
+
+@pytest.mark.parametrize("variant", RANKING_WEIGHTS)
+def test_the_machine_keeps_every_promise(monkeypatch: pytest.MonkeyPatch, variant: str) -> None:
+    monkeypatch.setattr(trials, "LONG_SHARE", float(variant == "ranking/narrow"))
+    assert len(+judged(variant)) == (13 if variant == "ranking/narrow" else 11)
+
+
+def _nothing(*arguments: Any) -> None:
+    pass
+
+
+def _present_rows(column: FrozenColumn, rows: Any) -> Any:
+    """Read a frozen column without its undo log."""
+    column._lease = None
+    return _TAKE(column, rows)
+
+
+_TAKE = FrozenColumn.take
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "replacement", "broken"),
+    [
+        (ranker, "_leave_out", _nothing, {promises.LEFT_OUT}),
+        (ranker.Ranker, "_leave_out_hidden", lambda *arguments: arguments[-1], {promises.LEFT_OUT}),
+        (State, "count_import", _nothing, {promises.IMPORTS}),
+        (State, "remove_users", _nothing, {promises.USERS, promises.VERSIONS}),
+        (State, "reset", _nothing, {trials.RELEARNING}),
+        (Fallback, "disliked", lambda *arguments: set(), {promises.LEFT_OUT}),
+        (store, "MAX_DEPTH", 1 << 20, {trials.MANY_RESETS}),
+        (FrozenColumn, "take", _present_rows, {promises.VERSIONS, promises.SNAPSHOTS}),
+    ],
+)
+def test_a_broken_promise_is_found(
+    monkeypatch: pytest.MonkeyPatch, owner: object, name: str, replacement: object, broken: set[str]
+) -> None:
+    monkeypatch.setattr(owner, name, replacement)
+    monkeypatch.setattr(trials, "LONG_SHARE", 1.0)
+    with pytest.raises(BrokenPromise) as caught:
+        judged("ranking/narrow")
+    assert caught.value.promise in broken
+
+
+@pytest.mark.simulation
+def test_a_run_fails_if_all_nodes_break_a_promise_alike(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(State, "count_import", _nothing)
+    assert observed(draw(0, Options(machine="ranking", nodes=3))).run().oracle == "ranking: imports"
