@@ -25,7 +25,61 @@ NAMES: Final[dict[str, tuple[str, ...]]] = {
     "title": ("title", "name", "itemname", "itemtitle", "producttitle", "movietitle", "booktitle"),
 }  # fmt: skip
 """Role -> names by which its column is recognised, the best first. A rating is no value: a low one means dislike, not few
-interactions."""
+interactions. Imports of release 31bbd3b0 are recognised by reading with just these names, so add to `_MORE_NAMES`."""
+_MORE_NAMES: Final[dict[str, tuple[str, ...]]] = {
+    "user": (
+        "customeruniqueid", "buyerid", "shopperid", "email", "customeremail", "clientid", "distinctid", "userpseudoid",
+        "anonymousid", "fullvisitorid", "cookieid", "deviceid",
+    ),
+    "item": (
+        "lineitemsku", "productsku", "itemsku", "skuid", "stockcode", "productcode", "itemcode", "variantid", "contentid",
+        "goodsid", "listingid", "gameid", "appid", "adid", "lineitemname",
+    ),
+    "value": ("lineitemquantity",),
+    "time": (
+        "eventtimestamp", "eventdatetime", "eventts", "eventdate", "occurredat", "ordertime", "orderdate", "orderedat",
+        "purchasetime", "purchasedate", "purchasedat", "orderpurchasetimestamp", "invoicedate", "transactiondate", "clicktime",
+        "clickedat", "viewedat", "playedat", "timems",
+    ),
+    "title": ("lineitemname", "productname"),
+}  # fmt: skip
+"""Role -> names that count if a table has none of `NAMES`."""
+EVENTS: Final = (
+    "eventtype", "event", "eventname", "action", "actiontype", "behavior", "behaviortype", "behaviour", "behaviourtype", "btag",
+    "interactiontype", "activitytype", "feedbacktype", "reaction",
+)  # fmt: skip
+"""Names of columns of event types."""
+STATES: Final = (
+    "type", "kind", "status", "state", "orderstatus", "financialstatus", "paymentstatus", "transactiontype", "interaction",
+    "activity", "feedback", "verb",
+)  # fmt: skip
+"""Names of columns that hold event types only if their words show it."""
+SCOPES: Final = {
+    "user": ("tenant", "tenantid", "shop", "shopid", "store", "storeid", "site", "siteid"),
+    "item": (
+        "tenant", "tenantid", "shop", "shopid", "shopname", "store", "storeid", "site", "siteid", "seller", "sellerid",
+        "merchant", "merchantid", "vendor", "vendorid", "marketplace", "catalog", "catalogid", "itemtype",
+    ),
+}  # fmt: skip
+"""Role -> names of columns within whose values the ids may be numbered."""
+ROLES: Final = (*NAMES, "event", "label")
+NONE: Final = "none"
+"""Given instead of a column, this says that no column has the role."""
+_LABEL: Final = re.compile(
+    r"(is|has|was|did)?(label|target|y|clk|click|clicked|like|liked|purchase|purchased|buy|bought|conversion|converted|watched|"
+    r"viewed|relevant|relevance|recommended|votedup|positive|interacted|engaged|outcome|response|reward|feedback)(s|flag|label)?"
+)
+_OBJECTION: Final = re.compile(
+    r"(is|has|was)?(dislike|disliked|hate|return|returned|refund|refunded|cancell?ed|skip|skipped|removed|nonclk|noclick)(flag)?"
+)
+_OF_DEVICES: Final = frozenset({"visitorid", "clientid", "userpseudoid", "anonymousid", "fullvisitorid", "cookieid", "deviceid"})
+_NO_IDS: Final = frozenset({
+    "title", "movie", "film", "book", "song", "track", "trackname", "artistid", "artist", "artistname", "lineitemname",
+})  # fmt: skip
+"""These describe an item, and are no rivals of its id."""
+_OF_TIMES: Final = re.compile(r".*(time|timestamp|date|edat)")
+_CLOCK: Final = re.compile(r"\d\d?:\d\d(:\d\d([.,]\d+)?)?( ?[AaPp][Mm]|Z|[-+]\d\d:?\d\d)?")
+_HOUR: Final = re.compile(r"[01]?\d|2[0-3]")
 _OF_REVIEWS: Final = frozenset({"text", "review", "reviewtext", "reviewbody", "helpfulvote", "verifiedpurchase"})
 """Beside one of these columns, `title` is that of a review."""
 _ASIN: Final = r"B[0-9A-Z]{9}|\d{9}[\dX]"
@@ -40,6 +94,9 @@ _LAYOUTS: Final = (
     (("user", ".+"), ("item", ".+")),
 )
 """Tables without a header: the role of each column, and what its cells look like."""
+_MORE_LAYOUTS: Final = (
+    (("user", r"\d+"), ("item", r"\d+"), ("", r"\d+"), ("event", "pv|buy|cart|fav"), ("time", _TIME)),  # Taobao
+)
 
 Chosen = Mapping[str, str | None]
 """Role -> the name or number of its column, as the user has given it."""
@@ -50,19 +107,99 @@ def _plain(name: str) -> str:
     return re.sub(r":(token|float)(_seq)?$|[\W_]", "", name.casefold())
 
 
-def knows_header(chosen: Chosen, cells: Sequence[str]) -> bool:
+def _names(role: str, earlier: bool = False) -> tuple[str, ...]:
+    return NAMES[role] if earlier else NAMES[role] + _MORE_NAMES.get(role, ())
+
+
+def knows_header(chosen: Chosen, cells: Sequence[str], earlier: bool = False) -> bool:
     """Whether these cells name a column for users and one for items."""
     names = {_plain(cell) for cell in cells if len(cell) < 200}
     wanted = {role: _plain(name) for role, name in chosen.items() if name and not name.isdigit()}
-    return all(wanted.get(role) in names or not names.isdisjoint(NAMES[role]) for role in ("user", "item"))
+    return all(wanted.get(role) in names or not names.isdisjoint(_names(role, earlier)) for role in ("user", "item"))
 
 
-def find_columns(table: Table, chosen: Chosen, fallback: Chosen | None = None) -> dict[str, int]:
-    """Return role -> position of its column, for the roles that have one. `fallback`: the choice for a table without a header
-    whose layout is unknown. Raises UnreadableTable."""
-    found = {role: _position(table, name) for role, name in chosen.items() if name is not None}
+def named(table: Table, names: Sequence[str]) -> list[int]:
+    """Return the positions of the columns with these names, in the order of the names. The last part of a path counts, too."""
+    spellings = [(_plain(name), _plain(name.rpartition(".")[2])) for name in table.columns]
+    return list(dict.fromkeys(place for name in names for place, plain in enumerate(spellings) if name in plain))
+
+
+def labels(table: Table) -> list[int]:
+    """Return the positions of the columns with names such as `label` and `is_click`."""
+    return [place for place, name in enumerate(table.columns) if _LABEL.fullmatch(_plain(name.rpartition(".")[2]))]
+
+
+def objections(table: Table) -> list[int]:
+    """Return the positions of the columns with names such as `returned`, in which a 1 speaks against the item."""
+    return [place for place, name in enumerate(table.columns) if _OBJECTION.fullmatch(_plain(name))]
+
+
+def order_of(table: Table, event: int) -> int | None:
+    """Return the position of the column that names a row's order, if the column at `event` has the state of that order."""
+    if event not in named(table, ("financialstatus", "orderstatus", "paymentstatus")):
+        return None
+    return next(iter(named(table, ("orderid", "ordernumber", "name"))), None)
+
+
+def is_device(name: str) -> bool:
+    """Whether a column of this name tells browsers apart, not people."""
+    return _plain(name) in _OF_DEVICES
+
+
+def rivals(table: Table, role: str, place: int) -> list[int]:
+    """Return the positions of the other columns whose names fit the role of the column at `place`."""
+    found = named(table, [name for name in _names(role) if name not in _NO_IDS])
+    if role == "time":
+        found += [other for other, name in enumerate(table.columns) if _OF_TIMES.fullmatch(_plain(name)) and other not in found]
+    return [other for other in found if other != place]
+
+
+def date_and_clock(table: Table, place: int) -> tuple[int, int] | None:
+    """Return the positions of a column of days and of one with the time of day, if the column at `place` is one of them."""
+    hours = named(table, ("hour", "hourofday", "eventhour", "orderhour"))
+    places = list(dict.fromkeys([place, *rivals(table, "time", place), *named(table, ("day", "timeofday", "clock")), *hours]))
+    if len(places) < 2:
+        return None
+    rows = table.sample(places)
+    days, clocks = [], []
+    for at, one in enumerate(places):
+        texts = [str(row[at]).strip() for row in rows if row[at] not in (None, "")]
+        clock = _HOUR if one in hours else _CLOCK
+        if 2 * sum(clock.fullmatch(text) is not None for text in texts) > len(texts):
+            clocks.append(one)
+        elif texts and all(_is_day(text) for text in texts):
+            days.append(one)
+    if days and clocks and place in (days[0], clocks[0]):
+        return days[0], clocks[0]
+    return None
+
+
+def _is_day(text: str) -> bool:
+    text = text.removesuffix(" 00:00:00")
+    return ":" not in text and re.fullmatch(r"\d{8}|\w+[-/. ]+\w+[-/., ]+\w+", text) is not None
+
+
+def joined_columns(table: Table, chosen: Chosen) -> dict[str, tuple[int, ...]]:
+    """Return role -> positions, for the roles that the user has given as `shop+item`. Raises UnreadableTable."""
+    found = {}
+    for role in ("user", "item", "time"):
+        name = chosen.get(role) or ""
+        if "+" in name and name not in table.columns:
+            found[role] = tuple(_position(table, part.strip()) for part in name.split("+"))
+    if len(found.get("time", ())) > 2:
+        raise UnreadableTable(f"{table.name}: --time joins only two columns, the day and the time of day")
+    return found
+
+
+def find_columns(table: Table, chosen: Chosen, fallback: Chosen | None = None, earlier: bool = False) -> dict[str, int]:
+    """Return role -> position of its column, for the roles that have one; of joined columns, the last. `fallback`: the choice for
+    a table without a header whose layout is unknown. `earlier`: find what release 31bbd3b0 found. Raises UnreadableTable."""
+    joined = {} if earlier else joined_columns(table, chosen)
+    unused = [role for role, name in chosen.items() if name == NONE and NONE not in table.columns]
+    given = {role: name for role, name in chosen.items() if name is not None and role not in (*joined, *unused)}
+    found = {role: _position(table, name) for role, name in given.items()} | {role: parts[-1] for role, parts in joined.items()}
     if table.has_header is False:
-        layout = _layout(table) or {role: _position(table, name) for role, name in (fallback or {}).items() if name}
+        layout = _layout(table, earlier) or {role: _position(table, name) for role, name in (fallback or {}).items() if name}
         if all(layout.get(role, place) == place for role, place in found.items() if role in ("user", "item")):
             found = {role: place for role, place in layout.items() if place not in found.values()} | found
     else:
@@ -78,12 +215,29 @@ def find_columns(table: Table, chosen: Chosen, fallback: Chosen | None = None) -
                         f"give the number of the right one with --{role}",
                     )
                 found[role] = places[0]
+        if not earlier:
+            _find_by_more_names(table, found, chosen)
+    found = {role: place for role, place in found.items() if role not in unused}
     for role in ("user", "item"):
         if role not in found:
             raise missing(table, role)
     if found["user"] == found["item"]:
         raise UnreadableTable(f"{table.name}: users and items cannot be the same column", "check --user and --item")
     return found
+
+
+def _find_by_more_names(table: Table, found: dict[str, int], chosen: Chosen) -> None:
+    for role, names in _MORE_NAMES.items():
+        # Deep in an event, a `name` or a `value` may belong to anything, but `properties.product_id` is clear.
+        is_id = role in ("user", "item")
+        wanted = [*(name for name in NAMES[role] if is_id and name not in _NO_IDS), *names]
+        places = [place for place in named(table, wanted) if place not in found.values()]
+        if places and role not in found:
+            found[role] = places[0]
+    # In an export of orders, `name` is that of the order.
+    if chosen.get("title") is None and found.get("title") in named(table, ("name",)):
+        better = [place for place in named(table, _MORE_NAMES["title"]) if place not in found.values()]
+        found["title"] = next(iter(better), found["title"])
 
 
 def missing(table: Table, role: str) -> UnreadableTable:
@@ -108,8 +262,9 @@ def _position(table: Table, wanted: str) -> int:
     return alike[0]
 
 
-def _layout(table: Table) -> dict[str, int]:
-    fitting = [layout for layout in _LAYOUTS if len(layout) == len(table.columns)]
+def _layout(table: Table, earlier: bool) -> dict[str, int]:
+    layouts = _LAYOUTS if earlier else _LAYOUTS + _MORE_LAYOUTS
+    fitting = [layout for layout in layouts if len(layout) == len(table.columns)]
     rows = table.sample(range(len(table.columns))) if fitting else []
     for layout in fitting:
         fits = [all(re.fullmatch(cell, str(row[place] or "").strip()) for place, (_, cell) in enumerate(layout)) for row in rows]

@@ -1,7 +1,9 @@
-"""Reads a file exactly as release 360b5e8b did, mistakes included, so that an import that it began can be finished.
+"""Reads a file exactly as earlier releases did, mistakes included, so that an import that one of them began can be finished.
 
 The cluster knows an import by the hash of its rows. Where today's reader understands a file in another way (`401.0` is user 401,
-`NULL` is no user), the hash differs, and the rows that are recorded already would be recorded again. Nothing here may change.
+`NULL` is no user), the hash differs, and the rows that are recorded already would be recorded again. No reading here may change.
+
+Release 360b5e8b has a reader of its own. Release 31bbd3b0 is today's reader with `Format.earlier`.
 """
 
 from __future__ import annotations
@@ -11,12 +13,15 @@ import gzip
 import math
 import zlib
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import IO, Any, Final
 
-from node.admin.interactions import Interaction, ReadOptions, Rows
+from node.admin.columns import NAMES, NONE
+from node.admin.interactions import MAX_IDS, Interaction, InteractionFile, ReadOptions, Rows, Step, Survey, unwatched
+from node.admin.tables.readers import Format
+from node.admin.tables.source import UnreadableTable
 from node.ranking.ids import stored
 
 _NAMES: Final = {
@@ -28,8 +33,42 @@ _MAX_LINE_BYTES: Final = 1 << 20
 _MAX_VALUE: Final = 1_000_000
 
 
+def earlier_readings(path: Path, reading: ReadOptions, stack: ExitStack, step: Step = unwatched) -> Iterator[Rows]:
+    """Yield the rows that earlier releases may have imported with these options. Each is read only when it is asked for. Raises
+    OSError if there is no room for temporary files."""
+    if reading.form.more_files or reading.weights or any(reading.columns.get(role) is not None for role in ("event", "label")):
+        return
+    # The model's limits, and whether it takes dislikes, may have changed since.
+    released = replace(reading, form=replace(reading.form, earlier=True), max_users=MAX_IDS, max_items=MAX_IDS)
+    with suppress(UnreadableTable):
+        survey = Survey(InteractionFile(path, replace(released, negative=True), stack), stack, step)
+        yield survey.rows
+        if survey.dislikes:
+            yield Survey(InteractionFile(path, replace(released, negative=False), stack), stack, step).rows
+    if (rows := earlier_rows(path, reading, stack)) is not None:
+        yield rows
+
+
+def plainer_options(reading: ReadOptions) -> list[ReadOptions]:
+    """Return other options with which an earlier release may have imported the file: these without the ones that are new, also
+    without the columns that today's reader may have asked for, and none at all."""
+    known = {role: name for role, name in reading.columns.items() if role in NAMES and name not in (None, NONE)}
+    known = {role: name for role, name in known.items() if "+" not in str(name)}
+    recognised = {role: name for role, name in known.items() if role not in ("user", "item", "value")}
+    form = Format(member=reading.form.member, sheet=reading.form.sheet)
+    found = [replace(reading, columns={role: name for role, name in reading.columns.items() if name is not None})]
+    for other in (
+        replace(reading, columns=known, weights={}),
+        replace(reading, columns=recognised, weights={}),
+        ReadOptions(form=form, negative=reading.negative, max_users=reading.max_users, max_items=reading.max_items),
+    ):
+        if other not in found:
+            found.append(other)
+    return found[1:]
+
+
 def earlier_rows(path: Path, reading: ReadOptions, stack: ExitStack) -> Rows | None:
-    """Return the rows that the release would have imported with these options. None: it would have refused the file or the
+    """Return the rows that release 360b5e8b would have imported with these options. None: it would have refused the file or the
     options."""
     columns = {role: reading.columns.get(role) for role in (*_NAMES, "title")}
     others = [name for role, name in reading.columns.items() if role not in columns and name is not None]

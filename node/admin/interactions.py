@@ -19,9 +19,14 @@ from typing import IO, Any, Final
 
 import msgpack
 
-from node.admin.columns import Chosen, find_columns, knows_header, missing
+from node.admin import columns
+from node.admin.columns import Chosen, find_columns, joined_columns, knows_header, missing
+from node.admin.events import EventType, Weigher, Weights, is_empty
+from node.admin.joined_cells import joined_id, joined_time
+from node.admin.rivals import Judge
 from node.admin.tables.cells import BadCell, Ids, Numbers, Times
-from node.admin.tables.readers import Format, open_table
+from node.admin.tables.dates import ORDERS
+from node.admin.tables.readers import SAMPLE, Format, Row, open_table
 from node.admin.tables.source import UnreadableTable, listed
 from node.ranking.commands import MAX_TITLE_BYTES, MAX_VALUE
 from node.ranking.ids import Id
@@ -41,6 +46,8 @@ MAX_IDS: Final = 1 << 24
 """The highest limit on users or items that a model can have."""
 EXAMPLES: Final = 3
 """How many line numbers are shown for each reason to skip rows."""
+MANY_ROWS: Final = 100
+"""From this number of rows on, it is suspicious if no item occurs twice."""
 
 
 def unwatched(what: str) -> AbstractContextManager[Watch]:
@@ -58,6 +65,7 @@ class ReadOptions:
     least: float | None = None
     """Rows with a lower value in the file are left out."""
     min_rating: float | None = None
+    weights: Weights = field(default_factory=dict)
     time_format: str | None = None
     decimal: str | None = None
     exact_ids: bool = False
@@ -95,54 +103,114 @@ class InteractionFile:
     ) -> None:
         """`stack` closes the file. `fallback`: see `find_columns`."""
         self.reading = reading
-        self.table = open_table(path, reading.form, partial(knows_header, reading.columns), stack, watch)
-        self.places = find_columns(self.table, reading.columns, fallback)
+        earlier = reading.form.earlier
+        self.table = open_table(path, reading.form, partial(knows_header, reading.columns, earlier=earlier), stack, watch)
+        self.places = find_columns(self.table, reading.columns, fallback, earlier)
         """Role -> position, of the columns that were chosen or recognised."""
+        self.joined = {} if earlier else joined_columns(self.table, reading.columns)
+        """Role -> positions, if several columns have the role together."""
         self.skipped: dict[str, Reason] = {}
         self._ids: list[Ids] = []
 
     def column(self, role: str) -> str:
         """Return the name of a column for messages."""
-        name = self.table.columns[self.places[role]]
-        return name if name and self.table.has_header is not False else f"column {self.places[role] + 1}"
+        return "+".join(map(self._name, self.parts(role)))
+
+    def _name(self, place: int) -> str:
+        name = self.table.columns[place]
+        return name if name and self.table.has_header is not False else f"column {place + 1}"
+
+    def parts(self, role: str) -> tuple[int, ...]:
+        """Return the positions of the columns that have a role."""
+        return self.joined.get(role) or (self.places[role],)
 
     def sample(self, role: str) -> list[Any]:
         """Return the first cells of a column."""
-        return [row[1] for row in self.table.sample((self.places["user"], self.places[role]))]
+        return self._sample(self.places[role])
+
+    def _sample(self, place: int) -> list[Any]:
+        return [row[1] for row in self.table.sample((self.places["user"], place))]
+
+    def fingerprint(self) -> str:
+        """Return a hash of the first rows, which does not depend on the roles of the columns."""
+        try:
+            rows = self.table.sample(range(len(self.table.columns)))
+        except UnreadableTable:  # a column that is not used
+            rows = self.table.sample((self.places["user"], self.places["item"]))
+        texts = [["" if cell is None else str(cell) for cell in row] for row in rows]
+        return hashlib.sha256(ascii(texts).encode()).hexdigest()
 
     def reader(self, role: str) -> Callable[[Any], Any]:
         """Return the function that understands the cells of a column. It raises BadCell."""
         if role not in self.places:
             raise missing(self.table, role)
-        where, sample = f"{self.table.name}, {self.column(role)}", self.sample(role)
+        if role in self.joined:
+            return self._joined_reader(role)
+        return self.reader_at(role, self.places[role])
+
+    def reader_at(self, role: str, place: int) -> Callable[[Any], Any]:
+        """Like `reader`, for the column at this position."""
+        where, sample = f"{self.table.name}, {self._name(place)}", self._sample(place)
         earlier = self.reading.form.earlier
         if role in ("user", "item"):
-            self._ids.append(Ids(self.column(role), sample, self.reading.exact_ids, earlier=earlier))
+            self._ids.append(Ids(self._name(place), sample, self.reading.exact_ids, earlier=earlier))
             return self._ids[-1]
         if role == "time":
-            cells = (row[1] for _, row in self.table.rows((self.places["user"], self.places[role])) if not isinstance(row, str))
+            cells = (row[1] for _, row in self.table.rows((self.places["user"], place)) if not isinstance(row, str))
             return Times(where, sample, self.reading.time_format, lambda: cells, earlier=earlier, notes=self.table.notes)
         if role == "title":
             return title_of
         numbers = Numbers(where, sample, self.table.separator, self.reading.decimal, earlier=earlier)
-        if role == "value" and self.places[role] in self.table.late_columns:
-            self.table.notes.append(f"only a part of the table has {self.column(role)}; in rows without it, it counts as 1")
+        if role == "value" and place in self.table.late_columns:
+            self.table.notes.append(f"only a part of the table has {self._name(place)}; in rows without it, it counts as 1")
             return lambda cell: 1.0 if cell is None else numbers(cell)
         return numbers
 
-    def rows(self, readers: dict[str, Callable[[Any], Any]], step: Step = unwatched) -> Iterator[list[Any]]:
-        """Yield what `readers` (role -> function) make of each row. Rows that they refuse go to `skipped`."""
-        with step("reading") as watch:
-            yield from self._rows(readers, watch)
+    def _joined_reader(self, role: str) -> Callable[[Any], Any]:
+        if role != "time":
+            return partial(joined_id, [self.reader_at(role, place) for place in self.joined[role]])
 
-    def _rows(self, readers: dict[str, Callable[[Any], Any]], watch: Watch) -> Iterator[list[Any]]:
+        def texts() -> Iterator[str | None]:
+            return (joined_time(cells) for _, cells in self.table.rows(self.joined[role]) if not isinstance(cells, str))
+
+        where, sample = f"{self.table.name}, {self.column(role)}", list(islice(texts(), SAMPLE))
+        times = Times(where, sample, self.reading.time_format, texts, notes=self.table.notes)
+        return lambda cells: times(joined_time(cells))
+
+    def _cells(self, roles: Sequence[str]) -> Iterator[Row]:
+        """Yield the rows with a cell for each role. That of joined columns is a tuple."""
+        parts = [self.parts(role) for role in roles]
+        rows = self.table.rows([place for places in parts for place in places])
+        if all(len(places) == 1 for places in parts):
+            return rows
+
+        def grouped(cells: Iterator[Any]) -> list[Any]:
+            return [next(cells) if len(places) == 1 else tuple(islice(cells, len(places))) for places in parts]
+
+        return ((number, cells if isinstance(cells, str) else grouped(iter(cells))) for number, cells in rows)
+
+    def rows(
+        self, readers: dict[str, Callable[[Any], Any]], step: Step = unwatched, weigher: Weigher | None = None
+    ) -> Iterator[list[Any]]:
+        """Yield what `readers` (role -> function) make of each row. Rows that they refuse go to `skipped`. `weigher` sees a row
+        first, so that one which is left out needs no ids; its result is the last element of the others."""
+        with step("reading") as watch:
+            yield from self._rows(readers, watch, weigher)
+
+    def _rows(self, readers: dict[str, Callable[[Any], Any]], watch: Watch, weigher: Weigher | None) -> Iterator[list[Any]]:
         table, functions = self.table, list(readers.values())
-        for count, (number, cells) in enumerate(table.rows([self.places[role] for role in readers])):
+        weighed = [role for role in ("event", "label", "order") if weigher and role in self.places]
+        has_joined_items = "item" in self.joined
+        for count, (number, cells) in enumerate(self._cells([*readers, *weighed])):
             if not count % CHUNK:
                 watch(table.share_read)
             if isinstance(cells, str):
                 self._skip(number, table.malformed, "", cells)
                 continue
+            if weigher is not None:
+                types = weigher(cells[1][-1] if has_joined_items else cells[1], cells[len(functions) :])
+                if types is None:
+                    continue
             row = []
             try:
                 for read, cell in zip(functions, cells):  # noqa: B905 - the check would cost a tenth of the time
@@ -152,6 +220,8 @@ class InteractionFile:
                 example = f" (the first one is {'missing' if cell is None or cell == '' else repr(cell)[:40]})"
                 self._skip(number, f"{self.column(list(readers)[len(row)])} {error}", example, ",".join(map(str, cells)))
             else:
+                if weigher is not None:
+                    row.append(types)
                 yield row
 
     def _skip(self, number: int, why: str, example: str, row: str) -> None:
@@ -271,6 +341,15 @@ class _Ties:
                 yield from group
 
 
+def _weighed(value: int, types: Sequence[EventType]) -> int:
+    """Return the value times the weight of the row's type, and count the row as used."""
+    for one in types:
+        one.used += 1
+    weight = types[0].weight or 0
+    size = min(abs(value * weight), MAX_VALUE)
+    return -size if value < 0 or weight < 0 else size  # a refund of -1 pieces is no like
+
+
 class Survey:
     """What a file would add to the model. Reads the whole file. Raises UnreadableTable, and OSError if there is no room for
     temporary files."""
@@ -300,7 +379,12 @@ class Survey:
             file.places["rating"] = file.places["value"]
         self.roles = [role for role, used in needed.items() if used]
         """The roles whose columns are used."""
+        if not wanted.form.earlier:
+            with step("comparing columns") as watch:
+                self._judge_columns(watch)
         readers = {role: file.reader(role) for role in self.roles}
+        self.weigher = self._weigher()
+        """None: the file has no event types and no labels."""
         self._advise()
         rows, ties = self._interactions(readers, step), _Ties()
         if needed["time"]:
@@ -309,23 +393,80 @@ class Survey:
         if ties.by_item:
             self.warnings.append("rows with the same time are sorted by item, which gives the next item away; they are shuffled")
         self.warnings[:0] = file.notes()
+        self._check_rows()
+
+    def _judge_columns(self, watch: Watch) -> None:
+        file = self.file
+        judge = Judge(file.table, file.places, file.reading.columns, watch)
+        judge.check_ids("user")
+        judge.check_ids("item")
+        for role in ("value", "rating"):
+            if role in self.roles:
+                judge.check_numbers(role)
+        if "time" in file.places and "time" not in file.joined:
+            self._judge_time(judge)
+        judge.find_event()
+        judge.find_label()
+        judge.warn_of_objections()
+        self.warnings += judge.warnings
+
+    def _judge_time(self, judge: Judge) -> None:
+        file = self.file
+        is_chosen = file.reading.columns.get("time") is not None
+        parts = columns.date_and_clock(file.table, file.places["time"])
+        if parts is None:
+            if "time" in self.roles and not is_chosen:
+                known_notes = len(file.table.notes)
+                judge.choose_time(partial(file.reader_at, "time"))
+                del file.table.notes[known_notes:]  # they are about all candidates; reading the chosen one brings its own again
+        elif is_chosen:
+            option = shlex.join(["--time", "+".join(file.table.columns[place] for place in parts)])
+            if file.places["time"] == parts[1] and file.reading.time_format is None:
+                raise UnreadableTable(f"{file.table.name}: {file.column('time')} has only the time of day", f"give {option}")
+            self.warnings.append(f"{file.column('time')} has only a part of the time; {option} uses the day and the time of day")
+        elif file.reading.time_format in (None, *ORDERS):  # a pattern is for one column
+            file.joined["time"] = parts
+
+    def _weigher(self) -> Weigher | None:
+        file = self.file
+        names: dict[str, str] = {role: file.column(role) for role in ("event", "label") if role in file.places}
+        if not names:
+            if file.reading.weights:
+                raise missing(file.table, "event")
+            return None
+        self.roles += names
+        if "event" in names and (order := columns.order_of(file.table, file.places["event"])) is not None:
+            file.places["order"] = order
+        return Weigher(names, file.table.name, file.reading.weights)
+
+    def _check_rows(self) -> None:
+        """Check what only all rows can show."""
+        file = self.file
+        if self.weigher is not None:
+            self.weigher.check()
+            self.warnings += [warning for column in self.weigher.columns for warning in column.warnings()]
+        if file.reading.columns.get("item") is None and len(self.items) == self.rows.count >= MANY_ROWS:
+            self.warnings.append(f"no {file.column('item')} occurs twice; if it numbers the rows, name the items with --item")
 
     @property
     def ignored(self) -> list[str]:
         """The names of the columns that are not used."""
-        used = {self.file.places[role] for role in self.roles}
+        used = {place for role in self.roles for place in self.file.parts(role)}
         return [name or f"{place + 1} (no name)" for place, name in enumerate(self.file.table.columns) if place not in used]
 
     def _advise(self) -> None:
         """Warn of columns that say more than is learned from them."""
         file = self.file
-        if "rating" in file.places and "rating" not in self.roles and file.reading.least is None:
+        if "event" in self.roles and "value" in self.roles and file.reading.columns.get("value") is None:
+            self.warnings.append(f"the weight of each event is multiplied by its {file.column('value')}; --value none omits that")
+        is_rated = "rating" in file.places and file.places["rating"] != file.places.get("event")
+        if is_rated and "rating" not in self.roles and file.reading.least is None:
             self.warnings.append(
                 f"every row is learned as a like, however low its rating in {file.column('rating')}; "
                 "--min-rating leaves out low ones, for example --min-rating 3.5 of 5"
             )
         if "time" in file.places and "time" not in self.roles:
-            name = file.table.columns[file.places["time"]]
+            name = "+".join(file.table.columns[place] for place in file.parts("time"))
             option = shlex.join(["--time", name])
             self.warnings.append(f"rows are learned in the order of the file, not of their times; {option} sorts them")
 
@@ -335,10 +476,11 @@ class Survey:
             self.roles.index(role) if role in readers else 0 for role in ("value", "rating", "time", "title")
         )
         if value:
-            readers["value"] = partial(self._value, readers["value"])
+            readers["value"] = partial(self._value_of_event if "event" in self.roles else self._value, readers["value"])
         min_rating, limits = file.reading.min_rating, file.reading
         same_titles = other_titles = 0
-        for row in file.rows(readers, step):
+        is_weighed = self.weigher is not None
+        for row in file.rows(readers, step, self.weigher):
             user, item = row[0], row[1]
             if value and row[value] is None:
                 self.below_least += 1
@@ -361,13 +503,25 @@ class Survey:
                     else:
                         other_titles += 1
                 timestamp = row[time] if time else 0
-                yield timestamp, (user, item, row[value] if value else 1)
+                weight = row[value] if value else 1
+                if is_weighed:
+                    weight = _weighed(weight, row[-1])
+                self.dislikes += weight < 0
+                yield timestamp, (user, item, weight)
         if other_titles > same_titles + 2 and file.reading.columns.get("title") is None:
             self.warnings.append(f"{file.column('title')} differs among the rows of an item, so it is not used; --title uses it")
             self.roles.remove("title")
             titles.clear()
         elif other_titles:
             self.warnings.append(f"{file.column('title')} differs among the rows of some items; each gets its first one")
+
+    def _value_of_event(self, number: Callable[[Any], float], cell: Any) -> int | None:
+        if is_empty(cell):
+            return 1  # a purchase has a quantity, but a view has none
+        try:
+            return self._value(number, cell)
+        except BadCell as error:
+            raise BadCell(f"{error}; --value none leaves the column out") from None
 
     def _value(self, number: Callable[[Any], float], cell: Any) -> int | None:
         """Return the value as an integer, or None if it is below the minimum."""
@@ -384,21 +538,21 @@ class Survey:
             )
         if not 1 <= abs(whole) <= MAX_VALUE:
             raise BadCell(f"{times}is not from 1 to {MAX_VALUE:,}{' or its negative' if self.file.reading.negative else ''}")
-        if whole < 0:
-            if not self.file.reading.negative:
-                raise BadCell(f"{times}is not from 1 to {MAX_VALUE:,}; only model 2 takes negative values")
-            self.dislikes += 1
+        if whole < 0 and not self.file.reading.negative:
+            raise BadCell(f"{times}is not from 1 to {MAX_VALUE:,}; only model 2 takes negative values")
         return whole
 
     def describe(self) -> list[str]:
         """Return lines that say which rows and columns are imported."""
         file = self.file
         used = [f"{role}: {file.column(role)}" for role in self.roles]
-        if "value" not in self.roles:
+        if "value" not in self.roles and self.weigher is None:
             used.insert(2, "no value, so each row counts 1")
         lines = [f"{file.table.name}: {self.rows.count:,} rows; {', '.join(used)}"]
         if self.ignored:
             lines.append(f"columns that are not used: {listed(self.ignored)}")
+        if self.weigher is not None:
+            lines += [column.describe() for column in self.weigher.columns]
         for count, role, limit in (
             (self.below_least, "value", file.reading.least),
             (self.below_rating, "rating", file.reading.min_rating),

@@ -120,6 +120,7 @@ class _Part:
     places: dict[_Key, int]
     """Where the file has each of its columns."""
     partitions: dict[_Key, str | None]
+    has_rows: bool = False
 
 
 class Parts(Table):
@@ -219,6 +220,11 @@ class Parts(Table):
         count, table = self._current
         return (count + table.share_read) / len(self._parts)
 
+    @property
+    def files(self) -> list[Path]:
+        """The files in which rows were found so far."""
+        return [part.path for part in self._parts if part.has_rows]
+
     def locate(self, number: int) -> str:
         count = bisect_left(self._starts, number) - 1
         return f"{number - self._starts[count]} of {self._parts[count].path}"
@@ -239,6 +245,7 @@ class Parts(Table):
                         yield last, cells
                 finally:
                     self._current = None
+                    part.has_rows |= last > start
                 self._add_notes(table)
 
 

@@ -120,6 +120,7 @@ def evaluate(
         "file": str(file),
         **asdict(result),
         "settings": {label: settings and settings.to_table() for label, settings in tried.items()},
+        "types": survey.weigher.counts() if survey.weigher else {},
         "skipped": survey.file.skipped_rows,
         "warnings": warnings,
         "plot": None if no_plot else str(plot),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from contextlib import ExitStack, suppress
 from dataclasses import replace
+from itertools import product
 from pathlib import Path
 from typing import Any, Final
 
@@ -12,25 +13,29 @@ import click
 import trio
 
 from node.admin import progress
-from node.admin.columns import NAMES
-from node.admin.earlier_imports import earlier_rows
+from node.admin.columns import ROLES
+from node.admin.earlier_imports import earlier_readings, plainer_options
 from node.admin.errors import FAILED, ClusterError
+from node.admin.import_notes import ImportNote, add_note, hash_of, related_notes
 from node.admin.importing import Importer, ImportStopped, NoRoom, check_room, model_stats
 from node.admin.interactions import ReadOptions, Rows, Survey
 from node.admin.table_files import CSV, EXACT_HELP, FORMATS, TableError, check_formats
+from node.admin.tables.parts import Parts
 from node.admin.tables.source import UnreadableTable
 from node.io.client.client import Client
+from node.io.client.types import ClientError
 from node.io.terminal import echo
 from node.ranking.commands import SERVING
 from node.ranking.settings import ModelSettings
 from node.ranking.switching import NEEDS_MODEL_2
 from sim.cli import command_line
 from sim.cli.cluster.options import common, say
-from sim.cli.model.reading import read, reading_of, reading_options
+from sim.cli.model.reading import given_options, no_room, read, reading_of, reading_options, rereadable, step
 from sim.local import operate
 from sim.local.folder.layout import Cluster
 
 SHOWN_ROWS: Final = 10
+_AGAIN: Final = "give --again to record these rows in addition"
 
 
 @click.command("import")
@@ -39,9 +44,10 @@ SHOWN_ROWS: Final = 10
 )
 @click.option("--dry-run", is_flag=True, help="Check the file and show its first rows as understood; needs no cluster.")
 @click.option("--skip-invalid", is_flag=True, help="Import the other rows if some cannot be imported.")
+@click.option("--again", is_flag=True, help="Record the rows even if the table was imported before in another way.")
 @reading_options
 @common
-def import_file(file: Path, folder: Path, dry_run: bool, skip_invalid: bool, **options: Any) -> dict[str, Any]:
+def import_file(file: Path, folder: Path, dry_run: bool, skip_invalid: bool, again: bool, **options: Any) -> dict[str, Any]:
     """Import interactions of users with items from a table: CSV and similar text, JSON Lines, Parquet or xlsx, also compressed or
     in an archive. FILE may be - for standard input.
 
@@ -52,7 +58,7 @@ def import_file(file: Path, folder: Path, dry_run: bool, skip_invalid: bool, **o
     try:
         with ExitStack() as stack:
             job = _Import(file, _for_model(reading, cluster), skip_invalid, stack)
-            return job.show() if cluster is None else trio.run(job.run, cluster)
+            return job.show() if cluster is None else trio.run(job.run, cluster, again)
     except (UnreadableTable, NoRoom) as error:
         raise click.UsageError(str(error)) from None  # no ClusterError, because backquotes in it are the file's
     except ImportStopped as error:
@@ -85,8 +91,10 @@ class _Import:
         self._file, self._reading, self._stack = file, reading, stack
         self._survey: Survey | None = None
         self._refusal: UnreadableTable | None = None
+        self._options = given_options()
+        self._copy = rereadable(file, stack)
         try:
-            self._survey = read(file, reading, stack)
+            self._survey = read(file, reading, stack, self._copy)
         except UnreadableTable as error:
             self._refusal = error
             return
@@ -118,31 +126,37 @@ class _Import:
                 say(f"that needs a cluster whose setting max_{table} is above its default of {limit:,}")
         return {**facts, "first_rows": first}
 
-    async def run(self, cluster: Cluster) -> dict[str, Any]:
+    async def run(self, cluster: Cluster, again: bool) -> dict[str, Any]:
+        """`again`: see --again."""
         survey, began = self._survey, time.monotonic()
         if survey is None or self._refusal is not None:
-            rows = earlier_rows(self._file, self._reading, self._stack)
-            begun = False
-            if rows is not None:
-                with suppress(ClusterError), trio.move_on_after(10):
-                    async with operate.connected(cluster) as client:
-                        begun = await Importer(client, rows.source).begin() > 0
-            if rows is None or not begun:
-                raise self._refusal or AssertionError
-            async with operate.connected(cluster) as client:
-                return await self._finish_earlier(client, rows, began)
+            if not again and await _has_interactions(cluster):
+                async with operate.connected(cluster) as client:
+                    if rows := await self._begun_earlier(client, self._copy, self._reading, self._stack):
+                        return await self._finish_earlier(client, rows, began)
+            raise self._refusal or AssertionError
         facts = self._describe(survey)
+        files = self._hashed_files(survey)
+        note = ImportNote(
+            table=survey.file.fingerprint(),
+            parts=list(files),
+            source=survey.rows.source,
+            file=str(self._file),
+            options=self._options,
+        )
         async with operate.connected(cluster) as client:
             importer = Importer(client, survey.rows.source)
             before = await importer.begin()
-            if not before and (await model_stats(client))["recorded"]:
-                rows = await trio.to_thread.run_sync(earlier_rows, self._file, self._reading, self._stack, abandon_on_cancel=True)
-                if rows is not None and await Importer(client, rows.source).begin():
+            if not before and not again and (await model_stats(client))["recorded"]:
+                if rows := await self._begun_earlier(client, self._copy, self._reading, self._stack):
                     return await self._finish_earlier(client, rows, began)
+                await self._check_notes(client, cluster.folder, note, files, survey)
+                await self._check_plainer_options(client, survey)
             if before < survey.rows.count:
                 await check_room(client, survey.users, survey.items)
             if survey.dislikes and (await model_stats(client))["model"] == 1:
                 raise ClusterError(f"the file has negative values: {NEEDS_MODEL_2}")
+            _keep_note(cluster.folder, note, survey)
             # Titles are set before the first row. Setting them again would bring back items that were deleted since.
             if survey.titles and before:
                 say("titles are left as they are, because these rows were imported before")
@@ -150,12 +164,78 @@ class _Import:
                 await importer.set_titles(survey.titles)
             return facts | await _send(importer, survey.rows, began)
 
+    def _hashed_files(self, survey: Survey) -> dict[str, str]:
+        """Return hash -> name, for the files of the table."""
+        table = survey.file.table
+        files = {file: str(file) for file in table.files} if isinstance(table, Parts) else {self._copy: table.name}
+        try:
+            return {hash_of(file, self._reading.form): name for file, name in files.items() if file.is_file()}
+        except OSError as error:
+            raise UnreadableTable(f"{error.filename}: {error.strerror}") from None
+
+    async def _begun_earlier(self, client: Client, path: Path, reading: ReadOptions, stack: ExitStack) -> Rows | None:
+        """Return the rows of a file as an earlier release read them with these options, if the cluster has some of them."""
+        readings = earlier_readings(path, reading, stack, lambda what: step(f"{what} as earlier releases did"))
+        try:
+            # In another thread, so that the client's connections stay served meanwhile.
+            while rows := await trio.to_thread.run_sync(next, readings, None, abandon_on_cancel=True):
+                if await Importer(client, rows.source).begin():
+                    return rows
+        except OSError as error:
+            raise no_room(self._file, error) from None
+        return None
+
+    async def _check_notes(self, client: Client, folder: Path, note: ImportNote, files: dict[str, str], survey: Survey) -> None:
+        """Refuse a file that was imported with other options or other files, and warn of one that has changed since."""
+        try:
+            others = related_notes(folder, note)
+        except OSError as error:
+            raise ClusterError(f"cannot tell whether {self._file} was imported before ({error}); {_AGAIN}") from None
+        changed = None
+        for other in reversed(others):
+            recorded = await Importer(client, other.source).begin()
+            if not recorded:
+                continue
+            shared = [files[part] for part in other.parts if part in files]
+            if other.options == note.options and not shared:
+                changed = other.file
+                continue
+            name = shared[0] if shared else survey.file.table.name
+            if len(shared) > 1:
+                name += f" and {len(shared) - 1:,} more"
+            how = f"with {other.options}" if other.options else "without options"
+            raise UnreadableTable(
+                f"{name}: imported before, among {recorded:,} rows of {other.file} {how}. "
+                f"Nothing was imported now. That command finishes its import; name only new files, or {_AGAIN}"
+            )
+        if changed is not None:
+            _warn(survey, f"the table begins like {changed}, which was imported before; rows that both have count twice")
+
+    async def _check_plainer_options(self, client: Client, survey: Survey) -> None:
+        """Refuse a table that an earlier release imported with other options, or file by file. Those releases left no notes."""
+        table = survey.file.table
+        of_one_file = replace(self._reading, form=replace(self._reading.form, more_files=()))
+        readings = plainer_options(of_one_file)
+        files, how = {self._copy: table.name}, "with fewer options"
+        if isinstance(table, Parts) and table.files != [self._copy]:
+            files, how = {file: str(file) for file in table.files}, "from this file alone"
+            readings.insert(0, of_one_file)
+        for file, reading in product(files, readings):
+            with ExitStack() as stack:
+                rows = await self._begun_earlier(client, file, reading, stack)
+            if rows is not None:
+                recorded = await Importer(client, rows.source).begin()
+                raise UnreadableTable(
+                    f"{files[file]}: {recorded:,} of {rows.count:,} rows were imported before, {how}. "
+                    f"Nothing was imported now. The command of that time finishes its import; or {_AGAIN}"
+                )
+
     async def _finish_earlier(self, client: Client, rows: Rows, began: float) -> dict[str, Any]:
         warning = "an earlier release has begun this import, so its rows are taken as that release understood them"
         echo(f"warning: {warning}", err=True)
         importer = Importer(client, rows.source)
         await importer.begin()
-        return self._facts(rows) | {"warnings": [warning]} | await _send(importer, rows, began)
+        return self._facts(rows) | {"warnings": [warning], "types": {}} | await _send(importer, rows, began)
 
     def _describe(self, survey: Survey) -> dict[str, Any]:
         for line in survey.describe():
@@ -170,8 +250,10 @@ class _Import:
         if survey is None:
             return facts | {"columns": self._reading.columns, "below_least": 0, "skipped": 0, "reasons": []}
         file = survey.file
+        names = {role: "+".join(file.table.columns[place] for place in file.parts(role)) for role in survey.roles}
         return facts | {
-            "columns": {role: file.table.columns[file.places[role]] if role in survey.roles else None for role in NAMES},
+            "columns": {role: names.get(role) for role in ROLES},
+            "types": survey.weigher.counts() if survey.weigher else {},
             "ignored_columns": survey.ignored,
             "users": len(survey.users),
             "items": len(survey.items),
@@ -181,6 +263,27 @@ class _Import:
             "reasons": file.reasons(),
             "warnings": survey.warnings,
         }
+
+
+async def _has_interactions(cluster: Cluster) -> bool:
+    """False also if the cluster does not answer soon."""
+    with suppress(ClusterError, ClientError), trio.move_on_after(10):
+        async with operate.connected(cluster) as client:
+            return bool((await model_stats(client))["recorded"])
+    return False
+
+
+def _keep_note(folder: Path, note: ImportNote, survey: Survey) -> None:
+    try:
+        if note not in related_notes(folder, note):
+            add_note(folder, note)
+    except OSError as error:
+        _warn(survey, f"this import cannot be noted ({error}), so one of the same file with other options will not be refused")
+
+
+def _warn(survey: Survey, warning: str) -> None:
+    survey.warnings.append(warning)
+    echo(f"warning: {warning}", err=True)
 
 
 async def _send(importer: Importer, rows: Rows, began: float) -> dict[str, Any]:

@@ -3,6 +3,11 @@
 from __future__ import annotations
 
 import codecs
+import re
+import shlex
+import shutil
+import sys
+import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -11,12 +16,15 @@ from typing import Any, Final
 import click
 
 from node.admin import progress
-from node.admin.columns import NAMES
+from node.admin.columns import ROLES
 from node.admin.errors import ClusterError
+from node.admin.events import OTHERS, key_of
 from node.admin.interactions import InteractionFile, ReadOptions, Survey, Watch
 from node.admin.tables.dates import ORDERS
 from node.admin.tables.delimited import SPACES
 from node.admin.tables.readers import Format
+from node.admin.tables.source import STANDARD_INPUT, UnreadableTable
+from node.ranking.commands import MAX_VALUE
 from sim.cli.command_line import Finite
 
 _SEPARATORS: Final = {"tab": "\t", "\\t": "\t", "space": SPACES}
@@ -36,19 +44,59 @@ def _encoding(ctx: click.Context, param: click.Parameter, name: str | None) -> s
     return name and codecs.lookup(name).name
 
 
+def _names(texts: tuple[str, ...]) -> list[str]:
+    names = [name.strip() for text in texts for name in text.split(",")]
+    if not all(names):
+        raise click.BadParameter("a type has no name; rows without a type are called (empty)")
+    return names
+
+
+def _weights(ctx: click.Context, param: click.Parameter, texts: tuple[str, ...]) -> list[tuple[str, int]]:
+    weights = []
+    for part in _names(texts):
+        found = re.fullmatch(r"(.+?)\s*=\s*([-+]?\d{1,9})", part)
+        if found is None or abs(int(found[2])) > MAX_VALUE:
+            raise click.BadParameter(
+                f"{part!r} is not a type with an integer from -{MAX_VALUE:,} to {MAX_VALUE:,}; "
+                "for example view=1,purchase=5,dislike=-1"
+            )
+        weights.append((found[1], int(found[2])))
+    return weights
+
+
+def _ignored(ctx: click.Context, param: click.Parameter, texts: tuple[str, ...]) -> list[tuple[str, int]]:
+    return [(name, 0) for name in _names(texts)]
+
+
 _OPTIONS: Final = (
     click.argument(
         "more_files", nargs=-1, type=click.Path(path_type=Path), metavar="[MORE]...", help="More files or folders of that table."
     ),
     click.option("--user", metavar="COLUMN", help="Column with the ids of users: its name, or its number from 1."),
-    click.option("--item", metavar="COLUMN", help="Column with the ids of items."),
+    click.option("--item", metavar="COLUMN", help="Column with the ids of items, or several: shop+item."),
     click.option("--title", metavar="COLUMN", help="Column with the titles of items."),
-    click.option("--value", metavar="COLUMN", help="Column with weights: integers, negative for a dislike."),
+    click.option("--value", metavar="COLUMN", help="Column with weights: integers, negative for a dislike; or none."),
+    click.option("--event", metavar="COLUMN", help="Column with the types of events, such as view and purchase; or none."),
+    click.option("--label", metavar="COLUMN", help="Column that says whether the user took the item, 1 or 0; or none."),
+    click.option(
+        "--weights",
+        metavar="TYPE=N,...",
+        multiple=True,
+        callback=_weights,
+        help="Weights of event types or labels, such as view=1,purchase=5,dislike=-1.",
+    ),
+    click.option(
+        "--ignore",
+        metavar="TYPE,...",
+        multiple=True,
+        callback=_ignored,
+        help=f"Leave out rows of these types. Here and in --weights, '{OTHERS}' is all others.",
+    ),
     click.option("--scale", type=click.IntRange(1, 1000), default=1, show_default=True, help="Multiply values by this."),
     click.option("--least", type=Finite(0), help="Leave out rows with a lower value (before --scale)."),
     click.option("--min-rating", type=Finite(-1e9), help="Leave out rows with a lower rating."),
     click.option("--rating", metavar="COLUMN", help="Column for --min-rating."),
-    click.option("--time", metavar="COLUMN", help="Learn in the order of the times in this column."),
+    click.option("--time", metavar="COLUMN", help="Learn in the order of the times in this column, or in date+time."),
     click.option(
         "--time-format",
         metavar="FORM",
@@ -75,8 +123,14 @@ def reading_of(options: dict[str, Any]) -> ReadOptions:
     """Return what the values of `reading_options` say. Raises UsageError."""
     if options["rating"] is not None and options["min_rating"] is None:
         raise click.UsageError("--rating only names the column for --min-rating; give that, too")
+    weights = options.pop("weights") + options.pop("ignore")
+    keys = [key_of(name) for name, _ in weights]
+    for name, _ in weights:
+        if keys.count(key_of(name)) > 1:
+            raise click.UsageError(f"--weights and --ignore name {name!r} twice; give each type one weight, or leave it out")
     return ReadOptions(
-        columns={role: options.pop(role) for role in NAMES},
+        weights=dict(weights),
+        columns={role: options.pop(role) for role in ROLES},
         form=Format(**{name: options.pop(name) for name in ("separator", "encoding", "header", "member", "sheet", "more_files")}),
         decimal={"point": ".", "comma": ","}.get(options.pop("decimal")),
         **options,
@@ -90,11 +144,60 @@ def step(what: str) -> Iterator[Watch]:
         yield lambda share: watch(round(100 * share), "")
 
 
-def read(file: Path, reading: ReadOptions, stack: ExitStack) -> Survey:
-    """Read a whole file, and show the progress. Raises UnreadableTable and ClusterError."""
+def given_options() -> str:
+    """Return the options of the current command that say how to read, in one spelling for each choice."""
+    values = click.get_current_context().params
+    words: list[str] = []
+    for option in reversed(reading_options(click.Command("")).params):  # type: ignore[attr-defined]
+        flag, value = option.opts[0], values[option.name]
+        if isinstance(option, click.Argument) or value is None or value == [] or value == option.default:
+            continue
+        if option.is_flag:
+            words += [flag] if value else option.secondary_opts
+        elif option.multiple:
+            types = (name if flag == "--ignore" else f"{name}={weight}" for name, weight in sorted(value))
+            words += [flag, ",".join(types)]
+        else:
+            words += [flag, str(value)]
+    return shlex.join(words)
+
+
+def rereadable(file: Path, stack: ExitStack) -> Path:
+    """Return the file, or a copy of what comes from a pipe. Raises ClusterError."""
+    try:
+        with ExitStack() as opened:
+            if file == STANDARD_INPUT and sys.stdin is not None and not sys.stdin.isatty():
+                stream = sys.stdin.buffer
+            elif file != STANDARD_INPUT and file.is_fifo():
+                stream = opened.enter_context(file.open("rb"))
+            else:
+                return file
+            copy = stack.enter_context(tempfile.TemporaryFile())
+            shutil.copyfileobj(stream, copy)
+            copy.flush()
+    except OSError as error:
+        raise no_room(file, error) from None
+    return Path(f"/proc/self/fd/{copy.fileno()}")  # a file with a name would be left behind by a kill
+
+
+def read(file: Path, reading: ReadOptions, stack: ExitStack, copy: Path | None = None) -> Survey:
+    """Read a whole file, and show the progress. `copy`: from `rereadable`. Raises UnreadableTable and ClusterError."""
+    path = copy or file
+    name = "standard input" if file == STANDARD_INPUT else str(file)
     try:
         with step("checking the encoding") as watch:
-            source = InteractionFile(file, reading, stack, watch)
+            source = InteractionFile(path, reading, stack, watch)
+        if path != file:
+            source.table.name = source.table.name.replace(str(path), name)
         return Survey(source, stack, step)
+    except UnreadableTable as error:
+        if path == file:
+            raise
+        raise UnreadableTable(error.cause.replace(str(path), name), error.flag) from None
     except OSError as error:
-        raise ClusterError(f"{file}: cannot keep the rows in a temporary file ({error}); TMPDIR names their folder") from None
+        raise no_room(file, error) from None
+
+
+def no_room(file: Path, error: OSError) -> ClusterError:
+    """Return the error for a temporary file that cannot be written."""
+    return ClusterError(f"{file}: cannot keep the rows in a temporary file ({error}); TMPDIR names their folder")

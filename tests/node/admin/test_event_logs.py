@@ -1,0 +1,185 @@
+"""Tests of event types, labels, and columns that compete for a role."""
+
+import json
+from contextlib import ExitStack
+from datetime import date, time
+
+import pyarrow
+import pytest
+from pyarrow import parquet
+
+from node.admin import rivals
+from node.admin.columns import ROLES
+from node.admin.interactions import InteractionFile, ReadOptions, Survey
+from node.admin.tables.source import UnreadableTable
+
+
+@pytest.fixture
+def read(tmp_path):
+    """Returns the survey of a text or of Parquet columns, and its interactions. Options are named like those of `import`."""
+
+    def read(content, **options):
+        if isinstance(content, dict):
+            parquet.write_table(pyarrow.table(content), tmp_path / "f")
+        else:
+            (tmp_path / "f").write_text(content)
+        columns = {role: options.pop(role, None) for role in ROLES}
+        with ExitStack() as stack:
+            found = Survey(InteractionFile(tmp_path / "f", ReadOptions(columns=columns, negative=True, **options), stack), stack)
+            return found, [row for chunk in found.rows.chunks() for row in chunk]
+
+    return read
+
+
+def table(header, rows):
+    return header + "\n" + "".join(",".join(map(str, row)) + "\n" for row in rows)
+
+
+def lines(*objects):
+    return "".join(json.dumps(one) + "\n" for one in objects)
+
+
+def items(rows):
+    return [item for _, item, _ in rows]
+
+
+SHOP = "user_id,product_id,event_type\n1,10,view\n1,11,remove_from_cart\n2,10,purchase\n2,12,Dislike\n3,10,view\n"
+LOGS = {
+    "REES46": SHOP,
+    "RetailRocket": "timestamp,visitorid,event,itemid,transactionid\n1,1,view,10,\n2,2,addtocart,10,\n3,3,transaction,10,7\n",
+    "Taobao": "1,10,77,pv,1511544070\n2,10,77,buy,1511544071\n3,10,77,fav,1511544072\n",
+    "GA4": lines(
+        {"event_name": "session_start", "user_pseudo_id": "1", "items": []},
+        {"event_name": "page_view", "user_pseudo_id": "1", "items": []},
+        {"event_name": "my_banner", "user_pseudo_id": "1", "items": [{"item_id": "(not set)"}]},
+        {"event_name": "view_item_list", "user_pseudo_id": "1", "items": [{"item_id": "11"}, {"item_id": "12"}]},
+        *({"event_name": "view_item", "user_pseudo_id": user, "items": [{"item_id": "10"}]} for user in "123"),
+    ),
+    "Segment": lines(
+        {"type": "identify", "userId": 1},
+        {"type": "track", "event": "Product Removed", "userId": 1, "properties": {"product_id": 11}},
+        *({"type": "track", "event": "Product Viewed", "userId": user, "properties": {"product_id": 10}} for user in (1, 2, 3)),
+    ),
+    "Shopify": "Name,Email,Financial Status,Lineitem quantity,Lineitem name,Lineitem sku\n"
+    "#1,1,paid,1,Cup,10\n#2,2,refunded,1,Pot,11\n#2,2,,1,Pan,12\n#3,2,paid,1,Cup,10\n#3,3,,1,Cup,10\n",
+    "a column of any name": "user,item,was\n1,10,click\n1,11,skip\n2,10,like\n3,10,like\n",
+    "a rating in words": "user,item,rating\n1,10,like\n1,11,dislike\n2,10,like\n3,10,like\n",
+    "a state": "user,item,status\n1,10,delivered\n1,11,cancelled\n2,10,shipped\n3,10,shipped\n",
+    "RecBole": "user_id:token\titem_id:token\tlabel:float\n1\t10\t1.0\n1\t11\t0.0\n2\t10\t1\n2\tNULL\t-1\n3\t10\t1\n",
+    "truths": {"user": [1, 1, 2, 3], "item": [10, 11, 10, 10], "is_click": [True, False, True, True]},
+    "counts": "user,item,clicks\n1,10,1\n1,11,0\n2,10,7\n3,10,2\n",
+    "type and label": "user,item,action,label\n1,10,view,1\n1,11,view,0\n1,12,dislike,1\n2,10,view,1\n3,10,view,1\n",
+    "no labels": "user,item,label,type,reordered\n1,10,Motown,album,0\n2,10,Motown,single,1\n3,10,Motown,album,0\n",
+}
+
+
+@pytest.mark.parametrize("log", LOGS)
+def test_only_the_likes_of_a_log_are_learned(read, log):
+    found, rows = read(LOGS[log])
+    assert (rows, found.file.reasons()) == ([(1, 10, 1), (2, 10, 1), (3, 10, 1)], [])
+
+
+def test_each_type_has_its_weight_and_is_counted(read):
+    found, rows = read(SHOP, weights={"Purchase": 5, "dislike": -2, "view": 0, "veiw": 1})
+    assert (rows, found.dislikes) == ([(2, 10, 5), (2, 12, -2)], 1)
+    assert found.weigher.counts()["event"]["view"] == {"weight": 0, "used": 0, "left_out": 2}
+    assert "view: 2 left out, remove_from_cart: 1 left out, purchase: 1 with weight 5" in found.describe()[1]
+    assert ["veiw" in found.warnings[0], "remove_from_cart (1)" in found.warnings[1]] == [True, True]
+    assert read(SHOP, weights={"purchase": 2, "*": 0})[1] == [(2, 10, 2)]
+    assert len(read(SHOP, event="none")[1]) == 5
+    assert read("user,item,label\n1,1,0.0\n1,2,1\n", weights={"0": -1})[1] == [(1, 1, -1), (1, 2, 1)]
+
+
+def test_a_weight_multiplies_a_value_and_a_negative_one_stays_a_dislike(read):
+    text = "user,item,event,quantity\n1,1,view,\n1,2,purchase,3\n1,3,refund,-2\n1,4,purchase,999999\n"
+    weights = {"purchase": 5, "refund": -1}
+    assert [value for _, _, value in read(text, weights=weights)[1]] == [1, 15, -2, 1_000_000]
+    assert [value for _, _, value in read(text, weights=weights, value="none")[1]] == [1, 5, -1, 5]
+
+
+def test_a_like_without_an_item_is_invalid(read):
+    assert read("user,item,event\n1,,purchase\n1,,dislike\n")[0].file.skipped_rows == 1
+
+
+ORDER_LINES = table("item_id,customer_id,product_id", ((n, n % 20, n % 7) for n in range(300)))
+TWO_SHOPS = "user,shop_id,item_id,title\n1,a,1,Cup\n1,b,1,Pot\n2,a,1,Cup\n"
+LATE = [(n % 9, n % 7) for n in range(300)]
+
+
+@pytest.mark.parametrize(
+    ("content", "options", "said", "settled"),
+    [
+        (table("user,item,event", [*((*row, "view") for row in LATE), (1, 1, "zap")]), {}, r"zap \(1\).*--weights.*--ignore",
+         {"weights": {"zap": 0}}),
+        ("user_id,item_id,behavior_type\n1,1,1\n1,2,4\n", {}, r"1 \(1\), 4 \(1\)", {"weights": {"*": 1}}),
+        ("user,item,label\n1,1,1\n1,2,\n", {}, r"\(empty\)", {"weights": {"(empty)": 0}}),
+        ("user,item,label\n1,1,0.3\n", {}, "0.3.*--label none", {"label": "none"}),
+        ("user,item,what\n1,1,a\n", {"weights": {"a": 2}}, "--event", {"event": "what"}),
+        ("user,item,click,conversion\n1,1,1,0\n1,2,0,0\n", {}, "--label click or --label conversion", {"label": "click"}),
+        ("user,item,event,status\n1,1,buy,cancelled\n1,2,skip,paid\n", {}, "--event event or --event status", {"event": "event"}),
+        (ORDER_LINES, {}, "only number the rows.*--item product_id", {"item": "product_id"}),
+        (table("user,item_id,product_id", ((n, n % 3, n % 7) for n in range(50))), {}, "--item item_id or", {"item": "item_id"}),
+        (table("item,user_id,customer_id", [*((i, u, u) for u, i in LATE), (1, "", 5)]), {}, "1 rows have no user_id",
+         {"user": "customer_id"}),
+        (TWO_SHOPS, {}, r"--item shop_id\+item_id", {"item": "shop_id+item_id"}),
+        ("user,item,value,quantity\n1,1,20,2\n", {}, "--value value or --value quantity", {"value": "quantity"}),
+        ("user,item,date,time\n1,1,2020-01-01,10:00\n", {"time": "time"}, r"--time date\+time", {"time": "date+time"}),
+        (table("user,item,created_at,order_date", ((n, n, f"2020-01-0{n}", f"2021-01-0{9 - n}") for n in range(1, 9))),
+         {"for_prediction": True}, "different orders.*--time created_at or --time order_date", {"time": "order_date"}),
+    ],
+    ids=lambda value: value[:30] if isinstance(value, str) else "",
+)  # fmt: skip
+def test_what_the_cells_do_not_settle_is_asked(read, content, options, said, settled):
+    with pytest.raises(UnreadableTable, match=said):
+        read(content, **options)
+    assert read(content, **options | settled)[1]
+
+
+@pytest.mark.parametrize(
+    ("content", "said"),
+    [
+        (table("user,product_id,sku", ((n, n % 2, n % 4) for n in range(20))), "--item sku"),
+        ("user,shop,item\n1,a,1\n2,b,1\n", "--item shop+item"),
+        (table("user,item_id,variant", ((1, n, n % 3) for n in range(100))), "no item_id occurs twice"),
+        ("user,item,returned\n1,1,0\n1,2,1\n", "--event returned --ignore 1"),
+        (SHOP, "purchase=5"),
+    ],
+    ids=lambda value: value[:30],
+)
+def test_a_reading_that_may_not_be_meant_has_a_warning(read, content, said):
+    assert said in " ".join(read(content)[0].warnings)
+
+
+def test_columns_that_say_the_same_need_no_choice(read):
+    found, _ = read(table("user_id,username,item_id,sku,shop", ((u, f"u{u}", i, f"s{i}", "a") for u, i in LATE)))
+    assert found.warnings == []
+
+
+def test_rivals_are_judged_alike_when_values_are_too_many_to_keep(read, monkeypatch):
+    monkeypatch.setattr(rivals, "MAX_HASHES", 4096)
+    with pytest.raises(UnreadableTable, match="only number the rows"):
+        read(table("item_id,user,product_id", ((n, n % 20, n % 7) for n in range(10_000))))
+    assert read(table("item_id,user,sku", ((n % 5000, n % 20, f"s{n % 5000}") for n in range(10_000))))[0].warnings == []
+
+
+def test_joined_ids_keep_shops_apart(read):
+    found, rows = read(TWO_SHOPS + "3,a/b,c,x\n3,a,b/c,y\n4,,1,z\n", item="shop_id+item_id")
+    assert (items(rows), found.file.skipped_rows) == (["a/1", "b/1", "a/1", "a%2Fb/c", "a/b%2Fc"], 1)
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        "user,item,date,time\n1,2,31.01.2020,9:00\n1,1,30.01.2020,11:00\n1,0,30.01.2020,9:30\n",
+        "user,item,date,hour\n1,2,20200131,9\n1,1,20200130,11\n1,0,20200130,9\n",
+        {"user": [1] * 3, "item": [2, 1, 0], "date": [date(2020, 1, day) for day in (2, 1, 1)],
+         "time": [time(9), time(11), time(9)]},
+        "user,item,date,event_timestamp\n1,2,20200131,1580461200000000\n1,1,20200130,1580382000000000\n"
+        "1,0,20200130,1580374800000000\n",
+        "user,item,created_at,order_date\n1,2,2019-01-01,2020-01-03\n1,1,2019-01-01,2020-01-02\n1,0,2019-01-01,2020-01-01\n",
+        "user,item,time,date\n1,2,5,2020-01-03\n1,1,70,2020-01-02\n1,0,300,2020-01-01\n",
+    ],
+    ids=["date and time", "date and hour", "typed", "the finer one", "not the user's", "not a duration"],
+)  # fmt: skip
+def test_rows_are_sorted_by_the_columns_that_say_when_they_happened(read, content):
+    assert items(read(content, for_prediction=True)[1]) == [0, 1, 2]
