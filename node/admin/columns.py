@@ -67,10 +67,11 @@ NONE: Final = "none"
 """Given instead of a column, this says that no column has the role."""
 _LABEL: Final = re.compile(
     r"(is|has|was|did)?(label|target|y|clk|click|clicked|like|liked|purchase|purchased|buy|bought|conversion|converted|watched|"
-    r"viewed|relevant|relevance|recommended|votedup|positive|interacted|engaged|outcome|response|reward|feedback)(s|flag|label)?"
+    r"viewed|read|booked|booking|relevant|relevance|recommended|votedup|positive|interacted|engaged|outcome|response|reward|"
+    r"feedback|vote|thumb|thumbsup)(s|flag|label|bool)?"
 )
 _OBJECTION: Final = re.compile(
-    r"(is|has|was)?(dislike|disliked|hate|return|returned|refund|refunded|cancell?ed|skip|skipped|removed|nonclk|noclick)(flag)?"
+    r"(is|has|was)?(dislike|disliked|hate|return|returned|refund|refunded|cancell?ed|skip|skipped|removed)(flag)?"
 )
 _OF_DEVICES: Final = frozenset({"visitorid", "clientid", "userpseudoid", "anonymousid", "fullvisitorid", "cookieid", "deviceid"})
 _NO_IDS: Final = frozenset({

@@ -48,7 +48,10 @@ _PAGES: Final = frozenset({"page", "pageview", "pageviewed", "screen", "screenvi
 _GOOD_ORDERS: Final = frozenset({
     "paid", "partiallypaid", "authorized", "pending", "processing", "complete", "completed", "fulfilled", "shipped", "delivered",
 })  # fmt: skip
-_TRUTHS: Final = {"true": 1, "t": 1, "yes": 1, "y": 1, "positive": 1, "false": 0, "f": 0, "no": 0, "n": 0, "negative": 0}
+_TRUTHS: Final = {
+    **dict.fromkeys(("true", "t", "yes", "y", "positive", "pos", "up", "good"), 1),
+    **dict.fromkeys(("false", "f", "no", "n", "negative", "neg", "down", "bad"), 0),
+}
 _WHOLE: Final = re.compile(r"([-+]?\d{1,18})([.,]0*)?", re.ASCII)
 
 
@@ -125,13 +128,15 @@ class EventType:
 class EventColumn:
     """Weighs and counts the cells of a column of event types or of labels."""
 
-    def __init__(self, role: str, column: str, file: str, weights: Weights) -> None:
-        """`role`: `event` or `label`. `column` and `file`: names for messages."""
+    def __init__(self, role: str, column: str, file: str, weights: Weights | None) -> None:
+        """`role`: `event` or `label`. `column` and `file`: names for messages. `weights` is None if they are for another
+        column."""
         self.role = role
         self._column = column
         self._where = f"{file}: {column}"
-        self._given = weights
-        self._weights = {key_of(name): weight for name, weight in weights.items()}
+        self._takes_weights = weights is not None
+        self._given = weights or {}
+        self._weights = {key_of(name): weight for name, weight in self._given.items()}
         self._usual_weight = event_weight if role == "event" else label_weight
         self._types: dict[str, EventType] = {}
         self._by_cell: dict[Any, EventType] = {}
@@ -174,8 +179,11 @@ class EventColumn:
         names = set(unknown)
         types = [one for one in self.types if one.name in names]
         weights, ignore = (shlex.quote(text) for text in (f"{types[0].name}=1", types[0].name))
+        cause = f"{self._where} has values that may or may not be likes: {_counted(types)}"
+        if not self._takes_weights:
+            return UnreadableTable(cause, "give --label none, or --event none and then --weights or --ignore for the labels")
         return UnreadableTable(
-            f"{self._where} has values that may or may not be likes: {_counted(types)}",
+            cause,
             f"give each a weight (--weights {weights}) or leave it out (--ignore {ignore}); '{OTHERS}' stands for all others, "
             f"and --{self.role} none for not using the column",
         )
@@ -198,10 +206,10 @@ class EventColumn:
         usual = [one for one in self.types if not one.is_named]
         if left_out := [one for one in usual if one.weight == 0]:
             example = shlex.quote(f"{left_out[0].name}=-1")
-            found.append(
-                f"rows whose {self._column} is {_counted(left_out)} are no likes, and are left out; --ignore confirms that, "
-                f"and --weights {example} would learn dislikes"
-            )
+            advice = f"--ignore confirms that, and --weights {example} would learn dislikes"
+            if not self._takes_weights:
+                advice = "--label none keeps them"
+            found.append(f"rows whose {self._column} is {_counted(left_out)} are no likes, and are left out; {advice}")
         likes = [one.name for one in usual if one.used]
         if self.role == "label" and "above 1" in likes:
             found.append(f"every {self._column} from 1 up is learned as one like; --weights, --ignore or --value change that")
@@ -221,7 +229,7 @@ class Weigher:
     def __init__(self, names: Mapping[str, str], file: str, weights: Weights) -> None:
         """`names`: role -> name of its column, `event` before `label`."""
         self.columns = [
-            EventColumn(role, name, file, {} if number else weights) for number, (role, name) in enumerate(names.items())
+            EventColumn(role, name, file, None if number else weights) for number, (role, name) in enumerate(names.items())
         ]
         self._unknown: dict[str, set[str]] = {}
         self._order: Any = None

@@ -405,8 +405,9 @@ class Survey:
                 judge.check_numbers(role)
         if "time" in file.places and "time" not in file.joined:
             self._judge_time(judge)
-        judge.find_event()
         judge.find_label()
+        judge.find_event()
+        judge.warn_of_nameless_labels()
         judge.warn_of_objections()
         self.warnings += judge.warnings
 

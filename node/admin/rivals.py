@@ -25,6 +25,8 @@ NOISE: Final = 0.03
 """The share of values that may break a rule, because users change their names, and counts are estimates."""
 MAX_STATES: Final = 100
 """A column with more different values is no column of types."""
+MAX_CODES: Final = 12
+"""The same for a column whose name says nothing, or whose values are numbers."""
 _WATCHED_ROWS: Final = 4096
 _YEAR_1980_US: Final = 315_532_800_000_000
 
@@ -247,17 +249,16 @@ class Judge:
         vague = self._free(columns.named(table, columns.STATES))
         # A column such as `rating` may hold `like` and `dislike`.
         taken = [place for role, place in self._places.items() if role != "rating"] + named + vague
-        named += [place for place, names in self._samples(taken).items() if _mostly(names, events.is_action)]
+        samples = self._samples(taken)
+        if not named:  # a column may be empty until the first dislike
+            samples |= self._types([place for place, names in samples.items() if not names])
+        named += [place for place, names in samples.items() if _has_actions(names)]
         if len(named) == 1 and not vague:
             self._places["event"] = named[0]
             return
         types = self._types(named + vague)
-        vague = [
-            place
-            for place in vague
-            if len(types[place]) <= MAX_STATES
-            and (any(map(events.is_against, types[place])) or _mostly(types[place], events.is_action))
-        ]
+        coded = [place for place in vague if 1 < len(types[place]) <= MAX_CODES and all(map(_is_number, types[place]))]
+        vague = [place for place in vague if len(types[place]) <= MAX_STATES and any(map(events.is_action, types[place]))]
         found = [place for place in named if len(types[place]) <= events.MAX_TYPES] + vague
         # An `event` beside an `event_type` may be a number or a text, and a column of likes alone says nothing against a row.
         found = [place for place in found if any(events.event_weight(name) is not None for name in types[place])] or found
@@ -267,6 +268,10 @@ class Judge:
             raise self._question("event", found, why)
         if found:
             self._places["event"] = found[0]
+            return
+        for place in coded:
+            advice = f"if they are types of events, give {self._flag('event', place)} with --weights or --ignore"
+            self.warnings.append(f"{self._name(place)} has {listed(sorted(types[place]))}, which is not used; {advice}")
 
     def find_label(self) -> None:
         """Find the column that says whether the user took the item."""
@@ -283,7 +288,11 @@ class Judge:
             raise self._question("label", found, f"{listed([self._name(place) for place in found])} all look like labels")
         if found:
             self._places["label"] = found[0]
-        elif table.has_header is False and "event" not in self._places:
+
+    def warn_of_nameless_labels(self) -> None:
+        """Warn of columns of zeros and ones in a table without a header."""
+        is_settled = any(role in self._places or self._chosen.get(role) for role in ("event", "label"))
+        if self._table.has_header is False and not is_settled:
             for place, names in self._samples(list(self._places.values())).items():
                 if set(names) in ({"0", "1"}, {"-1", "1"}, {"0"}):
                     flag = self._flag("label", place)
@@ -332,6 +341,12 @@ def _list_of(name: str) -> str | None:
 def _is_attribute(pair: _Pair) -> bool:
     """Whether users or items occur again, and always with the same time."""
     return pair.first_decides and 2 * pair.first.count <= pair.rows
+
+
+def _has_actions(names: Sequence[str]) -> bool:
+    """Whether these values show a column of events. One title may be `Skip`, so a single word counts only among few."""
+    different = set(names)
+    return _mostly(names, events.is_action) or (len(different) <= MAX_CODES and any(map(events.is_against, different)))
 
 
 def _is_number(name: str) -> bool:
