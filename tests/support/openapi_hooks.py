@@ -18,7 +18,7 @@ def before_call(context: HookContext, case: Case, kwargs: dict[str, Any]) -> Non
     if case.meta is None or case.meta.generation.mode != GenerationMode.POSITIVE or type(case.body) is not dict:
         return
     if case.path.endswith("/configure"):  # settings depend on each other, and low limits would refuse the other requests
-        case.body["settings"] = {"model": 2}
+        case.body["settings"] = {"model": 3}
     if case.body.get("version") == "live":
         case.body.pop("reset", None)
     for tensor in case.body["inputs"] if case.path.endswith("/infer") else ():
