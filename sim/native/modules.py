@@ -45,7 +45,9 @@ _PACKAGES: Final = {
     "sim.virtual": "base_world environment healing host network observers power result streams timeline trace world",
     "sim.virtual.clients": "bft_client client connection",
     "sim.virtual.disk": "memory_disk rot",
-    "sim.virtual.oracles": "bft bft_reader bft_rules oracle raft raft_evidence raft_features raft_quorums raft_rules standard",
+    "sim.virtual.oracles": (
+        "bft bft_reader bft_rules oracle raft raft_evidence raft_features raft_quorums raft_rules ranking standard"
+    ),
 }
 MODULES: Final = tuple(f"{package}.{name}" for package, names in _PACKAGES.items() for name in names.split())
 """The modules to compile. They include the checks that compare the client history of a finished run with its log. The general

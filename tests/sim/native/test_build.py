@@ -67,7 +67,7 @@ def test_the_key_covers_every_module_that_a_compiled_module_imports() -> None:
 def test_subclasses_of_compiled_classes_are_compiled_too() -> None:
     interpreted = []
     for protocol in ("raft", "bft"):
-        for kind in (*STANDARD, CommittedLog, *subjects.protocol(protocol).oracles):
+        for kind in (*STANDARD, CommittedLog, *subjects.protocol(protocol).oracles, *subjects.machine("ranking/narrow").oracles):
             if kind.__module__ not in MODULES:
                 interpreted.append(f"{kind.__module__}.{kind.__name__}")
     for kind in Client.__subclasses__():

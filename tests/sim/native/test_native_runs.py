@@ -35,6 +35,7 @@ if sys.argv[1] == "native":
 import dataclasses, pickle
 import consensus.marks, sim.virtual.world
 from sim.explore.request import Request, play
+from sim.explore.swarm import Options
 compiled = not consensus.marks.__file__.endswith(".py")
 assert compiled == (not sim.virtual.world.__file__.endswith(".py")) == (sys.argv[1] == "native")
 
@@ -54,9 +55,12 @@ stuck = dataclasses.replace(request.plan(2), patience=1)
 rows.append(row_of(play(request, stuck)[0]))
 crash = dataclasses.replace(request.plan(2), timing={{"heartbeat": "soon"}})
 rows.append(row_of(play(request, crash)[0]))
+for protocol in ("raft", "bft"):
+    request = Request(Options(protocol=protocol, machine="ranking", nodes=4))
+    rows.append(row_of(play(request, request.plan(0))[0]))
 print(json.dumps(rows))
 """
-"""Runs some seeds, one plan that makes no progress and one that crashes, and prints the results."""
+"""Runs some seeds, one plan that makes no progress, one that crashes and two of the ranking machine, and prints the results."""
 
 STOPPED = """
 import functools, traceback
@@ -165,7 +169,8 @@ def test_compiled_and_interpreted_runs_give_the_same_results() -> None:
     for one, other in zip(native, interpreted, strict=True):
         assert one == other, one["plan"]["seed"]
     assert {row["outcome"] for row in native[:COUNT]} == {"ok"}
-    assert [row["outcome"] for row in native[COUNT:]] == ["liveness", "crash"]
+    assert [row["outcome"] for row in native[COUNT:]] == ["liveness", "crash", "ok", "ok"]
+    assert all(row["notes"]["ranking answers judged"] for row in native[-2:])
     assert len({row["trace_hash"] for row in native[:COUNT]}) == COUNT
     assert sum(len(row["marks"]) for row in native) > 10 * COUNT
     assert any(row["notes"] for row in native)

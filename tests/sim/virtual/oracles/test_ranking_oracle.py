@@ -22,8 +22,8 @@ from sim.virtual import plan as plans
 from sim.virtual import subjects
 from sim.virtual.oracles import ranking_reference as promises
 from sim.virtual.oracles import ranking_trials as trials
-from sim.virtual.oracles.ranking import JudgedMachine
 from sim.virtual.oracles.ranking_reference import BrokenPromise, Reference
+from sim.virtual.oracles.ranking_replay import JudgedMachine
 from sim.virtual.result import ANSWERS_JUDGED
 from sim.virtual.world import observed
 
