@@ -53,6 +53,7 @@ _FOCUS_KEYS: Final = (
     "title",
     "instrument",
     "shape",
+    "machine",
     "nodes",
     "times",
     "members",
@@ -116,7 +117,7 @@ class Mutant:
     """The name in the call `sometimes(name)` in the safeguard's branch. The call counts how often the branch is taken. Empty:
     there is no such call."""
     focus: str = ""
-    """The focus with which it is run. Empty: runs are drawn as by `ridethrough partition explore`."""
+    """The focus with which it is run. Empty: runs are drawn as by `ridethrough partition explore --machine kv`."""
     witness: str = ""
     """Harness mutants only: the mutant of the family `core` that the harness, or its oracle `label`, then misses."""
     check: str = ""
@@ -262,6 +263,11 @@ def focus_of(protocol: str, name: str) -> dict[str, Any]:
 def instrument_of(focus: dict[str, Any]) -> str:
     """Returns the test method that this focus selects: `explore` (the default), `twins` or `byzzfuzz`."""
     return str(focus.get("instrument", EXPLORE))
+
+
+def machine_of(focus: dict[str, Any]) -> str:
+    """Returns the state machine of the runs with this focus, as for `ridethrough partition explore --machine`."""
+    return str(focus.get("machine", "kv"))
 
 
 def _read(path: Path, family: str, protocol: str) -> list[Mutant]:

@@ -28,7 +28,18 @@ from zlib import crc32
 
 from sim.explore.time_limit import Hung, limited
 from sim.installation import ROOT
-from sim.selfcheck.mutants.catalogue import ANY, EXPLORE, LIVENESS, SAFETY, TWINS, MutantError, focus_of, instrument_of
+from sim.selfcheck.mutants.catalogue import (
+    ANY,
+    EXPLORE,
+    LIVENESS,
+    SAFETY,
+    TWINS,
+    MutantError,
+    focus_of,
+    instrument_of,
+    machine_of,
+    pick,
+)
 from sim.selfcheck.mutants.conditions import noted
 from sim.selfcheck.mutants.import_hook import activate, watch
 
@@ -179,6 +190,7 @@ def _carry_out(order: Order) -> Iterator[Row]:
     for name, seeds in order.runs.items():
         focus = focus_of(order.protocol, name)
         run = partial(_simulate, order.protocol) if instrument_of(focus) == EXPLORE else run_lockstep
+        _preload(focus)
         for seed in seeds:
             row = _timed(seed, order.timeout_s, partial(run, focus, seed))
             yield {"focus": name, **row}
@@ -192,6 +204,14 @@ def _carry_out(order: Order) -> Iterator[Row]:
         for name, scope in SCOPES.items():
             if scope.protocol.name == order.protocol:
                 yield {"focus": "", **_timed(name, 2 * order.scope_s, partial(_search, name, order.scope_s))}
+
+
+def _preload(focus: dict[str, Any]) -> None:
+    """Load the ranking model if the focus needs it. A mutant of its loops compiles them, which takes longer than a seed may."""
+    if "machine" in focus:
+        from sim.explore.machines import preload
+
+        preload(machine_of(focus))
 
 
 def _row(outcome: str, oracle: str, text: str, crash: str = "") -> Row:
@@ -218,7 +238,7 @@ def plan_of(focus: dict[str, Any], seed: int, protocol: str = "raft") -> Plan:
     """Returns the plan for a seed. `focus`: a table of `focus.toml` that restricts the plan; an empty one restricts nothing.
     Raises FaultError.
 
-    The keys `kinds`, `without`, `nodes` and `members` of a focus have the same meaning as in `sim.explore.swarm.Options`. The
+    The keys `machine`, `kinds`, `without`, `nodes` and `members` have the same meaning as in `sim.explore.swarm.Options`. The
     tables `plan`, `settings`, `timing`, `weather` and `load` override fields of the plan. `faults` replaces the schedule by
     faults that happen again and again. Each entry has a `kind`, the approximate time from one beginning to the next (`every`),
     the approximate duration (`lasts`), both in microseconds, and `params`. If a parameter is a list, one of its values is drawn.
@@ -227,13 +247,15 @@ def plan_of(focus: dict[str, Any], seed: int, protocol: str = "raft") -> Plan:
 
     options = Options(
         protocol=protocol,
+        machine=machine_of(focus),
         nodes=focus.get("nodes", Options().nodes if protocol == "raft" else 0),
         kinds=tuple(focus.get("kinds", ())),
         without=tuple(focus.get("without", ())),
         members=focus.get("members", False),
     )
-    plan = draw(seed, options, 0.0 if focus else MIXED_SHARE)
-    if focus:  # it names the unusual quorums that it wants; its faults might leave no others
+    restricts = bool(focus.keys() - {"title", "machine"})
+    plan = draw(seed, options, 0.0 if restricts else MIXED_SHARE)
+    if restricts:  # it names the unusual quorums that it wants; its faults might leave no others
         timing = {name: value for name, value in plan.timing.items() if name != "commit_domains"}
         plan = dataclasses.replace(plan, witnesses=0, votes=1, timing=timing)
     plan = dataclasses.replace(
@@ -389,7 +411,11 @@ def _explorations(order: Order) -> Iterator[Row]:
     from sim.virtual.world import observed
 
     guided = order.search == GUIDED
-    request = Request(Options(protocol=order.protocol, nodes=usual_nodes(order.protocol)), on_crash="go_on")
+    # These searches ignore the mutant's focus, except for its machine.
+    focus = focus_of(order.protocol, pick(order.mutants)[0].focus if order.mutants else "")
+    _preload(focus)
+    options = Options(protocol=order.protocol, machine=machine_of(focus), nodes=usual_nodes(order.protocol))
+    request = Request(options, on_crash="go_on")
     known = load(Path(order.corpus), request) if order.corpus else []
     number, caught = order.first, 0
     began = time.process_time()

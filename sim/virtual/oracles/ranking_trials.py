@@ -1,8 +1,8 @@
 """Trials for those promises of the ranking machine that the log of a run cannot show: they need thousands of commands, or items
 about which nobody else has said anything.
 
-A trial continues a copy of the state that a run has reached, with users and items of its own. It uses only commands and queries,
-and its bounds are those of the manual, so it knows nothing of how the model computes."""
+A trial continues a copy of the state that a run has reached, with users and items of its own. It uses only what a node uses of
+the machine, and its bounds are those of the manual, so it knows nothing of how the model computes."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ FLOODS: Final = "floods"
 RELEARNING: Final = "learning after a reset"
 UNTRAINED: Final = "untrained items"
 DISLIKES: Final = "dislikes"
+WITHDRAWALS: Final = "lists of popular items"
 FACTORS: Final = "added factors"
 MANY_IMPORTS: Final = "many imports"
 MANY_RESETS: Final = "many resets"
@@ -74,6 +75,7 @@ class Trials:
             DISLIKES: self._dislike,
             RELEARNING: self._relearn,
             UNTRAINED: self._rank_untrained,
+            WITHDRAWALS: self._withdraw,
             FACTORS: self._add_factors,
             FLOODS: self._flood,
         }
@@ -160,6 +162,18 @@ class Trials:
         )
         answer = self._machine.query(queries.rank(visitor, 1, [listed, unlearned, trained], version=commands.LIVE))
         self._expect("the best of two untrained items and a trained one", queries.decode_ranking(answer).items, [trained])
+
+    def _withdraw(self) -> None:
+        """The simulator has no HTTP server. This asks the machine what `node.io.http.overload` asks it about an earlier list."""
+        user, hidden, deleted, kept = self._new(4)
+        self._apply(commands.observe([(user, item) for item in (hidden, deleted, kept)]))
+        fallback = self._machine.fallback
+        for what, command in (("hiding", commands.hide([hidden])), ("deleting", commands.delete_items([deleted]))):
+            revision = fallback.revision
+            self._apply(command)
+            self._expect(f"{what} an item outdates the list", fallback.revision is not revision, True)
+        withdrawn = fallback.withdrawn([hidden, deleted, kept])
+        self._expect("the items to drop from the list", sorted(withdrawn, key=str), sorted([hidden, deleted]))
 
     def _add_factors(self) -> None:
         (item,) = self._new(1)

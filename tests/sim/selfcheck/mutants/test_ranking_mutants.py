@@ -1,0 +1,54 @@
+"""The default campaign catches each mutant of the ranking machine, with the check that is meant for it."""
+
+from __future__ import annotations
+
+import pytest
+
+from sim.explore.request import Request
+from sim.selfcheck.mutants.catalogue import focus_of, load
+from sim.selfcheck.mutants.runner import run_control, seeds
+from sim.selfcheck.mutants.worker import plan_of
+
+SEEDS = 60
+ORACLES = {
+    "snapshot-shares-rows": "ranking: snapshots",
+    "snapshot-shares-counters": "ranking: snapshots",
+    "snapshot-shares-titles": "ranking: snapshots",
+    "published-version-keeps-learning": "state-machine safety",  # each node completes the copy at another moment
+    "bias-reaches-published-versions": "ranking: published versions",
+    "chain-of-copies-without-end": "ranking: many resets",
+    "deleted-candidate-is-returned": "ranking: items left out",
+    "excluded-candidate-is-returned": "ranking: items left out",
+    "first-use-unhides": "ranking: items left out",
+    "popular-items-include-hidden-ones": "ranking: items left out",
+    "fallback-keeps-withdrawn-items": "ranking: lists of popular items",
+    "fallback-ignores-dislikes": "ranking: items left out",
+    "forgotten-user-stays-known": "ranking: forgotten users",
+    "repeated-import-creates-items": "ranking: items left out",
+    "import-records-rows-twice": "ranking: imports",
+    "imports-end": "ranking: many imports",
+    "late-imports-are-forgotten": "ranking: many imports",
+    "two-accounts-flood": "ranking: floods",
+    "reset-data-counts-as-repeats": "ranking: learning after a reset",
+    "untrained-item-ranks-high": "ranking: untrained items",
+    "delta-needs-16-factors": "ranking: added factors",
+}
+
+
+def test_the_mutants_of_the_ranking_machine_run_the_seeds_of_the_default_campaign() -> None:
+    found = {name: mutant.focus for name, mutant in load().items() if mutant.files[0].startswith("node/ranking/")}
+    assert found == dict.fromkeys(ORACLES, "default")
+    for seed in range(30):
+        assert plan_of(focus_of("raft", "default"), seed) == Request().with_machine(None).plan(seed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "oracle"), ORACLES.items())
+def test_a_mutant_is_caught_by_its_check(name: str, oracle: str) -> None:
+    assert any((row["outcome"], row["oracle"]) == ("violation", oracle) for row in seeds("raft", [name], "default", 0, SEEDS))
+
+
+@pytest.mark.slow
+def test_the_unchanged_source_passes_the_same_seeds() -> None:
+    control = run_control("default", 0, SEEDS)
+    assert (control.seeds, control.red) == (SEEDS, [])
