@@ -312,7 +312,7 @@ def markdown(table: Table) -> list[str]:
     known = focuses(table.protocol)
     for control in sorted(table.controls, key=lambda item: item.focus):
         state = f"{control.seeds} seeds, {'green' if not control.red else f'{len(control.red)} red'}"
-        title = known[control.focus]["title"] if control.focus else "the general campaign, as `explore` draws it"
+        title = known[control.focus]["title"] if control.focus else "the general campaign, as `explore --machine kv` draws it"
         lines.append(f"| {control.focus or 'general'} | {title} | {state} |")
     lines += ["", "| oracle or checker | mutants that it was the first to detect |", "|---|---|"]
     lines += [f"| {name} | {count} |" for name, count in objections(table).items()]
