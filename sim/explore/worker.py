@@ -72,7 +72,7 @@ def begin(request: Request) -> None:
     global _own_process
     _own_process = True
     prepare(request)
-    machines.preload(request.options.machine)  # not within the time limit of a seed
+    machines.preload(request.options.machine)
     # A run creates few reference cycles, and all of its objects are freed together. Automatic collection would cost a tenth of
     # the time without any benefit.
     gc.collect()
@@ -118,6 +118,7 @@ def run_plan(request: Request, plan: Plan, trace: Trace | None = None) -> tuple[
     """Run a plan, for at most `LIMIT_S`. Returns the result and the simulated cluster, which is None if the run was abandoned or
     the cluster could not be created. `trace`: records every step of the run. Raises SubjectError or FaultError if the plan cannot
     be run."""
+    machines.preload(machines.family(plan.machine))  # compiling may take longer than the limit
     timeline, began = Timeline(), time.perf_counter()
     try:
         with limited(LIMIT_S):

@@ -14,6 +14,7 @@ from node.ranking.fallback import Fallback
 from node.ranking.queries import QueryKind
 from node.ranking.state import State
 from node.ranking.store import FrozenColumn
+from sim.explore import machines, worker
 from sim.explore.machines import MIXED, RANKING_WEIGHTS, family
 from sim.explore.request import Request
 from sim.explore.summary import Summary
@@ -62,6 +63,14 @@ def test_code_of_the_users_own_keeps_the_key_value_store_and_a_replay_names_an_u
 def test_a_campaign_is_void_if_its_ranking_seeds_had_no_answer_judged(answers: int) -> None:
     summary = Summary(request=Request(), seeds=5, machines=Counter(ranking=5), notes=Counter({ANSWERS_JUDGED: answers}))
     assert ("no answer of the ranking machine was ever judged" in summary.void()) == (answers == 0)
+
+
+def test_the_model_is_compiled_before_the_time_limit_of_a_run_begins(monkeypatch: pytest.MonkeyPatch) -> None:
+    loaded: list[str] = []
+    monkeypatch.setattr(machines, "preload", loaded.append)
+    monkeypatch.setattr(worker, "limited", lambda seconds: pytest.fail(f"loaded: {loaded}"))
+    with pytest.raises(pytest.fail.Exception, match=r"loaded: \['ranking'\]"):
+        worker.run_plan(Request(), draw(0, Options(machine="ranking")))
 
 
 def test_the_workload_succeeds_with_every_kind_of_command_and_sends_every_kind_of_query() -> None:
