@@ -358,7 +358,9 @@ class QueriesInTime(Oracle):
         if late > REFUSED_WITHIN_US:
             self.violated(f"{host.name} refuses a query {late} us after its deadline", host.name)
         if message.code == Code.BUSY and consistency == Consistency.ANY and local <= until:
-            others = sum(kind != Consistency.LINEARIZABLE for _, _, kind in self._open[life].values())
+            # With a slow model, a linearizable query that has its quorum stands in the same line as all others.
+            one_line = self.world.settings.model > 0
+            others = sum(one_line or kind != Consistency.LINEARIZABLE for _, _, kind in self._open[life].values())
             if others + 1 < self.world.settings.queries_in_queue:
                 self.violated(
                     f"{host.name} refuses a query that any node may answer, although only {others} others wait", host.name

@@ -127,3 +127,11 @@ def test_a_broken_promise_is_found(
 def test_a_run_fails_if_all_nodes_break_a_promise_alike(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(State, "count_import", _nothing)
     assert observed(draw(0, Options(machine="ranking", nodes=3))).run().oracle == "ranking: imports"
+
+
+def test_linearizable_queries_that_wait_for_a_slow_model_may_fill_its_line() -> None:
+    """In this run two of them have their quorum, and a third query is refused as busy."""
+    plan = draw(1664, Options(machine="ranking"))
+    assert (plan.settings["model"] > 0, plan.settings["queries_in_queue"]) == (True, 2)
+    result = observed(plan).run()
+    assert result.outcome == "ok", result.text
