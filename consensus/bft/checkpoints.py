@@ -187,6 +187,10 @@ class Checkpoints:
             self._keep(self._node, checkpoint.index, _Vote(vote.checkpoint, vote.signature))
             self._certify(checkpoint.index, vote.checkpoint)
 
+    def drop_own_votes(self) -> None:
+        """Neither count nor resend the votes that this node has signed so far."""
+        self._votes[self._node].clear()
+
     def _keep(self, member: NodeId, index: int, vote: _Vote) -> None:
         votes = self._votes[member]
         votes[index] = vote
@@ -268,6 +272,7 @@ class StateTransfer:
         """Log index of this node's newest snapshot; 0 if there is none."""
         self.deadline = NEVER
         """When to call `timeout`."""
+        self._node = node
         self._members = committee.members
         self._resend = resend
         self._marks: dict[int, Block] = {}
@@ -312,13 +317,13 @@ class StateTransfer:
             self._digests[index] = block.digest
             self.checkpoints.applied(index, digest, block)
 
-    def taken(self, meta: SnapshotMeta, now: int) -> CheckpointVote | None:
+    def taken(self, meta: SnapshotMeta, now: int, may_sign: bool = True) -> CheckpointVote | None:
         """Called when a snapshot is durable. If it was taken at a checkpoint, vote for that checkpoint and return the vote.
-        Return None if no new vote is needed (`Checkpoints.taken`)."""
+        Return None without `may_sign`, or if no new vote is needed (`Checkpoints.taken`)."""
         self.snapshot_index = max(self.snapshot_index, meta.index)
         self._snapshot_block = self._digests.get(meta.index, self._snapshot_block)
         self._digests = {index: digest for index, digest in self._digests.items() if index > meta.index}
-        vote = self.checkpoints.taken(meta)
+        vote = self.checkpoints.taken(meta) if may_sign else None
         self.update_deadline(now)
         return vote
 
@@ -385,7 +390,8 @@ class StateTransfer:
             return b""
         sometimes("a node is so far behind that it fetches the state of others")
         self._targets[certificate.checkpoint.index] = (certificate, read_header(certificate))
-        signers = [signer for signer, _ in certificate.signatures]
+        # This node may be among the signers, if it has lost its disk since.
+        signers = [signer for signer, _ in certificate.signatures if signer != self._node]
         self._sources = [peer for peer in dict.fromkeys((sender, *signers)) if peer in self._members]
         self._tries = 0
         return self.checkpoints.encoded()

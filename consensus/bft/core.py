@@ -17,6 +17,7 @@ pacemaker  the current round and its timers
 mempool    accepts batches from clients and members
 sync       fetches what this node lacks, verifies blocks (`chain`), and answers the requests of other members
 reads      read barriers
+rejoining  lets a member sign again after it has lost its disk
 
 No part calls the core. They only ask it who leads a round (`BftCore.leader`).
 """
@@ -50,6 +51,7 @@ from consensus.bft.messages import (
 )
 from consensus.bft.pacemaker import Pacemaker
 from consensus.bft.reads import Reads
+from consensus.bft.rejoining import Nonces, Rejoining
 from consensus.bft.signing import CachingKeyring, Keyring, proposal_statement, timeout_statement
 from consensus.bft.sync import PendingBlock, Responder, Synchronizer
 from consensus.bft.timing import Timing
@@ -75,7 +77,7 @@ class BftCore:
     """A member of `committee`. The methods are documented in `consensus.core.Core`.
 
     `check` validates the payload of a batch. All members must get the same result, because votes depend on it. So the result must
-    depend only on the arguments of `check`. Invariants:
+    depend only on the arguments of `check`. `nonces` is needed only to rejoin after `forget`. Invariants:
 
     C1  This node's proposals, votes, timeouts and checkpoint votes are recorded first and go to `Out.wait`, the messages that
         are sent when the records are durable. Its votes and timeouts are counted here only when they are durable.
@@ -89,7 +91,7 @@ class BftCore:
 
     def __init__(
         self, node: NodeId, committee: Committee, keyring: Keyring, rng: random.Random, timing: Timing | None = None,
-        check: Check = accept_all,
+        check: Check = accept_all, nonces: Nonces | None = None,
     ) -> None:  # fmt: skip
         if node not in committee.members:
             raise ValueError(f"node {node!r} is not among the members {list(committee.members)!r}")
@@ -124,6 +126,7 @@ class BftCore:
         self._responder = responder = Responder(ledger)
         self._mempool = Mempool(ledger, self.sync, self.pacemaker, check)
         self._reads = Reads(ledger, rng.getrandbits(60))
+        self._rejoining = Rejoining(ledger, self._mempool, nonces)
         self._handlers: dict[type, Handler] = {
             Vote: self._on_vote,
             Proposal: self._on_proposal,
@@ -148,6 +151,11 @@ class BftCore:
         """The highest quorum certificate that this node knows."""
         return self.state.high_qc
 
+    @property
+    def rejoining(self) -> bool:
+        """Whether this member has forgotten what it signed, and has not durably rejoined yet. It counts as faulty until then."""
+        return self._rejoining.unfinished
+
     def leader(self, parent: Block, round: int) -> NodeId:
         """Return the member that may propose a child of `parent` in `round`."""
         return chain.leader_of(parent, round, self.committee)
@@ -157,6 +165,12 @@ class BftCore:
     def recover(self, journal: Iterable[Record], snapshot: SnapshotMeta | None) -> None:
         """Rebuild the core from the journal and the newest snapshot. Raises ValueError if they do not fit together."""
         self._missing_records = self.ledger.recover(journal, snapshot)
+
+    def forget(self) -> None:
+        """Declare that the journal may lack messages that this member has signed: its disk was lost, damaged or restored. Call
+        this between `recover` and `start`, which records it. Until that record is durable, the caller must call it again after
+        every restart. The member signs nothing until it has rejoined (`consensus.bft.rejoining`)."""
+        self._missing_records.insert(0, self.ledger.forget())
 
     def start(self, now: int, out: Out) -> None:
         out.changed = True
@@ -284,6 +298,8 @@ class BftCore:
     def _after(self, now: int, out: Out) -> None:
         """Run the steps that may follow from any input: propose, answer reads, send requests, update `deadline`."""
         self._now = now
+        if self.state.forgot:
+            self._try_to_rejoin(now, out)
         self._lead(now, out)
         reads, sync, pacemaker = self._reads, self.sync, self.pacemaker
         if not reads.idle:
@@ -312,6 +328,11 @@ class BftCore:
             due = other
         other = reads.deadline
         self.deadline = other if other < due else due
+
+    def _try_to_rejoin(self, now: int, out: Out) -> None:
+        if self._rejoining.advance(now, out):
+            # The round's timer may have run out while this node was silent. The others may need its timeout to end the round.
+            self.pacemaker.enter(self.pacemaker.round, self._busy(), now)
 
     # --------------------------------------------------------------------------------------------- messages
 
@@ -581,6 +602,8 @@ class BftCore:
         round, safety = self.pacemaker.round, state.safety
         if round <= safety.voted_round or self._resigned or not rules.may_propose(safety, round):
             return
+        if state.forgot:
+            return
         high = state.high_qc
         parent = tree.get(high.block)
         if parent is None or self.leader(parent.block, round) != self.node:
@@ -649,6 +672,8 @@ class BftCore:
                 "voted_round": safety.voted_round,
                 "timeout_round": safety.timeout_round,
                 "proposed_round": safety.proposed_round,
+                "rejoining": self.rejoining,
+                "rejoined_round": self.state.rejoined_round,
                 "view_changes": self.pacemaker.view_changes,
                 "schedule": [self.committee.members[number] for number in committed.schedule],
                 "checkpoint_index": checkpoint_index,

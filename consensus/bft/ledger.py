@@ -129,7 +129,9 @@ class Ledger:
     def snapshot_taken(self, meta: SnapshotMeta, now: int, out: Out) -> None:
         """Called when a snapshot is durable. If it was taken at a checkpoint that is not certified yet, vote for that
         checkpoint. The vote is sent even if it completes the certificate here, because the others need it for theirs."""
-        vote = self.transfer.taken(meta, now)
+        # Snapshots lag behind the log. So a node that has rejoined may still reach a checkpoint that it signed before it forgot.
+        may_sign = not self.state.forgot and meta.term > self.state.rejoined_round
+        vote = self.transfer.taken(meta, now, may_sign)
         if vote is not None:
             self.journal.record(out, now, records.own_checkpoint(vote))
             out.wait += [(peer, vote) for peer in self.peers]
@@ -195,10 +197,13 @@ class Ledger:
 
     def all_records(self) -> list[Record]:
         """Return the records from which, with the newest snapshot, `recover` rebuilds the ledger: the anchor, checkpoint
-        certificates, later blocks, batches, the last commit, and this node's checkpoint votes and last signed messages."""
+        certificates, later blocks, batches, the last commit, this node's checkpoint votes and last signed messages, and whether
+        it has forgotten earlier ones."""
         tree, transfer, payloads = self.tree, self.transfer, self.payloads
         anchor = self.anchor
         found: list[Record] = [(records.BASE, anchor.block.encoded)]
+        if self.state.forgot:
+            found.append(records.forgotten())
         # First come the certificates of checkpoints whose states are being fetched. After a restart, the newest snapshot may
         # be one of these states, and `recover` then needs its certificate. The newest certificate comes last.
         for encoded in (*transfer.open_certificates(), transfer.checkpoints.encoded()):
@@ -219,7 +224,17 @@ class Ledger:
         found.append((records.COMMIT, tree.committed.block.digest))
         found += [records.own_checkpoint(vote) for vote in transfer.checkpoints.own_votes()]
         found.append(self.state.last_signed.record())
+        # Once the anchor has reached that round, no checkpoint up to there is applied again.
+        if not self.state.forgot and self.state.rejoined_round > anchor.block.round:
+            found.append(records.rejoined(self.state.rejoined_round))
         return found
+
+    def forget(self) -> Record:
+        """Stop signing, and drop the messages that would be resent. Return the record that has the same effect on `recover`."""
+        self.state.forgot = True
+        self.state.last_signed.drop_messages()
+        self.transfer.checkpoints.drop_own_votes()
+        return records.forgotten()
 
     def recover(self, journal: Iterable[Record], snapshot: SnapshotMeta | None) -> list[Record]:
         """Rebuild a new ledger from its journal and its newest snapshot. Return records that are missing in the journal and must
@@ -261,6 +276,8 @@ class Ledger:
         if replayed.last_signed is not None:
             self._check_epoch(replayed.last_signed.epoch)
             state.restore(replayed.last_signed)
+        state.forgot = replayed.forgot
+        state.rejoined_round = replayed.rejoined_round
         # Each block contains the certificate of its parent. One of these may be higher than the highest certificate that was
         # recorded with the last signed messages.
         for block in (tree.root.block, *replayed.blocks.values()):

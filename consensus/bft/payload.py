@@ -110,6 +110,10 @@ class Payloads:
         stored = self._stored.get(digest)
         return stored is not None and stored.index > 0
 
+    def is_queued(self, author: NodeId, digest: bytes) -> bool:
+        """Whether the batch waits in that member's queue."""
+        return digest in self._queues[author]
+
     def missing(self, digests: Sequence[bytes]) -> list[bytes]:
         """Return those of `digests` whose batches are not stored."""
         stored = self._stored

@@ -9,6 +9,8 @@ Proof: An acknowledged entry is in a block B0 (round k) or in one of its ancesto
 child B1. The quorum that voted for B1 and the quorum that answers share an honest member. B0's certificate was durable there
 before that member voted for B1, so it answers with a certificate of round k or higher. Every certified block of such a round is
 B0 or extends it (see `rules`). So a node that has committed the log up to that block has the entry.
+
+A member that has forgotten its certificates (`rejoining`) does not answer, and does not count itself.
 """
 
 from __future__ import annotations
@@ -44,6 +46,7 @@ class Reads:
 
     def __init__(self, ledger: Ledger, nonce: int) -> None:
         self._node = ledger.node
+        self._peers = ledger.peers
         self._committee = ledger.committee
         self._state = ledger.state
         self._tree = ledger.tree
@@ -81,6 +84,8 @@ class Reads:
         self._running = _Barriers(tokens, self._waiting[0].until)
         self._waiting = []
         self._answers = {self._node: None}
+        if self._state.forgot:
+            self._answers.clear()
         self.nonce += 1
         self._resend_at = now + self._resend
         self._update_deadline()
@@ -89,7 +94,7 @@ class Reads:
     def _ask(self, out: Out) -> None:
         """Send the request of the current exchange to the members that have not answered."""
         request = ReadRequest(self.nonce)
-        out.now += [(member, request) for member in self._committee.members if member not in self._answers]
+        out.now += [(member, request) for member in self._peers if member not in self._answers]
 
     def wants(self, sender: NodeId, nonce: int) -> bool:
         """Whether an answer with this nonce belongs to the current exchange and is the sender's first one."""

@@ -37,6 +37,11 @@ CHECKPOINT: Final = 6
 """An encoded checkpoint certificate: the hash of the state at a certain entry, signed by a quorum."""
 OWN_CHECKPOINT: Final = 7
 """This node's vote for a checkpoint that no quorum has signed yet. After a restart, the node sends the vote again."""
+FORGOT: Final = 8
+"""No data. This node may have signed messages that are not in the journal, so it signs nothing until REJOINED (`rejoining`)."""
+REJOINED: Final = 9
+"""A round (u64, big-endian). This node signs again, but only in later rounds. The SAFETY record before it has a certificate of
+that round or a higher one."""
 
 T = TypeVar("T")
 
@@ -75,6 +80,11 @@ class LastSigned:
         )
         return SAFETY, packed
 
+    def drop_messages(self) -> None:
+        """Never resend the messages. A copy of a disk may contain one that was neither durable nor sent, and in place of which
+        the node signed another one later."""
+        self.vote = self.timeout = self.proposal = None
+
 
 class PersistentState:
     """The last signed messages and the highest certificates. `last_signed.record()` returns all of it as one journal record.
@@ -87,6 +97,10 @@ class PersistentState:
         self.high_qc = genesis_qc(committee)
         self.high_tc: TimeoutCertificate | None = None
         self.last_signed = LastSigned(committee.epoch, Safety(), high_qc=self.high_qc.encode())
+        self.forgot = False
+        """Whether this node may have signed messages of which it knows nothing. While this is true, it signs nothing."""
+        self.rejoined_round = 0
+        """Whatever this node has forgotten is of this round or an earlier one."""
 
     @property
     def safety(self) -> Safety:
@@ -138,6 +152,16 @@ def batch(author: NodeId, kind: int, payload: bytes) -> Record:
 def own_checkpoint(vote: CheckpointVote) -> Record:
     """Return the record of this node's vote for a checkpoint."""
     return OWN_CHECKPOINT, wire.encode(vote)
+
+
+def forgotten() -> Record:
+    """Return the record that makes a member silent until it has rejoined. It may be added to any journal, also an empty one."""
+    return FORGOT, b""
+
+
+def rejoined(round: int) -> Record:
+    """Return the record that lets a member sign again, in rounds above `round`."""
+    return REJOINED, round.to_bytes(8, "big")
 
 
 class JournalWriter:
@@ -245,6 +269,8 @@ class JournalContents:
     """Digest of the last block that was recorded as committed; empty if there is none."""
     checkpoints: list[bytes] = field(default_factory=list)
     own_checkpoints: list[CheckpointVote] = field(default_factory=list)
+    forgot: bool = False
+    rejoined_round: int = 0
 
     def add(self, record: Record, genesis: Block) -> None:
         """Add the next record. Raises ValueError if it is malformed or contradicts the earlier ones."""
@@ -268,8 +294,27 @@ class JournalContents:
             self.checkpoints.append(data)
         elif kind == OWN_CHECKPOINT:
             self.own_checkpoints.append(_message(data, CheckpointVote))
+        elif kind == FORGOT:
+            self._forget()
+        elif kind == REJOINED:
+            self._rejoin(data)
         else:
             raise ValueError(f"unknown record kind {kind}; was this journal written by another protocol?")
+
+    def _forget(self) -> None:
+        self.forgot = True
+        self.own_checkpoints.clear()
+        if self.last_signed is not None:
+            self.last_signed.drop_messages()
+
+    def _rejoin(self, data: bytes) -> None:
+        if len(data) != 8:
+            raise ValueError(f"the round of rejoining has {len(data)} bytes, not 8")
+        round = int.from_bytes(data, "big")
+        if self.last_signed is None or self.last_signed.safety.preferred_round < round:
+            raise ValueError(f"the node has rejoined above round {round}, but no certificate of that round was recorded")
+        self.forgot = False
+        self.rejoined_round = round
 
     def _add_last_signed(self, last_signed: LastSigned) -> None:
         if self.last_signed is not None:

@@ -443,7 +443,9 @@ class Responder:
             out.now.append((sender, Blocks(found)))
 
     def on_read_request(self, sender: NodeId, message: ReadRequest, now: int, out: Out) -> None:
-        """Send the highest quorum certificate that this node knows."""
+        """Send the highest quorum certificate that this node knows, unless it may have forgotten a higher one."""
+        if self._state.forgot:
+            return
         out.now.append((sender, ReadReply(message.nonce, self._state.last_signed.high_qc)))
 
     def may_serve(self, peer: NodeId, size: int, now: int) -> bool:

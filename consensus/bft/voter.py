@@ -45,6 +45,8 @@ class Voter:
     def vote_if_allowed(self, placed: TreeBlock, tc: TimeoutCertificate | None, now: int, out: Out) -> None:
         """Vote for a block in the tree of verified blocks, if it is of the current round and the safety rules allow it. `tc`: the
         timeout certificate of the previous round, from the proposal; None if the block's parent is of the previous round."""
+        if self._state.forgot:
+            return
         block = placed.block
         parent = placed.parent
         if block.round != self._pacemaker.round or parent is None:
@@ -99,10 +101,13 @@ class Voter:
         return vote
 
     def give_up(self, now: int, out: Out) -> None:
-        """Give up the current round: sign and send a timeout. Signs nothing if this node has already given up the round."""
+        """Give up the current round: sign and send a timeout. Signs nothing if this node has already given up the round, or
+        has forgotten what it signed."""
         round, state = self._pacemaker.round, self._state
         high, signed = state.high_qc, state.last_signed
         self._pacemaker.gave_up()
+        if state.forgot:
+            return
         self.spread(out)  # with this vote, the others may still certify the block
         if round <= state.safety.timeout_round:
             return

@@ -16,7 +16,19 @@ from consensus.hashing import BLAKE3, BLOCK_KINDS, SHA256, hash_of
 from consensus.marks import sometimes
 from consensus.wire import MAX_INT, is_bytes_list, is_int_list, pack
 from node.machine import HasFormats, check_command
-from node.state.blocks import FIRST, LIMITS, MAX_GROUPS, NEEDS, PLACES, SIGNED_COMMANDS, SIGNED_OPEN, WINDOW, decode_block
+from node.state.blocks import (
+    FIRST,
+    LIMITS,
+    MAX_GROUPS,
+    NEEDS,
+    PLACES,
+    SIGNED_COMMANDS,
+    SIGNED_OPEN,
+    WINDOW,
+    decode_block,
+    encode_block,
+    signed_open_group,
+)
 
 DOMAIN: Final = b"ridethrough/request/1"
 KEY_BYTES: Final = 32
@@ -63,6 +75,13 @@ def submit_statement(
     hash function. The other arguments are the fields of `node.protocol.Submit`."""
     packed = pack((session, low, seqs, commands))
     return _statement(cluster, _SUBMIT[hash], hash_of(BLOCK_KINDS[hash], b"", packed))
+
+
+def nonce_batch(cluster: str, key: bytes, sign: Callable[[bytes], bytes]) -> tuple[int, bytes]:
+    """Return (kind, payload) of a batch with which a member can rejoin (`consensus.bft.rejoining`). `key` is the public half of a
+    new random key, and `sign` signs with it. The batch opens a session that is never used, so every release accepts it."""
+    opening = signed_open_group(key, 0, sign(open_statement(cluster, key, 0)))
+    return BLOCK_KINDS[SHA256], encode_block([opening])
 
 
 def _signed(cluster: str, group: Sequence[Any]) -> Signed:

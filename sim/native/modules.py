@@ -21,8 +21,8 @@ USUAL_LEVEL: Final = "2"
 _PACKAGES: Final = {
     "consensus": "core hashing marks quorum wire",
     "consensus.bft": (
-        "block certificates chain checkpoints committee core ledger mempool messages pacemaker payload reads records rules "
-        "signing sync tree voter votes"
+        "block certificates chain checkpoints committee core ledger mempool messages pacemaker payload reads records "
+        "rejoining rules signing sync tree voter votes"
     ),
     "consensus.raft": (
         "core election follower handover leader lending log member_change membership messages persistent progress reach reads "

@@ -15,7 +15,8 @@ one command. The commands:
     propose n1 x=1       ask n1 to append an entry
     read n2              ask n2 for a linearizable read
     crash n1             n1 loses its memory, its messages, and what it has not synced
-    restart n1           start n1 again with the contents of its disk (Raft only)
+    restart n1           start n1 again with the contents of its disk
+    wipe n1              n1 loses its disk, and starts again with an empty one (BFT only)
     snapshot n1          give n1 a durable snapshot of everything that it has committed
     equivocate n1        let n1 send a second block for its round (BFT only)
     status               print role, term and log of each server
@@ -34,6 +35,7 @@ from consensus.bft.chain import extend
 from consensus.bft.committee import Committee
 from consensus.bft.core import BftCore
 from consensus.bft.messages import Batch, Certificates, Proposal, Timeout, Vote
+from consensus.bft.records import forgotten
 from consensus.bft.signing import proposal_statement
 from consensus.bft.timing import Timing as BftTiming
 from consensus.core import Core, EntryKind, SnapshotMeta, entry_payload, entry_position
@@ -63,6 +65,7 @@ class Session:
         self.clock = 1_000_000
         self.flying: list[Sent] = []
         self.reads = 0
+        self.nonces = 0
         self.blocks: dict[bytes, str] = {}
         """Digest -> short name of a block. Also contains the evidence that was printed, so that it is printed once."""
         self.committee: Committee | None = None
@@ -89,8 +92,15 @@ class Session:
         self.notary = Notary(names)
         self.timing = BftTiming(mark_heights=1 << 40, turns=1 << 40)
         for number, name in enumerate(names):
-            keys = self.notary.keyring(name)
-            self._start(Server(name), BftCore(name, self.committee, keys, random.Random(number), self.timing))
+            self._start(Server(name), self._bft_core(name, random.Random(number)))
+
+    def _bft_core(self, name: str, rng: random.Random) -> BftCore:
+        assert self.committee is not None
+        return BftCore(name, self.committee, self.notary.keyring(name), rng, self.timing, nonces=self._draw_nonce)
+
+    def _draw_nonce(self) -> tuple[int, bytes]:
+        self.nonces += 1
+        return int(EntryKind.BLOCK), f"nonce {self.nonces}".encode()
 
     def _start(self, server: Server, core: Core) -> None:
         self.servers[server.name] = server
@@ -179,7 +189,18 @@ class Session:
         self._say(f"{name} is down" + (f"; {lost} records were not synced and are lost" if lost else ""))
 
     def do_restart(self, name: str) -> None:
-        self._start(self.servers[name], RaftCore(name, tuple(self.servers), random.Random(name), Timing(retain_bytes=0)))
+        core: Core
+        if self.committee is None:
+            core = RaftCore(name, tuple(self.servers), random.Random(name), Timing(retain_bytes=0))
+        else:
+            core = self._bft_core(name, random.Random(name))
+        self._start(self.servers[name], core)
+
+    def do_wipe(self, name: str) -> None:
+        self.do_crash(name)
+        self.servers[name].disk = [forgotten()]
+        self.servers[name].snapshot = None
+        self.do_restart(name)
 
     def do_snapshot(self, name: str) -> None:
         server = self.servers[name]
@@ -327,7 +348,8 @@ class Session:
 
 def _role(view: Any) -> str:
     if "round" in view.facts:
-        return f"round {view.facts['round']}, led by {view.facts['leader']}"
+        rejoining = ", rejoining" if view.facts["rejoining"] else ""
+        return f"round {view.facts['round']}, led by {view.facts['leader']}{rejoining}"
     leader = f", follows {view.leader}" if view.leader and view.role == "follower" else ""
     return f"{view.role} in term {view.term}{leader}"
 

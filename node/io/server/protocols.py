@@ -12,7 +12,7 @@ from node.io.config.config import BFT, Limits, NodeConfig, Storage, Timing
 from node.io.security import keys
 from node.machine import Machine, MachineAbilities
 from node.replica.finality import NoProof, Proof, first_index, prove
-from node.state.signed_requests import RequestCheck
+from node.state.signed_requests import RequestCheck, nonce_batch
 
 
 def make_core(config: NodeConfig, machine: Machine, rng: random.Random) -> tuple[Core, RequestCheck | None]:
@@ -74,8 +74,14 @@ def _bft(config: NodeConfig, machine: Machine, rng: random.Random) -> tuple[Core
     requests = RequestCheck(
         config.cluster, keys.verify, machine.check, config.limits.max_command_bytes, config.storage.hash, formats
     )
-    core = BftCore(config.node, config.bft_committee(), keyring, rng, timing, requests.check)
+    core = BftCore(config.node, config.bft_committee(), keyring, rng, timing, requests.check, lambda: _draw_nonce(config.cluster))
     return core, requests
+
+
+def _draw_nonce(cluster: str) -> tuple[int, bytes]:
+    # The key comes from the operating system, not from the node's `rng`, whose seed may be the same after a restart.
+    key = keys.SigningKey()
+    return nonce_batch(cluster, key.public, key.sign)
 
 
 def proof_of(core: Core, index: int) -> Proof:

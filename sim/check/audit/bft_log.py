@@ -95,7 +95,7 @@ class _Log:
                 self._certify(block.parent)
         elif kind == bft.BASE:
             self._rebase(decode_block(data))
-        elif kind in (bft.SAFETY, bft.COMMIT, bft.CHECKPOINT, bft.OWN_CHECKPOINT):
+        elif kind in (bft.SAFETY, bft.COMMIT, bft.CHECKPOINT, bft.OWN_CHECKPOINT, bft.FORGOT, bft.REJOINED):
             if kind == bft.COMMIT:
                 self._commit(self._blocks.get(data))
             elif kind == bft.SAFETY:
