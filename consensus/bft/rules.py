@@ -22,7 +22,8 @@ certified and does not extend B0 either, so the parent's round is below k. So by
 least k + 1 with timeouts that all state rounds below k. This quorum and the one that voted for B1 share an honest member.
 By S1 it voted for B1 before it gave up that round, so its timeout states round k or a later one: a contradiction.
 
-The proof requires that `Safety` is durable before any message that depends on it is sent.
+The proof requires that `Safety` is durable before any message that depends on it is sent. `rejoining` shows how a member
+keeps the rules after it has lost its disk.
 """
 
 from __future__ import annotations

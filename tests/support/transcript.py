@@ -34,7 +34,7 @@ from consensus.bft.certificates import decode_qc, decode_tc
 from consensus.bft.chain import extend
 from consensus.bft.committee import Committee
 from consensus.bft.core import BftCore
-from consensus.bft.messages import Batch, Certificates, Proposal, Timeout, Vote
+from consensus.bft.messages import Batch, BatchRequest, Certificates, Proposal, Timeout, Vote
 from consensus.bft.records import forgotten
 from consensus.bft.signing import proposal_statement
 from consensus.bft.timing import Timing as BftTiming
@@ -323,6 +323,7 @@ class Session:
             Vote: lambda m: f"round={m.round} {self._name(m.block)}",
             Timeout: lambda m: f"round={m.round} highest certificate: round {decode_qc(m.high_qc).round}",
             Batch: lambda m: m.payload.decode("ascii", "replace"),
+            BatchRequest: lambda m: f"count={len(m.digests)}",
             Certificates: lambda m: (
                 f"highest certificate: round {decode_qc(m.high_qc).round}"
                 + (f", highest timeout certificate: round {decode_tc(m.high_tc).round}" if m.high_tc else "")

@@ -74,11 +74,12 @@ def _bft(config: NodeConfig, machine: Machine, rng: random.Random) -> tuple[Core
     requests = RequestCheck(
         config.cluster, keys.verify, machine.check, config.limits.max_command_bytes, config.storage.hash, formats
     )
-    core = BftCore(config.node, config.bft_committee(), keyring, rng, timing, requests.check, lambda: _draw_nonce(config.cluster))
+    core = BftCore(config.node, config.bft_committee(), keyring, rng, timing, requests.check, lambda: draw_nonce(config.cluster))
     return core, requests
 
 
-def _draw_nonce(cluster: str) -> tuple[int, bytes]:
+def draw_nonce(cluster: str) -> tuple[int, bytes]:
+    """Returns a new nonce, with which a BFT member can rejoin (`consensus.bft.rejoining`)."""
     # The key comes from the operating system, not from the node's `rng`, whose seed may be the same after a restart.
     key = keys.SigningKey()
     return nonce_batch(cluster, key.public, key.sign)

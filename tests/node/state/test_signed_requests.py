@@ -11,6 +11,9 @@ from hypothesis import strategies as st
 from signers import Ring, Signer
 
 from consensus.core import EntryKind
+from consensus.hashing import BLAKE3
+from node.io.security import keys
+from node.io.server.protocols import draw_nonce
 from node.kv import KvMachine, append
 from node.ranking import commands
 from node.ranking.machine import RankingMachine
@@ -54,6 +57,14 @@ def test_a_block_of_requests_with_valid_signatures_is_accepted() -> None:
     ann, bob = ring.signer("ann"), ring.signer("bob")
     groups = [ann.open_group(7), bob.group(SESSION, 2, [3, 5], [append(b"k", b"1"), append(b"k", b"2")])]
     assert new_check(ring).check(EntryKind.BLOCK, block(*groups)) is None
+
+
+def test_the_nonces_of_a_real_node_differ_and_are_valid_batches_of_its_cluster_only() -> None:
+    first, second = draw_nonce("bench"), draw_nonce("bench")
+    assert first != second
+    assert RequestCheck("bench", keys.verify, KvMachine().check).check(*first) is None
+    assert RequestCheck("bench", keys.verify, KvMachine().check, _hash=BLAKE3).check(*first) is None
+    assert RequestCheck("other", keys.verify, KvMachine().check).check(*first) == f"group 0: {signed_requests.FORGED}"
 
 
 def test_a_signature_that_is_in_several_blocks_is_verified_once() -> None:
