@@ -201,6 +201,10 @@ class CoreView:
     conflict_index: int = 0
     """Index of an entry that is committed here, while a leader has committed another one. This node then takes no part any more,
     also after a restart, and neither its log nor its state is replaced. 0 if there is none."""
+    domains: dict[NodeId, str] = field(default_factory=dict)
+    """On a Raft leader: voter -> its power domain."""
+    commit_domains: int = 1
+    """On a Raft leader: in how many of these domains an entry must be on disk to be committed."""
 
 
 class Out:
@@ -388,6 +392,18 @@ class ChecksOffers(Protocol):
         core sets `CoreView.conflict_index` and `Out.changed`."""
 
 
+class TakesAttendance(Protocol):
+    """With this, every node tells which members have failed, and how many more may. Otherwise only a leader does, from
+    `CoreView.heard`."""
+
+    @property
+    def quorum_size(self) -> int:
+        """How many members a commit needs."""
+
+    def absent_members(self, now: int, /) -> list[NodeId] | None:
+        """Return the members that take no part in the protocol, which may include this node. None: it is too early to tell."""
+
+
 class SnapshotsAtCheckpoints(Protocol):
     """With this, all replicas take the same snapshots, so that a quorum can sign them. Otherwise each decides by itself when."""
 
@@ -413,6 +429,7 @@ class CoreAbilities:
         self.timeouts: HasTimeouts | None = offering(core, "set_timeouts")
         self.transfers: TracksTransfers | None = offering(core, "snapshots_in_transfer")
         self.offers: ChecksOffers | None = offering(core, "snapshot_offered")
+        self.attendance: TakesAttendance | None = offering(core, "absent_members")
         checkpoints: SnapshotsAtCheckpoints | None = offering(core, "snapshots_at_marks")
         self.snapshots_at_checkpoints = checkpoints is not None and bool(checkpoints.snapshots_at_marks)
         """Whether snapshots are taken only at entries of kind CHECKPOINT."""

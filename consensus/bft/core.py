@@ -18,6 +18,7 @@ mempool    accepts batches from clients and members
 sync       fetches what this node lacks, verifies blocks (`chain`), and answers the requests of other members
 reads      read barriers
 rejoining  lets a member sign again after it has lost its disk
+attendance finds the members that take no part, for alarms
 
 No part calls the core. They only ask it who leads a round (`BftCore.leader`).
 """
@@ -30,6 +31,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
 from consensus.bft import chain, rules
+from consensus.bft.attendance import Attendance
 from consensus.bft.block import MAX_BATCHES, Block, BlockError, decode_block
 from consensus.bft.certificates import CertificateError, CertificateVerifier, QuorumCertificate, TimeoutCertificate
 from consensus.bft.committee import Committee
@@ -127,6 +129,7 @@ class BftCore:
         self._mempool = Mempool(ledger, self.sync, self.pacemaker, check)
         self._reads = Reads(ledger, rng.getrandbits(60))
         self._rejoining = Rejoining(ledger, self._mempool, nonces)
+        self.attendance = Attendance(node, committee, keys, timing)
         self._handlers: dict[type, Handler] = {
             Vote: self._on_vote,
             Proposal: self._on_proposal,
@@ -402,6 +405,7 @@ class BftCore:
             raise Rejected("a vote of another epoch")
         if len(message.block) != _DIGEST or len(message.signature) != _SIGNATURE:
             raise Rejected("a vote whose digest or signature has the wrong length")
+        self.attendance.saw_vote(sender, message)
         round = self.pacemaker.round
         # The first block (round 0) needs no votes, and a certificate with some would be invalid.
         if not max(1, self.tree.committed.block.round, round - WINDOW_ROUNDS) <= message.round <= round + WINDOW_ROUNDS:
@@ -413,6 +417,7 @@ class BftCore:
         """Use the certificates in a timeout, and count the timeout if it is of the current round."""
         if message.epoch != self.committee.epoch:
             raise Rejected("a timeout of another epoch")
+        self.attendance.saw_timeout(sender, message, now)
         round = message.round
         if round < self.pacemaker.round:
             self._responder.help(sender, now, out)
@@ -483,6 +488,7 @@ class BftCore:
             message = self._voter.next_durable()
             if message is None:
                 return
+            self.attendance.saw_own(message, now)
             if type(message) is Vote:
                 if message.round >= self.pacemaker.round - WINDOW_ROUNDS:
                     self._count_vote(self.node, message, now, out, verified=True)
@@ -547,6 +553,7 @@ class BftCore:
         self.timeouts.enter(round)
         self.proposals.enter(round)
         self._keep_votes()
+        self.attendance.enter(round, self.high_qc.round + 1 == round, self.pacemaker.deadline, now)
 
     def _busy(self) -> bool:
         """Whether there are batches to propose, or certified entries to commit."""
@@ -642,6 +649,13 @@ class BftCore:
 
     def state_records(self) -> list[Record]:
         return self.ledger.all_records()
+
+    @property
+    def quorum_size(self) -> int:
+        return self.committee.quorum
+
+    def absent_members(self, now: int) -> list[NodeId] | None:
+        return self.attendance.absent(now)
 
     def observe(self) -> CoreView:
         tree, high, safety, full = self.tree, self.high_qc, self.state.safety, self.ledger.journal.full

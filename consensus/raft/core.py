@@ -338,6 +338,8 @@ class RaftCore:
             lost_up_to=state.lost[1],
             rolled_back_from=state.rolled_back_from,
             conflict_index=state.conflict_index,
+            domains=leading.domains.of if leading else {},
+            commit_domains=leading.domains.needed if leading else 1,
         )
 
     # ------------------------------------------------------------------------------------------------ roles

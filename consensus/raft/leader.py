@@ -135,6 +135,11 @@ class LeaderState:
         since = now - 2 * self._timing.election
         return [peer for peer, progress in self.progress.items() if not progress.full and progress.heard >= since]
 
+    @property
+    def domains(self) -> Domains:
+        """The power domains of the voters."""
+        return self._domains
+
     def _lacks_domains(self, now: int) -> bool:
         """Return whether voters in too few power domains were heard from recently, so that nothing can be committed."""
         if self._domains.needed == 1:

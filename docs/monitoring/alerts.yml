@@ -11,7 +11,7 @@ groups:
           severity: page
         annotations:
           summary: "A node does not answer."
-          description: "Check the power and the network of its power domain. The cluster keeps working while a majority of the members runs."
+          description: "Check the power and the network of its power domain. The cluster keeps working while a quorum of the members runs."
       - alert: OnBattery
         expr: "ridethrough_server_on_battery > 0"
         for: 0ms
@@ -28,7 +28,7 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: "A node has stopped receiving messages from another member."
+          summary: "A node has stopped receiving messages (with BFT: votes) from another member."
           description: "If other nodes still receive messages from the member, check the network between the two. If not, check the member."
       - alert: ClientsMissMember
         expr: "ridethrough_server_members_missed_by_clients > 0"
@@ -48,6 +48,15 @@ groups:
         annotations:
           summary: "If one more member fails, nothing can be written."
           description: "Repair a failed member before you do any maintenance."
+      - alert: NoSpareDomain
+        expr: "ridethrough_server_newly_critical_domains > 0"
+        for: 0ms
+        keep_firing_for: 1m
+        labels:
+          severity: page
+        annotations:
+          summary: "Because members have failed, the loss of one more power domain can stop all writes."
+          description: "Repair a failed member. Until then, do no maintenance in the domains that the status calls critical."
       - alert: NoLeader
         expr: "ridethrough_server_has_leader < 1"
         for: 500ms
@@ -139,7 +148,7 @@ groups:
           summary: "A certificate expires within two weeks."
           description: "Run `ridethrough cluster certificates renew`."
       - alert: LeaderChangesOften
-        expr: "changes(ridethrough_server_leader_changes_seen_total[5m]) > 3 and count_over_time(ridethrough_server_spare_members[5m])"
+        expr: "changes(ridethrough_server_leader_changes_seen_total[5m]) > 3 and max_over_time(ridethrough_server_is_leader[5m]) > 0"
         for: 0ms
         keep_firing_for: 1m
         labels:

@@ -23,13 +23,13 @@ digests, repair                finding and replacing a diverged state
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final
 
 from consensus.core import Core, CoreAbilities, CoreView, EntryKind, NodeId, Out, SnapshotMeta
 from consensus.hashing import BLOCK_KINDS
 from consensus.marks import sometimes
-from consensus.quorum import spare
 from consensus.raft.membership import read_texts
 from node.disk import SNAPSHOT, Disk
 from node.effects import Connection, Effects
@@ -46,13 +46,14 @@ from node.protocol import (
     Status,
     StatusRequest,
 )
+from node.replica import tolerance
 from node.replica.backlog import Backlog
 from node.replica.backups import Backups
 from node.replica.clients import Clients
 from node.replica.digests import PORTION_PAUSE, ByzantineDigestWatch, DigestWatch, MarkSchedule
 from node.replica.repair import Repair
 from node.replica.snapshots import SnapshotSchedule, SnapshotSearch
-from node.replica.status import MISSED_US, SILENT_US, OptionalFields, StatusFields
+from node.replica.status import MISSED_US, OptionalFields, StatusFields
 from node.requests.queries import QueryScheduler, Read, T
 from node.requests.signed import SignedWrites
 from node.requests.writes import CODES, IdleWatch, WriteBatcher
@@ -95,13 +96,15 @@ class Replica:
     def __init__(
         self, *, node: NodeId, identity: Identity, core: Core, journal: Recorder, recovered: RecoveredJournal,
         state: ReplicatedState, disk: Disk, newest: tuple[SnapshotMeta, list[bytes]] | None = None,
-        settings: Settings | None = None, requests: RequestCheck | None = None,
+        settings: Settings | None = None, requests: RequestCheck | None = None, domains: Mapping[NodeId, str] | None = None,
     ) -> None:  # fmt: skip
         """`recovered`: what was read from the journal. `newest`: (description, chunks) of the newest snapshot, if there is one.
         `disk`: only used to read file names, snapshots and the free space. `requests`: checks signed requests; if it is given,
-        only signed requests are accepted. Raises ValueError if journal and snapshot do not fit together."""
+        only signed requests are accepted. `domains`: member -> its power domain, for the status of a core that does not know
+        them. Raises ValueError if journal and snapshot do not fit together."""
         self.node = node
         self.core = core
+        self._domains = domains or {}
         self.abilities = abilities = CoreAbilities(core)
         self.state = state
         self.settings = settings = settings or Settings()
@@ -450,8 +453,8 @@ class Replica:
         """Return the status for operators."""
         core, state, queries, digests = self.core.observe(), self.state, self.queries, self.digests
         own = digests.own
-        silent = [peer for peer, heard in core.heard.items() if now - heard > SILENT_US]
-        missed = [peer for peer in core.heard if peer not in silent and now - self.missed.get(peer, -MISSED_US) < MISSED_US]
+        health = self._tolerance(core, now)
+        missed = [peer for peer in health.heard if now - self.missed.get(peer, -MISSED_US) < MISSED_US]
         fields: StatusFields = {
             "node": self.node,
             "role": core.role,
@@ -483,11 +486,14 @@ class Replica:
             "queries_waiting": len(queries),
             "queries_answered": queries.answered,
             "match_index": core.match_index,
-            "silent": silent,
+            "silent": health.silent,
             "missed": missed,
             "members": list(core.membership or core.members),
             "members_settled": core.members_settled,
-            "spare": spare(core.quorums or (core.members,), silent) if core.match_index else None,
+            "failed": health.failed,
+            "spare": health.spare,
+            "critical_domains": health.critical_domains,
+            "newly_critical_domains": health.newly_critical_domains,
             "storage_stalled": core.storage_stalled,
             "disk_free_bytes": self.space.free_bytes,
             "disk_reserved_bytes": self.space.reserved_bytes,
@@ -505,6 +511,12 @@ class Replica:
         if core.facts:
             fields["facts"] = core.facts
         return fields
+
+    def _tolerance(self, view: CoreView, now: int) -> tolerance.Tolerance:
+        attendance = self.abilities.attendance
+        if attendance is None:
+            return tolerance.with_leader(view, now)
+        return tolerance.of_committee(view, attendance.absent_members(now), attendance.quorum_size, self._domains)
 
     @property
     def missed(self) -> dict[NodeId, int]:

@@ -69,15 +69,22 @@ class StatusFields(OptionalFields):
     queries_answered: int
     match_index: dict[str, int]
     silent: list[str]
-    """Members that should send regularly and do not."""
+    """Other members that should send regularly and do not. With BFT only votes and timeouts count."""
     missed: list[str]
     """Members that clients cannot reach although this node hears them."""
     members: list[str]
     """With Raft in the text form of `consensus.raft.membership`, which shows how far a change of the members is."""
     members_settled: bool
     """Whether no change of the members is under way."""
+    failed: list[str] | None
+    """The silent members, and with BFT this node if it signs nothing. This field and the next three are None on a Raft node that
+    does not lead, and on a BFT node that has just started."""
     spare: int | None
-    """On a leader, how many more members may fail before writes stop."""
+    """How many more members may fail before writes stop. Negative if they have stopped."""
+    critical_domains: list[str] | None
+    """Power domains without which nothing can be written."""
+    newly_critical_domains: list[str] | None
+    """Those of them that the cluster could lose if no member had failed."""
     storage_stalled: bool
     disk_free_bytes: int
     disk_reserved_bytes: int

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from consensus.raft.membership import read_texts
+from node.io.monitoring.alarms import raised_by
 from node.replica.status import StatusFields
 from sim.local.process import Exit, ended
 from sim.local.supervisor.answers import ClusterState, CutAnswer, Power, ProcessState
@@ -420,6 +421,8 @@ class ClusterStatus(JsonResult):
     """See `LocalCluster.leader`. None if there is none now."""
     links: list[dict[str, str | int]] | None = None
     """On request: the counts of each link (`sim.local.network.relay.LinkCounts`)."""
+    alarms: dict[str, list[str]] = field(default_factory=dict)
+    """Name of each alarm whose condition holds now -> the nodes that it is about."""
 
     @classmethod
     def read(cls, values: StatusReport) -> Self:
@@ -436,6 +439,7 @@ class ClusterStatus(JsonResult):
             folder=Path(values["folder"]),
             leader=values["leader"],
             links=values.get("links"),
+            alarms=raised_by({name: one["status"] for name, one in values["nodes"].items()}),
         )
 
     def as_json(self) -> dict[str, Any]:

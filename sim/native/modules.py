@@ -21,7 +21,7 @@ USUAL_LEVEL: Final = "2"
 _PACKAGES: Final = {
     "consensus": "core hashing marks quorum wire",
     "consensus.bft": (
-        "block certificates chain checkpoints committee core ledger mempool messages pacemaker payload reads records "
+        "attendance block certificates chain checkpoints committee core ledger mempool messages pacemaker payload reads records "
         "rejoining rules signing sync tree voter votes"
     ),
     "consensus.raft": (

@@ -932,6 +932,7 @@ def recover(host: Host) -> tuple[Replica, list[Record], list[str]]:
         newest=found.newest,
         settings=host.settings,
         requests=requests,
+        domains=world.plan.power_domains,
     )
     host.healing = bool(found.recovered.after_damage)
     return replica, core.state_records() if host.healing else found.recovered.records, found.notes

@@ -223,6 +223,11 @@ class Plan:
         """Node -> its place in the power supply."""
         return dict(zip(self.node_names, cycle(self.domains)))
 
+    @property
+    def power_domains(self) -> dict[str, str]:
+        """Node -> its power domain, which is the place above it in the power supply, such as `site/A`."""
+        return {name: path.rpartition("/")[0] for name, path in self.power_paths.items()}
+
     def without(self, numbers: set[int]) -> Plan:
         """Returns a copy without the faults that have these numbers."""
         return dataclasses.replace(self, schedule=tuple(f for f in self.schedule if f.number not in numbers))

@@ -58,8 +58,7 @@ ALARMS: Final = (
         lasts_ms=0,
         urgent=True,
         means="A node does not answer.",
-        todo="Check the power and the network of its power domain. The cluster keeps working while a "
-        "majority of the members runs.",
+        todo="Check the power and the network of its power domain. The cluster keeps working while a quorum of the members runs.",
     ),
     Alarm(
         name="OnBattery",
@@ -78,7 +77,7 @@ ALARMS: Final = (
         bound=0,
         lasts_ms=0,
         urgent=True,
-        means="A node has stopped receiving messages from another member.",
+        means="A node has stopped receiving messages (with BFT: votes) from another member.",
         todo="If other nodes still receive messages from the member, check the network between the two. If "
         "not, check the member.",
     ),
@@ -101,6 +100,16 @@ ALARMS: Final = (
         urgent=True,
         means="If one more member fails, nothing can be written.",
         todo="Repair a failed member before you do any maintenance.",
+    ),
+    Alarm(
+        name="NoSpareDomain",
+        metric="server_newly_critical_domains",
+        comparison=">",
+        bound=0,
+        lasts_ms=0,
+        urgent=True,
+        means="Because members have failed, the loss of one more power domain can stop all writes.",
+        todo="Repair a failed member. Until then, do no maintenance in the domains that the status calls critical.",
     ),
     Alarm(
         name="NoLeader",
@@ -244,3 +253,17 @@ class Watch:
             if self.raised.pop((node, alarm.name), None):
                 changes.append((alarm, False))
         return changes
+
+
+def raised_by(statuses: Mapping[str, Mapping[str, Any] | None]) -> dict[str, list[str]]:
+    """Return the alarms that would be raised if the nodes' statuses lasted: alarm's name -> nodes. `statuses`: node -> its
+    status, or None if it does not answer."""
+    watch = Watch()
+    for node, status in statuses.items():
+        # An alarm is raised only after its condition has lasted for a while. Instead of waiting, repeat with a much later time.
+        for now in (0, 1 << 60):
+            watch.look(node, status, now)
+    found: dict[str, list[str]] = {}
+    for node, alarm in watch.raised:
+        found.setdefault(alarm, []).append(node)
+    return found

@@ -48,9 +48,9 @@ LEADER_CHANGES: Final = Alarm(
     todo="Look for a node that restarts, an overloaded node or a faulty network.",
 )
 """Only in Prometheus, because it needs a history. Most elections are too short for `NoLeader`, however often they recur."""
-# Only a Raft leader has spare members. With BFT, the leader changes all the time.
+# With BFT, the leader changes all the time, and no node has the role of a leader.
 _LEADER_CHANGES: Final = (
-    f"changes({LEADER_CHANGES.full_metric}[5m]) > {LEADER_CHANGES.bound:g} and count_over_time({PREFIX}_server_spare_members[5m])"
+    f"changes({LEADER_CHANGES.full_metric}[5m]) > {LEADER_CHANGES.bound:g} and max_over_time({PREFIX}_server_is_leader[5m]) > 0"
 )
 
 _COLUMNS, _WIDTH, _HEIGHT = 3, 8, 8  # panels in a row, and the size of a panel in grid units
@@ -60,6 +60,8 @@ _PANELS: Final = (
     ("Reachable nodes", "none", [(_UP, "{{instance}}")]),
     ("Leader", "none", [(f"{PREFIX}_server_is_leader", "{{instance}}")]),
     ("Members that may fail before writes stop", "none", [(f"{PREFIX}_server_spare_members", "{{instance}}")]),
+    ("Silent members", "none", [(f"{PREFIX}_server_silent_members", "{{instance}}")]),
+    ("Power domains whose loss would stop writes", "none", [(f"{PREFIX}_server_critical_domains", "{{instance}}")]),
     ("Commands applied per second", "ops", [(f"rate({PREFIX}_server_commands_applied_total[1m])", "{{instance}}")]),
     (
         "Queries per second, by outcome", "ops",

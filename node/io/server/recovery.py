@@ -128,6 +128,7 @@ def recover(config: NodeConfig, disk: FileDisk) -> Replica:
             newest=found.newest,
             settings=settings,
             requests=requests,
+            domains={member.id: member.domain for member in config.members},
         )
     except NewerFormat as error:
         raise NodeFailed(f"{config.data}: {error}", code=2) from None

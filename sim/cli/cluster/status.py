@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from node.io.monitoring.alarms import Watch
+from node.io.monitoring.alarms import ALARMS
 from sim.cli.cluster.network import describe_partition
 from sim.cli.cluster.options import common, hint, show, wants_json
 from sim.cli.tables import Grid
@@ -19,11 +19,11 @@ from sim.local.local_cluster import LocalCluster
 @click.option("--links", is_flag=True, help="Also show the traffic and the losses of each link.")
 @common
 def status(links: bool, folder: Path) -> dict[str, Any]:
-    """Show power, role and progress of each node, partitions, and whether the states agree."""
+    """Show power, role and progress of each node, partitions, alarms, and whether the states agree."""
     result = LocalCluster(folder).status(links=links).as_json()
     if not wants_json():
         show(status_table(result))
-        notes = (*partitions(result), *unanswered(result), *evidence(result), *alarms(result))
+        notes = (*partitions(result), *unanswered(result), *tolerance(result), *evidence(result), *alarms(result))
         for message in (*notes, renewing.first_end(folder)):
             hint(message)
         if links:
@@ -41,16 +41,30 @@ def link_table(links: list[dict[str, Any]]) -> Grid:
 
 def alarms(result: dict[str, Any]) -> list[str]:
     """Return one line for each alarm that follows from the nodes' current status."""
-    watch = Watch()
-    for name, node in result["nodes"].items():
-        # An alarm is raised only after its condition has lasted for a while. Instead of waiting, repeat with a much later time.
-        for now in (0, 1 << 60):
-            watch.look(name, node["status"], now)
+    texts = {alarm.name: f"{alarm.means} {alarm.todo}" for alarm in ALARMS}
+    return [f"alarm {alarm} ({', '.join(names)}): {texts[alarm]}" for alarm, names in result["alarms"].items()]
+
+
+def tolerance(result: dict[str, Any]) -> list[str]:
+    """Return what the nodes say about failed members and further failures. Nodes that agree share a line, so a Byzantine node
+    cannot hide what the others report."""
     found: dict[str, list[str]] = {}
-    for (name, alarm), _ in watch.raised.items():
-        found.setdefault(alarm, []).append(name)
-    texts = {alarm.name: f"{alarm.means} {alarm.todo}" for alarm in watch.raised.values()}
-    return [f"alarm {alarm} ({', '.join(names)}): {texts[alarm]}" for alarm, names in found.items()]
+    for name, node in result["nodes"].items():
+        status = node["status"] or {}
+        failed, critical = status.get("failed"), status.get("critical_domains")
+        if failed is None or status.get("spare") is None:  # a Raft follower, or a node of an earlier release
+            continue
+        parts = [f"failed: {', '.join(failed or ['none'])}"]
+        if status["spare"] < 0:
+            parts.append("no quorum is left, so nothing can be written")
+        else:
+            parts.append(f"spare members: {status['spare']}")
+            if critical:
+                parts.append(f"critical domains, without any one of which writes stop: {', '.join(critical)}")
+            elif critical is not None:
+                parts.append("writes would survive the loss of any one domain")
+        found.setdefault("; ".join(parts), []).append(name)
+    return [f"as seen by {', '.join(names)}: {text}" for text, names in found.items()]
 
 
 def status_table(result: dict[str, Any]) -> Grid:

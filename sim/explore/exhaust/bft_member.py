@@ -20,6 +20,7 @@ from hashlib import sha512
 from typing import Any, Final
 
 from consensus.bft import records
+from consensus.bft.attendance import Attendance
 from consensus.bft.block import Block, batch_digest, genesis, genesis_qc
 from consensus.bft.certificates import QuorumCertificate, TimeoutCertificate
 from consensus.bft.chain import extend
@@ -152,6 +153,7 @@ class HonestMember(BftCore):
         """Forget what the module docstring lists, and subtract `ticket` from all tickets (numbers of journal writes)."""
         self.rejected.clear()
         self._ignored.clear()
+        self.attendance = Attendance(self.node, COMMITTEE, self._keyring, TIMING)
         self._keyring._known.clear()
         self._keyring.failures = 0
         self._verifier._qcs.clear()

@@ -25,7 +25,7 @@ def raft_timing(plan: Plan) -> Timing:
 
 def domains_of(plan: Plan) -> dict[NodeId, str]:
     """Returns node -> its power domain, which is the place above it in the power supply, such as `site/A`."""
-    return {name: path.rpartition("/")[0] for name, path in plan.power_paths.items()}
+    return plan.power_domains
 
 
 def _raft(node: NodeId, members: Sequence[NodeId], rng: Random, plan: Plan) -> Core:

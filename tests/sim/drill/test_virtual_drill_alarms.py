@@ -87,3 +87,31 @@ def test_a_node_that_is_no_member_raises_no_alarm(tmp_path: Path) -> None:
     text = QUIET.format(seconds=4).replace("nodes = 3", "nodes = 4\nfounders = 3")
     verdict = run(made(tmp_path, text), tmp_path / "run", stream=synthetic(seed=1, events=5_000))
     assert verdict["alarms"]["raised"] == 0
+
+
+def raised_and_cleared(folder: Path) -> tuple[set[tuple[str, str]], set[tuple[str, str]]]:
+    """Returns (alarm, node) of the alarms that a run has raised, and of those that it has cleared."""
+    rows = [json.loads(line) for line in (folder / "metrics.jsonl").read_text().splitlines()]
+    changes = [row for row in rows if row.get("event") == "alarm"]
+    raised = {(row["alarm"], row["node"]) for row in changes if row["raised"]}
+    return raised, {(row["alarm"], row["node"]) for row in changes if not row["raised"]}
+
+
+def test_every_bft_member_reports_a_dark_domain_until_it_returns(tmp_path: Path) -> None:
+    text = QUIET.format(seconds=8).replace("nodes = 3\ndomains = 3", 'protocol = "bft"\nnodes = 4\ndomains = 4')
+    cut = '[[cuts]]\nat_s = 2\ndark_s = 3\ndomain = "D"\n'
+    verdict = run(made(tmp_path, text + cut), tmp_path / "run", stream=synthetic(seed=1, events=5_000))
+    assert (verdict["alarms"]["missed"], verdict["alarms"]["false"]) == ([], [])
+    raised, cleared = raised_and_cleared(tmp_path / "run")
+    expected = {(alarm, node) for alarm in ("MemberSilent", "NoSpareMember", "NoSpareDomain") for node in ("n1", "n2", "n3")}
+    assert {(alarm, node) for alarm, node in raised if node != "n4"} == expected
+    assert cleared == raised
+
+
+def test_a_raft_leader_reports_that_a_domain_has_become_critical_although_a_member_is_spare(tmp_path: Path) -> None:
+    text = QUIET.format(seconds=4).replace("nodes = 3", "nodes = 5")
+    cut = '[[cuts]]\nat_s = 1\ndark_s = 2\ndomain = "C"\n'
+    run(made(tmp_path, text + cut), tmp_path / "run", stream=synthetic(seed=1, events=5_000))
+    names = {alarm for alarm, _ in raised_and_cleared(tmp_path / "run")[0]}
+    assert "NoSpareDomain" in names
+    assert "NoSpareMember" not in names

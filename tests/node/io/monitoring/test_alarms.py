@@ -22,12 +22,14 @@ CALM: dict[str, Any] = {
     "quarantined": None, "disk_scarce": False, "certificates": {"own": 90, "authority": 900}, "on_battery": False,
     "match_index": {"n2": 5, "n3": 5}, "disk_free_bytes": 1 << 40, "commands_applied": 7, "uptime_us": 9_000_000,
     "rolled_back_from_index": 0, "conflict_index": 0, "surge_percent": 6,
+    "critical_domains": ["A"], "newly_critical_domains": [],
 }  # fmt: skip
 WRONG: dict[str, dict[str, Any]] = {
     "OnBattery": {"on_battery": True},
     "ClientsMissMember": {"missed": ["n2"]},
     "MemberSilent": {"silent": ["n2"]},
     "NoSpareMember": {"spare": 0},
+    "NoSpareDomain": {"critical_domains": ["A", "B"], "newly_critical_domains": ["B"]},
     "NoLeader": {"leader": None, "role": "follower"},
     "StateGrowsOld": {"age_us": 800_000},
     "StateIsStale": {"tier": "stale", "age_us": None},
@@ -143,19 +145,21 @@ def test_prometheus_raises_the_same_alarms_from_the_same_metrics(tmp_path: Path)
         pytest.param(None, [{"on_battery": True}, {}], "OnBattery", id="one scrape on battery"),
         pytest.param(None, [{"term": term} for term in (4, 5, 6)], None, id="three elections"),
         pytest.param(None, [{"term": term} for term in (4, 5, 6, 7)], "LeaderChangesOften", id="four elections"),
+        pytest.param(None, [{"term": term, "role": "replica"} for term in range(4, 9)], None, id="rounds of BFT"),
     ],
 )
 def test_prometheus_reports_what_was_over_at_once_for_long_enough(happens, shown, alert, tmp_path: Path) -> None:
     """Something `happens` between two scrapes, and the next ones see the changes of the status in `shown`, of which the last
     stays. 40 s later, when Alertmanager has notified, the alert must still fire. In the end, none does."""
     metrics = Metrics("n1", "c", process=False)
+    role = shown[-1].get("role", "leader")
     scrapes = []
     for number in range(90):
         metrics.fsync(0.001)
         if number == 4 and happens:
             happens(metrics)
         change = {} if number < 4 else shown[min(number - 4, len(shown) - 1)]
-        metrics.update({} if change is None else {**CALM, **change})
+        metrics.update({} if change is None else {**CALM, "role": role, **change})
         lines = [line.rsplit(" ", 1) for line in metrics.render().decode().splitlines() if not line.startswith("#")]
         scrapes.append({"up": "1", **dict(lines)})
     series = []

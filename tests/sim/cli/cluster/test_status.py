@@ -9,7 +9,7 @@ import pytest
 
 from node.admin.console import Console
 from sim.cli import tables
-from sim.cli.cluster.status import status_table
+from sim.cli.cluster.status import status_table, tolerance
 
 
 def status(nodes: int = 5, **said: Any) -> dict[str, Any]:
@@ -52,3 +52,21 @@ def test_a_node_without_a_digest_shows_none() -> None:
     lines = shown(status_table(status(1, digest=None, digest_index=None)), 130)
     assert "None" not in "".join(lines)
     assert " -  " in next(line for line in lines if "precandidate" in line)
+
+
+def test_each_view_of_the_failed_members_gets_a_line_so_that_no_node_can_hide_one() -> None:
+    honest = {"failed": ["n7"], "spare": 1, "critical_domains": ["A", "B"]}
+    views = {
+        "n1": honest,
+        "n2": {"failed": [], "spare": 2, "critical_domains": []},
+        "n3": honest,
+        "n4": {"failed": ["n1", "n2", "n3"], "spare": -1, "critical_domains": ["A", "B", "C"]},
+        "n5": {"failed": None, "spare": None, "critical_domains": None},
+        "n6": {"spare": 1},
+        "n7": None,
+    }
+    assert tolerance({"nodes": {name: {"status": view} for name, view in views.items()}}) == [
+        "as seen by n1, n3: failed: n7; spare members: 1; critical domains, without any one of which writes stop: A, B",
+        "as seen by n2: failed: none; spare members: 2; writes would survive the loss of any one domain",
+        "as seen by n4: failed: n1, n2, n3; no quorum is left, so nothing can be written",
+    ]

@@ -1,0 +1,79 @@
+"""Which members have failed as far as one node knows, and which further failures would stop writes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
+
+from consensus import quorum
+from consensus.core import CoreView, NodeId
+from node.replica.status import SILENT_US
+
+
+@dataclass(slots=True, frozen=True, kw_only=True)
+class Tolerance:
+    """`node.replica.status.StatusFields` explains the fields."""
+
+    heard: list[NodeId]
+    """Other members that should send regularly and do."""
+    silent: list[NodeId]
+    failed: list[NodeId] | None = None
+    spare: int | None = None
+    critical_domains: list[str] | None = None
+    newly_critical_domains: list[str] | None = None
+
+
+def with_leader(view: CoreView, now: int) -> Tolerance:
+    """Judge a cluster in which the leader exchanges heartbeats with each member. Only the leader can count the failures."""
+    silent = [peer for peer, at in view.heard.items() if now - at > SILENT_US]
+    heard = [peer for peer in view.heard if peer not in silent]
+    if not view.match_index:
+        return Tolerance(heard=heard, silent=silent)
+    groups = view.quorums or (view.members,)
+
+    def can_write(running: Sequence[NodeId]) -> bool:
+        covered = {view.domains[member] for member in running}
+        return quorum.is_quorum(groups, running) and len(covered) >= view.commit_domains
+
+    critical, newly_critical = _critical_domains(view.domains, silent, can_write)
+    return Tolerance(
+        heard=heard,
+        silent=silent,
+        failed=silent,
+        spare=quorum.spare(groups, silent),
+        critical_domains=critical,
+        newly_critical_domains=newly_critical,
+    )
+
+
+def of_committee(view: CoreView, absent: list[NodeId] | None, quorum_size: int, domains: Mapping[NodeId, str]) -> Tolerance:
+    """Judge a cluster in which every member watches all others. `absent`: see `consensus.core.TakesAttendance`."""
+    if absent is None:
+        return Tolerance(heard=[], silent=[])
+    peers = [member for member in view.members if member != view.node]
+    critical, newly_critical = _critical_domains(domains, absent, lambda running: len(running) >= quorum_size)
+    return Tolerance(
+        heard=[peer for peer in peers if peer not in absent],
+        silent=[peer for peer in peers if peer in absent],
+        failed=absent,
+        spare=len(view.members) - len(absent) - quorum_size,
+        critical_domains=critical,
+        newly_critical_domains=newly_critical,
+    )
+
+
+def _critical_domains(
+    domains: Mapping[NodeId, str], failed: Collection[NodeId], can_write: Callable[[Sequence[NodeId]], bool]
+) -> tuple[list[str] | None, list[str] | None]:
+    """Return the domains without which nothing can be written, and those of them that the cluster could lose if no member had
+    failed. Both are None if the domains are not known. `domains`: voter -> its power domain."""
+    if not domains:
+        return None, None
+    critical, newly_critical = [], []
+    for domain in sorted(set(domains.values())):
+        elsewhere = [member for member in domains if domains[member] != domain]
+        if not can_write([member for member in elsewhere if member not in failed]):
+            critical.append(domain)
+            if can_write(elsewhere):
+                newly_critical.append(domain)
+    return critical, newly_critical

@@ -1,0 +1,58 @@
+"""Tests of how many more members, and which power domains, a cluster may lose."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from consensus.core import CoreView
+from node.replica.status import SILENT_US
+from node.replica.tolerance import of_committee, with_leader
+
+NOW = 10 * SILENT_US
+
+
+def placed(layout: str) -> dict[str, str]:
+    """`layout` has the domain of n1, n2, and so on."""
+    return {f"n{number}": domain for number, domain in enumerate(layout, 1)}
+
+
+def view(layout: str, **fields: Any) -> CoreView:
+    return CoreView("n1", "replica", 1, None, "n1", 0, 0, 1, 0, tuple(placed(layout)), fields.pop("match", {}), False, **fields)
+
+
+@pytest.mark.parametrize(
+    ("layout", "quorum", "absent", "spare", "critical", "newly_critical"),
+    [
+        ("ABCD", 3, [], 1, "", ""),
+        ("ABCD", 3, ["n4"], 0, "ABC", "ABC"),
+        ("ABCD", 3, ["n3", "n4"], -1, "ABCD", "ABCD"),
+        ("ABCA", 3, [], 1, "A", ""),
+        ("ABCA", 3, ["n2"], 0, "AC", "C"),
+        ("ABCDEFG", 5, ["n6", "n7"], 0, "ABCDE", "ABCDE"),  # a majority would have one to spare
+        ("AABBCCD", 5, ["n1"], 1, "BC", "BC"),
+    ],
+)
+def test_a_committee_counts_with_its_quorum(layout, quorum, absent, spare, critical, newly_critical) -> None:
+    found = of_committee(view(layout), absent, quorum, placed(layout))
+    assert (found.spare, found.critical_domains, found.newly_critical_domains) == (spare, [*critical], [*newly_critical])
+
+
+def test_a_member_that_signs_nothing_counts_itself_as_failed_but_not_as_silent() -> None:
+    found = of_committee(view("ABCD"), ["n1"], 3, placed("ABCD"))
+    assert (found.failed, found.silent, found.spare) == (["n1"], [], 0)
+
+
+def test_nothing_is_claimed_about_what_is_not_known() -> None:
+    assert of_committee(view("ABCD"), None, 3, placed("ABCD")).spare is None
+    assert of_committee(view("ABCD"), [], 3, {}).critical_domains is None
+
+
+@pytest.mark.parametrize(
+    ("silent", "commit_domains", "critical"), [([], 1, ""), (["n5"], 1, "AB"), (["n2"], 1, "B"), ([], 2, ""), ([], 3, "ABC")]
+)
+def test_a_raft_leader_counts_with_a_majority_and_the_domains_that_a_commit_needs(silent, commit_domains, critical) -> None:
+    heard = {peer: 0 if peer in silent else NOW for peer in ("n2", "n3", "n4", "n5")}
+    seen = view("AABBC", match=dict.fromkeys(heard, 0), heard=heard, domains=placed("AABBC"), commit_domains=commit_domains)
+    assert with_leader(seen, NOW).critical_domains == [*critical]
