@@ -9,7 +9,8 @@ If a segment contains damaged bytes, the question is whether they had been durab
 - Nothing shows that they were. They are then a *torn tail*: a crash interrupted the write. `Journal.open` removes it.
 - A later batch or a newer file shows that they were. This node may have acknowledged them.
   With Raft, a later batch tells what the node had promised (`consensus.raft.records.PROMISE`); the node can then start and get
-  the lost entries from its peers. Otherwise `JournalCorrupt` is raised, and the node does not start.
+  the lost entries from its peers. Otherwise `JournalCorrupt` is raised. A BFT member then begins a new journal
+  (`node.storage.forgetting`); any other node does not start.
 
 docs/explanation/durability.md lists all crash points and shows that each is safe. The layout is described in
 docs/reference/journal-format.md and `node.storage.segment`. This module only makes lists of `node.disk` operations. The exception
@@ -226,7 +227,7 @@ class Journal:
         """Return the operations that create the first segment, without records, in an empty folder. Only for the set-up of a new
         node (`init`): a node that has voted must never start with an empty journal, because it could vote again. `salt`: a random
         number of 32 bits that nobody else knows (`Segment.seed`)."""
-        data, _, _, _ = _new_segment(identity, 1, 0, 0, salt, [])
+        data = first_segment(identity, salt, [])
         name = segment_name(1)
         ops: list[Op] = [Create(name, reserve), Append(name, data), Sync(name), SyncDirectory()]
         return [*ops, Reserve(SPARE, reserve)] if reserve else ops
@@ -369,6 +370,12 @@ def _retire(number: int, archive: bool) -> Op:
     return Remove(segment_name(number))
 
 
+def first_segment(identity: Identity, salt: int, records: Sequence[Record]) -> bytes:
+    """Return the bytes of the segment with which a journal begins. `salt`: see `Journal.create_ops`."""
+    data, _, _, _ = _new_segment(identity, 1, 0, 0, salt, records)
+    return data
+
+
 def _new_segment(
     identity: Identity, number: int, incarnation: int, previous_end: int, previous_chain: int, records: Sequence[Record]
 ) -> tuple[bytes, int, int, int]:
@@ -398,14 +405,15 @@ def _load(disk: Disk, number: int, identity: Identity) -> Segment:
     return segment
 
 
-_ADVICE: Final = (
-    "This node must not vote with what is left. Keep the folder for inspection; replace the node by a new one (`replace NODE`)"
+ADVICE: Final = (
+    " This node must not vote with what is left. Keep the folder for inspection; replace the node by a new one (`replace NODE`)."
 )
+"""How the text of `JournalCorrupt` ends."""
 
 
 def _corrupt(name: str, offset: int, what: str) -> JournalCorrupt:
     sometimes("recovery: data that was durable is damaged, and the node does not start")
-    return JournalCorrupt(f"{name}, offset {offset}: {what}. {_ADVICE}.")
+    return JournalCorrupt(f"{name}, offset {offset}: {what}.{ADVICE}")
 
 
 def choose_segment(disk: Disk, names: list[str], identity: Identity, heal: bool = False) -> tuple[Segment, int, Segment | None]:

@@ -913,7 +913,7 @@ def recover(host: Host) -> tuple[Replica, list[Record], list[str]]:
     world = host.world
     rng = world.streams.fresh(f"core/{host.name}/{host.life}")
     core = world.protocol.core(host.name, world.first_members, rng, world.plan)
-    found = read_disk(host.disk, host.identity, core, archive=True, reserve=RESERVE_BYTES)
+    found = read_disk(host.disk, host.identity, core, archive=True, reserve=RESERVE_BYTES, entropy=rng.randbytes)
     machine = world.machine.make()
     if world.observers.entered:
         hooks = [partial(hook, host) for hook in world.observers.entered]

@@ -33,7 +33,7 @@ from node.io.config.file import load
 from node.io.disk.file_system import data_warnings
 from node.io.security.certificates import CertificateError
 from node.io.server.ports import client_limits
-from node.io.server.recovery import NodeFailed
+from node.io.server.recovery import NodeFailed, declare_lost
 from node.io.server.server import Node
 from node.io.server.tuning import ask_for_short_slices, keep_free_memory, return_free_memory
 from node.storage.journal import JournalError
@@ -86,15 +86,30 @@ async def serve(node: Node, reopen_log: Callable[[], None] = lambda: None) -> No
 @click.option("--config", "path", type=click.Path(path_type=Path), help="the node's config.toml; required except with --compile")
 @click.option("--check", is_flag=True, help="check the configuration and exit")
 @click.option("--compile", "only_compile", is_flag=True, help="compile the ranking model into the cache folder and exit")
-def main(path: Path | None, check: bool, only_compile: bool) -> None:
-    if only_compile and (path is not None or check):
+@click.option("--declare-lost", "lost", is_flag=True, help="BFT: note that the stopped node's disk was lost or restored, and exit")
+def main(path: Path | None, check: bool, only_compile: bool, lost: bool) -> None:
+    if only_compile and (path is not None or check or lost):
         raise click.UsageError("--compile takes no other option")
+    if check and lost:
+        raise click.UsageError("give either --check or --declare-lost")
     if only_compile:
         compile_model()
     elif path is None:
         raise click.UsageError("Missing option '--config'.")
+    elif lost:
+        declare(path)
     else:
         run(path, check)
+
+
+def declare(path: Path) -> None:
+    """Declare the disk of the node with the configuration file `path` lost. Exits the process with code 2 if that fails."""
+    try:
+        config, _ = load(path)
+        declare_lost(config)
+    except (ConfigError, NodeFailed) as error:
+        fail(2, error)
+    echo(f"{config.node} is declared lost. At its next start it sets its files aside, and signs nothing until it has rejoined.")
 
 
 def compile_model() -> None:

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import random
 from typing import Final
 
 import structlog
 
+from node.disk import DiskError
 from node.formats import NewerFormat
 from node.io.config import plugins
-from node.io.config.config import NodeConfig, Storage
+from node.io.config.config import BFT, NodeConfig, Storage
 from node.io.disk.file_disk import FileDisk
 from node.io.security.keys import SigningKeyError
 from node.io.server.applied_log import AppliedLog
@@ -18,7 +20,8 @@ from node.io.server.protocols import make_core
 from node.machine import ApplyFailed, Machine
 from node.replica.replica import Replica, Settings
 from node.state.state import ReplicatedState, WatchedState
-from node.storage.disk_contents import read_disk
+from node.storage import forgetting
+from node.storage.disk_contents import declare_advice, read_disk
 from node.storage.segment import Identity
 
 SNAPSHOT_SHARE: Final = 16
@@ -137,8 +140,29 @@ def recover(config: NodeConfig, disk: FileDisk) -> Replica:
             problem = f"the data is damaged and cannot be repaired: {error} ({'; '.join(found.notes)})"
         else:
             problem = f"the journal and the snapshots contradict each other: {error}"
+        advice = f"Keep the folder for inspection, and replace the node by a new one (`replace {config.node}`)"
+        if config.protocol == BFT:
+            # The node does not give up its files by itself, because a wrong configuration would make all members do so at once.
+            advice = f"If its configuration is right, {declare_advice(config.node)}"
+        raise NodeFailed(f"{config.data}: {problem}. This node must not vote with this data. {advice}", code=2) from None
+
+
+def declare_lost(config: NodeConfig) -> None:
+    """Note durably in the data folder of a stopped BFT member that its disk was lost or restored from a copy. Raises NodeFailed
+    if the protocol is another one, or if the folder is in use or cannot be written."""
+    if config.protocol != BFT:
         raise NodeFailed(
-            f"{config.data}: {problem}. This node must not vote with this data. Keep the folder for inspection, and replace the"
-            f" node by a new one (`replace {config.node}`)",
+            f"only a BFT member can rejoin under its own name, and the protocol here is {config.protocol}; replace the node by a"
+            f" new one (`ridethrough cluster replace {config.node}`)",
             code=2,
-        ) from None
+        )
+    try:
+        owner = next(folder for folder in (config.data, *config.data.absolute().parents) if folder.exists()).stat()
+        before = set(config.data.iterdir()) if config.data.is_dir() else set()
+        with contextlib.closing(FileDisk(config.data, config.storage.platter)) as disk:
+            forgetting.declare_lost(disk)
+        if os.geteuid() == 0:  # the node runs as another user, who must be able to write what root has made
+            for path in (config.data, *(set(config.data.iterdir()) - before)):
+                os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
+    except (DiskError, OSError) as error:
+        raise NodeFailed(f"{config.node} is not declared lost: {error}", code=2) from None
