@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any, Final, TypedDict
 
 SILENT_US: Final = 200_000
@@ -96,3 +97,8 @@ class StatusFields(OptionalFields):
     uptime_us: int
     stopping: bool
     on_battery: bool
+
+
+def is_rejoining(status: Mapping[str, Any]) -> bool:
+    """Return whether this is the status of a BFT member that has lost its disk, and does not sign yet."""
+    return bool(status.get("facts", {}).get("rejoining"))

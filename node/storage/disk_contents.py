@@ -99,7 +99,7 @@ def _read_or_explain(disk: Disk, identity: Identity, archive: bool, reserve: int
     except JournalMissing:
         # This may be a volume that is not mounted, or a second process with the same key. Only the operator can know.
         raise JournalMissing(
-            f"no journal segment (journal-*.seg) in the data folder of node {identity.node!r}. If its disk was wiped or replaced, "
+            f"no journal segment (journal-*.seg) in the data folder of node {identity.node!r}. If its disk was wiped, "
             f"{declare_advice(identity.node)}"
         ) from None
     notes: list[str] = []

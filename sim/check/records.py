@@ -7,9 +7,12 @@ release did not write is `NotRequired`, so that its readers must allow for that.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import NotRequired, TypedDict
+from typing import Final, NotRequired, TypedDict
 
 from sim.faults.effects import DirectionCounts
+
+REJOIN: Final = "rejoin"
+"""See `NodeRecord.disk`."""
 
 
 class CutRecord(TypedDict):
@@ -120,7 +123,7 @@ class NodeRecord(TypedDict):
     lies: NotRequired[str]
     """The strategy of a Byzantine node."""
     disk: NotRequired[str]
-    """`damage` or `erase`, if a fault did that to its disk."""
+    """`damage` or `erase`, if a fault did that to its disk. For a BFT member, `REJOIN` in both cases."""
     member: NotRequired[bool]
     """False if it is no member."""
 

@@ -12,6 +12,7 @@ from consensus.raft.membership import read_texts
 from node.io.client.client import Client
 from node.io.client.types import EventHook, NodeUnavailable
 from node.io.monitoring.alarms import Watch
+from node.replica.status import is_rejoining
 from sim.check.records import StateRecord
 from sim.drill.failovers import Failovers, OwnFailovers
 from sim.drill.load import KvLoad, Load, OperationRecorder, RankingLoad
@@ -154,6 +155,7 @@ class ClusterDrill(Drill[Cluster]):
                 for name, status in statuses.items()
                 if status.get("applied_index") != top or (status.get("digest_index") != top and not status.get("witness"))
             ]
+            behind += [f"{name}: has not rejoined" for name, status in statuses.items() if is_rejoining(status)]
             await trio.sleep(0.1)
         return behind
 

@@ -20,7 +20,7 @@ RECENT_US: Final = 1_000_000
 void by chance."""
 _LASTING: Final = ("damage", "erase", "upgrade")
 """Kinds of faults that change a node for good. They also matter if it becomes a member later."""
-_STOPPING: Final = ("kill", "pause", "damage")
+_STOPPING: Final = ("kill", "pause", "damage", "erase")
 """Kinds of faults during which the node does not run."""
 
 
@@ -98,6 +98,8 @@ class Exposure:
         return [fault for fault in self._facts["faults"] if fault["bit"] and fault["node"] == node and fault["kind"] in kinds]
 
     def _was_erased(self, node: str, before_us: int) -> bool:
+        if self._facts["protocol"] == "bft":
+            return False  # the member rejoins
         return any(fault["at_us"] < before_us for fault in self._faults_on(node, ["erase"]))
 
     def _is_down(self, node: str, at_us: int) -> bool:

@@ -16,7 +16,8 @@ from node.admin.errors import ClusterError
 from node.io.client.client import Client
 from node.io.client.types import ClientError, NodeUnavailable
 from node.io.config.plugins import ProtocolDescription
-from sim.check.records import FaultRecord, OpenFaultRecord, close_fault
+from node.replica.status import is_rejoining
+from sim.check.records import REJOIN, FaultRecord, OpenFaultRecord, close_fault
 from sim.drill.failovers import Disturbance
 from sim.drill.live import Live
 from sim.drill.poison import Poisoner
@@ -35,6 +36,8 @@ THROTTLE_S: Final = 0.04
 timeout."""
 LEAVE_S: Final = 2.0
 """How long the process of a removed node may take to end."""
+REJOIN_S: Final = 30.0
+"""How long a drill waits for a BFT member to rejoin."""
 
 _Operation = Callable[[str], Awaitable[int]]
 """An operation of a world on a node."""
@@ -67,11 +70,14 @@ class Faults:
         protocol: ProtocolDescription | None = None,
         poisoner: Poisoner | None = None,
         timetable: Timetable | None = None,
+        rejoins: bool = False,
     ) -> None:
         """`view`: is asked for the leader. `live`: the progress display, which shows the active faults. `quorum(plan)` returns
         whether a fault leaves a quorum, whatever targets are chosen. If `quorum` is None, a majority counts as a quorum.
         `protocol`: the plugin protocol, if the nodes run one. It tells which faults stop it. `poisoner`: None if the load
-        does not train a ranking model. `timetable`: the one that the power cuts follow too."""
+        does not train a ranking model. `timetable`: the one that the power cuts follow too. `rejoins`: whether a node whose
+        disk is damaged or erased rejoins under its own name (BFT)."""
+        self._rejoins = rejoins
         self.records: list[OpenFaultRecord] = []
         self._world = world
         self._domains = {node.id: node.domain for node in world.nodes}
@@ -338,10 +344,50 @@ class Faults:
 
     async def _damage(self, fault: ActiveFault) -> None:
         damage = partial(require(self._world, DiskDamage).damage, seed=self._seed)
-        await self._hold_node(fault, "killed_us", begin=self._world.kill, destroy=damage, end=self._world.start)
+        if self._rejoins:
+            await self._destroy_and_rejoin(fault, damage, declare=False)  # the member must find the damage itself
+        else:
+            await self._hold_node(fault, "killed_us", begin=self._world.kill, destroy=damage, end=self._world.start)
 
     async def _erase(self, fault: ActiveFault) -> None:
-        await self._hold_node(fault, "killed_us", begin=self._world.kill, destroy=require(self._world, DiskDamage).erase)
+        erase = require(self._world, DiskDamage).erase
+        if self._rejoins:
+            await self._destroy_and_rejoin(fault, erase, declare=True)
+        else:
+            await self._hold_node(fault, "killed_us", begin=self._world.kill, destroy=erase)
+
+    async def _destroy_and_rejoin(self, fault: ActiveFault, destroy: Callable[[str], Awaitable[None]], *, declare: bool) -> None:
+        """Kill a BFT member, `destroy` its files, and start it again. The fault lasts until the member has rejoined, because it
+        counts as faulty until then. `declare`: whether an operator declares the disk lost."""
+        world = self._world
+        started_us = 0
+
+        async def destroy_files(node: str) -> None:
+            await destroy(node)
+            if declare:
+                await require(world, DiskDamage).declare_lost(node)
+            self._live.damaged[node] = REJOIN
+
+        async def start_and_wait(node: str) -> int:
+            nonlocal started_us
+            started_us = await world.start(node)
+            with trio.move_on_after(REJOIN_S):  # if the time runs out, the checks report the member
+                await self._until_signing(node)
+                self._note(f"{node} has rejoined")
+            return world.now()
+
+        with self._timetable.holding_back(fault.plan):
+            await self._hold_node(fault, "killed_us", begin=world.kill, destroy=destroy_files, end=start_and_wait)
+        record = fault.record
+        if started_us and record["at_us"] is not None and record["until_us"] is not None:
+            record["counts"] = {"killed_us": started_us - record["at_us"], "rejoining_us": record["until_us"] - started_us}
+
+    async def _until_signing(self, node: str) -> None:
+        while True:
+            with contextlib.suppress(NodeUnavailable):
+                if not is_rejoining(await self._view.client.status(node, timeout_s=0.5)):
+                    return
+            await trio.sleep(0.05)
 
     def _choose_node(self, fault: ActiveFault) -> str:
         record = fault.record

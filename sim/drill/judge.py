@@ -18,12 +18,13 @@ from node.io.config.plugins import ProtocolDescription
 from node.io.security import keys
 from node.io.server.recovery import make_machine
 from node.limits import DEFAULT, Limits
-from sim.check.audit.bft_promises import Signatures, check_evidence, check_signed_messages
+from sim.check.audit import bft_promises
+from sim.check.audit.bft_promises import Signatures, check_evidence, check_rejoined, collect_folders
 from sim.check.audit.sources import source_of
 from sim.check.formats import convert
 from sim.check.general import Outcome, check_history, describe
 from sim.check.history import Operation, read_history
-from sim.check.records import FaultRecord, RunRecord
+from sim.check.records import REJOIN, FaultRecord, RunRecord
 from sim.check.run import alarms
 from sim.check.run.all_checks import CheckResults, assemble, check_everything
 from sim.check.run.availability import (
@@ -71,7 +72,8 @@ class RecordedRun:
     operations: list[Operation]
     """All requests of the clients, with their outcomes."""
     data_folders: dict[str, Path]
-    """Node -> its data folder. Leaves out Byzantine nodes, and nodes whose disk the run has damaged or erased."""
+    """Node -> its data folder. Leaves out Byzantine nodes, and nodes whose disk the run has damaged or erased, unless
+    they rejoin (BFT)."""
     byzantine: dict[str, str]
     """Byzantine node -> how it was to misbehave (a strategy of `sim.faults.byzantine`)."""
     lies: dict[str, dict[str, int]]
@@ -103,10 +105,11 @@ def read_run(folder: Path) -> RecordedRun:
     facts = read_facts(folder)
     data = {node: folder / place["data"] for node, place in facts["nodes"].items()}
     byzantine = {node: str(place["lies"]) for node, place in facts["nodes"].items() if place.get("lies")}
+    whole = [node for node, place in facts["nodes"].items() if place.get("disk") in (None, REJOIN)]
     return RecordedRun(
         facts,
         read_history(folder / "history.jsonl"),
-        {node: path for node, path in data.items() if node not in byzantine and not facts["nodes"][node].get("disk")},
+        {node: path for node, path in data.items() if node not in byzantine and node in whole},
         byzantine,
         {node: read_lies(data[node].parent / LIES_FILE) for node in byzantine},
     )
@@ -152,8 +155,11 @@ def judge(
     if bft:
         say("checking the votes and timeouts that the nodes signed")
         signatures = signatures or _signatures_of(Path(facts["cluster"]))
-        more += check_signed_messages(run.data_folders, signatures, run.byzantine)
+        signed = collect_folders(run.data_folders)
+        more += bft_promises.judge(signed, signatures, run.byzantine)
         more.append(check_evidence(facts["evidence"], signatures, run.byzantine))
+        if rejoined := [name for name in run.data_folders if facts["nodes"][name].get("disk") == REJOIN]:
+            more.append(check_rejoined(signed, rejoined))
     damaged = {name: folder / node["data"] for name, node in facts["nodes"].items() if node.get("disk") == "damage"}
     if damaged:
         say("checking the journals that were damaged")

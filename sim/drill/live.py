@@ -45,7 +45,7 @@ class Live:
     faults: dict[str, str] = field(default_factory=dict)
     """Label of each active fault -> its description."""
     damaged: dict[str, str] = field(default_factory=dict)
-    """Node whose disk was damaged on purpose -> the kind of fault: `damage` or `erase`."""
+    """Node whose disk was damaged on purpose -> the kind of fault: `damage` or `erase`. `rejoin` for a BFT member."""
     outside: set[str] = field(default_factory=set)
     """Nodes that are not members of the cluster now."""
     cuts: int = 0

@@ -239,6 +239,7 @@ class Drill(ABC, Generic[AnyWorld]):
             protocol=plugin_of(scenario.cluster),
             poisoner=self._new_poisoner(recorder),
             timetable=timetable,
+            rejoins=scenario.cluster.protocol == "bft",
         )
         self._show_progress(UNDER_LOAD)
         disturbed = trio.CancelScope()

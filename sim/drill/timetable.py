@@ -40,6 +40,17 @@ class Timetable:
                 if plan.end_s in self._prolonged_ends_s:
                     self._postpone(plan.end_s)  # only now, because to heal a fault takes time too
 
+    @contextlib.contextmanager
+    def holding_back(self, plan: ScenarioFault) -> Iterator[None]:
+        """Let whatever was planned after the end of this fault wait until the block has ended."""
+        self._open_ends_s.append(plan.end_s)
+        try:
+            yield
+        finally:
+            self._open_ends_s.remove(plan.end_s)
+            if self._failovers is not None:
+                self._postpone(plan.end_s)
+
     async def wait_until(self, at_s: float) -> None:
         """Wait for a time of the scenario. Call it when the load begins."""
         await trio.sleep(at_s)

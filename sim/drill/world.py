@@ -166,6 +166,9 @@ class DiskDamage(Protocol):
     async def erase(self, node: str) -> None:
         """Delete all files of the node."""
 
+    async def declare_lost(self, node: str) -> None:
+        """Tell a BFT member that its disk was lost, so that it rejoins at its next start."""
+
 
 @runtime_checkable
 class Upgrades(Protocol):

@@ -139,6 +139,9 @@ class DrillCluster:
     async def erase(self, node: str) -> None:
         await self.control.aask(Supervisor.erase, node)
 
+    async def declare_lost(self, node: str) -> None:
+        await self.control.aask(Supervisor.declare_lost, node)
+
     async def partition(self, label: str, pairs: Sequence[Pair]) -> int:
         return (await self.control.aask(LinkFaults.partition, label, pairs))["laid_at"]
 

@@ -641,7 +641,8 @@ class LocalCluster:
     def replace(
         self, node: str, domain: str | None = None, *, wait: float = CHANGE_SECONDS, progress: Progress = _quiet
     ) -> results.MemberReplaced:
-        """Replace a node by a new one with another name, by default in the same domain."""
+        """Replace a node by a new one with another name, by default in the same domain. A BFT member keeps its name and
+        key instead: it sets its files aside and fetches the state. The call returns when it signs again."""
         require_seconds("wait", wait)
         return results.MemberReplaced(**members.replace(self.folder, node, domain, wait, progress))
 

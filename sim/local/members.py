@@ -26,7 +26,7 @@ from node.io.config import file as config_file
 from node.io.config.addresses import contact
 from node.io.config.config import RAFT
 from node.replica.status import StatusFields
-from sim.local import blocking, operate
+from sim.local import blocking, operate, rejoining
 from sim.local.folder import layout, renewing
 from sim.local.folder.layout import RELAY, Cluster
 from sim.local.supervisor.control import Control
@@ -83,8 +83,13 @@ def add(
 
 def replace(folder: Path, name: str, domain: str | None, wait: float, progress: Progress) -> dict[str, Any]:
     """Replace a node by a new one in the same domain, or in `domain`. The old node may be lost already. It stays a member
-    until the new one, a learner at first, has applied the log. Returns the members. Raises ClusterError."""
+    until the new one, a learner at first, has applied the log. A BFT member rejoins under its own name instead. Returns the
+    members. Raises ClusterError."""
     with _alone(folder):
+        if rejoining.is_bft(folder):
+            if domain is not None:
+                raise ClusterError("a BFT member rejoins under its own name, in its own domain; leave out --domain")
+            return rejoining.rejoin(folder, name, wait, progress)
         place = _load(folder).node(name)
         replaced = _check_replaceable(folder, name)
         result = _join(

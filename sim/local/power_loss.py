@@ -7,6 +7,7 @@ data. The trap makes a node wait between a write and its fsync, so that the powe
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Sequence
 from pathlib import Path
@@ -14,6 +15,7 @@ from random import Random
 from typing import BinaryIO, Final, Protocol, TypedDict
 
 from node.io.disk.durability_marks import (
+    MARKS,
     NAME,
     TRAP,
     TRAP_ARMED,
@@ -28,12 +30,26 @@ from node.io.disk.durability_marks import (
     set_trap,
     write_marks,
 )
+from node.io.disk.file_disk import FileDisk
+from node.storage import forgetting
 from sim.faults.journal_damage import place_to_damage
 from sim.virtual.disk.unsynced_bytes import FATES, LOST, PowerLoss, lose, overlay, undone
 
 _ZEROS: Final = bytes(1 << 18)
 
-__all__ = ["FATES", "LOST", "Disks", "PowerLoss", "arm_trap", "cut_power", "damage_journal", "erase_disk", "hang", "trap_state"]
+__all__ = [
+    "FATES",
+    "LOST",
+    "Disks",
+    "PowerLoss",
+    "arm_trap",
+    "cut_power",
+    "damage_journal",
+    "declare_disk_lost",
+    "erase_disk",
+    "hang",
+    "trap_state",
+]
 
 
 class LossCounts(TypedDict):
@@ -200,6 +216,14 @@ def erase_disk(data: Path, marks_folder: Path) -> None:
     for path in (*data.iterdir(), *marks_folder.iterdir()):
         if path.is_file() and path != marks_folder / TRAP:  # `arm_trap` needs this file
             path.unlink()
+
+
+def declare_disk_lost(data: Path, marks_folder: Path) -> None:
+    """Declare the folder `data` of a stopped BFT member lost (`node.storage.forgetting`). Raises DiskError."""
+    # The operator may have deleted or exchanged files, so the marks no longer describe the folder.
+    (marks_folder / MARKS).unlink(missing_ok=True)
+    with contextlib.closing(FileDisk(data, marks_folder)) as disk:
+        forgetting.declare_lost(disk)
 
 
 def trap_state(marks_folder: Path) -> str:

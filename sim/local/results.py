@@ -262,7 +262,7 @@ class MemberRemoved(Members):
 
 @dataclass(frozen=True)
 class MemberReplaced(MemberAdded):
-    """The members after `replace`."""
+    """The members after `replace`. In a BFT cluster, `node` is the member that has rejoined, and `removed` is empty."""
 
     removed: str
 

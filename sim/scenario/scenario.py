@@ -641,9 +641,9 @@ def _check_fault(fault: ScenarioFault, scenario: Scenario, where: str) -> None:
         known = ["leader", *(["follower"] if len(nodes) > 1 else []), "any", *nodes]
         if fault.node not in known:
             raise ScenarioError(f"{where}: node must be one of {', '.join(known)}, not {shown(fault.node)}")
-        if catalogue.IN_SCENARIOS[fault.kind].damages and scenario.cluster.protocol != "raft":
+        if catalogue.IN_SCENARIOS[fault.kind].damages and scenario.cluster.protocol not in ("raft", "bft"):
             raise ScenarioError(
-                f"{where}: {fault.kind} needs the protocol raft; with others, a node that has lost data cannot start again"
+                f"{where}: {fault.kind} needs the protocol raft or bft; with others, a node that has lost data cannot start again"
             )
         return
     if fault.kind == "busy" and not any(other.kind == "hostile" for other in scenario.faults[: scenario.faults.index(fault)]):

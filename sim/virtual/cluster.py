@@ -27,6 +27,7 @@ from node.io.client.client import Client
 from node.io.client.types import EventHook
 from node.io.config import plugins
 from node.io.server.applied_log import AppliedLog
+from node.storage import forgetting
 from sim.check.audit.bft_promises import Signatures
 from sim.check.history import Operation
 from sim.check.records import WorldRecord
@@ -388,6 +389,13 @@ class VirtualCluster:
         """Delete all files of a node that does not run."""
         self.world.excused[node] = "its disk was erased"
         self.world.hosts[node].wipe()
+
+    async def declare_lost(self, node: str) -> None:
+        """Tell a BFT member that does not run that its disk was lost."""
+        host = self.world.hosts[node]
+        host.disk.restart()
+        forgetting.declare_lost(host.disk)
+        host.lost = ""
 
     def _powered_host(self, node: str) -> Host:
         """Raises ClusterError if the node has no power, like a real cluster: there is no process that a fault could hit."""

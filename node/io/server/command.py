@@ -86,7 +86,7 @@ async def serve(node: Node, reopen_log: Callable[[], None] = lambda: None) -> No
 @click.option("--config", "path", type=click.Path(path_type=Path), help="the node's config.toml; required except with --compile")
 @click.option("--check", is_flag=True, help="check the configuration and exit")
 @click.option("--compile", "only_compile", is_flag=True, help="compile the ranking model into the cache folder and exit")
-@click.option("--declare-lost", "lost", is_flag=True, help="BFT: note that the stopped node's disk was lost or restored, and exit")
+@click.option("--declare-lost", "lost", is_flag=True, help="BFT: declare the stopped node's disk lost or restored, and exit")
 def main(path: Path | None, check: bool, only_compile: bool, lost: bool) -> None:
     if only_compile and (path is not None or check or lost):
         raise click.UsageError("--compile takes no other option")

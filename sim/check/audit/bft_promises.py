@@ -7,6 +7,9 @@ A node writes each of its votes, timeouts and proposals to its journal before it
 and certificates that the node received, with the votes and timeouts of other nodes. So the messages of each node are read from
 two sources: its own journal and those of the others.
 
+A member that has lost its disk has the older messages only in the files that it has set aside, or not at all. After it has
+rejoined, it may sign only in rounds above all of them.
+
 To be independent of the code under test, this module decodes the records and rebuilds the signed bytes itself.
 """
 
@@ -16,12 +19,13 @@ import struct
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from hashlib import sha256
+from itertools import chain
 from pathlib import Path
 from typing import Any, Final
 
 import msgpack
 
-from sim.check.audit.folders import Damage, Item, read_folder
+from sim.check.audit.folders import Damage, Item, read_folder, read_set_aside
 from sim.check.verdict import Check
 
 Verify = Callable[[str, bytes, bytes], bool]
@@ -45,6 +49,8 @@ _PROPOSAL, _VOTE, _TIMEOUT, _CHECKPOINT = 1, 2, 3, 4
 _SIGNATURE_SIZE: Final = 64
 _BLOCK_RECORD, _SAFETY_RECORD = 2, 3
 """Kinds of journal records. A safety record contains the last messages that the node signed."""
+_FORGOT_RECORD, _REJOINED_RECORD = 8, 9
+"""Between these two records, a member must sign nothing. The second one has the round above which it signs again."""
 _TIMED_OUT: Final = 2
 """A safety record contains a list of rounds. The element at this index is the highest round in which the node timed out."""
 _EXAMPLES: Final = 3
@@ -62,6 +68,14 @@ class SignedMessages:
     proposals: dict[int, dict[bytes, bytes]] = field(default_factory=dict)
     """Round -> block -> signature."""
 
+    def above(self, last: int) -> SignedMessages:
+        """Returns the messages of rounds above `last`."""
+        return SignedMessages(
+            votes={round: found for round, found in self.votes.items() if round > last},
+            timeouts={round: found for round, found in self.timeouts.items() if round > last},
+            proposals={round: found for round, found in self.proposals.items() if round > last},
+        )
+
     def counts(self) -> tuple[int, int, int]:
         """Returns the numbers of votes, timeouts and proposals."""
         return (sum(map(len, self.votes.values())), sum(map(len, self.timeouts.values())), sum(map(len, self.proposals.values())))
@@ -78,6 +92,8 @@ class CollectedMessages:
     own: dict[str, SignedMessages] = field(default_factory=dict)
     received: dict[str, SignedMessages] = field(default_factory=dict)
     problems: list[str] = field(default_factory=list)
+    rejoined: dict[str, int | None] = field(default_factory=dict)
+    """Node that has lost a journal -> the round above which it signs again. None if it has not rejoined since."""
 
 
 class _Journal:
@@ -95,22 +111,37 @@ class _Journal:
         """Add one record. Raises ValueError, TypeError or IndexError if it is malformed."""
         if kind == _BLOCK_RECORD:
             self._add_votes(msgpack.unpackb(data, raw=False)[5])
+        elif kind == _FORGOT_RECORD:
+            self._collected.rejoined[self._node] = None
+        elif kind == _REJOINED_RECORD:
+            self._collected.rejoined[self._node] = int.from_bytes(data, "big")
         elif kind == _SAFETY_RECORD:
             _, rounds, vote, timeout, proposal, high_qc, high_tc = msgpack.unpackb(data, raw=False)
             if vote:
                 _, _, round, block, signature = msgpack.unpackb(vote, raw=False)
+                self._check_allowed("votes", round)
                 self._add_own_vote(round, block, signature)
             if timeout:
                 _, _, round, certificate, _, signature = msgpack.unpackb(timeout, raw=False)
+                self._check_allowed("times out", round)
                 high = msgpack.unpackb(certificate, raw=False)[0]
                 self._own.timeouts.setdefault(round, {})[high] = signature
                 self._timed_out = max(self._timed_out, round)
             self._timed_out = max(self._timed_out, rounds[_TIMED_OUT])
             if proposal:
                 round, block, _, signature = proposal
+                self._check_allowed("proposes", round)
                 self._own.proposals.setdefault(round, {})[block] = signature
             self._add_votes(high_qc)
             self._add_timeouts(high_tc)
+
+    def _check_allowed(self, action: str, round: int) -> None:
+        """Check a message against what the journal has said so far about rejoining."""
+        above = self._collected.rejoined.get(self._node, 0)
+        if above is None:
+            self._collected.problems.append(f"{self._node} {action} in round {round} before it has rejoined")
+        elif above and round <= above:
+            self._collected.problems.append(f"{self._node} {action} in round {round}, but has rejoined only above round {above}")
 
     def _add_own_vote(self, round: int, block: bytes, signature: bytes) -> None:
         if (round, block) != self._last_vote:
@@ -172,7 +203,12 @@ def check_signed_messages(folders: Mapping[str, Path], signatures: Signatures, b
 
     `byzantine` are Byzantine nodes; their messages are not checked. Raises OSError.
     """
-    return judge(collect({node: read_folder(folder) for node, folder in folders.items()}), signatures, byzantine)
+    return judge(collect_folders(folders), signatures, byzantine)
+
+
+def collect_folders(folders: Mapping[str, Path]) -> CollectedMessages:
+    """Read the journals in the data folders of stopped nodes, including those that were set aside. Raises OSError."""
+    return collect({node: chain(read_set_aside(folder), read_folder(folder)) for node, folder in folders.items()})
 
 
 def judge(collected: CollectedMessages, signatures: Signatures, byzantine: Collection[str] = ()) -> list[Check]:
@@ -182,7 +218,36 @@ def judge(collected: CollectedMessages, signatures: Signatures, byzantine: Colle
         for node, own in collected.own.items()
         if node not in byzantine
     }
-    return [_check_contradictions(honest, collected.problems), _check_signatures(honest, signatures), _check_recorded(honest)]
+    return [
+        _check_contradictions(honest, collected.problems),
+        _check_signatures(honest, signatures),
+        _check_recorded(honest, collected.rejoined),
+    ]
+
+
+def check_rejoined(collected: CollectedMessages, nodes: Collection[str]) -> Check:
+    """Check that each of `nodes`, whose disks were lost or damaged, has rejoined, and that its votes count again. Counts its
+    votes since then that are part of a certificate in another node's journal."""
+    problems, details = [], []
+    counted = 0
+    for node in nodes:
+        if node not in collected.rejoined:
+            problems.append(f"the journal of {node} does not say that it has lost its disk")
+            continue
+        above = collected.rejoined[node]
+        if above is None:
+            problems.append(f"{node} has not rejoined")
+            continue
+        rounds = collected.received.get(node, SignedMessages()).votes
+        later = sum(round > above for round in rounds)
+        counted += later
+        if not later:
+            problems.append(f"{node} has rejoined above round {above:,}, but no certificate has a later vote of it")
+        details.append(
+            f"{node} has rejoined above round {above:,}; certificates have {len(rounds) - later:,} earlier and {later:,} later "
+            "votes of it"
+        )
+    return Check("members_rejoined", not problems, "; ".join(problems or details), counted)
 
 
 _Honest = Mapping[str, tuple[SignedMessages, SignedMessages]]
@@ -231,10 +296,17 @@ def _check_signatures(honest: _Honest, signatures: Signatures) -> Check:
     return Check("words_signed", not problems, _examples(problems) or detail, verified)
 
 
-def _check_recorded(honest: _Honest) -> Check:
-    """Check that every message that others received is in its signer's own journal."""
+def _check_recorded(honest: _Honest, rejoined: Mapping[str, int | None]) -> Check:
+    """Check that every message that others received is in its signer's own journal. A node that has lost a journal may lack
+    those up to the round above which it has rejoined, but no later one. `rejoined`: see `CollectedMessages`."""
     problems = []
-    for node, (own, received) in honest.items():
+    count = 0
+    for node, (own, heard) in honest.items():
+        above = rejoined.get(node, 0)
+        if above is None:
+            continue  # it has signed nothing since the loss
+        received = heard.above(above)
+        count += sum(received.counts())
         for round, blocks in sorted(received.votes.items()):
             problems += [
                 f"others received a vote of {node} in round {round} for {block.hex()[:12]} that is not in its own journal"
@@ -244,7 +316,6 @@ def _check_recorded(honest: _Honest) -> Check:
         for round, highs in sorted(received.timeouts.items()):
             if not highs.keys() <= own.timeouts.get(round, {}).keys():
                 problems.append(f"others received a timeout of {node} in round {round} that is not in its own journal")
-    count = sum(sum(received.counts()) for _, received in honest.values())
     detail = f"{count:,} votes and timeouts that others received are in the journals of their senders"
     return Check("words_on_disk", not problems, _examples(problems) or detail, count)
 

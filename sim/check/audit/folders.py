@@ -9,6 +9,7 @@ from pathlib import Path
 
 from consensus.core import Record
 from node.disk import DiskError, Op
+from node.storage import forgetting
 from node.storage.journal import read_segments
 
 
@@ -62,6 +63,32 @@ class ReadOnlyDisk:
 
     def close(self) -> None:
         """Do nothing: no file stays open between calls."""
+
+
+class _SetAside(ReadOnlyDisk):
+    """The files that a BFT member has set aside at one loss, under their former names."""
+
+    def __init__(self, folder: Path, loss: int) -> None:
+        super().__init__(folder)
+        self._prefix = forgetting.aside_prefix(loss)
+
+    def names(self) -> list[str]:
+        return [name.removeprefix(self._prefix) for name in super().names() if name.startswith(self._prefix)]
+
+    def read(self, name: str, offset: int = 0, size: int = -1) -> bytes:
+        return super().read(self._prefix + name, offset, size)
+
+    def size(self, name: str) -> int:
+        return super().size(self._prefix + name)
+
+
+def read_set_aside(folder: Path) -> Iterator[Item]:
+    """Yield the records that can still be read in the journals that a BFT member has set aside, oldest first. Raises the same
+    errors as `read_folder`."""
+    for loss in forgetting.generations(ReadOnlyDisk(folder).names()):
+        for view in read_segments(_SetAside(folder, loss)):
+            name = forgetting.aside_prefix(loss) + view.name
+            yield from ((name, record) for batch in view.batches for record in batch.records)
 
 
 def read_folder(folder: Path) -> Iterator[Item]:

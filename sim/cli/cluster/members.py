@@ -8,11 +8,12 @@ from pathlib import Path
 import click
 
 from consensus.raft.membership import MAX_VOTES
+from node.admin import deployment
 from node.admin.errors import ClusterError
 from sim.cli.cluster.options import common, hint, say, warn
 from sim.cli.command_line import Finite
 from sim.local import members as changes
-from sim.local import results
+from sim.local import rejoining, results
 from sim.local.folder import layout
 from sim.local.local_cluster import LocalCluster
 
@@ -80,8 +81,13 @@ def remove(folder: Path, node: str, wait: float) -> results.MemberRemoved:
 @common
 def replace(
     folder: Path, node: str, domain: str | None, host: str | None, wait: float
-) -> results.MemberReplaced | changes.Invitation:
-    """Replace NODE, whose disk or machine is lost, by a new node with another name."""
+) -> results.MemberReplaced | changes.Invitation | rejoining.Instructions:
+    """Replace NODE, whose disk or machine is lost, by a new node with another name.
+
+    In a BFT cluster, NODE keeps its name and key. It sets its files aside, fetches the state, and rejoins. Do this also if its
+    disk was restored from a copy, before it starts."""
+    if rejoining.is_bft(folder):
+        return _rejoin(folder, node, domain, host, wait)
     if host is not None:
         return _invite(folder, host, node)
     result = LocalCluster(folder).replace(node, domain, wait=wait, progress=hint)
@@ -99,6 +105,24 @@ def promote(folder: Path, node: str, wait: float) -> results.Members:
     result = LocalCluster(folder).promote(node, wait=wait, progress=hint)
     say(f"{node} votes.")
     return result
+
+
+def _rejoin(
+    folder: Path, node: str, domain: str | None, host: str | None, wait: float
+) -> results.MemberReplaced | rejoining.Instructions:
+    if host is not None or domain is not None:
+        raise ClusterError("a BFT member rejoins under its own name, at its own address; leave out --host and --domain")
+    deployed = deployment.load(folder)
+    if deployed is None:
+        result = LocalCluster(folder).replace(node, wait=wait, progress=hint)
+        say(f"{node} has rejoined, and signs again.")
+        return result
+    steps = rejoining.instructions(deployed, node)
+    say(f"The other members can let {node} rejoin. Nothing has changed yet. Run {steps['where']}:")
+    for command in steps["commands"]:
+        say(f"  {command}")
+    hint("On a new disk, first put back the node's configuration and keys, but not the folder `data`.")
+    return steps
 
 
 def _warn(folder: Path) -> None:

@@ -88,6 +88,12 @@ class EraseAnswer(TypedDict):
     node: str
 
 
+class DeclareLostAnswer(TypedDict):
+    """Of `declare_lost`."""
+
+    node: str
+
+
 # Power
 
 

@@ -229,7 +229,7 @@ class ControlServer:
         self._finished = finished
         names = (
             "status", "start", "stop", "upgrade", "kill", "pause", "resume", "hang", "unhang", "damage", "erase", "cut",
-            "restore", "battery", "reload", "silence", "unsilence", "down",
+            "restore", "battery", "reload", "silence", "unsilence", "down", "declare_lost",
         )  # fmt: skip
         of_links = ("partition", "delay", "rate", "heal", "faults")
         self._operations: dict[str, Callable[..., Awaitable[object]]] = {

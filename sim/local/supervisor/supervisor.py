@@ -27,15 +27,17 @@ import trio
 
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import BATTERY
+from node.disk import DiskError
 from sim.local.folder.layout import Cluster, load
 from sim.local.network.links import Links, LinksError, Pair, total
 from sim.local.network.relay import Relay
-from sim.local.power_loss import Disks, LossCounts, damage_journal, erase_disk
+from sim.local.power_loss import Disks, LossCounts, damage_journal, declare_disk_lost, erase_disk
 from sim.local.process import ended, is_stopped, now_us
 from sim.local.supervisor.answers import (
     BatteryAnswer,
     CutAnswer,
     DamageAnswer,
+    DeclareLostAnswer,
     DownAnswer,
     EraseAnswer,
     HangAnswer,
@@ -330,9 +332,20 @@ class Supervisor:
         return {"node": node, "file": name, "offset": offset}
 
     async def erase(self, node: str, seed: int = 0) -> EraseAnswer:
-        """Delete all files in the data folder of a stopped node, which can then never start again. `seed` is ignored."""
+        """Delete all files in the data folder of a stopped node, which then refuses to start. `seed` is ignored."""
         erase_disk(self._stopped(node), self._durability_record(self._node(node)))
         self._emit("erase", node=node)
+        return {"node": node}
+
+    async def declare_lost(self, node: str) -> DeclareLostAnswer:
+        """Note in the data folder of a stopped BFT member that its disk was lost or restored. It rejoins at its next start."""
+        state = self._node(node)
+        async with self._locks[state.place.domain]:  # so that neither a start nor a power cut uses the folder meanwhile
+            try:
+                await trio.to_thread.run_sync(declare_disk_lost, self._stopped(node), self._durability_record(state))
+            except DiskError as error:
+                raise ClusterError(f"node {node}: {error}", FAILED) from None
+        self._emit("declare_lost", node=node)
         return {"node": node}
 
     def _stopped(self, node: str) -> Path:

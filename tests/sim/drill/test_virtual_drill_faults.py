@@ -210,10 +210,10 @@ def test_a_drill_may_begin_and_end_with_fewer_members_than_nodes(tmp_path: Path,
     assert "on each of 3 replicas" in next(check["detail"] for check in verdict["checks"] if check["name"] == "replicas_complete")
 
 
-def test_faults_of_disks_need_raft(tmp_path: Path) -> None:
+def test_faults_of_disks_need_a_protocol_that_can_recover(tmp_path: Path) -> None:
     fault = '[[faults]]\nat_s = 2\nfor_s = 4\nkind = "damage"\nnode = "n1"\n'
-    with pytest.raises(scenario.ScenarioError, match="damage needs the protocol raft"):
-        scenario.with_protocol(made(tmp_path, KV.format(nodes=4) + fault), "bft")
+    with pytest.raises(scenario.ScenarioError, match="damage needs the protocol raft or bft"):
+        scenario.with_protocol(made(tmp_path, KV.format(nodes=4) + fault), "sim.examples.paxos:Paxos")
 
 
 def test_nodes_are_restarted_one_by_one_while_writes_go_on(tmp_path: Path) -> None:

@@ -17,7 +17,7 @@ from consensus.bft.rules import Safety
 from consensus.bft.signing import checkpoint_statement, proposal_statement, timeout_statement, vote_statement
 from consensus.bft.timing import Timing
 from consensus.core import Record
-from sim.check.audit.bft_promises import Signatures, check_evidence, collect, judge
+from sim.check.audit.bft_promises import Signatures, check_evidence, check_rejoined, collect, judge
 from sim.check.verdict import Check
 from sim.faults.byzantine.keys import Notary
 
@@ -209,3 +209,45 @@ def test_the_records_are_read_as_the_core_writes_them() -> None:
     found = collect({"a": [("s", spoken.record())]}).own["a"]
     assert wire.decode(wire.encode(vote("a", 4, block(4)))) == Vote(EPOCH, 4, block(4), found.votes[4][block(4)])
     assert found.timeouts == {5: {0: timeout("a", 5).signature}}
+
+
+def test_after_a_loss_only_messages_up_to_the_round_of_rejoining_may_be_missing_in_the_own_journal() -> None:
+    anew = [bft.forgotten(), bft.rejoined(5), said(vote=vote("a", 7, block(7)))]
+    assert failed(judged(a=anew, b=[said(high_qc=qc(5, block(5), "a"))])) == []
+    # It has rejoined too early: it could vote in round 6 a second time.
+    assert failed(judged(a=anew, b=[said(high_qc=qc(6, block(6), "a"))])) == ["words_on_disk"]
+
+
+@pytest.mark.parametrize(
+    ("journal", "problem"),
+    [
+        ([bft.forgotten(), said(vote=vote("a", 9, block(9)))], "a votes in round 9 before it has rejoined"),
+        ([bft.forgotten(), bft.rejoined(5), said(timeout=timeout("a", 5))], "has rejoined only above round 5"),
+        (
+            [said(vote=vote("a", 8, block(8))), bft.forgotten(), bft.rejoined(5), said(vote=vote("a", 7, block(7)))],
+            "after its vote in round 8",
+        ),
+    ],
+)
+def test_a_member_that_signs_too_early_after_a_loss_is_found(journal: list[Record], problem: str) -> None:
+    checks = judged(a=journal)
+    assert failed(checks) == ["one_word_a_round"]
+    assert problem in checks["one_word_a_round"].detail
+
+
+@pytest.mark.parametrize(
+    ("journal", "passed", "detail"),
+    [
+        ([], False, "does not say that it has lost its disk"),
+        ([bft.forgotten()], False, "a has not rejoined"),
+        ([bft.forgotten(), bft.rejoined(7)], False, "no certificate has a later vote"),
+        ([bft.forgotten(), bft.rejoined(6)], True, "0 earlier and 1 later votes"),
+    ],
+)
+def test_a_member_has_rejoined_only_if_a_certificate_has_a_later_vote_of_it(
+    journal: list[Record], passed: bool, detail: str
+) -> None:
+    found = collect({"a": [("s", record) for record in journal], "b": [("s", said(high_qc=qc(7, block(7), "a")))]})
+    check = check_rejoined(found, ["a"])
+    assert check.passed == passed
+    assert detail in check.detail

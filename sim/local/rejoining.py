@@ -1,0 +1,175 @@
+"""`replace` for a BFT cluster. Its committee is fixed, so a member whose disk is lost, damaged or restored from a copy keeps its
+name and key. It gives up its files (`node.storage.forgetting`) and rejoins (`consensus.bft.rejoining`)."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any, Final, TypedDict
+
+import trio
+
+from consensus.bft.committee import Committee
+from node.admin import deployment, kubernetes, systemd
+from node.admin.errors import FAILED, ClusterError
+from node.io.client import file as client_file
+from node.io.client.client import Client
+from node.io.client.types import NodeUnavailable
+from node.io.config.config import BFT, EPOCH
+from node.replica.status import StatusFields, is_rejoining
+from sim.local import blocking, operate, process
+from sim.local.folder import layout
+from sim.local.folder.layout import Cluster
+from sim.local.supervisor.control import Control
+from sim.local.supervisor.supervisor import Supervisor
+
+ANSWER_SECONDS: Final = 3.0
+"""A member that does not report its status within this time counts as down."""
+REPORT_SECONDS: Final = 2.0
+"""Time between two reports of how far the member is."""
+_POLL_SECONDS: Final = 0.05
+
+Progress = Callable[[str], None]
+
+
+class Instructions(TypedDict):
+    """What an operator must do to let a member on another machine rejoin."""
+
+    node: str
+    where: str
+    commands: list[str]
+
+
+def is_bft(folder: Path) -> bool:
+    """Return whether the folder is that of a BFT cluster, local or deployed. Raises ClusterError."""
+    deployed = deployment.load(folder)
+    if deployed is None:
+        return (folder / layout.CLUSTER_FILE).exists() and layout.load(folder).protocol == BFT
+    return client_file.load(deployed.client_folder(deployment.OPERATOR)).lie is not None
+
+
+def rejoin(folder: Path, name: str, wait: float, progress: Progress) -> dict[str, Any]:
+    """Let a member of a local cluster give up its files, and wait up to `wait` seconds until it signs again. Returns the
+    members. Raises ClusterError; nothing has changed then if the message says so."""
+    if deployment.load(folder) is not None:
+        raise ClusterError(f"{folder}: {name} runs on another machine; the command `replace {name}` says what to do there")
+    cluster = layout.load(folder)
+    domain = cluster.node(name).domain
+    control = Control(cluster.folder)
+    state = control.ask(Supervisor.status)
+    if state["domains"][domain]["power"] == "dark":
+        raise ClusterError(f"{name} is unchanged: domain {domain} has no power; `restore {domain}` first", FAILED)
+    blocking.run(_check_others, cluster, name)
+    if state["nodes"][name]["pid"] is not None:
+        progress(f"{name} stops")
+        control.ask(Supervisor.stop, name)
+    control.ask(Supervisor.declare_lost, name)
+    progress(f"{name} is declared lost; it signs nothing until it has rejoined")
+    control.ask(Supervisor.start, name)
+    return blocking.run(_await_rejoined, cluster, name, wait, progress)
+
+
+def instructions(deployed: deployment.Deployment, name: str) -> Instructions:
+    """Return what lets a member of a deployed cluster rejoin. Changes nothing. Raises ClusterError if there is no such member,
+    or if the others could not let it rejoin."""
+    names = [member.id for member in deployed.members]
+    if name not in names:
+        raise ClusterError(f"there is no node {name!r}; there are: {', '.join(names)}")
+    address = client_file.load(deployed.client_folder(deployment.OPERATOR))
+    lie = address.lie or 0
+    quorum = Committee(deployed.cluster, EPOCH, tuple(sorted(names)), lie, lie).quorum  # which does not depend on `stop`
+
+    async def check() -> None:
+        async with operate.connected_to(address) as client:
+            statuses = await _statuses(client, [other for other in names if other != name])
+        require_quorum(name, statuses, quorum)
+
+    blocking.run(check)
+    declare = "python -m node.io --config {} --declare-lost"
+    if (deployed.folder / kubernetes.SECRETS).exists():
+        commands = [
+            f"kubectl debug {name} --copy-to={name}-lost --same-node --container=node -- {declare.format('/node/config.toml')}",
+            f"kubectl logs --follow {name}-lost --container=node",
+            f"kubectl delete pod {name}-lost {name}",
+        ]
+        return {"node": name, "where": "in the cluster's namespace, while the node refuses to start", "commands": commands}
+    commands = [
+        "systemctl stop ridethrough",
+        f"cd {systemd.PROGRAM} && venv/bin/{declare.format(f'{systemd.HOME}/config.toml')}",
+        "systemctl start ridethrough",
+    ]
+    return {"node": name, "where": f"as root on {deployed.members[names.index(name)].address.host}", "commands": commands}
+
+
+def require_quorum(name: str, others: Mapping[str, StatusFields | None], quorum: int) -> None:
+    """Refuse to let `name` give up its files unless a quorum of the `others` signs. Without one it could not rejoin, and its
+    files may be what the cluster needs to go on. `others`: member -> its status, None if it is down. Raises ClusterError."""
+    problems = [f"{other} {problem}" for other, status in others.items() if (problem := _why_not_signing(status))]
+    signing = len(others) - len(problems)
+    if signing < quorum:
+        raise ClusterError(
+            f"{name} is unchanged: it needs {quorum} other members to rejoin, but {signing} can sign ({', '.join(problems)})."
+            f" Bring them back first; if they are lost for good, `recover` the cluster. If {name} has an older copy of its disk,"
+            " do not start it meanwhile",
+            FAILED,
+        )
+
+
+def _why_not_signing(status: StatusFields | None) -> str:
+    if status is None:
+        return "does not answer"
+    if is_rejoining(status):
+        return "is rejoining"
+    if status["storage_stalled"]:
+        return "has a disk that hangs"
+    return ""
+
+
+async def _statuses(client: Client, names: list[str]) -> dict[str, StatusFields | None]:
+    statuses: dict[str, StatusFields | None] = dict.fromkeys(names)
+
+    async def ask(name: str) -> None:
+        with contextlib.suppress(NodeUnavailable):
+            statuses[name] = await client.status(name, timeout_s=ANSWER_SECONDS)
+
+    async with trio.open_nursery() as nursery:
+        for name in names:
+            nursery.start_soon(ask, name)
+    return statuses
+
+
+async def _check_others(cluster: Cluster, name: str) -> None:
+    async with operate.connected(cluster) as client:
+        others = await _statuses(client, [place.id for place in cluster.nodes if place.id != name])
+    require_quorum(name, others, cluster.committee().quorum)
+
+
+async def _await_rejoined(cluster: Cluster, name: str, wait: float, progress: Progress) -> dict[str, Any]:
+    control = Control(cluster.folder)
+    state = "does not answer yet"
+    async with operate.connected(cluster) as client:
+        report_at = trio.current_time() + REPORT_SECONDS
+        with trio.move_on_after(wait) as waiting:
+            while True:
+                node = (await control.aask(Supervisor.status))["nodes"][name]
+                if node["phase"] == "exited" and node["last_exit"] is not None:
+                    raise ClusterError(f"{name} has not rejoined: it {process.ended(node['last_exit'])}", FAILED)
+                with contextlib.suppress(NodeUnavailable):
+                    status = await client.status(name, timeout_s=1)
+                    if not is_rejoining(status):
+                        break
+                    state = f"is rejoining: it has applied {status['applied_index']} entries, and is in round {status['term']}"
+                if trio.current_time() >= report_at:
+                    report_at += REPORT_SECONDS
+                    progress(f"{name} {state}")
+                await trio.sleep(_POLL_SECONDS)
+        if waiting.cancelled_caught:
+            raise ClusterError(
+                f"after {wait:g} s, {name} {state}. It goes on by itself while a quorum of the others runs; `status` shows it",
+                FAILED,
+            )
+        members = await _statuses(client, [place.id for place in cluster.nodes])
+    signing = sum(not _why_not_signing(one) for one in members.values())
+    spare = signing - cluster.committee().quorum
+    return {"node": name, "removed": "", "leader": status["facts"]["leader"], "members": list(members), "spare": spare}
