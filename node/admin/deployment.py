@@ -1,13 +1,17 @@
-"""Creates the files of a new Raft cluster that runs on several machines, for `ridethrough cluster deploy`.
+"""Creates the files of a new cluster that runs on several machines, for `ridethrough cluster deploy`.
 
 The folder has these parts:
 
 - `ca/`: the certificate authority. It stays with the operator.
 - `nodes/n1/` and so on: all that belongs to one node. `config.toml`, `ca.pem`, `revoked.txt`, `cert.pem`, `key.pem`, and `data/`
-  with an empty journal
+  with an empty journal; with BFT also `signing.pem`
 - `clients/default/`: all that a client needs. `client.toml`, `ca.pem`, `cert.pem`, `key.pem`
 - `clients/operator/`: the same, for the only client that may change the members. It stays with the operator.
 - `README.txt`, and the files of the platform (`node.admin.systemd`, `node.admin.kubernetes`)
+
+If a BFT cluster has several operators (`node.admin.operators`), each has such a folder with only their own authority, node and
+clients, and with `committee.toml`. `ca.pem` is then the operator's own authority, which is all that HTTP trusts. The binary
+protocol trusts `authorities.pem`, which has those of all operators.
 """
 
 from __future__ import annotations
@@ -21,12 +25,15 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any, Final, Protocol
 
+from consensus.bft.committee import Committee
+from consensus.quorum import majority
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import (
     CONFIG,
     DEFAULT_CLIENT,
     PRIVATE,
     SETTINGS,
+    SIGNING_KEY,
     ClusterFolder,
     member_tables,
     require_empty,
@@ -37,10 +44,10 @@ from node.io import documents
 from node.io.client import file as client_file
 from node.io.client.file import CLIENT_FILE
 from node.io.config import file as config_file
-from node.io.config.config import Address, ConfigError, Member, parse_address
+from node.io.config.config import BFT, EPOCH, RAFT, Address, ConfigError, Member, parse_address
 from node.io.durable_file import exclusive, new_folder, remove_folder, replace
 from node.io.security import certificates
-from node.io.security.certificates import AUTHORITY, CERTIFICATE, KEY, CertificateError
+from node.io.security.certificates import AUTHORITIES, AUTHORITY, CERTIFICATE, KEY, CertificateError
 from node.io.security.names import is_name
 from node.io.security.revocation import REVOKED, write_revoked
 
@@ -48,6 +55,9 @@ OPERATOR: Final = "operator"
 """Name of the client that may change the members."""
 _CLIENTS: Final = (DEFAULT_CLIENT, OPERATOR)
 README: Final = "README.txt"
+COMMITTEE_FILE: Final = "committee.toml"
+PORT: Final = 7101
+HTTP_PORT: Final = 8101
 PACKAGES: Final = (
     "blake3", "click", "cryptography", "llvmlite", "msgpack", "numba", "numpy", "prometheus_client", "pynacl", "structlog",
     "trio", "zlib_ng",
@@ -72,6 +82,34 @@ class Deployment(ClusterFolder):
     """The tables of config.toml that all nodes share (`SETTINGS`)."""
     unfinished: Mapping[str, Path] = dataclasses.field(default_factory=dict)
     """A node that is being added -> the hidden folder in which its files are written."""
+    protocol: str = RAFT
+    stop: int = 0
+    lie: int = 0
+    """BFT only: the cluster tolerates `stop` faulty nodes in total, of which `lie` may be Byzantine."""
+    own: str = ""
+    """If the cluster has several operators: the only member whose files are in this folder."""
+
+    @property
+    def own_members(self) -> tuple[Member, ...]:
+        """The members whose files are in this folder."""
+        return tuple(member for member in self.members if not self.own or member.id == self.own)
+
+    @property
+    def quorum(self) -> int:
+        """How many members a write needs."""
+        names = tuple(member.id for member in self.members)
+        if self.protocol == BFT:
+            return Committee(self.cluster, EPOCH, names, self.stop, self.lie).quorum
+        return majority(names)
+
+    @property
+    def trusted(self) -> str:
+        """Name of the file with the authorities that nodes and clients of the binary protocol trust."""
+        return AUTHORITIES if self.own else AUTHORITY
+
+    def client_name(self, name: str) -> str:
+        """Return the name in the certificate of the client whose folder is called `name`."""
+        return certificates.client_of(self.own, name) if self.own else name
 
     def node_folder(self, name: str) -> Path:
         """Return the folder with the files of a node."""
@@ -103,40 +141,70 @@ def create(
     http_port: int,
     settings: Mapping[str, Mapping[str, Any]] | None = None,
     add_state: Callable[[Deployment], object] | None = None,
+    protocol: str = RAFT,
+    stop: int = 0,
+    lie: int = 0,
 ) -> tuple[Deployment, list[str]]:
     """Create the folder of a new cluster, completely or not at all. Returns the cluster, and warnings for the operator. Raises
     ClusterError if the folder is not empty, or if a node would reject its configuration.
 
     `settings`: tables that are added to every node's configuration. `add_state` writes the state with which the nodes begin into
-    the unfinished folder."""
-    require_empty(folder)
+    the unfinished folder. `stop`, `lie`: see `Deployment`."""
+    plan = Deployment(
+        folder=folder,
+        cluster=certificates.new_cluster_id(),
+        members=tuple(members),
+        machine=machine,
+        http_port=http_port,
+        founders=() if protocol == BFT else tuple(member.id for member in members),
+        settings=new_settings(settings or {}, machine, protocol),
+        protocol=protocol,
+        stop=stop,
+        lie=lie,
+    )
+    return write_folder(plan, platform, _create_all_keys, add_state)
+
+
+def new_settings(settings: Mapping[str, Mapping[str, Any]], machine: str, protocol: str) -> dict[str, Mapping[str, Any]]:
+    """Return the settings with the defaults of a new cluster. Raises ClusterError."""
     # An empty table is left out, because older versions may not know it.
-    tables = {name: table for name, table in with_model(with_hash(settings or {}), machine).items() if table}
-    names = tuple(member.id for member in members)
+    return {name: table for name, table in with_model(with_hash(settings), machine, protocol).items() if table}
+
+
+def _create_all_keys(made: Deployment) -> Deployment:
+    certificates.create_authority(made.authority, made.cluster)
+    if made.protocol != BFT:
+        return made
+    members = [dataclasses.replace(one, key=bytes.fromhex(made.create_signing_key(one.id))) for one in made.members]
+    return dataclasses.replace(made, members=tuple(members))
+
+
+def write_folder(
+    plan: Deployment,
+    platform: Platform,
+    add_keys: Callable[[Deployment], Deployment],
+    add_state: Callable[[Deployment], object] | None,
+) -> tuple[Deployment, list[str]]:
+    """Create the folder of `plan`, as `create` describes it. `add_keys` writes the authority and the signing keys into the
+    unfinished folder, and returns the cluster with the members' public keys."""
+    require_empty(plan.folder)
     warnings: list[str] = []
     try:
-        with new_folder(folder, last="clients", mode=PRIVATE) as unfinished:
-            made = Deployment(
-                folder=unfinished,
-                cluster=certificates.new_cluster_id(),
-                members=tuple(members),
-                machine=machine,
-                http_port=http_port,
-                founders=names,
-                settings=tables,
-            )
-            made.create_certificates({member.id: platform.hosts(member) for member in members}, _CLIENTS)
+        with new_folder(plan.folder, last="clients", mode=PRIVATE) as unfinished:
+            made = add_keys(dataclasses.replace(plan, folder=unfinished))
+            made.certify_all({member.id: platform.hosts(member) for member in made.own_members}, _CLIENTS)
             write_revoked(made.authority / REVOKED, {})
-            for member in members:
+            for member in made.own_members:
                 warnings = _complete_node(made, member, platform)
             if add_state is not None:
                 add_state(made)
             for client in _CLIENTS:
-                shutil.copy(made.authority / AUTHORITY, made.client_folder(client))
+                for name in dict.fromkeys((AUTHORITY, made.trusted)):
+                    shutil.copy(made.authority / name, made.client_folder(client))
             _describe(made, platform)
     except CertificateError as error:
         raise ClusterError(str(error), FAILED) from None
-    return dataclasses.replace(made, folder=folder), warnings
+    return dataclasses.replace(made, folder=plan.folder), warnings
 
 
 def load(folder: Path) -> Deployment | None:
@@ -155,14 +223,19 @@ def load(folder: Path) -> Deployment | None:
     except ConfigError as error:
         raise ClusterError(str(error)) from None
     assert config.http is not None
+    committee = config.committee
     return Deployment(
         folder=folder,
         cluster=where.cluster,
-        members=where.members,
+        members=where.members if committee is None else config.members,  # a client's file has no keys
         machine=config.machine,
         http_port=config.http.port,
         founders=config.founders,
         settings=settings,
+        protocol=config.protocol,
+        stop=0 if committee is None else committee.stop,
+        lie=0 if committee is None else committee.lie,
+        own=config.node if config.tls.ca.name == AUTHORITIES else "",
     )
 
 
@@ -219,7 +292,7 @@ def distribute(folder: Path) -> None:
 
 def _complete_node(made: Deployment, member: Member, platform: Platform) -> list[str]:
     """Write all files of a node that has its certificate. Returns warnings about its configuration."""
-    for name in (AUTHORITY, REVOKED):
+    for name in dict.fromkeys((AUTHORITY, made.trusted, REVOKED)):
         shutil.copy(made.authority / name, made.node_folder(member.id))
     warnings = made.write_config(member.id, {**_node_config(made, member), **platform.settings(member)})
     # Reserve no disk space yet, so that the journal is small to copy. The node reserves space when it starts.
@@ -230,6 +303,12 @@ def _complete_node(made: Deployment, member: Member, platform: Platform) -> list
 
 def _node_config(made: Deployment, member: Member) -> dict[str, Any]:
     host = every_address(member.address.host)
+    of_protocol: dict[str, Any]
+    if made.protocol == BFT:
+        of_protocol = {"protocol": BFT, "committee": {"stop": made.stop, "lie": made.lie, "key": SIGNING_KEY}}
+    else:
+        # Needed once the members have changed. It must then be the same at all nodes, so it is there from the beginning.
+        of_protocol = {"founders": list(made.founders)}
     return {
         "cluster": made.cluster,
         "node": member.id,
@@ -237,19 +316,21 @@ def _node_config(made: Deployment, member: Member) -> dict[str, Any]:
         "http": str(Address(host, made.http_port)),
         "data": "data",
         "machine": made.machine,
-        # Needed once the members have changed. It must then be the same at all nodes, so it is there from the beginning.
-        "founders": list(made.founders),
-        "operator": OPERATOR,
-        "tls": _TLS,
+        **of_protocol,
+        "operator": made.client_name(OPERATOR),
+        "tls": {**_TLS, "ca": made.trusted},
         "http_tls": _TLS,
-        "members": member_tables(made.members),
+        "members": member_tables(made.members, with_keys=True),
         **{name: dict(table) for name, table in made.settings.items()},
     }
 
 
 def _describe(made: Deployment, platform: Platform) -> None:
     """Write or overwrite the files that list all nodes."""
-    text = documents.dump({"cluster": made.cluster, "tls": _TLS, "members": member_tables(made.members)})
+    values: dict[str, Any] = {"cluster": made.cluster, "tls": {**_TLS, "ca": made.trusted}}
+    if made.protocol == BFT:
+        values |= {"lie": made.lie, "hash": made.settings.get("storage", {}).get("hash")}
+    text = documents.dump({**values, "members": member_tables(made.members)})
     platform.add_files(made)
     # `load` reads the operator's file, so that one comes last. Until then, the change has not happened.
     for client in (DEFAULT_CLIENT, OPERATOR):
@@ -316,6 +397,19 @@ def _not_for_a_node(folder: str, names: list[str]) -> list[str]:
         for path in paths
         if path.name == "__pycache__" or path == Path(__file__).parent or not (path.suffix == ".py" or path.is_dir())
     ]
+
+
+def introduction(deployment: Deployment) -> str:
+    """Return the first paragraph of the operator's README.txt."""
+    lines = [f"The cluster {deployment.cluster}."]
+    if deployment.own:
+        lines.append(
+            f"You run its member {deployment.own}. Before you start it, compare the fingerprint with all other operators:"
+        )
+        lines.append(f"`ridethrough cluster committee {COMMITTEE_FILE}` shows it.")
+    if deployment.protocol == BFT:
+        lines.append(f"Back up this folder, without nodes/*/data, and keep it secret. A lost {SIGNING_KEY} cannot be replaced.")
+    return "\n".join(lines)
 
 
 def fill(template: str, **values: Any) -> str:

@@ -66,6 +66,10 @@ class ClusterFolder:
         """Return the folder with the files of a client."""
         return self.folder / "clients" / name
 
+    def client_name(self, name: str) -> str:
+        """Return the name in the certificate of the client whose folder is called `name`."""
+        return name
+
     def unused_name(self, members: Iterable[str] = ()) -> str:
         """Return a name that no node has had, by the nodes' folders, the revocations and the present `members`. A node without
         data must not act under a name that has voted before."""
@@ -78,6 +82,10 @@ class ClusterFolder:
         """Create the authority, and certificates that expire on different days. `nodes`: node -> the names and addresses that
         HTTP clients use for it. Raises CertificateError."""
         certificates.create_authority(self.authority, self.cluster)
+        self.certify_all(nodes, clients)
+
+    def certify_all(self, nodes: Mapping[str, Sequence[str]], clients: Sequence[str]) -> None:
+        """Like `create_certificates`, with the authority that the folder has."""
         count = len(nodes) + len(clients)
         for number, (node, hosts) in enumerate(nodes.items()):
             self.certify_node(node, hosts, certificates.days_of(number, count))
@@ -90,7 +98,7 @@ class ClusterFolder:
 
     def certify_client(self, name: str, days: float = LONGEST_DAYS) -> None:
         """Write a client's certificate and key. Raises CertificateError."""
-        certificates.issue_client(self.authority, self.client_folder(name), self.cluster, name, days=days)
+        certificates.issue_client(self.authority, self.client_folder(name), self.cluster, self.client_name(name), days=days)
 
     def create_signing_key(self, name: str) -> str:
         """Write the key with which a BFT node signs. Returns its public key in hexadecimal."""
@@ -134,9 +142,15 @@ def require_empty(folder: Path) -> None:
         raise ClusterError(f"{folder}: not an empty folder; give another one, or empty it first")
 
 
-def member_tables(members: Iterable[Member]) -> list[dict[str, str]]:
-    """Return the tables `members` of a config.toml or client.toml."""
-    return [{"id": one.id, "domain": one.domain, "address": str(one.address)} for one in members]
+def member_tables(members: Iterable[Member], *, with_keys: bool = False) -> list[dict[str, str]]:
+    """Return the tables `members` of a client.toml or, `with_keys`, of a config.toml."""
+    tables = []
+    for member in members:
+        table = {"id": member.id, "domain": member.domain, "address": str(member.address)}
+        if with_keys and member.key:
+            table["key"] = member.key.hex()
+        tables.append(table)
+    return tables
 
 
 def with_hash(settings: Mapping[str, Mapping[str, Any]]) -> dict[str, Mapping[str, Any]]:

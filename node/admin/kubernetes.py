@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import math
 import re
 import shlex
 import shutil
@@ -13,14 +14,13 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, Final
 
-from consensus.quorum import majority
 from node import cache
-from node.admin.deployment import CREDENTIALS, README, Deployment, copy_program, fill
+from node.admin.deployment import COMMITTEE_FILE, CREDENTIALS, README, Deployment, copy_program, fill, introduction
 from node.admin.errors import ClusterError
-from node.admin.folder import CONFIG
-from node.io.config.config import Address, Member
+from node.admin.folder import CONFIG, SIGNING_KEY
+from node.io.config.config import BFT, Address, Member
 from node.io.durable_file import replace
-from node.io.security.certificates import CERTIFICATE, KEY
+from node.io.security.certificates import AUTHORITIES, CERTIFICATE, KEY
 from node.io.security.tls_files import key_of
 from node.storage.journal import segment_name
 
@@ -37,7 +37,8 @@ _IMAGE: Final = re.compile(r"(\[[0-9A-Fa-f:]+\]|[A-Za-z0-9])[A-Za-z0-9._:/@+-]*"
 """The characters of the name of an image."""
 _USER: Final = 10001
 """User and group of the process in a pod."""
-_NODE_FILES: Final = (CONFIG, *CREDENTIALS, "probe.pem", "probe-key.pem")
+_ONLY_POD: Final = f"{NAME}-0"
+"""The pod of an operator who runs one member of a cluster."""
 
 
 def members(count: int, port: int) -> tuple[Member, ...]:
@@ -45,6 +46,13 @@ def members(count: int, port: int) -> tuple[Member, ...]:
     different zones if there are enough. So each node gets a power domain of its own."""
     names = [f"{NAME}-{number}" for number in range(count)]
     return tuple(Member(name, name, Address(f"{name}.{NAME}", port)) for name in names)
+
+
+def pods_of(folder: Path, nodes: Sequence[str]) -> dict[str, str]:
+    """Return node -> the name of its pod. `nodes`: those whose files are in the cluster's folder."""
+    if (folder / COMMITTEE_FILE).exists():
+        return dict.fromkeys(nodes, _ONLY_POD)
+    return {node: node for node in nodes}
 
 
 def dns_names(pod: str, namespace: str | None, domain: str | None, had: Sequence[str] = ()) -> list[str]:
@@ -74,7 +82,10 @@ class Kubernetes:
 
     def hosts(self, member: Member) -> Sequence[str]:
         """Return the names by which HTTP clients reach the pod: its own name, that of the service for HTTP, and local ones."""
-        return (*dns_names(member.id, self.namespace, self.domain), "localhost", "127.0.0.1")
+        # The member of one of several operators has a name and an address of their choice.
+        pod = member.id if member.address.host == f"{member.id}.{NAME}" else _ONLY_POD
+        names = (*dns_names(pod, self.namespace, self.domain), member.address.host, "localhost", "127.0.0.1")
+        return tuple(dict.fromkeys(names))
 
     def settings(self, member: Member) -> Mapping[str, Any]:
         """Return the setting `data`: the folder for the node's data. It is not the root of the pod's volume, because some file
@@ -93,7 +104,7 @@ class Kubernetes:
         assert probe is not None
         shutil.copy(probe, image / "probe.py")
         (image / "Dockerfile").write_text(_dockerfile(), encoding="utf-8")
-        write_secrets(folder, [member.id for member in deployment.members])
+        write_secrets(folder, [member.id for member in deployment.own_members])
         (folder / FIRST_START).write_text(json.dumps(first_start(deployment), indent=1), encoding="utf-8")
         (folder / MANIFESTS).write_text(manifests(deployment, self.image), encoding="utf-8")
         (folder / README).write_text(_readme(deployment, self.image, self.namespace), encoding="utf-8")
@@ -101,22 +112,31 @@ class Kubernetes:
 
 def write_secrets(folder: Path, nodes: Sequence[str]) -> None:
     """Write or overwrite the Secret with the files of all nodes. Its keys have the form POD.FILE."""
-    probe = folder / "clients" / PROBE
     values: dict[str, str] = {}
-    for node in nodes:
-        files = {name: folder / "nodes" / node / name for name in (CONFIG, *CREDENTIALS)}
-        # After a renewal that was killed, a key may still have its temporary name.
-        files[KEY] = key_of(files[CERTIFICATE], files[KEY])
-        files |= {"probe.pem": probe / CERTIFICATE, "probe-key.pem": key_of(probe / CERTIFICATE, probe / KEY)}
-        values |= {f"{node}.{name}": files[name].read_text(encoding="utf-8") for name in _NODE_FILES}
+    for node, pod in pods_of(folder, nodes).items():
+        values |= {f"{pod}.{name}": path.read_text(encoding="utf-8") for name, path in _pod_files(folder, node).items()}
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": f"{NAME}-nodes"}, "stringData": values}
     replace(folder / SECRETS, json.dumps(secret, indent=1).encode(), 0o600)
+
+
+def _pod_files(folder: Path, node: str) -> dict[str, Path]:
+    """Return the name of each file that a node gets in its pod -> where it is in the cluster's folder."""
+    home, probe = folder / "nodes" / node, folder / "clients" / PROBE
+    files = {name: home / name for name in (CONFIG, *CREDENTIALS)}
+    files |= {name: home / name for name in (SIGNING_KEY, AUTHORITIES) if (home / name).exists()}
+    # After a renewal that was killed, a key may still have its temporary name.
+    files[KEY] = key_of(files[CERTIFICATE], files[KEY])
+    return files | {"probe.pem": probe / CERTIFICATE, "probe-key.pem": key_of(probe / CERTIFICATE, probe / KEY)}
+
+
+def _pods(deployment: Deployment) -> dict[str, str]:
+    return pods_of(deployment.folder, [member.id for member in deployment.own_members])
 
 
 def first_start(deployment: Deployment) -> dict[str, Any]:
     """Return the ConfigMap with an empty journal for each node. As long as it exists, a node without data starts with its empty
     journal."""
-    journals = {member.id: deployment.node_folder(member.id) / "data" / segment_name(1) for member in deployment.members}
+    journals = {pod: deployment.node_folder(node) / "data" / segment_name(1) for node, pod in _pods(deployment).items()}
     return {
         "apiVersion": "v1",
         "kind": "ConfigMap",
@@ -127,11 +147,29 @@ def first_start(deployment: Deployment) -> dict[str, Any]:
 
 def manifests(deployment: Deployment, image: str) -> str:
     """Return the StatefulSet, its services and its disruption budget as YAML, with comments for people who change them."""
-    names = [member.id for member in deployment.members]
+    first = deployment.own_members[0]
     return fill(
-        MANIFESTS, names=names, files=_NODE_FILES, image=image, user=_USER, port=deployment.members[0].address.port,
-        http=deployment.http_port, zones=min(3, len(names)), majority=majority(names), segment=segment_name(1),
-    )  # fmt: skip
+        MANIFESTS,
+        names=list(_pods(deployment).values()),
+        files=list(_pod_files(deployment.folder, first.id)),
+        image=image,
+        user=_USER,
+        port=first.address.port,
+        http=deployment.http_port,
+        zones=_zones(deployment),
+        quorum=deployment.quorum,
+        bft=deployment.protocol == BFT,
+        own_address=first.address if deployment.own else None,
+        segment=segment_name(1),
+    )
+
+
+def _zones(deployment: Deployment) -> int:
+    """Return over how many zones the pods must be spread, so that a quorum is left without any one of them."""
+    count = len(deployment.members)
+    if deployment.protocol != BFT:
+        return min(3, count)
+    return math.ceil(count / max(1, count - deployment.quorum))
 
 
 def _dockerfile() -> str:
@@ -151,8 +189,17 @@ USER {_USER}
 
 def _readme(deployment: Deployment, image: str, namespace: str | None) -> str:
     kubectl = f"kubectl -n {namespace}" if namespace else "kubectl"
+    binary_clients = "Clients of the binary protocol must run in the pods' namespace."
+    whose_keys = "all nodes"
+    operator = "for changes of the members, which are not possible in Kubernetes yet"
+    if deployment.protocol == BFT:
+        operator = "for you: this client may also download backups"
+    if deployment.own:
+        address = deployment.own_members[0].address
+        binary_clients = f"The other operators and all clients must reach the service {NAME}-member at {address}."
+        whose_keys = "your node"
     return f"""\
-The cluster {deployment.cluster}.
+{introduction(deployment)}
 
 Build the image, and make it available to Kubernetes:
 
@@ -169,15 +216,15 @@ votes, so the cluster could lose acknowledged writes.
 
 HTTP clients use https://{NAME}-http.{namespace or NAMESPACE}.svc:{deployment.http_port}.
 If the pods run in another namespace, add its names to the certificates: renew them as below, with --namespace.
-Clients of the binary protocol must run in the pods' namespace.
+{binary_clients}
 
 Certificates expire after two years. `ridethrough cluster certificates renew --folder` with this folder renews them. Then run:
 
     {kubectl} apply -f {SECRETS} && {kubectl} rollout restart statefulset/{NAME}
 
 {MANIFESTS}   has no secrets, and may be changed and kept in a repository.
-{SECRETS}       has the keys of all nodes.
+{SECRETS}       has the keys of {whose_keys}.
 clients/default/   for programs that use the cluster
-clients/operator/  for changes of the members, which are not possible in Kubernetes yet
+clients/operator/  {operator}
 ca/                makes certificates for this cluster. Keep ca-key.pem secret, and never copy it to Kubernetes.
 """

@@ -6,9 +6,9 @@ import shlex
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from node.admin.deployment import README, Deployment, copy_program, fill
+from node.admin.deployment import README, Deployment, copy_program, fill, introduction
 from node.admin.folder import BATTERY
-from node.io.config.config import Member
+from node.io.config.config import BFT, Member
 from node.io.durable_file import replace
 
 UNIT: Final = "ridethrough.service"
@@ -16,6 +16,7 @@ PROGRAM: Final = "/opt/ridethrough"
 HOME: Final = "/var/lib/ridethrough"
 COMPILE: Final = f"cd {PROGRAM} && XDG_CACHE_HOME=/var/cache venv/bin/python -m node.io --compile"
 """The command that fills the cache folder of the unit. systemd gives that folder to the service's user when it starts."""
+DECLARE_LOST: Final = f"cd {PROGRAM} && venv/bin/python -m node.io --config {HOME}/config.toml --declare-lost"
 
 
 class Systemd:
@@ -62,15 +63,25 @@ Then run as root on the host:
 and {deployment.http_port} (HTTP).
 
 Use this folder only once. If the host's disk is lost, the node must not start again with a copy of `data`, because it has
-forgotten its votes. Replace it by a node with a new name: `ridethrough cluster replace {member.id} --host ADDRESS=DOMAIN`.
+forgotten its votes. {_after_loss(deployment, member)}
 """
 
 
+def _after_loss(deployment: Deployment, member: Member) -> str:
+    if deployment.protocol == BFT:
+        return f"""Put this folder in place without `data`, and run this before you start the service. The node then signs
+nothing until it has rejoined. Do the same after you have restored an older copy of its disk.
+
+    {DECLARE_LOST}"""
+    return f"Replace it by a node with a new name: `ridethrough cluster replace {member.id} --host ADDRESS=DOMAIN`."
+
+
 def _readme(deployment: Deployment) -> str:
-    copies = "".join(f"    {copy_command(member)}\n" for member in deployment.members)
-    renewed = "".join(f"    scp nodes/{one.id}/*.{{pem,txt}} {_target(one)}/\n" for one in deployment.members)
+    copies = "".join(f"    {copy_command(member)}\n" for member in deployment.own_members)
+    renewed = "".join(f"    scp nodes/{one.id}/*.{{pem,txt}} {_target(one)}/\n" for one in deployment.own_members)
+    privilege = "download backups" if deployment.protocol == BFT else "change the members"
     return f"""\
-The cluster {deployment.cluster}.
+{introduction(deployment)}
 
 Copy the folder of each new node to its host. The README.txt in it has the commands to run there.
 
@@ -84,7 +95,7 @@ them to each host; the running node reads them within seconds. After `certificat
 
 {renewed}
 clients/default/   for programs that use the cluster
-clients/operator/  for you: this client may also change the members
+clients/operator/  for you: this client may also {privilege}
 ca/                makes certificates for this cluster. Keep ca-key.pem secret, and never copy it to a host.
 """
 

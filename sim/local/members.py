@@ -227,6 +227,10 @@ def _check_name(folder: Path, name: str | None) -> None:
         cluster = _load(folder)
         if name is not None:
             cluster.node(name)
+    elif deployed.protocol != RAFT:
+        raise ClusterError(
+            f"{folder}: the members of a BFT cluster cannot change. After a lost disk, a member rejoins: see README.txt"
+        )
     elif (folder / kubernetes.SECRETS).exists():
         raise ClusterError(f"{folder}: the members of a cluster in Kubernetes cannot change yet")
     elif name is not None and name not in (names := node_names(folder)):

@@ -20,15 +20,29 @@ spec:
   ports:
     - {name: https, port: {{ http }}}
 ---
+{%- if own_address %}
+apiVersion: v1
+kind: Service
+metadata:
+  name: ridethrough-member
+spec:
+  # The other members and all clients must reach this service at {{ own_address }}, also before the pod is ready.
+  type: LoadBalancer
+  publishNotReadyAddresses: true
+  selector: {app: ridethrough}
+  ports:
+    - {name: nodes, port: {{ port }}}
+{%- else %}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: ridethrough
 spec:
-  # A majority. Without it, nothing can be written.
-  minAvailable: {{ majority }}
+  # A {{ "quorum" if bft else "majority" }}. Without it, nothing can be written.
+  minAvailable: {{ quorum }}
   selector:
     matchLabels: {app: ridethrough}
+{%- endif %}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -57,8 +71,9 @@ spec:
         fsGroup: {{ user }}
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+{%- if not own_address %}
       topologySpreadConstraints:
-        # No zone gets a majority. With fewer than {{ zones }} zones, some pods stay pending; to try it there, use ScheduleAnyway.
+        # {{ "Any zone may fail" if bft else "No zone gets a majority" }}. With fewer than {{ zones }} zones, some pods stay pending; to try it there, use ScheduleAnyway.
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
           minDomains: {{ zones }}
@@ -73,6 +88,7 @@ spec:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
                   matchLabels: {app: ridethrough}
+{%- endif %}
       initContainers:
         # Copies the node's own files. At the first start of the cluster, also creates its journal. A node whose volume was lost
         # later must not get an empty journal, because it has forgotten its votes. So delete the ConfigMap ridethrough-first-start

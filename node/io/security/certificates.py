@@ -4,6 +4,10 @@ The identity of a node or client is a URI in the subject alternative name of its
 `ridethrough://CLUSTER/client/NAME`. The authority has `ridethrough://CLUSTER/authority`. The extended key usage lets OpenSSL
 enforce the same distinction: a node's certificate can accept and open connections, a client's can only open them.
 
+A BFT cluster of several operators has no such authority, because it could pose as every member. Each operator has an authority of
+their own instead, `ridethrough://operator/MEMBER`. Its certificates count only for the node MEMBER, and for clients whose names
+begin with `MEMBER.` (`check_issuer`).
+
 Keys are EC P-256. A mutual TLS 1.3 handshake then costs less than with Ed25519, because OpenSSL 3 signs and verifies with P-256
 about twice as fast (`openssl speed ecdsap256 ed25519`).
 """
@@ -14,12 +18,13 @@ import ipaddress
 import re
 import secrets
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final, Literal
 
 from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
@@ -34,6 +39,8 @@ AUTHORITY: Final = "ca.pem"
 AUTHORITY_KEY: Final = "ca-key.pem"
 CERTIFICATE: Final = "cert.pem"
 KEY: Final = "key.pem"
+AUTHORITIES: Final = "authorities.pem"
+"""In a cluster of several operators: the certificates of all their authorities."""
 
 AUTHORITY_DAYS: Final = 3650.0
 LONGEST_DAYS: Final = 825.0
@@ -47,6 +54,9 @@ _EARLIEST: Final = datetime(2026, 1, 1, tzinfo=UTC)
 """This program is newer than this date, so a clock that shows an earlier date is certainly wrong."""
 
 _URI: Final = re.compile(r"ridethrough://([0-9a-f]{6,64})/(?:(node|client)/([A-Za-z0-9][A-Za-z0-9._-]{0,62})|authority)")
+_OPERATOR_URI: Final = "ridethrough://operator/"
+_OPERATOR_SUBJECT: Final = "ridethrough operator of "
+"""The URI and the common name of an operator's authority begin like this, and end with the name of the member."""
 
 
 class CertificateError(Exception):
@@ -60,11 +70,19 @@ class Identity:
     role: Role
     cluster: str
     name: str
+    operator: str = field(default="", compare=False)
+    """The member whose operator has issued the certificate. Empty if the cluster has one authority for all."""
 
     @property
     def owner(self) -> str:
         """`role/name`."""
         return f"{self.role}/{self.name}"
+
+    def belongs_to(self, member: str) -> bool:
+        """Whether this is that member, or a client of its operator."""
+        if self.role == "node":
+            return self.name == member
+        return self.name.startswith(client_of(member, ""))
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,8 +108,9 @@ class CertificateInfo:
     path: Path
     kind: Literal["authority", "node", "client"]
     cluster: str
+    """Empty for an operator's authority, which is made before the cluster."""
     name: str
-    """Name of the node or client; empty for an authority."""
+    """Name of the node or client. For an operator's authority, that of the member; empty for a cluster's authority."""
     hosts: tuple[str, ...]
     not_before: datetime
     not_after: datetime
@@ -129,6 +148,31 @@ def identity_from_uris(uris: Sequence[str]) -> Identity:
     return Identity(role, matches[0][1], matches[0][3])
 
 
+def client_of(member: str, client: str) -> str:
+    """Returns the name that a client of this member's operator has in the cluster. Such a member's name has no dot."""
+    return f"{member}.{client}"
+
+
+def check_issuer(identity: Identity, issuer: Sequence[str]) -> Identity:
+    """Returns the identity with its `operator`. Raises CertificateError if an operator has issued it and it belongs to another.
+
+    `issuer`: the common names of the issuer in a verified certificate. They tell who has signed it, because the authorities have
+    different names and may not have authorities below them."""
+    for written in issuer:
+        # OpenSSL finds the authority regardless of case and spacing, so another spelling must not escape this check.
+        name = " ".join(written.lower().split())
+        if not name.startswith(_OPERATOR_SUBJECT):
+            continue
+        member = name.removeprefix(_OPERATOR_SUBJECT)
+        if not identity.belongs_to(member):
+            raise CertificateError(
+                f"the certificate of {identity.owner} was issued by the operator of {member}, who may issue only node/{member}"
+                f" and client/{client_of(member, 'NAME')}"
+            )
+        return Identity(identity.role, identity.cluster, identity.name, operator=member)
+    return identity
+
+
 # ------------------------------------------------------------------------------------------------ creating certificates
 
 
@@ -156,6 +200,51 @@ def sign_authority(cluster: str, key: ec.EllipticCurvePrivateKey, start: datetim
     name = _subject(f"ridethrough authority {cluster}")
     uri = x509.UniformResourceIdentifier(f"ridethrough://{cluster}/authority")
     return _unsigned(name, name, key.public_key(), start, end, [uri], authority=True).sign(key, hashes.SHA256())
+
+
+def create_operator_authority(folder: Path, member: str) -> IssuedCertificate:
+    """Like `create_authority`, for the operator of one member."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    return _write(folder, AUTHORITY, AUTHORITY_KEY, sign_operator_authority(member, key, *validity(AUTHORITY_DAYS)), key)
+
+
+def sign_operator_authority(member: str, key: ec.EllipticCurvePrivateKey, start: datetime, end: datetime) -> x509.Certificate:
+    """Like `sign_authority`, for the operator of one member."""
+    return _unsigned_operator_authority(member, key.public_key(), start, end).sign(key, hashes.SHA256())
+
+
+def _unsigned_operator_authority(
+    member: str, key: ec.EllipticCurvePublicKey, start: datetime, end: datetime
+) -> x509.CertificateBuilder:
+    name = _subject(_OPERATOR_SUBJECT + member)
+    return _unsigned(name, name, key, start, end, [x509.UniformResourceIdentifier(_OPERATOR_URI + member)], authority=True)
+
+
+def check_operator_authority(pem: str, member: str) -> bytes:
+    """Check a certificate that another operator has handed over, and return its public key. Raises CertificateError unless it is
+    one as `create_operator_authority` makes it for `member`. With another name or other extensions, it could issue the identities
+    of others."""
+    try:
+        given = x509.load_pem_x509_certificate(pem.encode())
+        given.verify_directly_issued_by(given)
+        key, extensions = given.public_key(), list(given.extensions)
+    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm, x509.InvalidVersion, x509.DuplicateExtension):
+        raise CertificateError("is not a self-signed certificate in PEM form") from None
+    if pem != given.public_bytes(serialization.Encoding.PEM).decode():
+        raise CertificateError("must be one certificate and nothing else")
+    if not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
+        raise CertificateError("must have a key of the curve P-256")
+    # Only a signed certificate can be read, so any key signs this one.
+    unsigned = _unsigned_operator_authority(member, key, _EARLIEST, _EARLIEST)
+    expected = unsigned.sign(ec.generate_private_key(ec.SECP256R1()), hashes.SHA256())
+    if given.subject.public_bytes() != expected.subject.public_bytes() or extensions != list(expected.extensions):
+        raise CertificateError(f"is not an authority that is limited to the member {member}")
+    return public_point(given)
+
+
+def public_point(certificate: x509.Certificate) -> bytes:
+    """Returns the public key of a certificate as bytes that are equal if the keys are."""
+    return certificate.public_key().public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
 
 
 def issue_node(
@@ -279,7 +368,7 @@ def load_authority(folder: Path, cluster: str, *, expired_too: bool = False) -> 
     info = inspect(folder / AUTHORITY)
     if info.kind != "authority":
         raise CertificateError(f"{info.path}: a {info.kind}'s certificate, not an authority's")
-    if info.cluster != cluster:
+    if info.cluster and info.cluster != cluster:
         raise CertificateError(f"{info.path}: the authority of cluster {info.cluster}, not of {cluster}")
     problem = info.problem_at(clock())
     if problem is not None and not expired_too:
@@ -387,12 +476,13 @@ def inspect(path: Path) -> CertificateInfo:
         raise CertificateError(f"{path}: a certificate with malformed extensions: {error}") from None
     not_before, not_after = certificate.not_valid_before_utc, certificate.not_valid_after_utc
     authority = [match for match in map(_URI.fullmatch, uris) if match is not None and match[2] is None]
-    if len(authority) == 1 and len(uris) == 1:
+    members = [uri.removeprefix(_OPERATOR_URI) for uri in uris if uri.startswith(_OPERATOR_URI)]
+    if len(uris) == 1 and (authority or members):
         return CertificateInfo(
             path=path,
             kind="authority",
-            cluster=authority[0][1],
-            name="",
+            cluster=authority[0][1] if authority else "",
+            name=members[0] if members else "",
             hosts=tuple(hosts),
             not_before=not_before,
             not_after=not_after,
@@ -423,6 +513,14 @@ def load_certificate(path: Path) -> x509.Certificate:
     """Returns the first certificate in a file. Raises CertificateError if it is missing or not a certificate."""
     try:
         return x509.load_pem_x509_certificate(_read(path))
+    except ValueError:
+        raise CertificateError(f"{path}: not a certificate in PEM form") from None
+
+
+def load_certificates(path: Path) -> list[x509.Certificate]:
+    """Like `load_certificate`, but returns all certificates in the file."""
+    try:
+        return x509.load_pem_x509_certificates(_read(path))
     except ValueError:
         raise CertificateError(f"{path}: not a certificate in PEM form") from None
 

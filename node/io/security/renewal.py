@@ -37,7 +37,11 @@ def renew_authority(folder: Path, cluster: str, needed_until: datetime) -> bool:
     if certificate.not_valid_before_utc <= now and needed_until <= certificate.not_valid_after_utc:
         sync_folder(folder)  # a renewal that was killed may have replaced it
         return False
-    fresh = certificates.sign_authority(cluster, authority.key, *certificates.validity(AUTHORITY_DAYS))
+    start, end = certificates.validity(AUTHORITY_DAYS)
+    if member := certificates.inspect(folder / AUTHORITY).name:
+        fresh = certificates.sign_operator_authority(member, authority.key, start, end)
+    else:
+        fresh = certificates.sign_authority(cluster, authority.key, start, end)
     replace(folder / AUTHORITY, fresh.public_bytes(serialization.Encoding.PEM), 0o644)
     return True
 

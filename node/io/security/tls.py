@@ -20,7 +20,7 @@ from typing import Any, Final
 import trio
 
 from node.io import fork
-from node.io.security.certificates import CertificateError, Identity, identity_from_uris
+from node.io.security.certificates import CertificateError, Identity, check_issuer, identity_from_uris
 from node.io.security.direct import PORTION_BYTES, READ_BYTES, RECORD_BYTES, Direct
 from node.io.security.tls_files import key_of
 
@@ -291,10 +291,13 @@ async def close_after_reading(stream: trio.abc.Stream, timeout_s: float = 0.5) -
 
 
 def peer_identity(stream: TlsStream) -> Identity:
-    """Returns the identity in the other side's certificate, after the handshake. Raises HandshakeError if it contains none."""
+    """Returns the identity in the other side's certificate, after the handshake. Raises HandshakeError if it contains none,
+    or one that its issuer may not give."""
+    fields = stream.peer_certificate()
+    uris = [value for kind, value in fields.get("subjectAltName", ()) if kind == "URI"]
+    issuer = [value for part in fields.get("issuer", ()) for kind, value in part if kind == "commonName"]
     try:
-        names = stream.peer_certificate().get("subjectAltName", ())
-        return identity_from_uris([value for kind, value in names if kind == "URI"])
+        return check_issuer(identity_from_uris(uris), issuer)
     except CertificateError as error:
         raise HandshakeError(str(error)) from None
 

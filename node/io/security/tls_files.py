@@ -8,9 +8,10 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import serialization
+from cryptography.x509.oid import NameOID
 
 from node.io.durable_file import NEW
-from node.io.security.certificates import CertificateError, Role, inspect, load_certificate, load_key
+from node.io.security.certificates import CertificateError, Identity, Role, check_issuer, inspect, load_certificates, load_key
 from node.io.security.names import TlsFiles
 
 
@@ -24,29 +25,35 @@ def check_files(files: TlsFiles, *, cluster: str, role: Role, name: str | None =
     problems: list[str] = []
     warnings: list[str] = []
     now = datetime.now(UTC)
-    loaded: dict[Path, x509.Certificate] = {}
+    loaded: dict[Path, list[x509.Certificate]] = {}
+    identity = None
     for path, kind in ((files.ca, "authority"), (files.certificate, role)):
         try:
             info = inspect(path)
-            loaded[path] = load_certificate(path)
+            loaded[path] = load_certificates(path)
         except CertificateError as error:
             problems.append(str(error))
             continue
         if info.kind != kind:
             problems.append(f"{path}: a certificate of kind {info.kind}; one of kind {kind} is needed here")
-        if info.cluster != cluster:
+        if info.kind != "authority" and path == files.certificate:
+            identity = Identity(info.kind, info.cluster, info.name)
+        if info.cluster and info.cluster != cluster:
             problems.append(f"{path}: a certificate of cluster {info.cluster}, not of {cluster}")
         if kind == role and name is not None and info.kind == role and info.name != name:
             problems.append(f"{path}: speaks for {role} {info.name}, not for {name}")
         expired = info.problem_at(now)
         if expired is not None:
             warnings.append(expired)
-    ca, certificate = loaded.get(files.ca), loaded.get(files.certificate)
-    if ca is not None and certificate is not None:
-        try:
-            certificate.verify_directly_issued_by(ca)
-        except (ValueError, TypeError, InvalidSignature):  # another issuer's name, another type of key, or a wrong signature
+    certificate = loaded[files.certificate][0] if files.certificate in loaded else None
+    if certificate is not None and files.ca in loaded:
+        if not any(_has_issued(authority, certificate) for authority in loaded[files.ca]):
             problems.append(f"{files.certificate}: not issued by the authority {files.ca}")
+        elif identity is not None:
+            try:
+                check_issuer(identity, [str(one.value) for one in certificate.issuer.get_attributes_for_oid(NameOID.COMMON_NAME)])
+            except CertificateError as error:
+                problems.append(f"{files.certificate}: {error}")
     key = key_of(files.certificate, files.key)
     try:
         private = load_key(key)
@@ -59,6 +66,14 @@ def check_files(files: TlsFiles, *, cluster: str, role: Role, name: str | None =
     if mode & 0o077:
         warnings.append(f"{key}: other users than its owner can read or write it (mode {mode:04o}); run chmod 600 on it")
     return problems, warnings
+
+
+def _has_issued(authority: x509.Certificate, certificate: x509.Certificate) -> bool:
+    try:
+        certificate.verify_directly_issued_by(authority)
+    except (ValueError, TypeError, InvalidSignature):  # another issuer's name, another type of key, or a wrong signature
+        return False
+    return True
 
 
 def key_of(certificate: Path, key: Path) -> Path:

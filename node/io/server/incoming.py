@@ -482,7 +482,7 @@ def _remote_host(tcp: trio.abc.Stream) -> str:
 def _request_owner(identity: Identity, role: str) -> str:
     """Returns the client on whose behalf requests arrive on a connection. `role`: the role that the connection's Hello states.
     Returns an empty string if the certificate does not allow this role. A client sends only its own requests. A node also
-    forwards requests that it has received over HTTP: on behalf of any client, or as `http/NODE` for callers without a
+    forwards requests that it has received over HTTP: on behalf of a client, or as `http/NODE` for callers without a
     certificate."""
     if role == "client":
         return identity.owner
@@ -490,6 +490,10 @@ def _request_owner(identity: Identity, role: str) -> str:
     if owner == role or identity.role != "node":
         return ""
     kind, _, name = owner.partition("/")
+    # Among several operators, a node passes on only the requests of its own operator's clients. Otherwise it could act as the
+    # operator of another member.
+    if identity.operator and kind == "client" and not Identity("client", identity.cluster, name).belongs_to(identity.operator):
+        return ""
     return owner if (kind == "client" and is_name(name)) or owner == f"http/{identity.name}" else ""
 
 

@@ -10,13 +10,14 @@ from typing import Any, Final
 import click
 from click.core import ParameterSource
 
-from node.admin import deployment, kubernetes, progress, systemd
-from node.admin.deployment import README, Platform
+from node.admin import deployment, kubernetes, operators, progress, systemd
+from node.admin.deployment import HTTP_PORT, PORT, README, Deployment, Platform
 from node.admin.errors import ClusterError
 from node.admin.folder import ClusterFolder
-from node.io.config.config import MACHINES, RAFT
+from node.io.config.config import BFT, MACHINES, PROTOCOLS, RAFT, Member
 from sim.cli.cluster.model_settings import parse, set_option
-from sim.cli.cluster.options import common, hint, say, show, wants_json, warn
+from sim.cli.cluster.operators import lie_option, stop_option, tolerance
+from sim.cli.cluster.options import common, given_options, hint, say, show, wants_json, warn
 from sim.cli.tables import Grid
 from sim.local import disaster
 from sim.local.folder import layout, renewing
@@ -27,9 +28,19 @@ from sim.scenario.scenario import MAX_NODES
 SYSTEMD: Final = "systemd"
 KUBERNETES: Final = "kubernetes"
 NODES: Final = 3
-PORT: Final = 7101
-HTTP_PORT: Final = 8101
+BFT_NODES: Final = 4
 _GIVE_HOSTS: Final = "give a --host for each node, such as --host 10.0.0.1=A --host 10.0.0.2=B --host 10.0.0.3=C"
+
+_committee_option: Final = click.option(
+    "--committee",
+    "committee_file",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Several operators: the committee's file.",
+)
+_keys_option: Final = click.option(
+    "--keys", "keys_folder", type=click.Path(path_type=Path), metavar="FOLDER", help="Several operators: your own keys."
+)
 
 
 @click.command()
@@ -42,7 +53,9 @@ _GIVE_HOSTS: Final = "give a --host for each node, such as --host 10.0.0.1=A --h
     metavar="ADDRESS=DOMAIN",
     help="With systemd: a host, and its power domain (hosts that lose power together). Once for each host.",
 )
-@click.option("--nodes", type=click.IntRange(1, MAX_NODES), help=f"Kubernetes: number of nodes.  [default: {NODES}]")
+@click.option(
+    "--nodes", type=click.IntRange(1, MAX_NODES), help=f"Kubernetes: number of nodes.  [default: {NODES}; BFT: {BFT_NODES}]"
+)
 @click.option("--image", help="Kubernetes: name of the container image, which you build from the folder `image`.")
 @click.option("--namespace", help=f"Kubernetes: the pods' namespace, for certificates.  [default: {kubernetes.NAMESPACE}]")
 @click.option("--cluster-domain", help=f"Kubernetes: its DNS domain, for certificates.  [default: {kubernetes.CLUSTER_DOMAIN}]")
@@ -50,45 +63,102 @@ _GIVE_HOSTS: Final = "give a --host for each node, such as --host 10.0.0.1=A --h
 @set_option
 @click.option("--port", type=click.IntRange(1, 65535), default=PORT, show_default=True, help="Port for nodes and clients.")
 @click.option("--http-port", type=click.IntRange(1, 65535), default=HTTP_PORT, show_default=True, help="Port for HTTP.")
-@click.option("--protocol", default=RAFT, hidden=True, help="Only raft is accepted.")
+@click.option("--protocol", default=RAFT, show_default=True, help="Protocol that replicates the log: raft or bft.")
+@stop_option
+@lie_option
+@_committee_option
+@_keys_option
 @common
 def deploy(
     target: Path, platform: str, hosts: tuple[str, ...], nodes: int | None, image: str | None, machine: str, port: int,
     http_port: int, protocol: str, folder: Path, namespace: str | None, cluster_domain: str | None, assignments: tuple[str, ...],
+    stop: int | None, lie: int | None, committee_file: Path | None, keys_folder: Path | None,
 ) -> dict[str, Any]:  # fmt: skip
     """Create the files of a new cluster on several machines: for each node a folder to copy to its host, or manifests for
-    Kubernetes. Raft only.
+    Kubernetes.
+
+    With --committee and --keys, create only your own member of a BFT cluster that has several operators. Without them, you hold
+    the keys of all members.
 
     README.txt in the new folder has the next steps."""
-    if protocol != RAFT:
-        raise ClusterError(f"`deploy` is for Raft only; for {protocol}, write each node's config.toml yourself")
-    runs: Platform
-    if platform == SYSTEMD:
-        if nodes is not None or image is not None:
+    if protocol not in PROTOCOLS:
+        raise ClusterError(f"`deploy` is for {' and '.join(PROTOCOLS)}; for {protocol}, write each node's config.toml yourself")
+    runs = _platform(platform, image, namespace, cluster_domain)
+    if committee_file is not None or keys_folder is not None:
+        if protocol != BFT and given_options("protocol"):
+            raise ClusterError(f"--committee and --keys are for the protocol {BFT}")
+        committee, own_keys = _committee_and_keys(
+            committee_file, keys_folder, "hosts", "nodes", "machine", "assignments", "port", "stop", "lie"
+        )
+        made, warnings = operators.deploy(target, committee, own_keys, runs, http_port=http_port)
+        return _report_deployment(made, warnings, platform, committee.fingerprint)
+    members = _members(platform, hosts, nodes or (BFT_NODES if protocol == BFT else NODES), port)
+    if protocol == BFT:
+        stop, lie = tolerance(len(members), stop, lie)
+        operators.check_tolerance(members, stop, lie)
+    elif stop is not None or lie is not None:
+        raise ClusterError("--stop and --lie need --protocol bft")
+    made, warnings = deployment.create(
+        target,
+        members,
+        runs,
+        machine=machine,
+        http_port=http_port,
+        settings={"ranking": parse(assignments)},
+        protocol=protocol,
+        stop=stop or 0,
+        lie=lie or 0,
+    )
+    return _report_deployment(made, warnings, platform)
+
+
+def _platform(name: str, image: str | None, namespace: str | None, cluster_domain: str | None) -> Platform:
+    """Return what runs the nodes. Raises ClusterError if the command has options of the other platform."""
+    if name == SYSTEMD:
+        if given_options("nodes", "image"):
             raise ClusterError("--nodes and --image are for `--to kubernetes`; with systemd, give a --host for each node")
         if namespace is not None or cluster_domain is not None:
             raise ClusterError("--namespace and --cluster-domain are for `--to kubernetes`")
-        if not hosts:
-            raise ClusterError(_GIVE_HOSTS)
-        runs, members = systemd.Systemd(), deployment.read_hosts(hosts, port)
-    else:
-        if hosts:
-            raise ClusterError("--host is for `--to systemd`; Kubernetes chooses the hosts, so give --nodes")
-        if not image:
-            raise ClusterError("give the name of the container image, such as --image registry.example.org/ridethrough:1")
-        runs, members = kubernetes.Kubernetes(image, namespace, cluster_domain), kubernetes.members(nodes or NODES, port)
-    settings = {"ranking": parse(assignments)}
-    made, warnings = deployment.create(target, members, runs, machine=machine, http_port=http_port, settings=settings)
-    say(f"{target}: cluster {made.cluster} with {len(members)} node{'s' * (len(members) > 1)}")
-    for member in members if platform == SYSTEMD else ():
+        return systemd.Systemd()
+    if given_options("hosts"):
+        raise ClusterError("--host is for `--to systemd`; Kubernetes chooses the hosts, so give --nodes")
+    if not image:
+        raise ClusterError("give the name of the container image, such as --image registry.example.org/ridethrough:1")
+    return kubernetes.Kubernetes(image, namespace, cluster_domain)
+
+
+def _members(platform: str, hosts: Sequence[str], pods: int, port: int) -> tuple[Member, ...]:
+    if platform == KUBERNETES:
+        return kubernetes.members(pods, port)
+    if not hosts:
+        raise ClusterError(_GIVE_HOSTS)
+    return deployment.read_hosts(hosts, port)
+
+
+def _committee_and_keys(file: Path | None, keys_folder: Path | None, *decided: str) -> tuple[operators.CommitteeFile, Path]:
+    """Return the committee and the folder of keys. `decided`: the command's parameters that the committee's file replaces."""
+    if file is None or keys_folder is None:
+        raise ClusterError("give both --committee, the file that `committee` has made, and --keys, the folder from `keys`")
+    if given := given_options(*decided):
+        raise ClusterError(f"{given}: {file} decides this for all operators, so leave it out")
+    return operators.read_committee(file), keys_folder
+
+
+def _report_deployment(made: Deployment, warnings: list[str], platform: str, fingerprint: str = "") -> dict[str, Any]:
+    members = made.members
+    say(f"{made.folder}: cluster {made.cluster} with {len(members)} node{'s' * (len(members) > 1)}")
+    for member in made.own_members if platform == SYSTEMD else ():
         say(f"  {made.node_folder(member.id)} is for the host {member.address.host} in domain {member.domain}")
-    say(f"Next steps: {target / README}")
+    if fingerprint:
+        say(f"Compare with all other operators, before you start the node: {fingerprint}")
+    say(f"Next steps: {made.folder / README}")
     warn(warnings)
     return {
-        "folder": str(target),
+        "folder": str(made.folder),
         "cluster": made.cluster,
         "nodes": {member.id: {"domain": member.domain, "address": str(member.address)} for member in members},
         "warnings": warnings,
+        **({"own": made.own, "fingerprint": fingerprint} if fingerprint else {}),
     }
 
 

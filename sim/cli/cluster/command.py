@@ -49,6 +49,8 @@ SECTIONS: Final = {
     ),
     "Deploy and maintain": (
         Entry("deploy", "sim.cli.cluster.admin", "Create the files of a cluster for systemd or Kubernetes."),
+        Entry("keys", "sim.cli.cluster.operators", "Create your own keys, as one of several BFT operators."),
+        Entry("committee", "sim.cli.cluster.operators", "Join the operators' public files, or show the result."),
         Entry("certificates", "sim.cli.cluster.admin", "List, renew or revoke certificates."),
         Entry("backup", "sim.cli.cluster.admin", "Write the cluster's state to a new folder."),
         Entry("recover", "sim.cli.cluster.admin", "Create a cluster from a backup, or from the disks left."),

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import click
+from click.core import ParameterSource
 
 from node.admin.errors import ClusterError
 from node.io.terminal import echo
@@ -51,6 +52,13 @@ def without_cluster(command: Callable[..., Any]) -> Callable[..., Any]:
             echo(json.dumps(result.as_json() if isinstance(result, JsonResult) else result))
 
     return run
+
+
+def given_options(*parameters: str) -> str:
+    """Return the options that the command line has among these parameters of the current command, such as `--host, --port`."""
+    context = click.get_current_context()
+    given = [name for name in parameters if context.get_parameter_source(name) == ParameterSource.COMMANDLINE]
+    return ", ".join(option.opts[0] for option in context.command.params if option.name in given)
 
 
 def wants_json() -> bool:

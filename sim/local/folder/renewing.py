@@ -69,16 +69,20 @@ class _Cluster(ClusterFolder):
 
     nodes: tuple[str, ...]
     elsewhere: bool
+    deployed: deployment.Deployment | None = None
+
+    def client_name(self, name: str) -> str:
+        return name if self.deployed is None else self.deployed.client_name(name)
 
 
 def _load(folder: Path, *, with_removed: bool = False) -> _Cluster:
     """Read a cluster's folder. `with_removed`: `nodes` also contains former members, if the nodes run on other machines."""
     found = None if (folder / layout.CLUSTER_FILE).exists() else deployment.load(folder)
     if found is not None:
-        names = tuple(member.id for member in found.members)
+        names = tuple(member.id for member in found.own_members)
         if with_removed:
             names = tuple(node_names(folder))
-        return _Cluster(folder.resolve(), found.cluster, names, elsewhere=True)
+        return _Cluster(folder.resolve(), found.cluster, names, elsewhere=True, deployed=found)
     local = layout.load(folder)
     return _Cluster(local.folder, local.cluster, tuple(place.id for place in local.nodes), elsewhere=False)
 
@@ -128,12 +132,12 @@ def _renew(cluster: _Cluster, names: Sequence[str], namespace: str | None, domai
     wanted = [_find(name, holders) for name in names] or list(holders)
     places = list(holders)
     authority = cluster.authority
-    pods = cluster.nodes if (cluster.folder / kubernetes.SECRETS).exists() else ()
+    pods = kubernetes.pods_of(cluster.folder, cluster.nodes) if (cluster.folder / kubernetes.SECRETS).exists() else {}
     try:
         hosts = {
             name: kubernetes.dns_names(pod, namespace, domain, certificates.inspect(holders[name]).hosts)
-            for pod in pods
-            if (name := f"node/{pod}") in wanted
+            for node, pod in pods.items()
+            if (name := f"node/{node}") in wanted
         }
         revoked = _revoked(cluster)
         needed = certificates.clock() + timedelta(days=LONGEST_DAYS)
@@ -192,7 +196,7 @@ def _holders(cluster: _Cluster) -> dict[str, Path]:
     """Return the path of each certificate, by `role/name`."""
     found = {f"node/{node}": cluster.node_folder(node) / CERTIFICATE for node in cluster.nodes}
     for path in sorted((cluster.folder / "clients").glob(f"*/{CERTIFICATE}")):
-        found[f"client/{path.parent.name}"] = path
+        found[f"client/{cluster.client_name(path.parent.name)}"] = path
     return found
 
 

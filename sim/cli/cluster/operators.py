@@ -1,0 +1,89 @@
+"""Commands with which several operators prepare a BFT cluster: `keys` and `committee`. `deploy` takes what they make."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import click
+
+from consensus.bft.committee import CommitteeError
+from node.admin import deployment, operators
+from node.admin.deployment import PORT
+from node.admin.errors import ClusterError
+from node.admin.operators import MEMBER_FILE, CommitteeFile
+from node.io.config.config import MACHINES
+from sim.cli.cluster.model_settings import parse, set_option
+from sim.cli.cluster.options import given_options, say, show, without_cluster
+from sim.cli.tables import Grid
+from sim.scenario.scenario import committee_counts
+
+stop_option = click.option(
+    "--stop", type=click.IntRange(0), help="BFT: how many nodes may fail in total.  [default: (nodes - 1) / 3]"
+)
+lie_option = click.option(
+    "--lie", type=click.IntRange(0), help="BFT: how many of those may be Byzantine.  [default: all, but at most (nodes - 1) / 3]"
+)
+
+
+def tolerance(nodes: int, stop: int | None, lie: int | None) -> tuple[int, int]:
+    """Return --stop and --lie with their defaults. Raises ClusterError."""
+    try:
+        return committee_counts(nodes, stop, lie)
+    except CommitteeError as error:
+        raise ClusterError(str(error)) from None
+
+
+@click.command()
+@click.argument("target", type=click.Path(path_type=Path), metavar="NEW_FOLDER", help="The folder to create.")
+@click.option("--name", required=True, help="Name of your member, such as alice.")
+@click.option("--host", required=True, metavar="ADDRESS=DOMAIN", help="Where the others reach it, and its power domain.")
+@click.option("--port", type=click.IntRange(1, 65535), default=PORT, show_default=True, help="Port for nodes and clients.")
+@without_cluster
+def keys(target: Path, name: str, host: str, port: int) -> dict[str, Any]:
+    """Create the keys of your own member of a BFT cluster that has several operators.
+
+    Hand over only member.toml, which is public. The other files are secret, and need a backup."""
+    [place] = deployment.read_hosts([host], port)
+    member = operators.create_keys(target, name, place.domain, place.address)
+    say(f"{target}: the keys of {name}. Keep this folder secret, and back it up: a lost key cannot be replaced.")
+    say(f"Hand over only {target / MEMBER_FILE}")
+    return {"folder": str(target), "public": str(target / MEMBER_FILE), "member": member.table()}
+
+
+@click.command()
+@click.argument("file", type=click.Path(path_type=Path), help="The committee's file: a new one, or one to show.")
+@click.argument(
+    "members", nargs=-1, type=click.Path(path_type=Path), metavar="[MEMBER_FILE]...", help="The member.toml of each operator."
+)
+@stop_option
+@lie_option
+@click.option("--machine", type=click.Choice(MACHINES), default=MACHINES[0], show_default=True, help="State machine.")
+@set_option
+@without_cluster
+def committee(
+    file: Path, members: tuple[Path, ...], stop: int | None, lie: int | None, machine: str, assignments: tuple[str, ...]
+) -> dict[str, Any]:
+    """Join the public files of all operators into FILE, which describes a new BFT cluster. Without them, show FILE.
+
+    FILE has no secrets. Before they start their nodes, all operators compare its fingerprint."""
+    if not members:
+        if given := given_options("stop", "lie", "machine", "assignments"):
+            raise ClusterError(f"{given} is for a new committee; name the {MEMBER_FILE} of each operator after {file}")
+        return _show(operators.read_committee(file))
+    public = [operators.read_member(path) for path in members]
+    stop, lie = tolerance(len(public), stop, lie)
+    made = operators.assemble(public, machine=machine, stop=stop, lie=lie, settings={"ranking": parse(assignments)})
+    operators.write_committee(file, made)
+    return _show(made)
+
+
+def _show(committee: CommitteeFile) -> dict[str, Any]:
+    values = committee.values()
+    rows = [(one["id"], one["domain"], one["address"], one["key"][:16]) for one in values["members"]]
+    show(Grid("committee", ("member", "domain", "address", "key begins"), rows))
+    say(f"Members that may fail: {committee.stop}; Byzantine among them: {committee.lie}. State machine: {committee.machine}")
+    settings = [f"{name}.{key}={value}" for name, table in committee.settings.items() for key, value in table.items()]
+    say(f"Settings: {', '.join(settings) or 'the defaults'}")
+    say(f"Fingerprint: {committee.fingerprint}")
+    return {**values, "cluster": committee.cluster, "fingerprint": committee.fingerprint}
