@@ -14,16 +14,18 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from hashlib import sha256
-from typing import Final
+from typing import Any, Final
 
 from consensus.bft.certificates import CertificateError, QuorumCertificate, decode_qc
-from consensus.bft.committee import Committee
+from consensus.bft.committee import MAX_MEMBERS, Committee
 from consensus.bft.signing import DOMAIN
 from consensus.core import NodeId
 from consensus.hashing import hash_of
 from consensus.wire import pack, unpack_arrays
 
 VERSION: Final = 1
+ROTATION_VERSION: Final = 2
+"""Version of a block that has a `Rotation`. All other blocks keep the bytes of version 1."""
 MAX_BATCHES: Final = 256
 """Maximum number of batches in a block."""
 _MAX_ARRAYS: Final = 512
@@ -34,6 +36,21 @@ _MAX_INT: Final = (1 << 63) - 1
 
 class BlockError(ValueError):
     """The bytes are not a well-formed block. The text gives the reason."""
+
+
+@dataclass(slots=True, frozen=True)
+class Rotation:
+    """What a block carries for the schedule that follows the power domains (`rotation`). Each tuple is in the order of
+    `Committee.members`."""
+
+    domains: tuple[int, ...]
+    """The number of each member's power domain. It never changes after the switch to this schedule."""
+    exile: int
+    """`Timing.exile` at the switch."""
+    failures: tuple[int, ...]
+    """How many turns of each member were skipped since its last block."""
+    consents: tuple[bytes, ...] = ()
+    """Only in the block that switches a running cluster: each member's signature of the domains (`switch`)."""
 
 
 @dataclass(slots=True, frozen=True)
@@ -67,9 +84,11 @@ class Block:
     round and the block's."""
     schedule: tuple[int, ...]
     """The members that lead the rounds after this block, as positions in `Committee.members`. Round r is led by the member at
-    `schedule[r % len(schedule)]`."""
+    `schedule[r % len(schedule)]`, unless it is reserved (`rotation`)."""
     encoded: bytes = field(compare=False)
     digest: bytes = field(compare=False)
+    rotation: Rotation | None = None
+    """None until the chain has switched to the schedule that follows the power domains."""
 
     @property
     def parent(self) -> QuorumCertificate:
@@ -90,12 +109,17 @@ def make_block(
     marked: tuple[int, int],
     standing: tuple[tuple[int, int], ...],
     schedule: tuple[int, ...],
+    rotation: Rotation | None = None,
 ) -> Block:
     """Return a block with its encoding and its digest, which covers every field."""
-    encoded = pack((VERSION, epoch, round, height, author, justify, payload, index, weight, mark, marked, standing, schedule))
+    fields = [epoch, round, height, author, justify, payload, index, weight, mark, marked, standing, schedule]
+    if rotation is None:
+        encoded = pack([VERSION, *fields])
+    else:
+        encoded = pack([ROTATION_VERSION, *fields, (rotation.domains, rotation.exile, rotation.failures, rotation.consents)])
     return Block(
         epoch, round, height, author, justify, payload, index, weight, mark, marked, standing, schedule,
-        encoded, block_digest(encoded),
+        encoded, block_digest(encoded), rotation,
     )  # fmt: skip
 
 
@@ -111,7 +135,7 @@ def batch_digest(kind: int, payload: bytes) -> bytes:
 
 MAX_ENCODED_BYTES: Final = 64 << 10
 """Longest block that is decoded, in bytes. Decoding comes before any signature check, so it must be cheap. With a committee of 64
-members a block has at most about 14 KiB."""
+members a block has at most about 19 KiB."""
 
 
 def decode_block(data: bytes) -> Block:
@@ -120,11 +144,12 @@ def decode_block(data: bytes) -> Block:
         raise BlockError(f"a block of {len(data)} bytes; at most {MAX_ENCODED_BYTES} are allowed")
     try:
         value = unpack_arrays(data, _MAX_ARRAYS)
-        (version, epoch, round, height, author, justify, payload, index, weight, mark, marked, standing, schedule) = value
+        (version, epoch, round, height, author, justify, payload, index, weight, mark, marked, standing, schedule) = value[:13]
         numbers = [epoch, round, height, index, weight, mark, *marked, *schedule]
         numbers += [number for row in standing for number in row]
-        if version != VERSION:
-            raise BlockError(f"a block of version {version}; this program reads version {VERSION}")
+        if version != VERSION and version != ROTATION_VERSION:
+            raise BlockError(f"a block of version {version}; this program reads versions {VERSION} and {ROTATION_VERSION}")
+        rotation = _decode_rotation(value[13], len(standing)) if version == ROTATION_VERSION else None
         if any(type(number) is not int or not 0 <= number <= _MAX_INT for number in numbers):
             raise BlockError("a number has the wrong type or is out of range")
         if any(type(item) is not bytes or len(item) != _DIGEST for item in payload) or len(payload) > MAX_BATCHES:
@@ -142,7 +167,7 @@ def decode_block(data: bytes) -> Block:
         raise BlockError(f"malformed block: {type(error).__name__}") from None
     made = make_block(
         epoch, round, height, author, justify, tuple(payload), index, weight, mark, (marked[0], marked[1]),
-        tuple((row[0], row[1]) for row in standing), tuple(schedule),
+        tuple((row[0], row[1]) for row in standing), tuple(schedule), rotation,
     )  # fmt: skip
     if made.encoded != data:
         # A block must have exactly one encoding, or it would have several digests.
@@ -150,9 +175,22 @@ def decode_block(data: bytes) -> Block:
     return made
 
 
+def _decode_rotation(value: Any, members: int) -> Rotation:
+    domains, exile, failures, consents = value
+    if len(domains) != members or len(failures) != members:
+        raise BlockError("its domains or failures are not one for each member")
+    if any(type(number) is not int or not 0 <= number <= _MAX_INT for number in [exile, *domains, *failures]):
+        raise BlockError("a number has the wrong type or is out of range")
+    if exile == 0 or any(domain >= MAX_MEMBERS for domain in domains):
+        raise BlockError("its exile or a domain is out of range")
+    if any(type(signature) is not bytes for signature in consents):
+        raise BlockError("a consent is not of type bytes")
+    return Rotation(tuple(domains), exile, tuple(failures), tuple(consents))
+
+
 def genesis(committee: Committee) -> Block:
     """Return the block of height 0, which counts as certified without votes. Its digest covers cluster, epoch and
-    committee."""
+    committee, but not the power domains: they come with a later block (`switch`)."""
     identity = pack([committee.cluster, list(committee.members), committee.stop, committee.lie])
     justify = QuorumCertificate(0, sha256(DOMAIN + b"/genesis" + identity).digest(), ()).encode()
     standing = tuple((0, 0) for _ in committee.members)

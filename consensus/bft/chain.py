@@ -6,11 +6,13 @@ at which all replicas compare their states. At a CHECKPOINT mark they also take 
 The proposer chooses only the batches (payloads of log entries), and which votes the parent's certificate contains. These choices,
 the parent, the round and the author determine all other fields. Each voter computes the block again and compares the bytes.
 
-The leaders are chosen by reputation, as in DiemBFT v4 and Carousel (arXiv 2110.00960), but by another rule. The members in the
+The leaders are chosen by reputation, as in DiemBFT v4 and Carousel (arXiv 2110.00960), but by other rules. The members in the
 schedule lead rounds in turn. If a quorum gives up a member's round, because no block came in time, the member's turn is
-*skipped*. The member then gets no turn for the next `Timing.exile` blocks. A member whose votes have been missing in the last
-`Timing.exile` blocks gets no turn until it votes again. All this is computed from the chain of blocks, never from what a single
-replica has observed.
+*skipped*. The schedule is computed from the chain of blocks, never from what a single replica has observed.
+
+A chain that knows the power domains follows the rules in `rotation`. Until it has switched to them (`switch`), members lead in
+the order of the committee. A skipped member then gets no turn for the next `Timing.exile` blocks, and a member whose votes have
+been missing in the last `Timing.exile` blocks gets no turn until it votes again.
 """
 
 from __future__ import annotations
@@ -18,7 +20,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from consensus.bft.block import MAX_BATCHES, Block, make_block
+from consensus.bft import rotation as rotating
+from consensus.bft.block import MAX_BATCHES, Block, Rotation, make_block
 from consensus.bft.certificates import QuorumCertificate, decode_qc
 from consensus.bft.committee import Committee
 from consensus.bft.timing import Timing
@@ -30,7 +33,8 @@ BLOCK_OVERHEAD_BYTES: Final = 1024
 _DIGEST: Final = int(EntryKind.DIGEST)
 _CHECKPOINT: Final = int(EntryKind.CHECKPOINT)
 _FIELDS: Final = (
-    "epoch", "round", "height", "author", "justify", "payload", "index", "weight", "mark", "marked", "standing", "schedule",
+    "epoch", "round", "height", "author", "justify", "payload", "index", "weight", "mark", "marked", "standing", "rotation",
+    "schedule",
 )  # fmt: skip
 
 Leader = Callable[[Block, int], NodeId]
@@ -39,19 +43,32 @@ Leader = Callable[[Block, int], NodeId]
 
 def leader_of(parent: Block, round: int, committee: Committee) -> NodeId:
     """Return the member that may propose a child of `parent` in `round`."""
+    return committee.members[_leader_number(parent, round)]
+
+
+def _leader_number(parent: Block, round: int) -> int:
+    if parent.rotation is not None:
+        reserved = rotating.reserved_leader(parent.rotation, round)
+        if reserved is not None:
+            sometimes("a round is reserved for a member")
+            return reserved
     schedule = parent.schedule
-    return committee.members[schedule[round % len(schedule)]]
+    return schedule[round % len(schedule)]
 
 
 def skipped_leaders(parent: Block, round: int) -> tuple[int, ...]:
     """Return the members whose turns are skipped by a child of `parent` in `round`, as positions in `Committee.members`. These
     are the leaders of the rounds between the parent's round and `round`, each once, in the order of their first such round. Even
     for a long gap this takes at most one pass through the schedule."""
-    schedule = parent.schedule
-    turns = len(schedule)
+    turns = len(parent.schedule)
     first = parent.round + 1
     skipped = range(first, min(round, first + turns))
-    return tuple(dict.fromkeys(schedule[skip % turns] for skip in skipped))
+    return tuple(dict.fromkeys(_leader_number(parent, skip) for skip in skipped))
+
+
+def founding_domains(committee: Committee, timing: Timing) -> tuple[int, ...]:
+    """Return the power domains that the first block of a chain carries. Empty if it carries none."""
+    return committee.domain_numbers() if timing.switch_height <= 1 else ()
 
 
 def extend(
@@ -62,13 +79,52 @@ def extend(
     batches: Sequence[tuple[bytes, int]],
     committee: Committee,
     timing: Timing,
+    consents: tuple[bytes, ...] = (),
 ) -> Block:
     """Return the block that `author` proposes in `round` as a child of `parent`. `justify` is the encoded certificate of
-    `parent`; `batches` are (digest, payload size in bytes) in order.
+    `parent`; `batches` are (digest, payload size in bytes) in order. With the `consents` of all members, the block switches to
+    the schedule that follows the committee's power domains.
 
     Raises ValueError if the round is not above the parent's, the author is not a member, or there are more than
     MAX_BATCHES batches. Raises CertificateError, a subclass, if `justify` is malformed.
     """
+    domains: tuple[int, ...] = ()
+    if parent.height == 0:
+        domains = founding_domains(committee, timing)
+    elif consents:
+        domains = committee.domain_numbers()
+    inherited = _inherited_rotation(parent, domains, consents, timing)
+    return _child(parent, justify, round, author, batches, committee, timing, inherited)
+
+
+def _inherited_rotation(parent: Block, domains: tuple[int, ...], consents: tuple[bytes, ...], timing: Timing) -> Rotation | None:
+    """Return the rotation of a child of `parent`, before its skipped turns are counted. `domains`: those to which the child
+    switches if the chain has not switched yet; empty if it does not. Raises ValueError if consents are missing."""
+    before = parent.rotation
+    if before is not None:
+        return Rotation(before.domains, before.exile, before.failures)
+    if not domains:
+        return None
+    if parent.height > 0:
+        if len(consents) != len(parent.standing):
+            raise ValueError(f"it switches the schedule with the consent of {len(consents)} of {len(parent.standing)} members")
+        sometimes("a running cluster switches to the schedule that follows the domains")
+    if len(domains) != len(parent.standing):
+        raise ValueError(f"it has {len(domains)} power domains for {len(parent.standing)} members")
+    return Rotation(domains, max(timing.exile, 1), (0,) * len(domains), consents)
+
+
+def _child(
+    parent: Block,
+    justify: bytes,
+    round: int,
+    author: NodeId,
+    batches: Sequence[tuple[bytes, int]],
+    committee: Committee,
+    timing: Timing,
+    inherited: Rotation | None,
+) -> Block:
+    """See `extend`. `inherited`: see `_inherited_rotation`."""
     if round <= parent.round:
         raise ValueError(f"round {round} is not above its parent's, {parent.round}")
     if author not in committee.members:
@@ -94,20 +150,31 @@ def extend(
         index += 1
         marked = (height, index)
     standing = _standing(parent, decode_qc(justify), round, author, committee)
-    # A skipped turn makes all members wait until the round times out. So change the schedule at once, before the same member gets
-    # another turn.
-    schedule_due = height % timing.turns == 0 or round > parent.round + 1
-    schedule = _schedule(height, standing, committee, timing) if schedule_due else parent.schedule
+    rotation = None
+    if inherited is not None:
+        number = committee.members.index(author)
+        failures = rotating.count_failures(inherited.failures, skipped_leaders(parent, round), number)
+        rotation = Rotation(inherited.domains, inherited.exile, failures, inherited.consents)
+        if parent.rotation is not None and not any(failures) and not any(inherited.failures):
+            schedule = parent.schedule  # nobody was passed over, and nobody is
+        else:
+            schedule = rotating.schedule(rotation, standing, height, number, committee.stop)
+    elif height % timing.turns == 0 or round > parent.round + 1:
+        # A skipped turn makes all members wait until the round times out. So change the schedule at once, before the same member
+        # gets another turn.
+        schedule = _schedule(height, standing, committee, timing)
+    else:
+        schedule = parent.schedule
     return make_block(
         committee.epoch, round, height, author, justify, tuple(digest for digest, _ in batches),
-        index, weight, mark, marked, standing, schedule,
+        index, weight, mark, marked, standing, schedule, rotation,
     )  # fmt: skip
 
 
 def why_invalid(block: Block, parent: Block, sizes: Sequence[int], committee: Committee, timing: Timing) -> str:
     """Return the reason why `block` is not exactly the child of `parent` that `extend` computes, or an empty string if it
     is. `sizes` are the payload bytes of its batches, in order; raises ValueError if their number is wrong. Does not check whether
-    the author leads the round, nor whether the certificate is valid."""
+    the author leads the round, nor whether the certificate and the consents are valid."""
     if len(sizes) != len(block.payload):
         raise ValueError(f"{len(sizes)} sizes of {len(block.payload)} batches")
     if len(sizes) > 1 and sum(sizes) > timing.block_bytes:
@@ -121,7 +188,10 @@ def why_invalid(block: Block, parent: Block, sizes: Sequence[int], committee: Co
         if (justify.round, justify.block) != (parent.round, parent.digest):
             return f"its certificate, of round {justify.round}, is not its parent's, of round {parent.round}"
         batches = list(zip(block.payload, sizes, strict=True))
-        expected = extend(parent, block.justify, block.round, block.author, batches, committee, timing)
+        # The domains of a switch are the block's, not this node's: every member must accept a certified chain.
+        claimed = block.rotation or Rotation((), 0, ())
+        inherited = _inherited_rotation(parent, claimed.domains, claimed.consents, timing)
+        expected = _child(parent, block.justify, block.round, block.author, batches, committee, timing, inherited)
     except ValueError as error:
         return str(error)
     if expected.encoded == block.encoded:
@@ -148,8 +218,8 @@ def _standing(
 
 
 def _schedule(height: int, standing: tuple[tuple[int, int], ...], committee: Committee, timing: Timing) -> tuple[int, ...]:
-    """Return `Block.schedule`: the members that have signed recently and whose turns were not skipped recently. If these are too
-    few, return all members."""
+    """Return `Block.schedule` of a chain without power domains: the members that have signed recently and whose turns were not
+    skipped recently. If these are too few, return all members."""
     earliest = height - timing.exile
     turns = [
         number for number, (signed, skipped) in enumerate(standing) if signed >= earliest and (skipped == 0 or skipped < earliest)

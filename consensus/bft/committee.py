@@ -4,7 +4,7 @@ counted separately from Byzantine ones, which may do anything (Clement et al., "
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -27,6 +27,11 @@ class Committee:
 
     Up to `stop` (u) members may fail. Up to `lie` (r) of these may be Byzantine; the others only crash. With u = r = f this
     takes n = 3f + 1 members. With r = 0 a quorum is a majority. `quorum` is what papers call "2f + 1", `honest` is "f + 1".
+
+    Name the members' power `domains` to get the schedule of leaders in which domains take turns (`rotation`). A new cluster then
+    begins with it, and a running one switches when all its members name the same domains (`switch`). For example:
+
+        Committee.usual("shop", 1, ["a", "b", "c", "d"], domains=["north", "south", "east", "west"])
     """
 
     cluster: str
@@ -34,6 +39,8 @@ class Committee:
     members: tuple[NodeId, ...]
     stop: int
     lie: int
+    domains: tuple[str, ...] = ()
+    """The power domain of each member, in the order of `members`. Empty: this member does not ask for the new schedule."""
     quorum: int = field(init=False)
     """Size of a quorum (q): the smallest for which any two quorums share more members than may be Byzantine, 2q - n > r."""
     honest: int = field(init=False)
@@ -47,6 +54,8 @@ class Committee:
             )
         if n > MAX_MEMBERS:
             raise CommitteeError(f"a committee has at most {MAX_MEMBERS} members, not {n}")
+        if self.domains and len(self.domains) != n:
+            raise CommitteeError(f"{len(self.domains)} power domains for {n} members; name one for each member, or none")
         if not 0 <= r <= u:
             raise CommitteeError(f"{u} members may fail, so the number that may be Byzantine is between 0 and {u}, not {r}")
         quorum = (n + r) // 2 + 1
@@ -60,10 +69,25 @@ class Committee:
         object.__setattr__(self, "honest", r + 1)
 
     @classmethod
-    def usual(cls, cluster: str, epoch: int, members: Sequence[NodeId]) -> Committee:
-        """Return a committee with u = r = f, for the largest f that satisfies n >= 3f + 1."""
+    def usual(
+        cls, cluster: str, epoch: int, members: Sequence[NodeId], domains: Sequence[str] | Mapping[NodeId, str] = ()
+    ) -> Committee:
+        """Return a committee with u = r = f, for the largest f that satisfies n >= 3f + 1. `domains`: the power domain of each
+        member, in the order of `members` or by name."""
+        if isinstance(domains, Mapping):
+            unplaced = [member for member in members if member not in domains]
+            if unplaced:
+                raise CommitteeError(f"no power domain for {', '.join(unplaced)}; name one for each member")
+            in_order = tuple([domains[member] for member in members])
+        else:
+            in_order = tuple(domains)
         faults = (len(members) - 1) // 3
-        return cls(cluster, epoch, tuple(members), faults, faults)
+        return cls(cluster, epoch, tuple(members), faults, faults, in_order)
+
+    def domain_numbers(self) -> tuple[int, ...]:
+        """Return `domains` as blocks carry them: numbered from 0, in the order in which they first occur."""
+        distinct = list(dict.fromkeys(self.domains))
+        return tuple([distinct.index(domain) for domain in self.domains])
 
     def is_quorum(self, nodes: Iterable[NodeId]) -> bool:
         """Whether `nodes` contains a quorum of distinct members. Other nodes do not count."""

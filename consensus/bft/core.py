@@ -19,6 +19,7 @@ sync       fetches what this node lacks, verifies blocks (`chain`), and answers 
 reads      read barriers
 rejoining  lets a member sign again after it has lost its disk
 attendance finds the members that take no part, for alarms
+switch     brings the schedule of leaders that follows the power domains (`rotation`) into the chain
 
 No part calls the core. They only ask it who leads a round (`BftCore.leader`).
 """
@@ -44,6 +45,7 @@ from consensus.bft.messages import (
     Blocks,
     Certificates,
     CheckpointVote,
+    Consent,
     Proposal,
     ReadReply,
     ReadRequest,
@@ -55,6 +57,7 @@ from consensus.bft.pacemaker import Pacemaker
 from consensus.bft.reads import Reads
 from consensus.bft.rejoining import Nonces, Rejoining
 from consensus.bft.signing import CachingKeyring, Keyring, proposal_statement, timeout_statement
+from consensus.bft.switch import Switch
 from consensus.bft.sync import PendingBlock, Responder, Synchronizer
 from consensus.bft.timing import Timing
 from consensus.bft.tree import TreeBlock
@@ -130,6 +133,7 @@ class BftCore:
         self._reads = Reads(ledger, rng.getrandbits(60))
         self._rejoining = Rejoining(ledger, self._mempool, nonces)
         self.attendance = Attendance(node, committee, keys, timing)
+        self._switch = Switch(node, committee, keys, timing)
         self._handlers: dict[type, Handler] = {
             Vote: self._on_vote,
             Proposal: self._on_proposal,
@@ -142,6 +146,7 @@ class BftCore:
             ReadRequest: responder.on_read_request,
             ReadReply: self._on_read_reply,
             CheckpointVote: self._on_checkpoint_vote,
+            Consent: self._switch.on_consent,
         }
 
     @property
@@ -389,6 +394,7 @@ class BftCore:
         statement = proposal_statement(self.committee, block.round, block.digest)
         if not self._keyring.verify(sender, statement, message.signature):
             raise Rejected("a proposal with an invalid signature")
+        self._switch.verify(block)
         justify = self._verifier.qc(block.justify)
         tc = None
         if justify.round >= block.round:
@@ -593,6 +599,7 @@ class BftCore:
         self.ledger.certify(placed, now, out)
         if self.tree.committed is not before:
             self._committed(now)
+            self._switch.remind(self.tree.committed.block, now, out)
 
     def _committed(self, now: int) -> None:
         """Delete what is not needed after a commit, and reset the count of rounds given up."""
@@ -641,7 +648,8 @@ class BftCore:
         qc = self.votes.with_late_votes(state.high_qc)
         justify = state.last_signed.high_qc if qc is state.high_qc else qc.encode()
         self._verifier.cache_qc(justify, qc)
-        block = chain.extend(parent.block, justify, round, self.node, batches, self.committee, self.timing)
+        consents = self._switch.consents(parent.block)
+        block = chain.extend(parent.block, justify, round, self.node, batches, self.committee, self.timing, consents)
         self.ledger.add(block, parent, now, out)
         self._voter.propose(block, parent.block.round, tc, now, out)
 
@@ -690,6 +698,8 @@ class BftCore:
                 "rejoined_round": self.state.rejoined_round,
                 "view_changes": self.pacemaker.view_changes,
                 "schedule": [self.committee.members[number] for number in committed.schedule],
+                "leaders": "names" if committed.rotation is None else "domains",
+                "consent_missing": self._switch.missing() if committed.rotation is None else [],
                 "checkpoint_index": checkpoint_index,
                 "evidence": self.evidence.show() + self.ledger.transfer.evidence(),
                 "rejected": dict(sorted(self.rejected.items())),

@@ -131,3 +131,13 @@ class CheckpointVote:
     epoch: int
     checkpoint: bytes
     signature: bytes
+
+
+@register(35, since=7)
+@dataclass(slots=True)
+class Consent:
+    """The sender agrees that leaders follow the power domains from now on (`switch`). `domains` has one byte for each member:
+    the number of its domain."""
+
+    domains: bytes
+    signature: bytes

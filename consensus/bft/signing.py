@@ -77,6 +77,7 @@ class Statement(IntEnum):
     VOTE = 2
     TIMEOUT = 3
     CHECKPOINT = 4
+    CONSENT = 8
 
 
 def _statement(committee: Committee, what: Statement, body: bytes) -> bytes:
@@ -106,3 +107,8 @@ def checkpoint_statement(committee: Committee, body: bytes) -> bytes:
     """Return what a member signs after it has applied the log up to a checkpoint, an entry at which all members compare their
     states. `body` describes the member's state there (`Checkpoint.body`)."""
     return _statement(committee, Statement.CHECKPOINT, sha256(body).digest())
+
+
+def consent_statement(committee: Committee, domains: tuple[int, ...]) -> bytes:
+    """Return what a member signs to agree that leaders follow these power domains (`Committee.domain_numbers`)."""
+    return _statement(committee, Statement.CONSENT, bytes(domains))

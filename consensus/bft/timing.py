@@ -47,10 +47,14 @@ class Timing:
     """(*) Maximum bytes of a batch. A command may have up to 4 MiB, and its signature and sequence number need some more."""
     turns: int = 16
     """(*) The list of the members that lead rounds in turn is computed again after this many blocks, and at once if a round was
-    given up."""
+    given up. The schedule that follows the power domains (`rotation`) does not use it."""
     exile: int = 64
     """(*) If a round is given up, its leader leads no more rounds for this many blocks. If a member's votes have been missing for
-    this many blocks, it leads no rounds until it votes again."""
+    this many blocks, it leads no rounds until it votes again. With power domains, this is only the shortest such time, and
+    missing votes alone cost no turn (`rotation`)."""
+    switch_height: int = 1
+    """A member whose committee names power domains asks for their schedule from this height on (`switch`). With 1, a new cluster
+    begins with it. Simulations set more, to switch a cluster while it runs."""
     served_bytes: int = 8 << 20
     """Bytes of blocks and batches that a peer gets within the time `resend`. Further requests are ignored during that time."""
     author_bytes: int = 32 << 20

@@ -186,12 +186,17 @@ def _topology(rng: Random, plan: Plan, options: Options) -> Topology:
 
 
 def _with_shortcuts(plan: Plan) -> Plan:
-    """Switch on each of the settings that save CPU time, in half of the runs. Real clusters use all of them."""
+    """Switch on each of the settings that save CPU time, in half of the runs. Real clusters use all of them. For BFT, also
+    draw the schedule of leaders."""
     rng = Streams(plan.seed).fresh("shortcuts")
     settings = {**plan.settings, "hash": rng.choice((SHA256, BLAKE3))}
     timing = dict(plan.timing)
     if plan.protocol == "bft":
         timing |= {"linger": rng.choice((0, 0, 2_000, 20_000)), "deferred_bytes": rng.choice((0, 4096))}
+        # The schedule of leaders: by names throughout, by domains from the first block, or switched during the run.
+        switch_height = rng.choice((None, 1, 1, rng.randrange(2, 60)))
+        if switch_height is not None:
+            timing["switch_height"] = switch_height
     return replace(plan, settings=settings, timing=timing)
 
 

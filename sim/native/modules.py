@@ -22,7 +22,7 @@ _PACKAGES: Final = {
     "consensus": "core hashing marks quorum wire",
     "consensus.bft": (
         "attendance block certificates chain checkpoints committee core ledger mempool messages pacemaker payload reads records "
-        "rejoining rules signing sync tree voter votes"
+        "rejoining rotation rules signing switch sync tree voter votes"
     ),
     "consensus.raft": (
         "core election follower handover leader lending log member_change membership messages persistent progress reach reads "

@@ -24,6 +24,8 @@ PROTOCOLS: Final = (RAFT, BFT)
 """The built-in protocols. Others are plugins, named `module:Class` (`node.io.config.plugins`)."""
 MACHINES: Final = ("ranking", "kv")
 """The built-in state machines. Others are plugins, too."""
+BY_NAMES, BY_DOMAINS = "names", "domains"
+"""The schedules of BFT leaders: in the order of the members' names, or with power domains that take turns."""
 FORMAT_KEY: Final = "machine.format"
 """Among the settings that members compare: the format of commands that a node needs its peers to know."""
 EPOCH: Final = 1
@@ -122,6 +124,9 @@ class CommitteeConfig:
     """How many of these may be Byzantine."""
     key: Path
     """This node's private Ed25519 key."""
+    leaders: Annotated[str, one_of(BY_NAMES, BY_DOMAINS)] = BY_NAMES
+    """The schedule of leaders that this node asks for (`consensus.bft.switch`). The default is that of clusters that were made
+    before there was a choice."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -306,4 +311,8 @@ class NodeConfig:
             raise ValueError(f"protocol {self.protocol} has no committee")
         # Sorted, because a member's number must be the same on all nodes, but their files may list the members in any order.
         names = tuple(sorted(member.id for member in self.members))
-        return Committee(self.cluster, EPOCH, names, self.committee.stop, self.committee.lie)
+        domains: tuple[str, ...] = ()
+        if self.committee.leaders == BY_DOMAINS:
+            domain_of = {member.id: member.domain for member in self.members}
+            domains = tuple(domain_of[name] for name in names)
+        return Committee(self.cluster, EPOCH, names, self.committee.stop, self.committee.lie, domains)

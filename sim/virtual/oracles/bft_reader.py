@@ -20,6 +20,7 @@ PROPOSAL: Final = 1
 VOTE: Final = 2
 TIMEOUT: Final = 3
 CHECKPOINT: Final = 4
+CONSENT: Final = 8
 """The types of signed statements."""
 
 BATCH_RECORD: Final = 1

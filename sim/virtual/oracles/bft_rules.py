@@ -19,9 +19,10 @@ from blake3 import blake3
 
 from consensus.bft.messages import Proposal, Timeout, Vote
 from consensus.core import EntryKind, Record, entry_position
+from sim.check.audit.bft_leaders import Header, read_header, why_wrong
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.host import Host
-from sim.virtual.oracles.bft_reader import BASE_RECORD, BATCH_RECORD, BLOCK_RECORD, SAFETY_RECORD, Bad, Reader, SeenBlock
+from sim.virtual.oracles.bft_reader import BASE_RECORD, BATCH_RECORD, BLOCK_RECORD, CONSENT, SAFETY_RECORD, Bad, Reader, SeenBlock
 from sim.virtual.oracles.oracle import JournalOracle, Oracle
 
 VOTED: Final = 0
@@ -204,9 +205,8 @@ class DurableMessages(JournalOracle):
 
 
 _MARK: Final = 9
-_SCHEDULE: Final = 12
-"""Positions of two fields in an encoded block. Mark: not 0 if the last log entry of the block tells all members to compare their
-states. Schedule: the leaders of the rounds after the block."""
+"""Position of a field in an encoded block. It is not 0 if the last log entry of the block tells all members to compare their
+states."""
 
 
 class VoteRules(Oracle):
@@ -214,7 +214,9 @@ class VoteRules(Oracle):
     Normally the parent was certified (got the votes of a quorum) in the previous round. If the parent is older, the proposal must
     contain a timeout certificate of the previous round: the timeout messages of a quorum. Each of them names a certificate, and
     none of these may be of a later round than the parent. After a member has voted for a block, its timeout messages name the
-    certificate of the block's parent or a later one. (Gelashvili et al., "Jolteon and Ditto", section 3.)"""
+    certificate of the block's parent or a later one. (Gelashvili et al., "Jolteon and Ditto", section 3.)
+
+    The leaders are computed by `sim.check.audit.bft_leaders`."""
 
     name = "vote rules"
     listens: ClassVar[tuple[type, ...]] = (Proposal, Vote, Timeout)
@@ -223,8 +225,12 @@ class VoteRules(Oracle):
         super().__init__(world)
         self._reader = Reader(world.names, world.plan.clients, world.may_lie)
         self._blocks: dict[bytes, SeenBlock] = {}
-        self._fields: dict[bytes, tuple[int, list[int]]] = {}
-        """Digest of a block -> (mark, schedule)."""
+        self._fields: dict[bytes, tuple[int, Header]] = {}
+        """Digest of a block -> (mark, the fields that determine leaders)."""
+        tolerated = world.plan.committee
+        self._stop = tolerated[0] if tolerated else len(world.names) - self._reader.quorum
+        self._in_turn: dict[bytes, None] = {}
+        """Blocks whose author and schedule were found to be right."""
         self._excused: dict[bytes, None] = {}
         """Blocks that came with a timeout certificate of the previous round, which allows them to have an older parent."""
         self._voted: dict[tuple[str, int], None] = {}
@@ -261,7 +267,7 @@ class VoteRules(Oracle):
             block = self._reader.block(message.block)
             if block.digest not in self._blocks:
                 value = msgpack.unpackb(message.block, raw=False)
-                self._fields[block.digest] = value[_MARK], value[_SCHEDULE]
+                self._fields[block.digest] = value[_MARK], read_header(message.block)
                 self._blocks[block.digest] = block
             if message.tc and block.digest not in self._excused and self._reader.tc(message.tc) == block.round - 1:
                 _, rows, _ = msgpack.unpackb(message.tc, raw=False)
@@ -287,7 +293,7 @@ class VoteRules(Oracle):
             self._check_child(what, name, block, parent)
 
     def _check_child(self, what: str, name: str, block: SeenBlock, parent: SeenBlock) -> None:
-        mark, _ = self._fields[block.digest]
+        mark, header = self._fields[block.digest]
         index = parent.index + len(block.payload) + (1 if mark else 0)
         if (block.height, block.index) != (parent.height + 1, index):
             self.violated(
@@ -295,10 +301,16 @@ class VoteRules(Oracle):
                 f"{parent.height + 1} and {index}",
                 name,
             )
-        _, schedule = self._fields[parent.digest]
-        leader = self._reader.members[schedule[block.round % len(schedule)]]
-        if block.author != leader:
-            self.violated(f"{what} for a block of {block.author}, but {leader} leads that round", name, block.author)
+        if block.digest in self._in_turn:
+            return
+        problem = why_wrong(header, self._fields[parent.digest][1], self._reader.members, self._stop)
+        if problem:
+            self.violated(f"{what} for {problem}", name, block.author)
+        if header.consents:
+            for member, signature in zip(self._reader.members, header.consents, strict=False):
+                if not self._reader.signed(member, CONSENT, bytes(header.domains), signature):
+                    self.violated(f"{what} for a switch of the schedule to which {member} has not consented", name, block.author)
+        self._in_turn[block.digest] = None
 
     def _timeout(self, name: str, message: Timeout) -> None:
         try:

@@ -53,8 +53,13 @@ def planned(node: NodeId, members: Sequence[NodeId], rng: Random, plan: Plan) ->
 
 
 def _committee(members: Sequence[NodeId], plan: Plan) -> Committee:
+    """Returns the committee of a plan. It names power domains only if the plan has a `switch_height`, so that plans without one
+    keep the schedule of leaders with which they were saved."""
+    domains: tuple[str, ...] = ()
+    if "switch_height" in plan.timing:
+        domains = tuple(path.rpartition("/")[0] for path in plan.power_paths.values())
     try:
-        return committee(members, plan.committee)
+        return replace(committee(members, plan.committee), domains=domains)
     except CommitteeError as error:
         raise SubjectError(f"committee: {error}") from None
 

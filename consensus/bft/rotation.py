@@ -1,0 +1,99 @@
+"""The schedule of leaders that follows the power domains. docs/explanation/bft.md gives the reasons for these rules.
+
+L1  Domains take turns: neighbours in the schedule are of different domains, unless one domain has more than half of it.
+L2  A member whose turn was skipped is passed over for `Rotation.exile` blocks, and until a vote of it appears. Each further
+    skipped turn makes that time `GROWTH` times as long, up to `MAX_FAILURES` turns. One block of its own clears its record.
+L3  A skipped turn passes over the whole domain, until a vote or a block of any of its members appears.
+L4  If no more members are left than may fail, all get turns.
+L5  Some rounds are reserved. Their leaders depend only on the number of the round, so that nobody can take these turns away.
+
+Everything is computed from the parent block and the round. So members that build on the same block agree on the leader.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from consensus.bft.block import Rotation
+from consensus.marks import sometimes
+
+GROWTH: Final = 4
+MAX_FAILURES: Final = 4
+"""Skipped turns in a row beyond this number do not lengthen the time for which a member is passed over."""
+RESERVED_EVERY: Final = 32
+"""Two consecutive rounds are reserved after every `RESERVED_EVERY * Rotation.exile` rounds."""
+
+
+def reserved_leader(rotation: Rotation, round: int) -> int | None:
+    """Return the number of the member for which `round` is reserved, or None if it is an ordinary round (L5).
+
+    The second round of each reserved pair goes to one member after the other. A Byzantine leader can spoil the round after its
+    own, so the first round goes to a different member each time."""
+    pair, place = divmod(round, RESERVED_EVERY * rotation.exile)
+    if pair == 0 or place > 1:
+        return None
+    size = len(rotation.domains)
+    lap, member = divmod(pair - 1, size)
+    if place == 1 or size == 1:
+        return member
+    return (member + 1 + lap % (size - 1)) % size
+
+
+def count_failures(before: Sequence[int], skipped: Sequence[int], author: int) -> tuple[int, ...]:
+    """Return `Rotation.failures` of a block. `before`: those of its parent. `skipped`: the members whose turns it skips."""
+    failures = list(before)
+    for member in skipped:
+        failures[member] = min(failures[member] + 1, MAX_FAILURES)
+    failures[author] = 0
+    return tuple(failures)
+
+
+def schedule(rotation: Rotation, standing: Sequence[tuple[int, int]], height: int, author: int, stop: int) -> tuple[int, ...]:
+    """Return `Block.schedule` of a block with these fields. `stop`: how many members may fail."""
+    domains = rotation.domains
+    dark = _dark_domains(rotation, standing, author)
+    leaders = []
+    for member, (last_active, last_skipped) in enumerate(standing):
+        failures = rotation.failures[member]
+        if failures:
+            exile_ends = last_skipped + rotation.exile * (GROWTH ** (failures - 1))
+            if height <= exile_ends or last_active <= last_skipped:
+                continue
+        if domains[member] in dark:
+            sometimes("a member is passed over because its domain seems dark")
+            continue
+        leaders.append(member)
+    # The few members that are left could all have failed, and the schedule changes only with a certified block.
+    if len(leaders) <= stop:
+        sometimes("so few leaders are left that every domain gets its turns again")
+        leaders = list(range(len(domains)))
+    return _interleave(leaders, domains)
+
+
+def _dark_domains(rotation: Rotation, standing: Sequence[tuple[int, int]], author: int) -> set[int]:
+    """Return the domains that have shown no sign of life since a turn of theirs was skipped (L3)."""
+    skipped_at: dict[int, int] = {}
+    active_at: dict[int, int] = {}
+    for member, (last_active, last_skipped) in enumerate(standing):
+        domain = rotation.domains[member]
+        active_at[domain] = max(active_at.get(domain, 0), last_active)
+        if rotation.failures[member]:
+            skipped_at[domain] = max(skipped_at.get(domain, 0), last_skipped)
+    # The votes in the block that skips a turn were cast before that turn, so they prove nothing. Its author is alive, though.
+    skipped_at.pop(rotation.domains[author], None)
+    return {domain for domain, height in skipped_at.items() if active_at[domain] <= height}
+
+
+def _interleave(members: Sequence[int], domains: Sequence[int]) -> tuple[int, ...]:
+    """Return `members` in an order in which domains take turns (L1).
+
+    They are dealt out like cards, the largest domain first, into as many hands as that domain has members. So every hand begins
+    with the largest domain, and has no domain twice."""
+    groups: dict[int, list[int]] = {}
+    for member in members:
+        groups.setdefault(domains[member], []).append(member)
+    largest_first = sorted(groups.values(), key=len, reverse=True)
+    deck = [member for group in largest_first for member in group]
+    hands = len(largest_first[0])
+    return tuple([member for hand in range(hands) for member in deck[hand::hands]])
