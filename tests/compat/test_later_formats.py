@@ -14,6 +14,7 @@ from release_samples import RELEASES, make_usable, unpack
 from script_inside import ROOT, run_inside
 
 from consensus import wire
+from consensus.bft.block import ROTATION_VERSION
 from node.formats import NewerFormat, check_version
 from node.io.client import file as client_file
 from node.io.config import file as config_file
@@ -183,5 +184,5 @@ def test_the_reference_page_has_the_present_versions():
         "durability marks": durability_marks.VERSION, "applied entries": applied_log.FORMAT, "cluster folder": layout.VERSION,
         "backup": disaster.VERSION, "node and client configuration": config_file.FORMAT, "scenario": scenario.FORMAT,
         "plan": plan.FORMAT, "run folder": run_folder.FORMAT, "benchmark result": results.FORMAT,
-        "recording of a crash test": recorded_run.FORMAT, "exported model, campaign summary": 1,
+        "recording of a crash test": recorded_run.FORMAT, "exported model, campaign summary": 1, "BFT block": ROTATION_VERSION,
     }  # fmt: skip

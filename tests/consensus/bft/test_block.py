@@ -17,6 +17,7 @@ from consensus.bft.block import (
     MAX_ENCODED_BYTES,
     Block,
     BlockError,
+    Rotation,
     batch_digest,
     block_digest,
     decode_block,
@@ -61,6 +62,7 @@ def test_a_block_survives_its_encoding() -> None:
         ("marked", (1, 1)),
         ("standing", ((9, 0),) * 4),
         ("schedule", (1, 0, 2, 3)),
+        ("rotation", Rotation((0, 1, 2, 3), 64, (0, 0, 0, 0))),
     ],
 )
 def test_the_digest_of_a_block_covers_every_field(name: str, value: Any) -> None:
@@ -106,7 +108,8 @@ def changed(place: int, value: Any) -> bytes:
 @pytest.mark.parametrize(
     ("place", "value", "text"),
     [
-        (0, 2, "version 2; this program reads version 1"),
+        (0, 3, "version 3; this program reads versions 1 and 2"),
+        (0, 2, "malformed block"),
         (0, True, "not the canonical encoding"),
         (1, True, "a number"),
         (2, -1, "a number"),

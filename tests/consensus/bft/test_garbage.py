@@ -21,6 +21,7 @@ from consensus.bft.messages import (
     Blocks,
     Certificates,
     CheckpointVote,
+    Consent,
     Proposal,
     ReadReply,
     ReadRequest,
@@ -28,7 +29,10 @@ from consensus.bft.messages import (
     Vote,
 )
 
-KINDS = [Proposal, Vote, Timeout, Batch, BatchRequest, BlockRequest, Blocks, Certificates, ReadRequest, ReadReply, CheckpointVote]
+KINDS = [
+    Proposal, Vote, Timeout, Batch, BatchRequest, BlockRequest, Blocks, Certificates, ReadRequest, ReadReply, CheckpointVote,
+    Consent,
+]  # fmt: skip
 
 JUNK = st.binary(max_size=80) | st.recursive(
     st.none() | st.integers(-(1 << 63), (1 << 64) - 1) | st.binary(max_size=70) | st.text(max_size=4) | st.floats(),
@@ -40,7 +44,7 @@ NUMBERS = st.integers(0, 4) | st.integers(0, (1 << 63) - 1)
 
 
 def real() -> list[Any]:
-    """Returns messages of every kind, all valid except the last. The tests combine parts of them."""
+    """Returns messages of every kind, all valid except the last two. The tests combine parts of them."""
     solo = Solo("n1")
     one = solo.block(solo.genesis, 1, [b"a"])
     two = solo.block(one, 2)
@@ -62,6 +66,7 @@ def real() -> list[Any]:
         ReadRequest(5),
         ReadReply(5, solo.qc(one).encode()),
         CheckpointVote(1, b"", bytes(64)),
+        Consent(bytes(range(4)), bytes(64)),
     ]
 
 

@@ -36,8 +36,8 @@ ROOT = genesis(HERE)
 def world(*byzantine: str) -> Any:
     """Returns the parts of a simulated cluster that the oracles use."""
     made = SimpleNamespace(
-        names=NAMES, plan=SimpleNamespace(clients=2), may_lie=1, timeline=Timeline(), byzantine=dict.fromkeys(byzantine, "x"),
-        harmed={}, diverged={}, signed={}, count=lambda what: None,
+        names=NAMES, plan=SimpleNamespace(clients=2, committee=None), may_lie=1, timeline=Timeline(),
+        byzantine=dict.fromkeys(byzantine, "x"), harmed={}, diverged={}, signed={}, count=lambda what: None,
     )  # fmt: skip
     made.hosts = {
         name: SimpleNamespace(name=name, lied=name in byzantine, life=1, replica=None, clock=Clock(), world=made)
