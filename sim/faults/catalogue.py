@@ -295,7 +295,7 @@ ENTRIES: Final = (
     Entry(
         "erase", "disk", "a node is killed, and all its files are deleted",
         scenario=InScenarios(
-            "erase", "another node must take its place. Unlike with `wipe`, it is not started again; `gone` leaves the files",
+            "erase", "with Raft, it is not started again, and another node must take its place. A BFT member rejoins",
             ("node",),
         ),
         damages=True,

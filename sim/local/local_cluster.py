@@ -587,7 +587,8 @@ class LocalCluster:
         return found
 
     def wait_caught_up(self, *, timeout: float = WAIT_SECONDS) -> ClusterStatus:
-        """Wait until there is a leader, and every honest node that runs has applied all that was committed before."""
+        """Wait until there is a leader, and every honest node that runs has applied all that was committed before. A BFT
+        member must also have rejoined."""
         target: int | None = None
 
         def caught_up(status: ClusterStatus) -> bool:
@@ -601,7 +602,7 @@ class LocalCluster:
                 leading = status.nodes[status.leader].status
                 known = leading.last_index if leading is not None and leading.role == "leader" else 0
                 target = max(known, *(answer.commit_index for answer in answers))
-            return all(answer.applied_index >= target for answer in answers)
+            return all(answer.applied_index >= target and not answer.rejoining for answer in answers)
 
         return self.wait_for(caught_up, timeout=timeout, what="all running nodes to catch up")
 

@@ -4,19 +4,20 @@ name and key. It gives up its files (`node.storage.forgetting`) and rejoins (`co
 from __future__ import annotations
 
 import contextlib
+import shlex
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final, TypedDict
 
 import trio
 
-from consensus.bft.committee import Committee
 from node.admin import deployment, kubernetes, systemd
-from node.admin.errors import FAILED, ClusterError
+from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
+from node.admin.folder import CONFIG
 from node.io.client import file as client_file
 from node.io.client.client import Client
 from node.io.client.types import NodeUnavailable
-from node.io.config.config import BFT, EPOCH
+from node.io.config.config import BFT
 from node.replica.status import StatusFields, is_rejoining
 from sim.local import blocking, operate, process
 from sim.local.folder import layout
@@ -46,7 +47,7 @@ def is_bft(folder: Path) -> bool:
     deployed = deployment.load(folder)
     if deployed is None:
         return (folder / layout.CLUSTER_FILE).exists() and layout.load(folder).protocol == BFT
-    return client_file.load(deployed.client_folder(deployment.OPERATOR)).lie is not None
+    return deployed.protocol == BFT
 
 
 def rejoin(folder: Path, name: str, wait: float, progress: Progress) -> dict[str, Any]:
@@ -57,6 +58,13 @@ def rejoin(folder: Path, name: str, wait: float, progress: Progress) -> dict[str
     cluster = layout.load(folder)
     domain = cluster.node(name).domain
     control = Control(cluster.folder)
+    if not control.running:
+        # `up` would start this member on whatever its disk has.
+        raise ClusterError(
+            f"no cluster is running in {folder}. Before you start it, run `python -m node.io --config "
+            f"{shlex.quote(str(cluster.node_folder(name) / CONFIG))} --declare-lost`; {name} then rejoins by itself",
+            NOT_RUNNING,
+        )
     state = control.ask(Supervisor.status)
     if state["domains"][domain]["power"] == "dark":
         raise ClusterError(f"{name} is unchanged: domain {domain} has no power; `restore {domain}` first", FAILED)
@@ -71,35 +79,25 @@ def rejoin(folder: Path, name: str, wait: float, progress: Progress) -> dict[str
 
 
 def instructions(deployed: deployment.Deployment, name: str) -> Instructions:
-    """Return what lets a member of a deployed cluster rejoin. Changes nothing. Raises ClusterError if there is no such member,
-    or if the others could not let it rejoin."""
-    names = [member.id for member in deployed.members]
-    if name not in names:
-        raise ClusterError(f"there is no node {name!r}; there are: {', '.join(names)}")
-    address = client_file.load(deployed.client_folder(deployment.OPERATOR))
-    lie = address.lie or 0
-    quorum = Committee(deployed.cluster, EPOCH, tuple(sorted(names)), lie, lie).quorum  # which does not depend on `stop`
+    """Return what lets a member of a deployed cluster rejoin. Changes nothing. Raises ClusterError if the folder has no such
+    member, or if the others could not let it rejoin."""
+    own = {member.id: member for member in deployed.own_members}
+    if name not in own:
+        raise ClusterError(f"{deployed.folder} has the keys of {', '.join(own)}, not of {name!r}")
 
-    async def check() -> None:
-        async with operate.connected_to(address) as client:
-            statuses = await _statuses(client, [other for other in names if other != name])
-        require_quorum(name, statuses, quorum)
+    async def ask_others() -> dict[str, StatusFields | None]:
+        async with operate.connected_to(client_file.load(deployed.client_folder(deployment.OPERATOR))) as client:
+            return await _statuses(client, [member.id for member in deployed.members if member.id != name])
 
-    blocking.run(check)
-    declare = "python -m node.io --config {} --declare-lost"
+    require_quorum(name, blocking.run(ask_others), deployed.quorum)
     if (deployed.folder / kubernetes.SECRETS).exists():
-        commands = [
-            f"kubectl debug {name} --copy-to={name}-lost --same-node --container=node -- {declare.format('/node/config.toml')}",
-            f"kubectl logs --follow {name}-lost --container=node",
-            f"kubectl delete pod {name}-lost {name}",
-        ]
-        return {"node": name, "where": "in the cluster's namespace, while the node refuses to start", "commands": commands}
-    commands = [
-        "systemctl stop ridethrough",
-        f"cd {systemd.PROGRAM} && venv/bin/{declare.format(f'{systemd.HOME}/config.toml')}",
-        "systemctl start ridethrough",
-    ]
-    return {"node": name, "where": f"as root on {deployed.members[names.index(name)].address.host}", "commands": commands}
+        pod = kubernetes.pods_of(deployed.folder, [name])[name]
+        where = f"in the cluster's namespace, once the ConfigMap {kubernetes.NAME}-first-start is gone (this deletes the volume)"
+        commands = [f"kubectl delete pvc data-{pod} --wait=false", f"kubectl delete pod {pod}"]
+    else:
+        where = f"as root on {own[name].address.host}"
+        commands = ["systemctl stop ridethrough", systemd.DECLARE_LOST, "systemctl start ridethrough"]
+    return {"node": name, "where": where, "commands": commands}
 
 
 def require_quorum(name: str, others: Mapping[str, StatusFields | None], quorum: int) -> None:
@@ -110,8 +108,8 @@ def require_quorum(name: str, others: Mapping[str, StatusFields | None], quorum:
     if signing < quorum:
         raise ClusterError(
             f"{name} is unchanged: it needs {quorum} other members to rejoin, but {signing} can sign ({', '.join(problems)})."
-            f" Bring them back first; if they are lost for good, `recover` the cluster. If {name} has an older copy of its disk,"
-            " do not start it meanwhile",
+            f" Bring them back first. If {name} has an older copy of its disk, do not start it meanwhile. If they are lost for"
+            " good, only `recover` helps",
             FAILED,
         )
 

@@ -13,7 +13,7 @@ from typing import Any, Self
 
 from consensus.raft.membership import read_texts
 from node.io.monitoring.alarms import raised_by
-from node.replica.status import StatusFields
+from node.replica.status import StatusFields, is_rejoining
 from sim.local.process import Exit, ended
 from sim.local.supervisor.answers import ClusterState, CutAnswer, Power, ProcessState
 from sim.local.supervisor.node_processes import Phase
@@ -314,6 +314,11 @@ class ReplicaStatus(JsonResult):
         values: dict[str, Any] = named | {"witness": bool(named["witness"]), "fields": answer}
         return cls(**values)
 
+    @property
+    def rejoining(self) -> bool:
+        """Whether this is a BFT member that has lost its disk, and does not sign yet."""
+        return is_rejoining(self.fields)
+
     def as_json(self) -> dict[str, Any]:
         return dict(self.fields)
 
@@ -375,7 +380,8 @@ class NodeStatus(JsonResult):
     def __str__(self) -> str:
         if self.status is not None:
             own = self.status
-            return f"{own.role} in term {own.term}, committed {own.commit_index}, applied {own.applied_index}"
+            role = "rejoining" if own.rejoining else own.role
+            return f"{role} in term {own.term}, committed {own.commit_index}, applied {own.applied_index}"
         if self.phase is Phase.EXITED and self.last_exit is not None:
             return ended({"code": self.last_exit.code, "tail": self.last_exit.tail})
         if self.power == "dark":

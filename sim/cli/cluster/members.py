@@ -121,7 +121,7 @@ def _rejoin(
     say(f"The other members can let {node} rejoin. Nothing has changed yet. Run {steps['where']}:")
     for command in steps["commands"]:
         say(f"  {command}")
-    hint("On a new disk, first put back the node's configuration and keys, but not the folder `data`.")
+    hint("A new host first needs the node's folder, with its configuration and keys, but without `data`.")
     return steps
 
 

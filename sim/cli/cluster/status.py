@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from node.io.monitoring.alarms import ALARMS
+from node.replica.status import is_rejoining
 from sim.cli.cluster.network import describe_partition
 from sim.cli.cluster.options import common, hint, show, wants_json
 from sim.cli.tables import Grid
@@ -89,7 +90,7 @@ def status_table(result: dict[str, Any]) -> Grid:
             dim.add(len(rows))
         else:
             row += [
-                ("witness" if status.get("witness") else str(status["role"])) + (" QUARANTINED" if status["quarantined"] else ""),
+                _role(status) + (" QUARANTINED" if status["quarantined"] else ""),
                 str(status["term"]),
                 str(status["commit_index"]),
                 str(status["applied_index"]),
@@ -103,6 +104,12 @@ def status_table(result: dict[str, Any]) -> Grid:
         f"cluster {result['cluster']}", names, rows, right=frozenset(("pid", "term", "commit", "applied", "lag", "age")),
         spare=("pid", "commit", "digest", "tier", "term"), dim=frozenset(dim),
     )  # fmt: skip
+
+
+def _role(status: dict[str, Any]) -> str:
+    if is_rejoining(status):
+        return "rejoining"
+    return "witness" if status.get("witness") else str(status["role"])
 
 
 def partitions(result: dict[str, Any]) -> list[str]:
