@@ -14,9 +14,11 @@ from bft_world import BftWorld
 from consensus import wire
 from consensus.bft import records
 from consensus.bft.block import Block
+from consensus.bft.certificates import Checkpoint, CheckpointCertificate
 from consensus.bft.committee import Committee
 from consensus.bft.core import BftCore
 from consensus.bft.messages import Batch, CheckpointVote, Proposal, ReadReply, ReadRequest, Timeout, Vote
+from consensus.bft.signing import checkpoint_statement
 from consensus.bft.timing import SafetyViolation, Timing
 from consensus.core import Out, Record, SnapshotMeta
 
@@ -163,6 +165,25 @@ def test_it_signs_only_checkpoints_after_the_nonce_even_if_its_snapshots_lag() -
     assert solo.said(CheckpointVote) == []
     snapshot_at(solo, four)
     assert len(solo.said(CheckpointVote)) == 1
+
+
+def test_if_a_state_commits_its_nonce_it_still_waits_for_a_certificate_of_that_round() -> None:
+    solo = wiped(EVERY_BLOCK)
+    block = grow(solo, solo.genesis, nonce_of(solo))
+    checkpoint = Checkpoint(block.height, block.round, block.digest, block.index, bytes(32), bytes(32), bytes(32), 100)
+    statement = checkpoint_statement(solo.committee, checkpoint.body())
+    signatures = tuple((name, solo.notary.keyring(name).sign(statement)) for name in SEVEN[2:])
+    transfer = solo.core.ledger.transfer
+    transfer.checkpoints.offer(CheckpointCertificate(checkpoint, block.encoded, signatures).encode())
+    transfer.add_target("n2", 0)
+    solo.core.snapshot_installed(checkpoint.meta(SEVEN), solo.clock, solo.out)
+    solo.take()
+    solo.pass_time(1_000_000)
+    assert solo.core.tree.committed.block == block
+    assert (solo.core.rejoining, solo.keys.signed) == (True, 0)
+    grow(solo, block)
+    solo.sync()
+    assert not solo.core.rejoining
 
 
 def test_it_signs_no_checkpoint_while_it_is_silent() -> None:
