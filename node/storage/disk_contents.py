@@ -7,7 +7,6 @@ promised (`consensus.raft.records.PROMISE`), and the leader sends the lost log e
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -38,7 +37,7 @@ class DiskContents:
 
 
 def read_disk(
-    disk: Disk, identity: Identity, core: Core, archive: bool, reserve: int, entropy: Callable[[int], bytes] = os.urandom
+    disk: Disk, identity: Identity, core: Core, archive: bool, reserve: int, entropy: Callable[[int], bytes]
 ) -> DiskContents:
     """Read the files of a node, and remove an incomplete write at the end of the journal. `core`: the core that will use them.
     `archive`, `reserve`: see `Journal.open`. `entropy(n)` returns n random bytes, for the salt of a new journal.

@@ -86,7 +86,7 @@ def recover(config: NodeConfig, disk: FileDisk) -> Replica:
         core, requests = make_core(config, machine, random.Random(os.urandom(16)))
     except SigningKeyError as error:
         raise NodeFailed(str(error), code=2) from None
-    found = read_disk(disk, identity, core, config.storage.archive, reserve)
+    found = read_disk(disk, identity, core, config.storage.archive, reserve, entropy=os.urandom)
     for note in found.notes:
         log.warning("recovery", note=note)
     settings = Settings(

@@ -61,7 +61,7 @@ class Written:
 
     def start(self) -> DiskContents:
         self.disk.restart()
-        return read_disk(self.disk, ME, core(), archive=False, reserve=4096)
+        return read_disk(self.disk, ME, core(), archive=False, reserve=4096, entropy=random.Random(1).randbytes)
 
 
 def entries_in(found: list[Record]) -> int:
@@ -154,7 +154,7 @@ def test_other_protocols_do_not_start_from_damaged_disks() -> None:
             written.disk.perform([Create(name), Append(name, b"nonsense"), Sync(name), SyncDirectory()])
         written.disk.restart()
         with pytest.raises(error):
-            read_disk(written.disk, ME, Plain(), archive=False, reserve=4096)  # type: ignore[arg-type]
+            read_disk(written.disk, ME, Plain(), archive=False, reserve=4096, entropy=random.Random(1).randbytes)  # type: ignore[arg-type]
 
 
 def test_after_a_restart_states_are_compared_by_the_voters_in_the_log() -> None:

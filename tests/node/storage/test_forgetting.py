@@ -48,7 +48,7 @@ class CountingDisk(MemoryDisk):
 
 def start(disk: MemoryDisk, identity: Identity = ME) -> DiskContents:
     core = BftCore("n1", COMMITTEE, keys.MemberKeyring(KEY, dict.fromkeys(COMMITTEE.members, KEY.public)), Random(1))
-    return read_disk(disk, identity, core, archive=True, reserve=4096)
+    return read_disk(disk, identity, core, archive=True, reserve=4096, entropy=Random(1).randbytes)
 
 
 def used(*first: tuple[int, bytes]) -> CountingDisk:
@@ -174,4 +174,4 @@ def test_the_folder_of_another_node_is_not_taken_for_damage() -> None:
 
 def test_a_raft_node_does_not_start_on_a_folder_that_is_declared_lost() -> None:
     with pytest.raises(JournalCorrupt, match="only a BFT member can rejoin"):
-        read_disk(restored(), ME, RaftCore("n1", ["n1"], Random(1)), archive=False, reserve=4096)
+        read_disk(restored(), ME, RaftCore("n1", ["n1"], Random(1)), archive=False, reserve=4096, entropy=Random(1).randbytes)

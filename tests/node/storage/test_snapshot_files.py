@@ -344,7 +344,7 @@ def test_a_core_that_cannot_heal_starts_from_an_older_snapshot_as_from_an_intact
     disk = disk_with(7, damaged=(9,))
     add_journal(disk)
     core: Any = ScriptedCore("n1")
-    found = read_disk(disk, ME, core, archive=False, reserve=4096)
+    found = read_disk(disk, ME, core, archive=False, reserve=4096, entropy=Random(1).randbytes)
     assert found.newest == (manifest_at(7).meta, CHUNKS)
     assert (len(found.recovered.records), found.recovered.after_damage) == (6, [])
 
@@ -354,5 +354,7 @@ def test_if_journal_and_snapshot_are_both_damaged_the_latest_promise_is_still_fo
     add_journal(disk)
     name = "journal-0000000000000001.seg"
     overwrite(disk, name, disk.contents(name).index(b"the third"), b"?", "test")
-    found = read_disk(disk, ME, RaftCore("n1", ("n1", "n2", "n3"), Random(1)), archive=False, reserve=4096)
+    found = read_disk(
+        disk, ME, RaftCore("n1", ("n1", "n2", "n3"), Random(1)), archive=False, reserve=4096, entropy=Random(1).randbytes
+    )
     assert found.recovered.after_damage[-1] == promise(6, None, (0, 0))

@@ -89,14 +89,14 @@ def test_a_wiped_node_refuses_to_start() -> None:
 def test_what_is_synced_after_a_failed_fsync_and_a_restart_of_the_process_survives_a_power_cut(seed: int) -> None:
     disk, core = MemoryDisk(), RaftCore("n1", ["n1"], Random(1))
     disk.perform(Journal.create_ops(ME, 4096))
-    journal = read_disk(disk, ME, core, False, 4096).journal
+    journal = read_disk(disk, ME, core, False, 4096, Random(1).randbytes).journal
     disk.perform(journal.append([(1, b"before")])[0])
     disk.lay(SyncError(Random(seed), shows="new"))
     with pytest.raises(DiskError):
         disk.perform(journal.append([(1, b"x" * 10_000)])[0])
     disk.clear()
     disk.restart()
-    disk.perform(read_disk(disk, ME, core, False, 4096).journal.append([(1, b"after")])[0])
+    disk.perform(read_disk(disk, ME, core, False, 4096, Random(1).randbytes).journal.append([(1, b"after")])[0])
     disk.cut(Random(seed))
-    assert read_disk(disk, ME, core, False, 4096).recovered.records == [(1, b"before"), (1, b"after")]
+    assert read_disk(disk, ME, core, False, 4096, Random(1).randbytes).recovered.records == [(1, b"before"), (1, b"after")]
     assert disk.effects["unwritten pages dropped"]
