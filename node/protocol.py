@@ -286,6 +286,15 @@ class ChangeMembers:
     seen: list[str]
 
 
+@register(69)
+@dataclass(slots=True)
+class HistoryRequest:
+    """BFT only, for a backup: request the committed blocks from `height` on. Only the operator may do that. With `height` 0, any
+    client gets the certificates alone."""
+
+    height: int
+
+
 # ------------------------------------------------------------------------------------------------ node to client
 
 
@@ -384,3 +393,16 @@ class MembersAnswer:
     code: int
     reason: str
     leader: str | None
+
+
+@register(78)
+@dataclass(slots=True)
+class HistoryPart:
+    """Answer to `HistoryRequest`. `high_qc`, `checkpoint`: the sender's highest quorum certificate and its newest checkpoint
+    certificate, which may be empty. `blocks`: the first of the requested blocks, oldest first. `batches`: those of all these
+    blocks in order, each as its kind (one byte) and its payload."""
+
+    high_qc: bytes
+    checkpoint: bytes
+    blocks: list[bytes]
+    batches: list[bytes]

@@ -50,8 +50,12 @@ Dial = Callable[[Member], Awaitable[Frames]]
 Reply = TypeVar("Reply")
 
 
-class _NodeUnusable(Exception):
+class NodeUnusable(Exception):
     """This node cannot send the backup. The text says why."""
+
+
+FAILURES: Final = (NodeUnusable, HandshakeError, FrameError, SnapshotError, trio.BrokenResourceError)
+"""The errors after which the next node is asked."""
 
 
 async def fetch(where: ClusterAddress, barrier_ms: int, progress: Watch) -> Assembly:
@@ -59,6 +63,11 @@ async def fetch(where: ClusterAddress, barrier_ms: int, progress: Watch) -> Asse
     certificate. `barrier_ms`: the nodes' setting `timing.barrier_ms`. `progress` is called with the percentage that has arrived.
 
     Raises ClusterError, with the reason of each node."""
+    return await fetch_with(dialer(where), where.members, where.cluster, BARRIER_S + barrier_ms / 1000, progress)
+
+
+def dialer(where: ClusterAddress) -> Dial:
+    """Return a function that connects to a node. Raises ClusterError if the client's certificate cannot be used."""
     try:
         tls = Credentials(where.tls)
     except CertificateError as error:
@@ -68,7 +77,7 @@ async def fetch(where: ClusterAddress, barrier_ms: int, progress: Watch) -> Asse
         host, port = member.address.host, member.address.port
         return await framing.connect(host, port, tls, cluster=where.cluster, expect_node=member.id, timeout_s=CONNECT_S)
 
-    return await fetch_with(dial, where.members, where.cluster, BARRIER_S + barrier_ms / 1000, progress)
+    return dial
 
 
 async def fetch_with(dial: Dial, members: tuple[Member, ...], cluster: str, barrier_s: float, progress: Watch) -> Assembly:
@@ -81,8 +90,9 @@ async def fetch_with(dial: Dial, members: tuple[Member, ...], cluster: str, barr
         try:
             frames = await dial(member)
             try:
-                source = _Source(member.id, frames, cluster, progress)
+                source = Source(member.id, frames, cluster, progress)
                 status = await source.greet()
+                await source.check_permission()
                 if status["role"] == "leader" and candidates and member.id not in postponed:
                     # The leader has the most work, so it is asked last.
                     postponed.add(member.id)
@@ -92,15 +102,15 @@ async def fetch_with(dial: Dial, members: tuple[Member, ...], cluster: str, barr
                 return await source.snapshot(index)
             finally:
                 await frames.aclose()
-        except (_NodeUnusable, HandshakeError, FrameError, SnapshotError, trio.BrokenResourceError) as error:
+        except FAILURES as error:
             reasons[member.id] = str(error) or "the connection broke"
     listed = ". ".join(f"{node}: {reason}" for node, reason in sorted(reasons.items()))
     advice = f". {UPGRADE_ADVICE}" if TOO_OLD in reasons.values() else ""
     raise ClusterError(f"there is no backup, because no node could send one. {listed}{advice}", FAILED)
 
 
-class _Source:
-    """The connection to one node. All methods raise _NodeUnusable, or the errors of `Frames`."""
+class Source:
+    """The connection to one node. All methods raise NodeUnusable, or the errors of `Frames`."""
 
     def __init__(self, node: str, frames: Frames, cluster: str, progress: Watch) -> None:
         self._node = node
@@ -115,15 +125,18 @@ class _Source:
         messages = await self._receive()
         # A node that does not speak this version says so in its Hello.
         if type(messages[0]) is Hello and messages[0].version < wire.VERSION:
-            raise _NodeUnusable(TOO_OLD)
+            raise NodeUnusable(TOO_OLD)
         _raise_goodbye(messages)
         status = await self._status()
         if "version" not in status:  # that field came with the same release as backups
-            raise _NodeUnusable(TOO_OLD)
+            raise NodeUnusable(TOO_OLD)
         if status.get("conflict_index"):
-            raise _NodeUnusable("it has raised CommittedEntriesLost, and no longer follows the others")
-        await self._ask(StateWanted(0), (StateOffer, QueryRefused))  # fails now, not after the barrier, if it is not allowed
+            raise NodeUnusable("it has raised CommittedEntriesLost, and no longer follows the others")
         return status
+
+    async def check_permission(self) -> None:
+        """Fail now, not after the barrier, if this client may not fetch a snapshot."""
+        await self._ask(StateWanted(0), (StateOffer, QueryRefused))
 
     async def confirmed_index(self, began_us: int, barrier_s: float) -> int:
         """Return a log index that covers every write that was acknowledged before the node's uptime was `began_us`."""
@@ -134,22 +147,26 @@ class _Source:
                 return int(status["applied_index"])
             self._progress(0, f"{self._node} asks a majority whether its state is up to date")
             await trio.sleep(POLL_S)
-        raise _NodeUnusable(f"no majority has confirmed within {barrier_s:.0f} s that its state is up to date")
+        raise NodeUnusable(f"no majority has confirmed within {barrier_s:.0f} s that its state is up to date")
 
     async def snapshot(self, index: int) -> Assembly:
         """Fetch a snapshot of entry `index` or later. Raises SnapshotError if a piece does not match its hash."""
-        offer = await self._ask_until_done(StateWanted(index), StateOffer)
+        offer = await self.ask_until_done(StateWanted(index), StateOffer)
         if offer.index < index:
-            raise _NodeUnusable(f"it offers the state after entry {offer.index}, but entry {index} is needed")
-        meta = SnapshotMeta(offer.index, offer.term, offer.chain, tuple(offer.members), offer.root, offer.size)
+            raise NodeUnusable(f"it offers the state after entry {offer.index}, but entry {index} is needed")
+        return await self.pieces(SnapshotMeta(offer.index, offer.term, offer.chain, tuple(offer.members), offer.root, offer.size))
+
+    async def pieces(self, meta: SnapshotMeta, arrived: Callable[[int], None] = lambda size_bytes: None) -> Assembly:
+        """Fetch the snapshot with this description. `arrived` is called with the size of each new chunk. Raises SnapshotError."""
         assembly = Assembly(meta, Identity(self._cluster, self._node), lazy=True)
         received_bytes = 0
         while (piece := assembly.wanted) is not None:
-            chunk = await self._ask_until_done(ChunkRequest(meta.index, piece), Chunk)
+            chunk = await self.ask_until_done(ChunkRequest(meta.index, piece), Chunk)
             if not chunk.pieces:
-                raise _NodeUnusable(f"its snapshot of entry {meta.index} is damaged, or was removed for lack of space")
+                raise NodeUnusable(f"its snapshot of entry {meta.index} is damaged, or was removed for lack of space")
             if assembly.add(chunk.piece, chunk.data) and piece > 0:  # piece 0 is the manifest
                 received_bytes += len(chunk.data)
+                arrived(len(chunk.data))
             self._percent = 100 * received_bytes // max(1, meta.size)
             self._progress(self._percent, "")
         return assembly
@@ -158,7 +175,7 @@ class _Source:
         answer: Status = await self._ask(StatusRequest(0), (Status,))
         return answer.status
 
-    async def _ask_until_done(self, request: object, expected: type[Reply]) -> Reply:
+    async def ask_until_done(self, request: object, expected: type[Reply]) -> Reply:
         """Repeat a request for as long as the node is busy."""
         deadline = trio.current_time() + BUSY_S
         while True:
@@ -166,7 +183,7 @@ class _Source:
             if isinstance(answer, expected):
                 return answer
             if trio.current_time() >= deadline:
-                raise _NodeUnusable(f"after {BUSY_S:g} s, {answer.reason}")
+                raise NodeUnusable(f"after {BUSY_S:g} s, {answer.reason}")
             self._progress(self._percent, f"{self._node}: {answer.reason}")
             await trio.sleep(POLL_S)
 
@@ -178,7 +195,7 @@ class _Source:
             _raise_goodbye(messages)
             for message in messages:
                 if type(message) is QueryRefused and message.code != Code.BUSY:
-                    raise _NodeUnusable(message.reason)
+                    raise NodeUnusable(message.reason)
                 if type(message) in expected:
                     return message
 
@@ -186,11 +203,11 @@ class _Source:
         with trio.move_on_after(ANSWER_S):
             if messages := await self._frames.receive():
                 return messages
-            raise _NodeUnusable(f"the connection has ended: {self._frames.ended}")
-        raise _NodeUnusable(f"no answer within {ANSWER_S:g} s")
+            raise NodeUnusable(f"the connection has ended: {self._frames.ended}")
+        raise NodeUnusable(f"no answer within {ANSWER_S:g} s")
 
 
 def _raise_goodbye(messages: list[Any]) -> None:
     for message in messages:
         if type(message) is Goodbye:
-            raise _NodeUnusable(f"it has closed the connection: {message.reason}")
+            raise NodeUnusable(f"it has closed the connection: {message.reason}")

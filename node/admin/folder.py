@@ -41,7 +41,7 @@ BATTERY: Final = "on-battery"
 PRIVATE: Final = 0o700
 """Permissions of a cluster's folder."""
 LOOPBACK: Final = ("127.0.0.1", "localhost")
-SETTINGS: Final = ("timing", "limits", "storage", "serving", "log", "ranking")
+SETTINGS: Final = ("timing", "limits", "storage", "serving", "log", "ranking", "first_state")
 """The tables of config.toml that are the same at all nodes. A local cluster has them in its cluster.toml."""
 
 

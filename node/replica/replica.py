@@ -40,6 +40,7 @@ from node.protocol import (
     ChunkRequest,
     Code,
     DigestReport,
+    HistoryRequest,
     MembersAnswer,
     StateOffer,
     StateWanted,
@@ -173,7 +174,7 @@ class Replica:
             search=search,
             at_checkpoints=at_checkpoints,
         )
-        self._backups = Backups(settings, compaction, self._snapshots, repair, witness=state.witness, byzantine=signed)
+        self._backups = Backups(settings, compaction, self._snapshots, repair, witness=state.witness, byzantine=signed, core=core)
         self._clients = clients = Clients(node, self.writes, self.signed, self.queries, repair, state.witness)
         clients.set_leader(view, self._effects)
         self._marks = MarkSchedule(settings.digest)
@@ -250,7 +251,7 @@ class Replica:
         """Handle a request from a client. `owner`: the client's `role/name` from its certificate. Session ownership and the
         limits for each client depend on it."""
         kind = type(message)
-        if kind is StateWanted or kind is ChunkRequest:
+        if kind is StateWanted or kind is ChunkRequest or kind is HistoryRequest:
             self._effects.clients.append((connection, self._backups.answer(message, owner, now, self._effects)))
         elif kind is not StatusRequest and kind is not ChangeMembers:
             self._clients.receive(connection, message, now, owner, self._effects)

@@ -322,6 +322,11 @@ class ReplicatedState:
         """Return the state as chunks of at most 1 MiB."""
         return list(self.freeze()())
 
+    def begin_new_log(self) -> None:
+        """Make this the state before entry 1 of another log. Sessions end, because they are named after positions in the log."""
+        self.applied_index, self.applied_term, self.chain = 0, 0, GENESIS
+        self.sessions = Sessions(self.limits)
+
     def freeze(self) -> Callable[[], Sequence[bytes]]:
         """Return a function that returns the chunks of a snapshot of the state as it is now. The function may be called only
         once, but at any later time and in any thread."""

@@ -3,7 +3,10 @@ recover`.
 
 The state of a local cluster is rebuilt from the nodes' disks (`node.replica.salvage`). That of a deployed one comes over the
 network (`node.admin.download`), or from copies of the disks. A recovery creates a new cluster with this state, a local or a
-deployed one. Raft only: a new BFT committee would have to trust a state that no quorum of the old one has signed.
+deployed one.
+
+With BFT, no single node is trusted. A backup has a snapshot that a quorum has signed and the final blocks after it, and whoever
+reads it computes the state (`sim.local.bft_backup`). The new cluster begins a new log with it (`node.storage.first_state`).
 
 A backup or a new cluster is written all or nothing (`node.io.durable_file.new_folder`)."""
 
@@ -12,16 +15,18 @@ from __future__ import annotations
 import contextlib
 import tempfile
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
+from consensus.bft.block import Block
+from consensus.bft.committee import Committee
 from consensus.hashing import SHA256
 from consensus.quorum import is_quorum
 from consensus.raft.membership import LEARNER, Membership, read_texts
-from node.admin import deployment, download, systemd
+from node.admin import bft_download, deployment, download, systemd
 from node.admin.deployment import OPERATOR, Deployment
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import CONFIG, DEFAULT_CLIENT, PRIVATE, SETTINGS, ClusterFolder, node_names
@@ -32,29 +37,36 @@ from node.formats import NewerFormat
 from node.io import documents
 from node.io.client import file as client_file
 from node.io.config import file as config_file
-from node.io.config.config import RAFT, ConfigError, Member, Timing
+from node.io.config.config import BFT, RAFT, ConfigError, Member, Timing
 from node.io.disk.file_disk import FileDisk
 from node.io.documents import read_toml
 from node.io.durable_file import new_folder
 from node.io.server.recovery import make_machine
 from node.machine import ApplyFailed
 from node.ranking.switching import MODEL_KEY
-from node.replica import salvage
-from node.state.state import ReplicatedState
-from node.storage import snapshot
+from node.replica import bft_salvage, salvage
+from node.replica.bft_salvage import Snapshot
+from node.replica.history import History
+from node.state.state import GENESIS, ReplicatedState
+from node.storage import first_state, snapshot
 from node.storage.journal import Journal, JournalError
 from node.storage.segment import Identity
 from node.storage.snapshot import Manifest, SnapshotError, SnapshotVersion
 from sim.check.audit.folders import ReadOnlyDisk
-from sim.local import blocking, operate
+from sim.local import bft_backup, blocking, operate
+from sim.local.bft_backup import Description
 from sim.local.folder import layout
 from sim.local.folder.layout import RELAY, Cluster, Origin
 from sim.local.supervisor.control import Control
 
 BACKUP_FILE: Final = "backup.toml"
 VERSION: Final = 1
+FINALITY_S: Final = 30.0
+"""How long a backup of a running local BFT cluster waits until the newest writes are final on the disks."""
+_DISK_ERRORS: Final = (JournalError, SnapshotError, DiskError, OSError, ValueError)
 
 Tables = Mapping[str, Mapping[str, Any]]
+T = TypeVar("T")
 
 
 @dataclass(slots=True, kw_only=True)
@@ -73,6 +85,17 @@ class Survey:
     """The settings that the cluster's nodes share."""
     not_kept: list[str] = field(default_factory=list)
     """What else the cluster had that a recovered one does not get, in words."""
+    committee: Committee | None = None
+    """The committee of the old cluster. None with Raft."""
+    first_state: bytes = b""
+    """BFT only: the file with which each new node begins (`node.storage.first_state`). `state` is then before entry 1."""
+    old_index: int = 0
+    """BFT only: see `index`."""
+
+    @property
+    def index(self) -> int:
+        """The last entry of the old cluster's log that the state contains."""
+        return self.state.applied_index if self.committee is None else self.old_index
 
 
 # Backups
@@ -85,6 +108,8 @@ def backup(folder: Path, target: Path, progress: Watch = lambda percent, problem
         raise ClusterError(f"{target} exists already; give a new folder")
     cluster = _load(folder)
     taken = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime())
+    if (description := _describe(cluster)) is not None:
+        return _backup_bft(cluster, description, target, taken, progress)
     if isinstance(cluster, Deployment):
         manifest, chunks, not_kept = _state_from_network(cluster, progress)
     else:
@@ -101,18 +126,77 @@ def backup(folder: Path, target: Path, progress: Watch = lambda percent, problem
         "not_kept": not_kept,
         **{name: dict(table) for name, table in _settings_of(cluster).items()},
     }
+    _write_backup(target, about, (manifest, chunks), {})
+    return about
+
+
+def _backup_bft(
+    cluster: Cluster | Deployment, description: Description, target: Path, taken: str, progress: Watch
+) -> dict[str, Any]:
+    if isinstance(cluster, Deployment):
+        where = client_file.load(cluster.client_folder(OPERATOR))
+        history, signed = blocking.run(bft_download.fetch, where, description.signers, progress)
+    else:
+        history, signed = _final_history_from_disks(cluster, description, progress)
+    files = {bft_backup.BLOCKS_FILE: history.encode()}
+    if signed is None and description.first_root:
+        files[first_state.FILE] = first_state.encode(bft_backup.first_chunks(cluster, description))
+    about = {
+        "version": VERSION,
+        "cluster": cluster.cluster,
+        "protocol": BFT,
+        "machine": cluster.machine,
+        "index": history.final_index,
+        "nodes": len(description.signers.keys),
+        "taken": taken,
+        "fingerprint": description.fingerprint,
+        "not_kept": _peculiarities(cluster, read_texts(())),
+        "committee": description.table(),
+        **{name: dict(table) for name, table in description.settings.items()},
+    }
+    _write_backup(target, about, signed, files)
+    return about
+
+
+def _write_backup(target: Path, about: Mapping[str, Any], state: Snapshot | None, files: Mapping[str, bytes]) -> None:
     try:
         with new_folder(target, last=BACKUP_FILE, mode=PRIVATE) as unfinished:
-            # `new_folder` has locked its folder, and a disk needs a lock, too.
-            data, name = unfinished / "data", snapshot.snapshot_name(manifest.index)
-            with _opened(data) as disk:
-                disk.perform(snapshot.write_ops(manifest, chunks))
-            (data / name).rename(unfinished / name)
-            data.rmdir()
+            if state is not None:
+                # `new_folder` has locked its folder, and a disk needs a lock, too.
+                data, name = unfinished / "data", snapshot.snapshot_name(state[0].index)
+                with _opened(data) as disk:
+                    disk.perform(snapshot.write_ops(*state))
+                (data / name).rename(unfinished / name)
+                data.rmdir()
+            for name, contents in files.items():
+                (unfinished / name).write_bytes(contents)
             (unfinished / BACKUP_FILE).write_text(documents.dump(about), encoding="utf-8")
     except OSError as error:
         raise ClusterError(f"{target}: cannot write the backup: {error.strerror or error}", FAILED) from None
-    return about
+
+
+def _final_history_from_disks(cluster: Cluster, description: Description, progress: Watch) -> tuple[History, Snapshot | None]:
+    """Read the disks until the highest block that was certified at first is final, or has no entries that are not."""
+    deadline = time.monotonic() + FINALITY_S
+    needed: Block | None = None
+    while True:
+        history, signed, tip, found, lost = _read_bft_disks(cluster, description, cluster.data_folders())
+        if not description.signers.committee.is_quorum(found):
+            raise ClusterError(
+                f"{cluster.folder}: {', '.join(lost)}: unreadable, so a backup could lack acknowledged writes; see `recover`",
+                FAILED,
+            )
+        needed = needed or tip
+        if needed is None or history.final_round >= needed.round or (needed is tip and history.final_index == needed.index):
+            return history, signed
+        if not Control(cluster.folder).running or time.monotonic() > deadline:
+            raise ClusterError(
+                f"{cluster.folder}: the disks do not prove that the entries after {history.final_index} are final, but they may"
+                " have been acknowledged. Take the backup while a quorum runs, or give this folder to `recover`",
+                FAILED,
+            )
+        progress(0, "the newest writes are not final on the disks yet")
+        time.sleep(download.POLL_S)
 
 
 def _state_from_disks(cluster: Cluster) -> tuple[Manifest, Sequence[bytes], list[str]]:
@@ -135,13 +219,18 @@ def _state_from_network(cluster: Deployment, progress: Watch) -> tuple[Manifest,
     return fetched.manifest, fetched.chunks, _peculiarities(cluster, read_texts(fetched.manifest.members))
 
 
-def _read_backup(folder: Path) -> Survey:
+def _read_backup(folder: Path, trust: str | Description | None) -> Survey:
     """Read a backup, and check every byte of its state. Raises ClusterError."""
     path = folder / BACKUP_FILE
     try:
         about = read_toml(path)
         if about.get("version") != VERSION:
             raise ClusterError(f"{path}: version {about.get('version')}; this program reads version {VERSION}")
+        if "committee" in about or about.get("protocol") == BFT:
+            return _read_bft_backup(folder, about, trust)
+        if trust is not None:
+            # Otherwise a forger could avoid all checks.
+            raise ClusterError(f"{folder}: --trust is for backups of BFT clusters; this one is of Raft, and has no signatures")
         machine = str(about["machine"])
         name = snapshot.snapshot_name(about["index"])
         if not (folder / name).is_file():
@@ -158,7 +247,7 @@ def _read_backup(folder: Path) -> Survey:
         not_kept = [str(text) for text in about.get("not_kept", [unknown])]
     except (NewerFormat, SnapshotVersion) as error:
         raise ClusterError(f"{folder}: {error}") from None
-    except (KeyError, TypeError, ValueError, OSError, SnapshotError) as error:
+    except (KeyError, TypeError, ValueError, OSError, SnapshotError, ApplyFailed) as error:
         reason = f"{BACKUP_FILE} lacks the key {error}" if isinstance(error, KeyError) else str(error)
         raise ClusterError(
             f"{folder}: the backup is damaged: {reason}. Use another copy of it, or another backup", FAILED
@@ -176,27 +265,59 @@ def _read_backup(folder: Path) -> Survey:
     )
 
 
+def _read_bft_backup(folder: Path, about: Mapping[str, Any], trust: str | Description | None) -> Survey:
+    description = bft_backup.trusted(bft_backup.read_description(about), trust, folder)
+    state = bft_backup.read_state(folder, description)
+    if state.applied_index != about["index"]:
+        raise ValueError(f"its blocks end at entry {state.applied_index}, but {BACKUP_FILE} says {about['index']}")
+    found = _bft_survey(description, state, f"the backup of {about['taken']}", {"backup": state.applied_index})
+    found.not_kept = [str(text) for text in about["not_kept"]]
+    return found
+
+
+def _bft_survey(description: Description, state: ReplicatedState, source: str, found: dict[str, int]) -> Survey:
+    old_index = state.applied_index
+    state.begin_new_log()
+    first = first_state.encode(state.snapshot())
+    return Survey(
+        machine=description.machine,
+        complete=True,
+        found=found,
+        lost={},
+        source=source,
+        state=state,
+        settings={**description.settings, "first_state": {"root": first_state.root_of(first)}},
+        committee=description.signers.committee,
+        first_state=first,
+        old_index=old_index,
+    )
+
+
 # What is left of a cluster
 
 
-def survey(source: Path, disks: Mapping[str, Path | None] | None = None) -> Survey:
+def survey(source: Path, disks: Mapping[str, Path | None] | None = None, *, trust: str | Path | None = None) -> Survey:
     """Read a backup, or the disks of a cluster. Raises ClusterError if nothing can be used.
 
-    `disks`: read only these nodes. Each has a copy of its data folder, or None for the one in a local cluster's folder."""
+    `disks`: read only these nodes. Each has a copy of its data folder, or None for the one in a local cluster's folder.
+    `trust`: for the backup of a BFT cluster, its fingerprint or the cluster's folder (`sim.local.bft_backup`)."""
     if (source / BACKUP_FILE).is_file():
         if disks:
             raise ClusterError(f"{source} is a backup; --disk is for the folder of a cluster")
-        return _read_backup(source)
-    if any(source.glob("snapshot-*.snap")) or any(source.glob("journal-*.seg")):
+        return _read_backup(source, None if trust is None else _read_trust(trust))
+    if trust is not None:
+        raise ClusterError(f"{source} has no {BACKUP_FILE}; --trust is for the backup of a BFT cluster")
+    if any(any(source.glob(name)) for name in ("snapshot-*.snap", "journal-*.seg", bft_backup.BLOCKS_FILE)):
         raise ClusterError(
             f"{source} has no {BACKUP_FILE}. If it is a backup, use another copy of it. If it is a node's data folder, give the"
             f" cluster's folder, and add --disk NODE={source}"
         )
     cluster = _load(source)
-    remains, lost = _read_disks(cluster, _data_folders(cluster, disks or {}))
-    if not remains:
-        reasons = "; ".join(f"{node}: {reason}" for node, reason in lost.items())
-        raise ClusterError(f"{source}: no node's disk can be used: {reasons}", FAILED)
+    folders = _data_folders(cluster, disks or {})
+    if (description := _describe(cluster)) is not None:
+        return _survey_bft_disks(cluster, description, folders)
+    with _read_disks(cluster, folders, salvage.read) as (usable, lost):
+        remains = list(usable.values())
     best = salvage.most_up_to_date(remains)
     found = {one.node: one.log.last_index for one in remains}
     # Count only nodes that vote. The log names them if the members have ever changed. Otherwise, they are the founders.
@@ -221,13 +342,52 @@ def survey(source: Path, disks: Mapping[str, Path | None] | None = None) -> Surv
     )
 
 
+def _survey_bft_disks(cluster: Cluster | Deployment, description: Description, folders: Mapping[str, Path]) -> Survey:
+    history, signed, _, found, lost = _read_bft_disks(cluster, description, folders)
+    chunks = signed[1] if signed else bft_backup.first_chunks(cluster, description)
+    try:
+        # A write may have been acknowledged although the certificate that made it final has reached no disk.
+        state = bft_backup.rebuild(description, chunks, history, also_certified=True)
+    except (ValueError, ApplyFailed) as error:
+        raise ClusterError(f"{cluster.folder}: the state cannot be rebuilt: {error}", FAILED) from None
+    survey = _bft_survey(description, state, ", ".join(found), found)
+    survey.complete = description.signers.committee.is_quorum(found)
+    survey.lost = lost
+    survey.not_kept = _peculiarities(cluster, read_texts(()))
+    return survey
+
+
+def _read_bft_disks(
+    cluster: Cluster | Deployment, description: Description, folders: Mapping[str, Path]
+) -> tuple[History, Snapshot | None, Block | None, dict[str, int], dict[str, str]]:
+    """Return what `bft_salvage.Remains.history` returns, and the fields `found` and `lost` of a `Survey`."""
+    remains = bft_salvage.Remains(description.signers)
+    with _read_disks(cluster, folders, remains.read) as (found, lost):
+        try:
+            return (*remains.history(), found, lost)
+        except ValueError as error:
+            raise ClusterError(f"{cluster.folder}: {error}", FAILED) from None
+
+
+def _read_trust(trust: str | Path) -> str | Description:
+    if isinstance(trust, str) and bft_backup.is_fingerprint(trust):
+        return trust
+    if not Path(trust).is_dir() or (description := _describe(_load(Path(trust)))) is None:
+        raise ClusterError(f"--trust {trust}: neither a fingerprint (64 hexadecimal digits) nor the folder of a BFT cluster")
+    return description
+
+
+def _describe(cluster: Cluster | Deployment) -> Description | None:
+    return bft_backup.describe(cluster, _settings_of(cluster))
+
+
 def _load(folder: Path) -> Cluster | Deployment:
-    """Read the folder of a local or a deployed Raft cluster. Raises ClusterError."""
+    """Read the folder of a local or a deployed cluster. Raises ClusterError."""
     if (deployed := deployment.load(folder)) is not None:
         return deployed
     cluster = layout.load(folder)
-    if cluster.protocol != RAFT:
-        raise ClusterError(f"{folder}: only Raft clusters can be backed up and recovered, not {cluster.protocol}")
+    if cluster.protocol not in (RAFT, BFT):
+        raise ClusterError(f"{folder}: only Raft and BFT clusters can be backed up and recovered, not {cluster.protocol}")
     return cluster
 
 
@@ -260,9 +420,13 @@ def _data_folders(cluster: Cluster | Deployment, disks: Mapping[str, Path | None
     return {node: copy or cluster.node_folder(node) / "data" for node, copy in disks.items()}
 
 
-def _read_disks(cluster: ClusterFolder, folders: Mapping[str, Path]) -> tuple[list[salvage.Remains], dict[str, str]]:
-    """Return what the usable disks contain, and node -> why its disk cannot be used."""
-    remains: list[salvage.Remains] = []
+@contextlib.contextmanager
+def _read_disks(
+    cluster: ClusterFolder, folders: Mapping[str, Path], read: Callable[[ReadOnlyDisk, Identity], T]
+) -> Iterator[tuple[dict[str, T], dict[str, str]]]:
+    """Yield node -> what `read` has found on its disk, and node -> why its disk cannot be used. The disks do not change inside
+    the `with` block. Raises ClusterError if none can be used."""
+    usable: dict[str, T] = {}
     lost: dict[str, str] = {}
     with tempfile.TemporaryDirectory(prefix="ridethrough-survey-") as copies:
         for node, data in folders.items():
@@ -273,10 +437,13 @@ def _read_disks(cluster: ClusterFolder, folders: Mapping[str, Path]) -> tuple[li
                 if Control(cluster.folder).running:
                     operate.copy_folder(data, Path(copies) / node)
                     data = Path(copies) / node
-                remains.append(salvage.read(ReadOnlyDisk(data), Identity(cluster.cluster, node)))
-            except (JournalError, SnapshotError, DiskError, OSError, ValueError) as error:
+                usable[node] = read(ReadOnlyDisk(data), Identity(cluster.cluster, node))
+            except _DISK_ERRORS as error:
                 lost[node] = str(error).split(". ")[0]  # the rest is advice for a node that is to be started
-    return remains, lost
+        if not usable:
+            reasons = "; ".join(f"{node}: {reason}" for node, reason in lost.items())
+            raise ClusterError(f"{cluster.folder}: no node's disk can be used: {reasons}", FAILED)
+        yield usable, lost
 
 
 def _peculiarities(cluster: Cluster | Deployment, members: Membership) -> list[str]:
@@ -335,30 +502,69 @@ def settings_for(found: Survey, domains: int) -> tuple[Tables, list[str]]:
 def recover(found: Survey, target: Path, nodes: int, domains: int) -> Cluster:
     """Create a new local cluster in the folder `target`, whose nodes begin with the surveyed state. Its settings are those of
     `settings_for`. Raises ClusterError."""
-    settings = _new_settings(found, domains)
-    return layout.create(target, nodes, domains, found.machine, settings=settings, add_state=partial(_add_state, found.state))
+    return layout.create(
+        target,
+        nodes,
+        domains,
+        found.machine,
+        settings=new_settings(found, domains),
+        add_state=partial(add_state, found),
+        **_protocol_options(found, nodes),
+    )
 
 
-def recover_deployment(found: Survey, target: Path, members: Sequence[Member], http_port: int) -> tuple[Deployment, list[str]]:
-    """Like `recover`, for hosts with systemd. Also returns the warnings of `node.admin.deployment.create`."""
+def recover_deployment(
+    found: Survey, target: Path, members: Sequence[Member], http_port: int, **more: Any
+) -> tuple[Deployment, list[str]]:
+    """Like `recover`, for hosts with systemd. Also returns the warnings of `node.admin.deployment.create`, which also gets the
+    arguments `more`."""
     return deployment.create(
         target,
         members,
         systemd.Systemd(),
         machine=found.machine,
         http_port=http_port,
-        settings=_new_settings(found, len({member.domain for member in members})),
-        add_state=partial(_add_state, found.state),
+        settings=new_settings(found, len({member.domain for member in members})),
+        add_state=partial(add_state, found),
+        **(_protocol_options(found, len(members)) | more),
     )
 
 
-def _new_settings(found: Survey, domains: int) -> Tables:
+def _protocol_options(found: Survey, nodes: int) -> dict[str, Any]:
+    """Return the arguments with which a new cluster gets the old protocol, and with as many members the old tolerance."""
+    old = found.committee
+    if old is None:
+        return {}
+    if nodes != len(old.members):
+        return {"protocol": BFT}
+    return {"protocol": BFT, "stop": old.stop, "lie": old.lie}
+
+
+def new_settings(found: Survey, domains: int) -> Tables:
+    """Return the tables for the configuration of each recovered node."""
     # The state has the model. A cluster without the table `ranking` must not get the one of new clusters, even if it is empty.
     old_model = {"ranking": {MODEL_KEY: 1}} if found.machine == "ranking" else {}
     return {**old_model, **settings_for(found, domains)[0]}
 
 
-def _add_state(state: ReplicatedState, cluster: Cluster | Deployment) -> Origin:
+def add_state(found: Survey, cluster: Cluster | Deployment) -> Origin:
+    """Write the surveyed state into the folders of a new cluster's nodes. Raises ClusterError."""
+    if found.committee is None:
+        return _add_snapshot(found.state, cluster)
+    # All signatures of members and clients cover the cluster's id. So with another id, none of the old ones counts.
+    if cluster.cluster == found.committee.cluster:
+        raise ClusterError("the new cluster would have the id of the old one, whose signatures would count in it; make new keys")
+    for name in node_names(cluster.folder):  # with several operators, only one's own node
+        try:
+            (cluster.node_folder(name) / first_state.FILE).write_bytes(found.first_state)
+        except OSError as error:
+            raise ClusterError(
+                f"cannot write {first_state.FILE}: {error.strerror or error}; nothing was written", FAILED
+            ) from None
+    return Origin(0, GENESIS.hex())
+
+
+def _add_snapshot(state: ReplicatedState, cluster: Cluster | Deployment) -> Origin:
     """Write the state as a snapshot beside the empty journal of each node. Raises ClusterError."""
     names = _names(cluster)
     manifest, chunks = salvage.snapshot_of(state, Identity(cluster.cluster, names[0]), names)

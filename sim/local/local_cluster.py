@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from itertools import combinations, permutations, product
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 
 from consensus.raft.membership import MAX_VOTES
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
@@ -617,6 +617,29 @@ class LocalCluster:
         return operate.verify(self.folder, self.running if live is None else live)
 
     # Members. These need Raft. `wait`: seconds that a change may take. `progress` gets a line of text for each step.
+
+    def backup(self, target: str | os.PathLike[str]) -> dict[str, Any]:
+        """Write the cluster's state to a new folder, with every write that was acknowledged before. Returns the contents of its
+        `backup.toml`. With BFT, `recover` needs the `fingerprint` in it; keep that apart from the backup."""
+        from sim.local import disaster  # here, because it loads much of the node
+
+        return disaster.backup(self.folder, Path(target))
+
+    @classmethod
+    def recover(
+        cls, backup: str | os.PathLike[str], folder: str | os.PathLike[str], *, trust: str | os.PathLike[str] | None = None
+    ) -> Self:
+        """Create a new cluster in `folder` with the state of a backup. It is not started yet. `trust`: for BFT, the fingerprint
+        that `backup` has returned, or the old cluster's folder."""
+        from sim.local import disaster
+
+        if not (Path(backup) / disaster.BACKUP_FILE).is_file():
+            raise ClusterError(f"{backup}: not a backup, because it has no {disaster.BACKUP_FILE}")
+        layout.require_unused(Path(folder))
+        found = disaster.survey(Path(backup), trust=trust if isinstance(trust, str | None) else Path(trust))
+        nodes = len(found.committee.members) if found.committee else None
+        disaster.recover(found, Path(folder), *shape_of(nodes, None, BFT if found.committee else RAFT))
+        return cls(folder)
 
     def members(self) -> results.Members:
         """Return the members, and how many more of them may fail."""

@@ -7,6 +7,7 @@ every key; a test compares it with the dataclasses.
 from __future__ import annotations
 
 import ipaddress
+import re
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -14,7 +15,7 @@ from typing import Annotated, Any, Final
 from consensus.bft.committee import Committee
 from consensus.hashing import BLOCK_KINDS, SHA256
 from node.io.config import plugins
-from node.io.schema import Check, ParsedText, Whole, Word, one_of
+from node.io.schema import Check, ParsedText, Whole, Word, one_of, text_of_form
 from node.io.security.names import ClusterId, Name, read_public
 from node.io.security.names import TlsFiles as TlsFiles
 from node.ranking import switching
@@ -220,6 +221,14 @@ class Log:
     """The log file. Without it, the node logs to standard error."""
 
 
+@dataclass(frozen=True, slots=True)
+class FirstState:
+    """The [first_state] section, which `cluster recover` writes for a BFT cluster."""
+
+    root: Annotated[str, text_of_form(re.compile("[0-9a-f]{64}").fullmatch, "64 hexadecimal digits")]
+    """The hash of the file with the state before entry 1 (`node.storage.first_state`)."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
     """The configuration of a node. In the file, paths are relative to the folder of the file. Here they include that folder."""
@@ -258,6 +267,8 @@ class NodeConfig:
     machine: MachineName = "ranking"
     committee: CommitteeConfig | None = None
     """Set if and only if `protocol` is "bft"."""
+    first_state: FirstState | None = None
+    """None if the log begins with an empty state."""
     timing: Timing = Timing()
     limits: Limits = Limits()
     storage: Storage = Storage()
@@ -296,6 +307,8 @@ class NodeConfig:
                 for key in ("max_command_bytes", "max_sessions", "max_result_bytes", "max_state_bytes")
             }
             same["storage.snapshot_bytes"] = self.storage.snapshot_bytes
+        if self.first_state is not None:
+            same["first_state.root"] = self.first_state.root
         if self.storage.commit_domains > 1:
             same["storage.commit_domains"] = self.storage.commit_domains
         if self.storage.hash != SHA256:

@@ -140,6 +140,8 @@ def _only_for_bft(protocol: str) -> str:
 
 
 def _check_committee(config: NodeConfig, names: list[str], reader: Reader) -> None:
+    if config.first_state is not None and config.protocol != BFT:
+        reader.problem("first_state", _only_for_bft(config.protocol))
     committee = config.committee
     if committee is None:
         if config.protocol == BFT and reader.valid("committee"):

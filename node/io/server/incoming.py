@@ -41,6 +41,7 @@ from node.protocol import (
     ChunkRequest,
     Goodbye,
     Hello,
+    HistoryRequest,
     Introduce,
     OpenSession,
     Ping,
@@ -80,7 +81,7 @@ see `consensus.wire`."""
 _PEER_FRAMES: Final = _PEER_KINDS | {40, 41, 42, 43, 44}
 """Message types that are decoded for a peer of a BFT cluster: the above, and Hello, SharedSettings, Ping, Pong, Goodbye."""
 _REQUESTS: Final = frozenset({OpenSession, Submit, Query, StatusRequest, Introduce, SignedOpen, SignedSubmit, UnreachableMembers})
-_OPERATOR_REQUESTS: Final = frozenset({ChangeMembers, StateWanted, ChunkRequest})
+_OPERATOR_REQUESTS: Final = frozenset({ChangeMembers, StateWanted, ChunkRequest, HistoryRequest})
 """Requests that change the members or fetch a backup. No node may pass them on (`ClientConnection.is_own`)."""
 _CLIENT_KINDS: Final = frozenset({*range(40, 44), 46, 48, *range(60, 70)})
 """Message types that are decoded for a client: Hello, Ping, Pong, Goodbye, ChunkRequest, StateWanted, and requests."""

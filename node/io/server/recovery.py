@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import random
+from pathlib import Path
 from typing import Final
 
 import structlog
@@ -20,7 +21,7 @@ from node.io.server.protocols import make_core
 from node.machine import ApplyFailed, Machine
 from node.replica.replica import Replica, Settings
 from node.state.state import ReplicatedState, WatchedState
-from node.storage import forgetting
+from node.storage import first_state, forgetting
 from node.storage.disk_contents import declare_advice, read_disk
 from node.storage.segment import Identity
 
@@ -73,6 +74,16 @@ def staggered(interval: int, config: NodeConfig) -> int:
     return interval - interval * earlier // (4 * len(config.members))
 
 
+def _begin_with_first_state(state: ReplicatedState, folder: Path, root: str) -> None:
+    """Give the node of a recovered BFT cluster the state before entry 1. Raises NodeFailed."""
+    try:
+        state.restore(first_state.read(folder, root))
+    except NewerFormat as error:
+        raise NodeFailed(f"{folder / first_state.FILE}: {error}", code=2) from None
+    except ValueError as error:
+        raise NodeFailed(f"{folder}: {error}. Copy it from another member; all have the same", code=2) from None
+
+
 def recover(config: NodeConfig, disk: FileDisk) -> Replica:
     """Returns the replica, with the state that is stored on `disk`. Raises DiskError if the disk fails, JournalError or
     SnapshotError if its files are unusable, NodeFailed if they contradict each other or the node's signing key cannot be read,
@@ -119,6 +130,8 @@ def recover(config: NodeConfig, disk: FileDisk) -> Replica:
         state: ReplicatedState = WatchedState(machine, first_limits, [AppliedLog(config.data).add], config.witness)
     else:
         state = ReplicatedState(machine, first_limits, config.witness)
+    if config.first_state is not None and found.newest is None:
+        _begin_with_first_state(state, config.source.parent if config.source else Path(), config.first_state.root)
     try:
         return Replica(
             node=config.node,

@@ -240,19 +240,22 @@ def backup(target: Path, folder: Path) -> dict[str, Any]:
     """Write the cluster's state to a new folder. The cluster may be running.
 
     The state of a deployed cluster comes over the network, from one of its nodes. `recover` makes a new cluster from the backup.
-    Raft only."""
+    With BFT, that needs the fingerprint which this command prints."""
     with progress.shown("backing up", 100, unit="%") as watch:
         about = disaster.backup(folder, target, watch)
-    command = f"`recover {shlex.quote(str(target))} NEW_FOLDER`"
+    trust = f" --trust {about['fingerprint']}" if "fingerprint" in about else ""
+    command = f"`recover {shlex.quote(str(target))} NEW_FOLDER{trust}`"
     hint(f"{target}: the state after log entry {about['index']}; make a cluster of it with {command}")
+    if trust:
+        hint("Keep the fingerprint after --trust apart from the backup: it tells this cluster's keys from a forger's.")
     return about
 
 
 @click.command()
 @click.argument("source", type=click.Path(path_type=Path), help="A backup, or the folder of a cluster.")
 @click.argument("place", type=click.Path(path_type=Path), metavar="NEW_FOLDER", help="The folder of the new cluster.")
-@click.option("--nodes", type=int, help="Number of nodes of a new local cluster.  [default: 5]")
-@click.option("--domains", type=int, help="Number of its power domains.  [default: 3]")
+@click.option("--nodes", type=int, help="Number of nodes of a new local cluster.  [default: 5; BFT: as before]")
+@click.option("--domains", type=int, help="Number of its power domains.  [default: 3; BFT: one for each node]")
 @click.option("--to", "platform", type=click.Choice((SYSTEMD, KUBERNETES)), metavar=SYSTEMD, help="Deploy the new cluster.")
 @click.option(
     "--host", "hosts", multiple=True, metavar="ADDRESS=DOMAIN", help="With --to: a host and its power domain. Once each."
@@ -266,25 +269,29 @@ def backup(target: Path, folder: Path) -> dict[str, Any]:
     metavar="NODE[=FOLDER]",
     help="Read only the disks that are named so. FOLDER is a copy of the node's data folder; a deployed cluster needs it.",
 )
+@click.option(
+    "--trust", metavar="FINGERPRINT|FOLDER", help="For a BFT backup: what `backup` printed, or the old cluster's folder."
+)
 @click.option("--unsafe", is_flag=True, help="Go on although acknowledged writes may be lost.")
 @click.option("--yes", is_flag=True, help="Do not ask for consent.")
 @common
 def recover(
     source: Path, place: Path, nodes: int | None, domains: int | None, platform: str | None, hosts: tuple[str, ...],
     port: int | None, http_port: int | None, disks: tuple[str, ...], unsafe: bool, yes: bool, folder: Path,
+    trust: str | None,
 ) -> dict[str, Any]:  # fmt: skip
     """Create a new cluster with the state of SOURCE: a backup, or the folder of a stopped cluster.
 
     The new cluster is a local one. With --to systemd, NEW_FOLDER has the files for several hosts instead, as after `deploy`.
 
-    If less than a majority of the disks can still be read, some acknowledged writes may be lost. The command then lists what is
-    left, and needs --unsafe and your consent. SOURCE is not changed.
+    If less than a majority of the disks (BFT: a quorum) can still be read, some acknowledged writes may be lost. The command
+    then lists what is left, and needs --unsafe and your consent. SOURCE is not changed.
 
     The new cluster has the settings of the old one. Warnings name what it cannot keep."""
     _check_platform(platform, hosts, local_options=(nodes, domains), ports=(port, http_port))
     members = deployment.read_hosts(hosts, port or PORT)
     layout.require_unused(place)  # now, because reading a large state takes long
-    found = _survey(source, _read_disk_options(disks))
+    found = _survey(source, _read_disk_options(disks), trust)
     if not found.complete:
         _ask_for_consent(found, bool(disks), unsafe, yes)
     made: ClusterFolder
@@ -293,13 +300,15 @@ def recover(
         domain_count = len({member.domain for member in members})
         next_step = f"Next steps: {place / README}"
     else:
-        node_count, domain_count = shape_of(nodes, domains, RAFT)
+        if nodes is None and found.committee is not None:
+            nodes = len(found.committee.members)
+        node_count, domain_count = shape_of(nodes, domains, BFT if found.committee else RAFT)
         made = local = disaster.recover(found, place, node_count, domain_count)
         warnings = layout.warnings(local)
         next_step = "Start it with `up`"
     _, not_kept = disaster.settings_for(found, domain_count)
     warn([*(f"not kept: {text}" for text in not_kept), *warnings])
-    entry = found.state.applied_index
+    entry = found.index
     hint(f"{place}: a new cluster with the state after entry {entry}, from {found.source}. {next_step}")
     return {
         "folder": str(made.folder), "cluster": made.cluster, "index": entry, "from": found.source, "complete": found.complete,
@@ -340,7 +349,7 @@ def _read_disk_options(texts: Sequence[str]) -> dict[str, Path | None]:
     return disks
 
 
-def _survey(source: Path, disks: dict[str, Path | None]) -> disaster.Survey:
+def _survey(source: Path, disks: dict[str, Path | None], trust: str | None) -> disaster.Survey:
     """Read SOURCE, and print what is left of it. Raises ClusterError."""
     running = Control(source).running
     down = f"`down --folder {shlex.quote(str(source))}`"
@@ -348,7 +357,7 @@ def _survey(source: Path, disks: dict[str, Path | None]) -> disaster.Survey:
     if running and not disks:
         raise refusal
     # A minority of the disks promises nothing anyway. So what one node has can be rescued while the others serve.
-    found = disaster.survey(source, disks)
+    found = disaster.survey(source, disks, trust=trust)
     if running and found.complete:
         raise refusal
     for node, index in found.found.items():
@@ -360,16 +369,18 @@ def _survey(source: Path, disks: dict[str, Path | None]) -> disaster.Survey:
 
 def _ask_for_consent(found: disaster.Survey, chosen: bool, unsafe: bool, yes: bool) -> None:
     """Raises ClusterError unless the user accepts that writes may be lost. `chosen`: --disk has named the disks."""
-    newest = f"that of {found.source}, up to entry {found.state.applied_index}"
+    newest = f"that of {found.source}, up to entry {found.index}"
+    enough = "quorum" if found.committee else "majority"
+    too_many = "too many for a quorum" if found.committee else "a majority of the voters"
     if chosen:
         message = (
-            f"The readable disks that --disk names are no majority of the voters. Their newest log is {newest}. The new cluster"
+            f"The readable disks that --disk names are no {enough} of the voters. Their newest log is {newest}. The new cluster"
             " lacks all other writes, even if they were acknowledged"
         )
         advice = "To go on, add --unsafe"
     else:
         message = (
-            f"{len(found.lost)} of {len(found.lost) + len(found.found)} disks are lost, a majority of the voters. The newest log"
+            f"{len(found.lost)} of {len(found.lost) + len(found.found)} disks are lost, {too_many}. The newest log"
             f" that is left is {newest}. All writes after it are lost, even if they were acknowledged"
         )
         advice = "Try to repair a disk first; to go on with what is left, add --unsafe"

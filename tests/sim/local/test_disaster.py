@@ -114,10 +114,10 @@ def test_a_damaged_backup_and_a_folder_in_use_are_refused(tmp_path: Path) -> Non
         disaster.survey(target)
 
 
-def test_a_bft_cluster_is_refused(tmp_path: Path) -> None:
-    layout.create(tmp_path / "c", 4, 4, "kv", protocol="bft")
-    with pytest.raises(ClusterError, match="only Raft clusters"):
-        disaster.backup(tmp_path / "c", tmp_path / "backup")
+def test_a_backup_without_signatures_does_not_pass_for_one_of_a_bft_cluster(tmp_path: Path) -> None:
+    disaster.backup(stopped_cluster(tmp_path / "c", n1=[1], n2=[1]).folder, tmp_path / "backup")
+    with pytest.raises(ClusterError, match="this one is of Raft, and has no signatures"):
+        disaster.survey(tmp_path / "backup", trust="0" * 64)
 
 
 @pytest.mark.parametrize("source", ["c", "backup"])

@@ -1,0 +1,102 @@
+"""Puts the history of a BFT cluster together from its members' disks, as `node.replica.salvage` does for Raft.
+
+No disk is trusted. Blocks and batches are found by their hashes, and certificates are verified. Of any quorum of disks, an honest
+one has the certificate of every block with an acknowledged write, or a later one (the proof is in `consensus.bft.reads`). So the
+highest certified block leads back over all these writes."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+
+from consensus.bft import records
+from consensus.bft.block import Block, batch_digest, genesis
+from consensus.bft.certificates import decode_qc
+from node.disk import Disk
+from node.replica.history import History, PublicKeys
+from node.storage import forgetting, snapshot
+from node.storage.journal import choose_segment
+from node.storage.segment import Identity
+from node.storage.snapshot import Manifest, SnapshotError
+
+Snapshot = tuple[Manifest, Sequence[bytes]]
+
+
+class Remains:
+    """What the disks of a cluster contain together."""
+
+    def __init__(self, signers: PublicKeys) -> None:
+        self._signers = signers
+        self._disks: list[Disk] = []
+        self._blocks: dict[bytes, Block] = {}
+        self._batches: dict[bytes, bytes] = {}
+        self._certificates: set[bytes] = set()  # not verified yet
+        self._checkpoints: dict[bytes, bytes] = {}  # digest of a block -> the verified certificate of its checkpoint
+
+    def read(self, disk: Disk, identity: Identity) -> int:
+        """Add a disk, which must stay readable. Returns the last log index in its blocks. Raises JournalError, DiskError, OSError
+        or ValueError if it cannot be used."""
+        if forgetting.is_declared(disk.names()):
+            raise ValueError("the disk is declared lost")
+        segment, _, _ = choose_segment(disk, disk.names(), identity)
+        stored = (record for batch in segment.batches for record in batch.records)
+        journal = records.replay(stored, genesis(self._signers.committee))
+        if journal.forgot:
+            raise ValueError("the member had lost its disk, and had not rejoined yet")
+        for encoded in journal.checkpoints:
+            self._checkpoints[self._signers.checkpoint(encoded).checkpoint.block] = encoded
+        for _, kind, payload in (*journal.batches, *journal.fetched):
+            self._batches[batch_digest(kind, payload)] = bytes((kind,)) + payload
+        blocks = [*journal.blocks.values(), *([journal.base] if journal.base else [])]
+        self._blocks.update((block.digest, block) for block in blocks)
+        self._certificates.update(block.justify for block in blocks)
+        if journal.last_signed is not None:
+            decode_qc(journal.last_signed.high_qc)
+            self._certificates.add(journal.last_signed.high_qc)
+        self._disks.append(disk)
+        return max((block.index for block in blocks), default=0)
+
+    def history(self) -> tuple[History, Snapshot | None, Block | None]:
+        """Return the history up to the highest certified block, the snapshot of its checkpoint, and that block. Raises ValueError
+        if a part of it is on none of the disks."""
+        tip, certificate = self._highest_certified()
+        path: list[Block] = []
+        block, found = tip, None
+        while block is not None and (found := self._snapshot_at(block)) is None:
+            path.append(block)
+            if block.height > 1 and block.parent.block not in self._blocks:
+                raise ValueError(
+                    f"no disk has an intact snapshot that a quorum has signed and the blocks up to entry {block.index}"
+                )
+            block = self._blocks[block.parent.block] if block.height > 1 else None
+        history = History(self._signers, self._checkpoints[block.digest] if block else b"")
+        for step in reversed(path):
+            history.add(step.encoded, [self._batches.get(digest, b"") for digest in step.payload])
+        if path:
+            history.certify(certificate)
+        return history, found, tip
+
+    def _highest_certified(self) -> tuple[Block | None, bytes]:
+        """Return the block and its quorum certificate. The block of a signed checkpoint needs none."""
+        signed = [self._blocks[digest] for digest in self._checkpoints if digest in self._blocks]
+        newest = max(signed, key=lambda block: block.round, default=None)
+        for encoded in sorted(self._certificates, key=lambda one: decode_qc(one).round, reverse=True):
+            certificate = decode_qc(encoded)
+            if newest is not None and certificate.round < newest.round:
+                break
+            with contextlib.suppress(ValueError):  # from the disk of a Byzantine member
+                if certificate.block in self._blocks and self._signers.certified_round(certificate):
+                    return self._blocks[certificate.block], encoded
+        return newest, b""
+
+    def _snapshot_at(self, block: Block) -> Snapshot | None:
+        """Return the snapshot after this block, if a quorum has signed it and a disk has it."""
+        if block.digest not in self._checkpoints:
+            return None
+        signed = self._signers.checkpoint(self._checkpoints[block.digest]).checkpoint
+        for disk in self._disks:
+            with contextlib.suppress(SnapshotError, OSError):
+                manifest, chunks = snapshot.read(disk, snapshot.snapshot_name(signed.index))
+                if manifest.root == signed.root:
+                    return manifest, chunks
+        return None

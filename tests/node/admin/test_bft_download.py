@@ -1,0 +1,131 @@
+"""Fetching a backup from scripted BFT members, on a virtual clock. tests/sim/local/test_bft_backup.py has real ones."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+import pytest
+import trio
+from bft_chain import Growing, batch, committee_of, seal
+from trio.testing import MockClock
+
+from consensus import wire
+from consensus.bft.certificates import QuorumCertificate
+from consensus.bft.timing import Timing
+from node.admin import bft_download
+from node.admin.errors import ClusterError
+from node.io.config.config import Address, Member
+from node.io.net.frames import HandshakeError
+from node.protocol import Code, Hello, HistoryPart, QueryRefused, Status, StatusRequest
+from node.replica.history import History, PublicKeys, decode
+from sim.faults.byzantine.keys import Notary, VirtualKeyring
+
+COMMITTEE = committee_of(4)
+WRITES = 10
+"""The blocks up to this height have a write each. The last of them is acknowledged when the backup begins."""
+CHAIN = Growing(COMMITTEE, Timing())
+for height in range(1, 2 * WRITES):
+    CHAIN.grow([batch(f"write {height}")] if height <= WRITES else [])
+
+
+class VirtualKeys(PublicKeys):
+    def verify(self, node: str, data: bytes, signature: bytes) -> bool:
+        return VirtualKeyring(Notary(COMMITTEE.members), "a").verify(node, data, signature)
+
+
+SIGNERS = VirtualKeys(COMMITTEE, {})
+
+
+@dataclass
+class ScriptedMember:
+    """A member and the connection to it. `certified`, `committed`: heights."""
+
+    fault: str = ""
+    certified: int = WRITES
+    committed: int = 2 * WRITES - 1
+    delay_s: float = 0.01
+    answers: list[Any] = field(default_factory=list)
+
+    async def send(self, bodies: Sequence[bytes]) -> None:
+        self.answers += [self._answer(wire.decode(body)) for body in bodies]
+
+    async def receive(self) -> list[Any]:
+        await trio.sleep(self.delay_s)
+        answers, self.answers = self.answers, []
+        return answers
+
+    async def aclose(self) -> None:
+        pass
+
+    def _answer(self, request: Any) -> Any:
+        if isinstance(request, Hello):
+            self.answers.clear()
+            return Hello(request.version, COMMITTEE.cluster, "node")
+        if isinstance(request, StatusRequest):
+            return Status(request.request, {"version": "0.4.0"})
+        high = seal(COMMITTEE, CHAIN.blocks[self.certified], "abc")
+        if self.fault == "boasts":
+            high = QuorumCertificate(1000, high.block, high.votes)
+        if not request.height:
+            return HistoryPart(high.encode(), b"", [], [])
+        if self.fault == "stalls":
+            return QueryRefused(0, Code.BUSY, "wait", None)
+        blocks = CHAIN.blocks[request.height : self.committed + 1][:3]
+        text = b"\x01wrong %d" if self.fault == "forges" else b"\x01write %d"
+        batches = [text % block.height for block in blocks if block.payload]
+        return HistoryPart(high.encode(), b"", [block.encoded for block in blocks], batches)
+
+
+async def fetch(*scripted: ScriptedMember) -> History:
+    by_name = dict(zip(COMMITTEE.members, scripted, strict=True))
+    members = tuple(Member(name, name, Address("127.0.0.1", 1)) for name in by_name)
+
+    async def dial(member: Member) -> Any:
+        if by_name[member.id].fault == "down":
+            raise HandshakeError("cannot connect")
+        return by_name[member.id]
+
+    history, _ = await bft_download.fetch_with(dial, members, SIGNERS, lambda percent, problem: None)
+    return decode(history.encode(), SIGNERS)
+
+
+def behind() -> ScriptedMember:
+    return ScriptedMember(certified=3, committed=6)
+
+
+async def test_a_slow_member_of_the_quorum_decides_how_far_the_backup_goes(autojump_clock: MockClock) -> None:
+    history = await fetch(behind(), behind(), ScriptedMember(delay_s=1), ScriptedMember("down"))
+    assert history.final_index == WRITES
+
+
+@pytest.mark.parametrize("fault", ["down", "boasts", "stalls", "forges", "withholds"])
+async def test_one_faulty_member_neither_stops_a_backup_nor_shortens_it(autojump_clock: MockClock, fault: str) -> None:
+    first = ScriptedMember(fault, committed=WRITES if fault == "withholds" else 2 * WRITES - 1, delay_s=0.001)
+    history = await fetch(first, ScriptedMember(), ScriptedMember(), ScriptedMember())
+    assert [entry.endswith(b"write %d" % index) for index, entry in enumerate(history.entries(), 1)] == [True] * WRITES
+    assert trio.current_time() < 2 * bft_download.MEMBER_S
+
+
+async def test_there_is_no_backup_without_a_quorum(autojump_clock: MockClock) -> None:
+    with pytest.raises(ClusterError, match=r"2 members have said .* a quorum is 3\. c: cannot connect\. d: .* invalid signature"):
+        await fetch(ScriptedMember(), ScriptedMember(), ScriptedMember("down"), ScriptedMember("boasts"))
+
+
+async def test_there_is_no_backup_if_nobody_proves_the_newest_writes(autojump_clock: MockClock) -> None:
+    with pytest.raises(ClusterError, match="a: it is too slow, or its log does not reach the newest writes"):
+        await fetch(ScriptedMember(committed=WRITES), behind(), behind(), ScriptedMember("down"))
+
+
+def test_a_child_of_a_later_round_than_the_next_makes_nothing_final() -> None:
+    chain = Growing(COMMITTEE, Timing())
+    chain.grow([batch("write")])
+    chain.grow(mute=chain.schedule()[2:3])
+    assert [block.round for block in chain.blocks] == [0, 1, 3]
+    history = History(SIGNERS, b"")
+    history.add(chain.blocks[1].encoded, [b"\x01write"])
+    history.add(chain.top.encoded, [])
+    history.certify(seal(COMMITTEE, chain.top, "abc").encode())
+    assert (history.final_index, list(history.entries())) == (0, [])
+    assert len(list(history.entries(also_certified=True))) == 1
