@@ -17,14 +17,14 @@ import trio
 
 from consensus.bft.block import decode_block
 from consensus.bft.certificates import decode_qc
+from node.admin.bft_history import History, PublicKeys
+from node.admin.bft_salvage import Snapshot
 from node.admin.download import FAILURES, POLL_S, Dial, NodeUnusable, Source, dialer
 from node.admin.errors import FAILED, ClusterError
 from node.admin.progress import Watch
 from node.io.client.file import ClusterAddress
 from node.io.config.config import Member
 from node.protocol import Chunk, ChunkRequest, HistoryPart, HistoryRequest
-from node.replica.bft_salvage import Snapshot
-from node.replica.history import History, PublicKeys
 
 MEMBER_S: Final = 20.0
 SLOWEST_BYTES_A_SECOND: Final = 100_000

@@ -15,6 +15,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from consensus.bft.committee import Committee
+from node.admin import bft_history
+from node.admin.bft_history import History, PublicKeys
+from node.admin.bft_salvage import Snapshot
 from node.admin.deployment import Deployment
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import CONFIG, SETTINGS, node_names
@@ -22,9 +25,6 @@ from node.io.config import config
 from node.io.config import file as config_file
 from node.io.server.recovery import make_machine
 from node.limits import Limits
-from node.replica import history as histories
-from node.replica.bft_salvage import Snapshot
-from node.replica.history import History, PublicKeys
 from node.state.state import ReplicatedState
 from node.storage import first_state, snapshot
 from sim.check.audit.folders import ReadOnlyDisk
@@ -148,7 +148,7 @@ def read_state(folder: Path, description: Description) -> ReplicatedState:
     if not (folder / BLOCKS_FILE).is_file():
         raise ValueError(f"the file {BLOCKS_FILE} is missing")
     try:
-        history = histories.decode((folder / BLOCKS_FILE).read_bytes(), description.signers)
+        history = bft_history.decode((folder / BLOCKS_FILE).read_bytes(), description.signers)
     except ValueError as error:
         raise ValueError(f"{BLOCKS_FILE}: {error}") from None
     chunks: Sequence[bytes] = []

@@ -26,7 +26,9 @@ from consensus.bft.committee import Committee
 from consensus.hashing import SHA256
 from consensus.quorum import is_quorum
 from consensus.raft.membership import LEARNER, Membership, read_texts
-from node.admin import bft_download, deployment, download, systemd
+from node.admin import bft_download, bft_salvage, deployment, download, systemd
+from node.admin.bft_history import History
+from node.admin.bft_salvage import Snapshot
 from node.admin.deployment import OPERATOR, Deployment
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import CONFIG, DEFAULT_CLIENT, PRIVATE, SETTINGS, ClusterFolder, node_names
@@ -44,9 +46,7 @@ from node.io.durable_file import new_folder
 from node.io.server.recovery import make_machine
 from node.machine import ApplyFailed
 from node.ranking.switching import MODEL_KEY
-from node.replica import bft_salvage, salvage
-from node.replica.bft_salvage import Snapshot
-from node.replica.history import History
+from node.replica import salvage
 from node.state.state import GENESIS, ReplicatedState
 from node.storage import first_state, snapshot
 from node.storage.journal import Journal, JournalError

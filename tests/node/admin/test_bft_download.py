@@ -15,11 +15,11 @@ from consensus import wire
 from consensus.bft.certificates import QuorumCertificate
 from consensus.bft.timing import Timing
 from node.admin import bft_download
+from node.admin.bft_history import History, PublicKeys, decode
 from node.admin.errors import ClusterError
 from node.io.config.config import Address, Member
 from node.io.net.frames import HandshakeError
 from node.protocol import Code, Hello, HistoryPart, QueryRefused, Status, StatusRequest
-from node.replica.history import History, PublicKeys, decode
 from sim.faults.byzantine.keys import Notary, VirtualKeyring
 
 COMMITTEE = committee_of(4)

@@ -16,13 +16,13 @@ from click.testing import CliRunner
 
 from node import Consistency, kv
 from node.admin import bft_download
+from node.admin.bft_history import decode
 from node.admin.errors import ClusterError
 from node.io import documents
 from node.io.client import file as client_file
 from node.io.config import file as config_file
 from node.io.disk.file_disk import FileDisk
 from node.io.server.recovery import NodeFailed, recover
-from node.replica.history import decode
 from node.storage import first_state, snapshot
 from sim.check.audit.folders import ReadOnlyDisk
 from sim.cli.cluster.admin import recover as recover_command
