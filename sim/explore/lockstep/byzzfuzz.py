@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from typing import Any, Final
 
-from consensus.bft.block import Block, decode_block
+from consensus.bft.block import Block, Rotation, decode_block
 from consensus.bft.chain import extend
 from consensus.bft.committee import Committee
 from consensus.bft.messages import Batch, Blocks, Certificates, Proposal, ReadReply, Timeout, Vote
@@ -207,6 +207,8 @@ class Fuzz(Strategy):
             new = tuple(rng.randbytes(32) for _ in range(rng.randint(0, 3)))
         elif name == "author":
             new = rng.choice((*self.own.committee.members, "nobody"))
+        elif name == "rotation":
+            new = _any_rotation(len(block.standing), rng)
         else:
             new = _any_value(old, rng)
         return forging.with_fields(block, **{name: new})
@@ -234,6 +236,16 @@ _SMALL: Final[Mapping[type, tuple[Callable[[Fuzz, Any, random.Random], Any], ...
     ReadReply: (Fuzz.other_qc,),
 }
 """Type of message -> the changes to choose from with the scope `small`."""
+
+
+def _any_rotation(members: int, rng: random.Random) -> Rotation:
+    """Returns a schedule by power domains to which nobody has agreed."""
+    return Rotation(
+        domains=tuple(rng.randrange(members) for _ in range(members)),
+        exile=rng.randrange(9),
+        failures=tuple(rng.choice((0, 0, 0, 1)) for _ in range(members)),
+        consents=tuple(rng.randbytes(64) for _ in range(rng.choice((0, members)))),
+    )
 
 
 def _any_value(old: Any, rng: random.Random) -> Any:
