@@ -90,6 +90,7 @@ BFT: Final[Mapping[str, Check]] = {
     "batch_bytes": _ROOM,
     "turns": _COUNT,
     "exile": _COUNT,
+    "switch_height": _COUNT,
     "served_bytes": _ROOM,
     "author_bytes": _ROOM,
 }

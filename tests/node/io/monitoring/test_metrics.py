@@ -18,6 +18,8 @@ STATUS: dict[str, Any] = {
     "silent": [],
     "missed": [],
     "spare": 1,
+    "critical_domains": ["A"],
+    "newly_critical_domains": [],
     "node": "n1",
     "role": "leader",
     "term": 3,
