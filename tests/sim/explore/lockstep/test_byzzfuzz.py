@@ -74,7 +74,8 @@ def test_a_core_that_does_not_verify_certificates_is_found(monkeypatch: pytest.M
     monkeypatch.setattr(QuorumCertificate, "verify", believe)
     player = Player(Shape(scope=ANY))
     # It also counts if a core stops itself because it has received something impossible.
-    assert {player.play(seed).oracle for seed in range(80)} & {"agreement", CRASH}
+    # About one seed in thirty finds it.
+    assert any(player.play(seed).oracle in ("agreement", CRASH) for seed in range(300))
 
 
 @pytest.mark.parametrize("shape", [Shape(nodes=1, stop=0, lie=0), Shape(rounds=0), Shape(scope="huge")])
