@@ -111,9 +111,10 @@ def garbled_in_place_of(folder: Path) -> Iterator[None]:
         for path in folders:
             path.mkdir()
             sandbox.give(path)
-        noise = Random(0).randbytes(_MAX_NOISE_BYTES)
         for path, size in sizes.items():
-            path.write_bytes(noise[:size])
+            # Each file has its own, because a check may only compare one file with another.
+            noise = Random(bytes(path.relative_to(folder)))
+            path.write_bytes(noise.randbytes(min(size, _MAX_NOISE_BYTES)))
             sandbox.give(path)
         yield
 

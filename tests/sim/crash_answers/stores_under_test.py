@@ -80,7 +80,8 @@ def write_ahead(action: str, safe: bool) -> int:
     """The log must never be behind the data. The unsafe store syncs its log only after it has written the data."""
     log, data = (os.open(name, os.O_RDWR | os.O_CREAT) for name in ("log", "data"))
     if action == "check":
-        return CORRUPT if os.pread(data, 8, 0) > os.pread(log, 8, 0) else 0
+        in_log, in_data = (int.from_bytes(os.pread(file, 8, 0)) for file in (log, data))
+        return 0 if in_data <= in_log < WRITES else CORRUPT
     for file in (log, data):
         os.write(file, bytes(8))
     os.system("sync -f .")
