@@ -44,7 +44,7 @@ from node.io import documents
 from node.io.client import file as client_file
 from node.io.client.file import CLIENT_FILE
 from node.io.config import file as config_file
-from node.io.config.config import BFT, EPOCH, RAFT, Address, ConfigError, Member, parse_address
+from node.io.config.config import BFT, BY_DOMAINS, EPOCH, RAFT, Address, ConfigError, Member, parse_address
 from node.io.durable_file import exclusive, new_folder, remove_folder, replace
 from node.io.security import certificates
 from node.io.security.certificates import AUTHORITIES, AUTHORITY, CERTIFICATE, KEY, CertificateError
@@ -305,7 +305,8 @@ def _node_config(made: Deployment, member: Member) -> dict[str, Any]:
     host = every_address(member.address.host)
     of_protocol: dict[str, Any]
     if made.protocol == BFT:
-        of_protocol = {"protocol": BFT, "committee": {"stop": made.stop, "lie": made.lie, "key": SIGNING_KEY}}
+        committee = {"stop": made.stop, "lie": made.lie, "key": SIGNING_KEY, "leaders": BY_DOMAINS}
+        of_protocol = {"protocol": BFT, "committee": committee}
     else:
         # Needed once the members have changed. It must then be the same at all nodes, so it is there from the beginning.
         of_protocol = {"founders": list(made.founders)}

@@ -19,7 +19,9 @@ from node.io.security import keys
 from node.io.server.recovery import make_machine
 from node.limits import DEFAULT, Limits
 from sim.check.audit import bft_promises
+from sim.check.audit.bft_leaders import check_leaders
 from sim.check.audit.bft_promises import Signatures, check_evidence, check_rejoined, collect_folders
+from sim.check.audit.folders import read_folder
 from sim.check.audit.sources import source_of
 from sim.check.formats import convert
 from sim.check.general import Outcome, check_history, describe
@@ -158,6 +160,8 @@ def judge(
         signed = collect_folders(run.data_folders)
         more += bft_promises.judge(signed, signatures, run.byzantine)
         more.append(check_evidence(facts["evidence"], signatures, run.byzantine))
+        journals = {node: read_folder(data) for node, data in run.data_folders.items() if node not in run.byzantine}
+        more.append(check_leaders(journals, signatures.members, signatures.stop))
         if rejoined := [name for name in run.data_folders if facts["nodes"][name].get("disk") == REJOIN]:
             more.append(check_rejoined(signed, rejoined))
     damaged = {name: folder / node["data"] for name, node in facts["nodes"].items() if node.get("disk") == "damage"}
@@ -322,7 +326,7 @@ def _signatures_of(folder: Path) -> Signatures:
     def verify(node: str, data: bytes, signature: bytes) -> bool:
         return node in publics and keys.verify(publics[node], data, signature)
 
-    return Signatures(cluster.cluster, EPOCH, verify)
+    return Signatures(cluster.cluster, EPOCH, verify, cluster.committee().members, cluster.stop)
 
 
 def _versions() -> dict[str, str]:

@@ -17,6 +17,7 @@ from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.io.client.client import Client, open_client
 from node.io.client.types import EventHook
 from node.io.config import config
+from node.io.config.config import BY_DOMAINS, BY_NAMES
 from node.ranking.switching import MODEL_KEY
 from sim.check.records import WorldRecord
 from sim.faults.byzantine.naming import strategy_name
@@ -198,13 +199,14 @@ def started(scenario: Scenario, folder: Path, links: str, before: Path | None = 
     """
     shape = scenario.cluster
     settings: dict[str, Mapping[str, Any]] = {"timing": shape.timing, "storage": shape.storage, "serving": serving_of(scenario)}
-    if before is not None:  # that version may know no other hash function and no other model
+    if before is not None:  # that version may know no other hash function, model or schedule of leaders
         settings["storage"] = {**shape.storage, "hash": SHA256}
         settings["ranking"] = {MODEL_KEY: 1} if scenario.workload.machine == "ranking" else {}
     made = layout.create(
         folder / "cluster", shape.nodes, shape.domains, scenario.workload.machine,
         settings=settings, network=links,
         protocol=shape.protocol, stop=shape.stop, lie=shape.lie, founders=shape.founders,
+        leaders=BY_DOMAINS if before is None else BY_NAMES,
         witnesses=shape.witnesses, byzantine={member.node: strategy_name(member.strategy) for member in scenario.liars},
     )  # fmt: skip
     if before is not None:

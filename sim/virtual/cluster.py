@@ -31,7 +31,7 @@ from node.storage import forgetting
 from sim.check.audit.bft_promises import Signatures
 from sim.check.history import Operation
 from sim.check.records import WorldRecord
-from sim.faults.byzantine.committee import CLUSTER, EPOCH, notary
+from sim.faults.byzantine.committee import CLUSTER, EPOCH, committee, notary
 from sim.faults.byzantine.lie_counts import LIES_FILE
 from sim.faults.byzantine.naming import strategy_name
 from sim.faults.effects import AttackEffects, CutEffects, LinkEffects, MemoryUse
@@ -152,7 +152,8 @@ class VirtualCluster:
         if self.world.protocol.requests is None:
             return None
         keys = notary(tuple(self.world.names), self.world.plan.clients)
-        return Signatures(CLUSTER, EPOCH, keys.verify)
+        tolerated = committee(self.world.names, self.world.plan.committee)
+        return Signatures(CLUSTER, EPOCH, keys.verify, tolerated.members, tolerated.stop)
 
     def __enter__(self) -> VirtualCluster:
         marks.clear()

@@ -77,6 +77,7 @@ def _bft_times(timing: dict[str, int], storage: dict[str, int]) -> dict[str, int
         **bft_times(timing["round_ms"], timing["idle_ms"]),
         "snapshot_bytes": storage["snapshot_bytes"],
         "author_bytes": config.Limits().max_inflight_bytes,
+        "switch_height": 1,  # as in a new cluster, power domains take turns as leaders
     }
 
 

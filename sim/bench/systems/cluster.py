@@ -87,7 +87,7 @@ def write_cluster(
     files.create_certificates({member.id: LOOPBACK for member in members}, ["bench"])
     tables, further = member_tables(members), with_hash(settings)
     if protocol == BFT:
-        further["committee"] = {"key": SIGNING_KEY}
+        further["committee"] = {"key": SIGNING_KEY, "leaders": config.BY_DOMAINS}
         tables = [{**table, "key": files.create_signing_key(table["id"])} for table in tables]
     for member in members:
         files.create_journal(member.id, config.Storage().reserve_bytes)

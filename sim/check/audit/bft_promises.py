@@ -35,11 +35,14 @@ Verify = Callable[[str, bytes, bytes], bool]
 @dataclass(slots=True, frozen=True)
 class Signatures:
     """The function that verifies a signature, and two values that are part of every signed message: the cluster's name and the
-    epoch, which is the number of its current set of members."""
+    epoch, which is the number of its current set of members. `members`, in the committee's order, and `stop`, how many of them
+    may fail, are for the check of leaders (`sim.check.audit.bft_leaders`)."""
 
     cluster: str
     epoch: int
     verify: Verify
+    members: tuple[str, ...] = ()
+    stop: int = 0
 
 
 _TAG: Final = b"ridethrough/bft/1"

@@ -52,6 +52,7 @@ SECTIONS: Final = {
         Entry("keys", "sim.cli.cluster.operators", "Create your own keys, as one of several BFT operators."),
         Entry("committee", "sim.cli.cluster.operators", "Join the operators' public files, or show the result."),
         Entry("certificates", "sim.cli.cluster.admin", "List, renew or revoke certificates."),
+        Entry("switch-leaders", "sim.cli.cluster.leaders", "Let an older BFT cluster's domains take turns as leaders."),
         Entry("backup", "sim.cli.cluster.admin", "Write the cluster's state to a new folder."),
         Entry("recover", "sim.cli.cluster.admin", "Create a cluster from a backup, or from the disks left."),
     ),

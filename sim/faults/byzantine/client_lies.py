@@ -16,6 +16,7 @@ from consensus.bft.signing import checkpoint_statement
 from consensus.core import NodeId
 from node.protocol import Answer, Chunk, Code, DigestReport, Outcome, QueryRefused, Refused, SessionOpened
 from node.storage.snapshot import SnapshotError, decode_manifest
+from sim.faults.byzantine.scheming import Schemer
 from sim.faults.byzantine.strategies import ORDERING, ForgeTimeouts, Whimsical
 from sim.faults.byzantine.strategy import ByzantineContext, Send, Strategy
 
@@ -185,6 +186,6 @@ class AnyLie(Whimsical):
     of = (*ORDERING, LiesToClients, LiesAboutState, LiesAboutReads, ForgeTimeouts)
 
 
-_KINDS: Final[tuple[type[Strategy], ...]] = (*AnyLie.of, AnyLie)
+_KINDS: Final[tuple[type[Strategy], ...]] = (*AnyLie.of, AnyLie, Schemer)
 STRATEGIES: Final[dict[str, type[Strategy]]] = {kind.name: kind for kind in _KINDS}
 """Name -> strategy, for all strategies."""

@@ -134,6 +134,8 @@ class Cluster(ClusterFolder):
     stop: int = 0
     lie: int = 0
     """BFT only: the cluster tolerates `stop` faulty nodes in total, of which `lie` may be Byzantine."""
+    leaders: Annotated[str, one_of(config.BY_NAMES, config.BY_DOMAINS)] = config.BY_NAMES
+    """BFT only: `committee.leaders` of every node."""
     origin: Origin | None = None
     """None if the cluster began with an empty log."""
     founders: tuple[Word, ...] = ()
@@ -322,6 +324,7 @@ def create(
     byzantine: Mapping[str, str] | None = None,
     founders: int = 0,
     witnesses: int = 0,
+    leaders: str = config.BY_DOMAINS,
     add_state: Callable[[Cluster], Origin] | None = None,
 ) -> Cluster:
     """Create a cluster's folder. The nodes n1, n2... are distributed over the power domains A, B....
@@ -333,6 +336,7 @@ def create(
     Byzantine. `sim.scenario.scenario.committee_counts` describes the defaults. `byzantine`: Byzantine node -> how it misbehaves
     (a strategy of `sim.faults.byzantine`). `founders`: Raft only, how many of the nodes are members at first; 0: all.
     `witnesses`: Raft only, how many of the nodes vote and store the log but do not apply it; these are the last ones.
+    `leaders`: BFT only, the schedule of leaders.
     `add_state` writes the state with which the nodes begin into the unfinished folder.
 
     The folder is created completely or not at all. Raises ClusterError if it exists and is not empty, if a number is invalid, if
@@ -373,6 +377,7 @@ def create(
             protocol=protocol,
             stop=stop,
             lie=lie,
+            leaders=leaders if protocol == BFT else config.BY_NAMES,
             founders=names,
         )
         cluster.create_certificates({place.id: LOOPBACK for place in places}, [DEFAULT_CLIENT])
@@ -586,7 +591,12 @@ def edited_keys(cluster: Cluster, place: Place) -> list[str]:
 def _protocol_table(cluster: Cluster) -> dict[str, Any]:
     if cluster.protocol == RAFT:
         return {}
-    return {"protocol": cluster.protocol, "stop": cluster.stop, "lie": cluster.lie}
+    return {"protocol": cluster.protocol, "stop": cluster.stop, "lie": cluster.lie, **_leaders_key(cluster)}
+
+
+def _leaders_key(cluster: Cluster) -> dict[str, str]:
+    """The default is left out, because older versions do not know the key."""
+    return {} if cluster.leaders == config.BY_NAMES else {"leaders": cluster.leaders}
 
 
 def _node_config(cluster: Cluster, place: Place) -> dict[str, Any]:
@@ -597,7 +607,7 @@ def _node_config(cluster: Cluster, place: Place) -> dict[str, Any]:
     settings = {name: dict(table) for name, table in cluster.settings.items()}
     storage = {"archive": True, "platter": "platter", **settings.pop("storage", {})}
     if cluster.protocol == BFT:
-        settings["committee"] = {"stop": cluster.stop, "lie": cluster.lie, "key": SIGNING_KEY}
+        settings["committee"] = {"stop": cluster.stop, "lie": cluster.lie, "key": SIGNING_KEY, **_leaders_key(cluster)}
     return {
         "cluster": cluster.cluster,
         "node": place.id,

@@ -1,0 +1,112 @@
+"""How a chain gets the schedule of leaders that follows the power domains."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from random import Random
+
+import pytest
+from bft_solo import FOUR, Solo
+from bft_world import QUICK, BftWorld
+
+from consensus.bft.chain import extend
+from consensus.bft.committee import Committee
+from consensus.bft.core import BftCore
+from consensus.bft.messages import Vote
+from consensus.bft.signing import consent_statement
+from sim.faults.byzantine.forging import with_fields
+
+DOMAINS = ("A", "A", "B", "C")
+
+
+class Upgrading(BftWorld):
+    """A running cluster without domains, whose members are restarted with some."""
+
+    def __init__(self) -> None:
+        self.domains: dict[str, tuple[str, ...]] = {}
+        super().__init__()
+        self.settle()
+
+    def fresh(self, name: str, life: int) -> BftCore:
+        committee = replace(self.committee, domains=self.domains.get(name, ()))
+        return BftCore(name, committee, self.notary.keyring(name), Random(f"{name}/{life}"), self.timing)
+
+    def restart(self, name: str, domains: tuple[str, ...]) -> None:
+        self.domains[name] = domains
+        self.crash(name)
+        self.boot(name)
+
+    def facts(self, key: str) -> list[object]:
+        return [host.up.observe().facts[key] for host in self.hosts.values()]
+
+
+def test_a_running_cluster_switches_only_when_every_member_names_the_same_domains() -> None:
+    world = Upgrading()
+    for name in world.names[:3]:
+        world.restart(name, DOMAINS)
+    for last in ((), ("A", "B", "B", "C")):
+        world.restart("n4", last)
+        world.run(1_100_000)
+        assert world.facts("leaders") == ["names"] * 4
+        assert world.facts("consent_missing")[:3] == [["n4"]] * 3
+    world.restart("n4", DOMAINS)
+    assert world.run(2_000_000, lambda: world.facts("leaders") == ["domains"] * 4)
+    world.settle()
+
+
+def test_the_switch_survives_restarts_and_reaches_a_member_that_fetches_a_state() -> None:
+    world = Upgrading()
+    for name in world.names:
+        world.restart(name, DOMAINS)
+    first = world.hosts["n1"]
+    assert world.run(2_000_000, lambda: first.up.observe().facts["consent_missing"] == [])
+    assert world.facts("leaders")[3] == "names"
+    world.crash("n4")
+    for number in range(12):
+        world.propose("n1", bytes([number]) * 1000)
+        world.run(100_000)
+    # Even members that have lost the setting go on with the domains in the chain.
+    world.domains.clear()
+    for name in world.names:
+        world.crash(name)
+    world.settle()
+    assert world.stats["installed"] > 0
+    assert world.facts("leaders") == ["domains"] * 4
+
+
+def test_a_new_cluster_needs_only_a_quorum_to_begin_with_its_domains() -> None:
+    world = BftWorld(committee=Committee.usual("world", 1, FOUR, DOMAINS))
+    world.crash("n2")
+    world.settle(without=("n2",))
+    assert world.hosts["n1"].up.observe().facts["leaders"] == "domains"
+
+
+def test_time_outs_still_grow_on_a_slow_network() -> None:
+    world = BftWorld(committee=Committee.usual("world", 1, FOUR, DOMAINS))
+    world.delay_us = (2 * QUICK.round, 2 * QUICK.round + 1)
+    world.propose("n1", b"slow")
+    assert world.run(20_000_000, lambda: b"slow" in world.payloads())
+    assert world.hosts["n1"].up.pacemaker.view_changes > 0
+
+
+@pytest.mark.parametrize(("proposed", "votes"), [(DOMAINS, 1), ((), 0), (("A", "B", "C", "D"), 0)])
+def test_a_first_block_gets_a_vote_only_with_the_domains_that_the_voter_knows(proposed: tuple[str, ...], votes: int) -> None:
+    solo = Solo("n1", committee=Committee.usual("solo", 1, FOUR, DOMAINS))
+    solo.show(extend(solo.genesis, solo.genesis_qc.encode(), 1, "n2", [], replace(solo.committee, domains=proposed), solo.timing))
+    assert len({vote.block for vote in solo.said(Vote)}) == votes
+
+
+@pytest.mark.parametrize(
+    ("signers", "accepted"), [(FOUR, True), (FOUR[:3], False), ((), False), (("n1", "n2", "n3", "n3"), False)]
+)
+def test_a_switch_gets_a_vote_only_with_the_consent_of_every_member(signers: tuple[str, ...], accepted: bool) -> None:
+    solo = Solo("n1")
+    first = solo.block(solo.genesis, 1)
+    solo.show(first)
+    committee = replace(solo.committee, domains=DOMAINS)
+    statement = consent_statement(committee, committee.domain_numbers())
+    switch = extend(first, solo.qc(first).encode(), 2, "n3", [], committee, solo.timing, (b"",) * 4)
+    assert switch.rotation is not None
+    consents = tuple(solo.notary.keyring(name).sign(statement) for name in signers)
+    solo.show(with_fields(switch, rotation=replace(switch.rotation, consents=consents)))
+    assert any(vote.round == 2 for vote in solo.said(Vote)) is accepted
