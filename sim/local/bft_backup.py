@@ -73,7 +73,7 @@ def describe(cluster: Cluster | Deployment, settings: Mapping[str, Mapping[str, 
     if isinstance(cluster, Cluster):
         if cluster.protocol != config.BFT:
             return None
-        return Description(PublicKeys(cluster.committee(), cluster.public_keys()), cluster.machine, settings)
+        return Description(_signers(cluster.committee(), cluster.public_keys()), cluster.machine, settings)
     paths = [cluster.node_folder(member.id) / CONFIG for member in cluster.members]
     path = next((path for path in paths if path.exists()), None)
     if path is None:
@@ -85,7 +85,12 @@ def describe(cluster: Cluster | Deployment, settings: Mapping[str, Mapping[str, 
     if node.protocol != config.BFT:
         return None
     keys = {member.id: member.key for member in node.members}
-    return Description(PublicKeys(node.bft_committee(), keys), cluster.machine, settings)
+    return Description(_signers(node.bft_committee(), keys), cluster.machine, settings)
+
+
+def _signers(committee: Committee, keys: dict[str, bytes]) -> PublicKeys:
+    """Leaves out the power domains. A backup does not name them, and stays valid when the schedule of leaders is switched."""
+    return PublicKeys(replace(committee, domains=()), keys)
 
 
 def read_description(about: Mapping[str, Any]) -> Description:

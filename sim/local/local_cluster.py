@@ -28,7 +28,7 @@ from node.io.client.file import CLIENT_FILE, ClusterAddress
 from node.io.client.sync import SyncClient
 from node.io.client.types import Settings
 from node.io.config import plugins
-from node.io.config.config import BFT, RAFT
+from node.io.config.config import BFT, BY_DOMAINS, BY_NAMES, RAFT
 from node.ranking.switching import MODEL_KEY
 from sim.faults.byzantine import naming
 from sim.local import blocking, janitor, members, operate, results
@@ -100,6 +100,7 @@ class ClusterOptions:
     stop: int | None = None
     lie: int | None = None
     byzantine: Mapping[str, str] | str | None = None
+    leaders: str | None = None
     witnesses: int | None = None
     base_port: int | None = None
     settings: Mapping[str, Mapping[str, object]] | None = None
@@ -113,6 +114,8 @@ class ClusterOptions:
                 raise ClusterError(f"{name}={value!r}: give its name as a text; for your own class, 'module:Class'")
             if value is not None and value.startswith("__main__:"):
                 raise ClusterError(f"{name}={value!r}: the nodes are other processes and must import it; move it to a module")
+        if self.leaders not in (None, BY_DOMAINS, BY_NAMES):
+            raise ClusterError(f"leaders={self.leaders!r}: give {BY_DOMAINS!r} or {BY_NAMES!r}")
         byzantine: object = self.byzantine
         if not isinstance(byzantine, Mapping | str | None):
             raise ClusterError(f"byzantine={byzantine!r}: give node -> strategy, such as {{'n2': 'equivocate'}}")
@@ -152,6 +155,8 @@ class ClusterOptions:
             byzantine=self._new_strategies(nodes),
             witnesses=self.witnesses or 0,
         )
+        if self.leaders is not None and protocol != BFT:
+            raise ClusterError("--leaders needs --protocol bft")
         with_model(self.settings or {}, machine)
 
     def create(self, folder: Path) -> Cluster:
@@ -160,11 +165,12 @@ class ClusterOptions:
         return layout.create(
             folder, nodes, domains, machine, base_port=self.base_port, settings=self.settings, protocol=protocol, stop=self.stop,
             lie=self.lie, byzantine=self._new_strategies(nodes), witnesses=self.witnesses or 0,
+            leaders=self.leaders or BY_DOMAINS,
         )  # fmt: skip
 
     def check_existing(self, cluster: Cluster) -> None:
         """Raises ClusterError if a cluster was made with other options. Its members and ports may have changed since."""
-        found: dict[str, object] = {name: getattr(cluster, name) for name in ("protocol", "machine", "stop", "lie")}
+        found: dict[str, object] = {name: getattr(cluster, name) for name in ("protocol", "machine", "stop", "lie", "leaders")}
         found["nodes"] = len(cluster.founders or cluster.nodes)
         if not cluster.founders:
             found |= {"domains": len(cluster.domains), "witnesses": sum(place.witness for place in cluster.nodes)}
@@ -220,6 +226,7 @@ class LocalCluster:
         stop: int | None = None,
         lie: int | None = None,
         byzantine: Mapping[str, str] | str | None = None,
+        leaders: str | None = None,
         witnesses: int | None = None,
         base_port: int | None = None,
         settings: Mapping[str, Mapping[str, object]] | None = None,
@@ -232,6 +239,7 @@ class LocalCluster:
         - `machine`: `ranking` (default), `kv`, or `module:Class`. `protocol`: `raft` (default), `bft`, or `module:Class`.
         - `stop`, `lie`: BFT only; how many nodes may fail, and how many of those may be Byzantine.
         - `byzantine`: BFT only; node -> strategy, or a text such as `n2:equivocate`. This also changes an existing cluster.
+        - `leaders`: BFT only; `domains` (default), or `names`, the schedule of leaders that earlier releases know.
         - `witnesses`: Raft only; how many of the nodes only vote and store the log.
         - `base_port`: the first of a new cluster's consecutive ports; by default free ones are found.
         - `settings`: tables for every node's configuration, such as `{"storage": {"archive": False}}` or
@@ -248,6 +256,7 @@ class LocalCluster:
             stop=stop,
             lie=lie,
             byzantine=byzantine,
+            leaders=leaders,
             witnesses=witnesses,
             base_port=base_port,
             settings=settings,

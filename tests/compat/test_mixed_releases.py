@@ -15,6 +15,7 @@ from node.admin.errors import ClusterError
 from node.io.client import BadCommand
 from sim.local import LocalCluster
 from sim.local.cluster import create_journals
+from sim.local.leaders import switch_leaders
 
 ROOT = Path(__file__).parents[2]
 ROWS = [(number % 37, number * number % 101) for number in range(600)]
@@ -76,7 +77,9 @@ def rankings(cluster, feed, names):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("options", [{"nodes": 3, "witnesses": 1}, {"nodes": 4, "protocol": "bft"}], ids=["raft", "bft"])
+@pytest.mark.parametrize(
+    "options", [{"nodes": 3, "witnesses": 1}, {"nodes": 4, "protocol": "bft", "leaders": "names"}], ids=["raft", "bft"]
+)
 def test_a_cluster_is_switched_only_without_old_members_and_refuses_them_afterwards(tmp_path, released, options):
     with Mixed(tmp_path, released, **options) as cluster, cluster.feed() as feed:
         *first, last = cluster.names
@@ -90,6 +93,8 @@ def test_a_cluster_is_switched_only_without_old_members_and_refuses_them_afterwa
             assert answers == [answers[0]] * len(serving)
         with pytest.raises(BadCommand, match=r"older"):
             feed.hide(1)
+        with pytest.raises(ClusterError, match=f"an older release runs on {last};" if "leaders" in options else "only BFT"):
+            switch_leaders(cluster, 60, print)
         cluster.stop(last)
         with pytest.raises(BadCommand, match=f"does not hear {last}"):
             feed.configure(model=2)

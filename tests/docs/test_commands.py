@@ -91,6 +91,9 @@ GIVEN: Final = {
     " > hasty_leader.py",
     r"toy:Toy.*runs/second": "sed -i 's/file.write(value)/&; file.flush(); os.fsync(file.fileno())/' store.py",
     r"toy:Toy.*runs/third": "sed -i 's/os.replace.*/&; d = os.open(folder, os.O_RDONLY); os.fsync(d); os.close(d)/' store.py",
+    r"cluster switch-leaders": (
+        "ridethrough cluster init clusters/bft --protocol bft --machine kv --leaders names && ridethrough cluster up clusters/bft"
+    ),
     r"^git worktree": "git init -q && git add consensus node sim && git -c user.name=test -c user.email= commit -qm before",
 }
 """What a page asks its reader to have before a command -> a command that makes it."""

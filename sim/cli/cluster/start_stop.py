@@ -64,6 +64,11 @@ def with_protocol(command: Callable[..., Any]) -> Callable[..., Any]:
 )
 @click.option("--witnesses", type=int, default=0, help="Raft: how many nodes only vote and store the log.  [default: 0]")
 @with_protocol
+@click.option(
+    "--leaders",
+    type=click.Choice([config.BY_DOMAINS, config.BY_NAMES]),
+    help="With bft: the schedule of leaders. Nodes of earlier releases know only names.  [default: domains]",
+)
 @set_option
 @click.option("--base-port", type=int, help="First of the consecutive ports to use.  [default: free ports]")
 @click.option("--move", is_flag=True, help="Give an existing, stopped cluster other ports.")
@@ -78,6 +83,7 @@ def init(
     protocol: str,
     stop: int | None,
     lie: int | None,
+    leaders: str | None,
     base_port: int | None,
     move: bool,
     assignments: tuple[str, ...],
@@ -92,7 +98,7 @@ def init(
         layout.require_unused(target)
         cluster = LocalCluster(
             target, nodes=nodes, domains=domains, machine=machine, protocol=protocol, stop=stop, lie=lie, witnesses=witnesses,
-            base_port=base_port, settings={"ranking": parse(assignments)},
+            leaders=leaders, base_port=base_port, settings={"ranking": parse(assignments)},
         ).init()  # fmt: skip
     warnings = layout.warnings(cluster)
     say(f"cluster {cluster.cluster} in {target}: {len(cluster.nodes)} nodes, base port {cluster.base_port}")

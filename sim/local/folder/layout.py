@@ -184,7 +184,8 @@ class Cluster(ClusterFolder):
         if self.protocol != BFT:
             raise ClusterError(f"{self.folder}: the protocol of this cluster is {self.protocol}, not {BFT}")
         names = tuple(sorted(place.id for place in self.nodes))
-        return Committee(self.cluster, config.EPOCH, names, self.stop, self.lie)
+        domains = tuple(self.node(name).domain for name in names) if self.leaders == config.BY_DOMAINS else ()
+        return Committee(self.cluster, config.EPOCH, names, self.stop, self.lie, domains)
 
     def public_keys(self) -> dict[str, bytes]:
         """Return the nodes' public signing keys."""
