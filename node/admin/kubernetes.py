@@ -192,7 +192,9 @@ def _readme(deployment: Deployment, image: str, namespace: str | None) -> str:
     binary_clients = "Clients of the binary protocol must run in the pods' namespace."
     whose_keys = "all nodes"
     operator = "for changes of the members, which are not possible in Kubernetes yet"
+    after_loss = ""
     if deployment.protocol == BFT:
+        after_loss = " Once the ConfigMap is gone, such a node rejoins by itself."
         operator = "for you: this client may also download backups"
     if deployment.own:
         address = deployment.own_members[0].address
@@ -212,7 +214,7 @@ Then start the cluster:
     {kubectl} delete configmap {NAME}-first-start
 
 The last command is important. Without it, a node whose volume is lost would start with an empty journal. It has forgotten its
-votes, so the cluster could lose acknowledged writes.
+votes, so the cluster could lose acknowledged writes.{after_loss}
 
 HTTP clients use https://{NAME}-http.{namespace or NAMESPACE}.svc:{deployment.http_port}.
 If the pods run in another namespace, add its names to the certificates: renew them as below, with --namespace.

@@ -179,6 +179,14 @@ def assemble(members: Sequence[PublicMember], *, machine: str, stop: int, lie: i
     return _from_values(committee.values() | {"members": [member.table() for member in members]})
 
 
+def without_paths(settings: Tables) -> Tables:
+    """Return the settings without those that each operator chooses alone."""
+    return {
+        name: {key: value for key, value in table.items() if (name, key) not in _PATH_SETTINGS}
+        for name, table in settings.items()
+    }
+
+
 def write_committee(path: Path, committee: CommitteeFile) -> None:
     """Write a new file. Raises ClusterError."""
     try:
@@ -262,6 +270,8 @@ def deploy(
     add_state: Callable[[Deployment], object] | None = None,
 ) -> tuple[Deployment, list[str]]:
     """Like `deployment.create`, but the folder gets only the node and the clients of the operator who has these keys."""
+    if "first_state" in committee.settings and add_state is None:
+        raise ClusterError("this committee was made for a backup; give the same options to `recover BACKUP NEW_FOLDER`")
     own = _own_member(committee, keys_folder)
     plan = Deployment(
         folder=folder,

@@ -26,7 +26,7 @@ from consensus.bft.committee import Committee
 from consensus.hashing import SHA256
 from consensus.quorum import is_quorum
 from consensus.raft.membership import LEARNER, Membership, read_texts
-from node.admin import bft_download, bft_salvage, deployment, download, systemd
+from node.admin import bft_download, bft_salvage, deployment, download, operators, systemd
 from node.admin.bft_history import History
 from node.admin.bft_salvage import Snapshot
 from node.admin.deployment import OPERATOR, Deployment
@@ -58,6 +58,7 @@ from sim.local.bft_backup import Description
 from sim.local.folder import layout
 from sim.local.folder.layout import RELAY, Cluster, Origin
 from sim.local.supervisor.control import Control
+from sim.scenario.scenario import committee_counts
 
 BACKUP_FILE: Final = "backup.toml"
 VERSION: Final = 1
@@ -513,11 +514,10 @@ def recover(found: Survey, target: Path, nodes: int, domains: int) -> Cluster:
     )
 
 
-def recover_deployment(
-    found: Survey, target: Path, members: Sequence[Member], http_port: int, **more: Any
-) -> tuple[Deployment, list[str]]:
-    """Like `recover`, for hosts with systemd. Also returns the warnings of `node.admin.deployment.create`, which also gets the
-    arguments `more`."""
+def recover_deployment(found: Survey, target: Path, members: Sequence[Member], http_port: int) -> tuple[Deployment, list[str]]:
+    """Like `recover`, for hosts with systemd. Also returns the warnings of `node.admin.deployment.create`."""
+    if found.committee is not None:
+        operators.check_tolerance(members, *tolerance_for(found.committee, len(members)))
     return deployment.create(
         target,
         members,
@@ -526,18 +526,47 @@ def recover_deployment(
         http_port=http_port,
         settings=new_settings(found, len({member.domain for member in members})),
         add_state=partial(add_state, found),
-        **(_protocol_options(found, len(members)) | more),
+        **_protocol_options(found, len(members)),
     )
 
 
+def recover_own_member(
+    found: Survey, target: Path, committee: operators.CommitteeFile, keys_folder: Path, http_port: int
+) -> tuple[Deployment, list[str]]:
+    """Like `recover_deployment`, for one of several operators. The committee's author is not trusted, so its first state must be
+    the one that this operator has computed."""
+    if found.committee is None:
+        raise ClusterError("--committee and --keys are for the protocol bft, and this state is from a Raft cluster")
+    if (committee.machine, committee.settings.get("first_state")) != (found.machine, found.settings["first_state"]):
+        raise ClusterError(
+            f"the committee was not made for this state, which ends at entry {found.index}. All operators need the same backup,"
+            " and a committee that `committee --backup` has made for it"
+        )
+    made, warnings = operators.deploy(
+        target, committee, keys_folder, systemd.Systemd(), http_port=http_port, add_state=partial(add_state, found)
+    )
+    old = deployment.new_settings(new_settings(found, len({one.domain for one in committee.members})), found.machine, BFT)
+    for name in SETTINGS:
+        before, now = old.get(name, {}), committee.settings.get(name, {})
+        warnings += [
+            f"{name}.{key} was {before.get(key, 'the default')}; in the new committee it is {now.get(key, 'the default')}"
+            for key in sorted({*before, *now})
+            if before.get(key) != now.get(key)
+        ]
+    return made, warnings
+
+
 def _protocol_options(found: Survey, nodes: int) -> dict[str, Any]:
-    """Return the arguments with which a new cluster gets the old protocol, and with as many members the old tolerance."""
-    old = found.committee
-    if old is None:
+    """Return the arguments with which a new cluster gets the old protocol."""
+    if found.committee is None:
         return {}
-    if nodes != len(old.members):
-        return {"protocol": BFT}
-    return {"protocol": BFT, "stop": old.stop, "lie": old.lie}
+    stop, lie = tolerance_for(found.committee, nodes)
+    return {"protocol": BFT, "stop": stop, "lie": lie}
+
+
+def tolerance_for(old: Committee, nodes: int) -> tuple[int, int]:
+    """Return `stop` and `lie` of a recovered BFT cluster: the old ones if it has as many members, and otherwise the defaults."""
+    return (old.stop, old.lie) if nodes == len(old.members) else committee_counts(nodes, None, None)
 
 
 def new_settings(found: Survey, domains: int) -> Tables:

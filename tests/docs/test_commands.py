@@ -32,6 +32,7 @@ NOT_RUN: Final = {
         "needs other machines; tests/sim/cli/cluster/test_several_hosts.py has network namespaces in their place"
     ),
     r"^ridethrough cluster recover .*--to systemd": "names other machines; test_backup_of_hosts.py has namespaces",
+    r"^cd clusters/shared|--(folder|trust) clusters/shared": "needs other machines; test_four_operators.py has namespaces",
     r"--engine tcp://": "needs a Dask scheduler on another machine; test_worker.py and test_bench_engine.py start their own",
     r"^(kubectl|docker) |^cd clusters/pods": "needs a container registry and Kubernetes",
     r"pip install|jupyter lab": "needs a package index; test_notebook.py runs the notebook",
@@ -93,6 +94,10 @@ GIVEN: Final = {
     r"toy:Toy.*runs/third": "sed -i 's/os.replace.*/&; d = os.open(folder, os.O_RDONLY); os.fsync(d); os.close(d)/' store.py",
     r"cluster switch-leaders": (
         "ridethrough cluster init clusters/bft --protocol bft --machine kv --leaders names && ridethrough cluster up clusters/bft"
+    ),
+    r"cluster committee committee\.toml": (
+        "for one in bob:2=B carol:3=C dave:4=D; do name=${one%:*}; "
+        "ridethrough cluster keys $name --name $name --host 127.0.0.${one#*:}; cp $name/member.toml $name.toml; done"
     ),
     r"^git worktree": "git init -q && git add consensus node sim && git -c user.name=test -c user.email= commit -qm before",
 }
@@ -243,7 +248,8 @@ def test_pages_name_the_installed_command() -> None:
 def test_no_command_that_is_run_names_another_machine() -> None:
     other = re.compile(r"\b(?!127\.)\d+\.\d+\.\d+\.\d+\b|://(?!127\.0\.0\.1|localhost)")
     named = [command for page in COMMANDS for command in COMMANDS[page] if is_run(command) and other.search(command)]
-    assert [command for command in named if not command.startswith("ridethrough cluster deploy")] == []  # it only writes files
+    only_write_files = ("ridethrough cluster deploy", "ridethrough cluster keys")
+    assert [command for command in named if not command.startswith(only_write_files)] == []
 
 
 @pytest.mark.parametrize("rule", [*NOT_RUN, *SMALLER, *PLACEHOLDERS, *GIVEN, *EXIT_CODES, *NEEDS])

@@ -45,8 +45,8 @@ class Hosts:
     """An operator's machine and four hosts. Each has its own network. A host sees neither the files of the operator nor those of
     other hosts."""
 
-    def __init__(self, folder: Path, suffix: str) -> None:
-        """`suffix` keeps the namespaces of different tests apart."""
+    def __init__(self, folder: Path, suffix: str, domains: str = "ABCB") -> None:
+        """`suffix` keeps the namespaces of different tests apart. `domains`: a letter for each host."""
         self.operator, self.hosts, self.shims = folder / "operator", folder / "hosts", folder / "shims"
         for made in (self.operator, self.hosts, self.shims):
             made.mkdir()
@@ -56,7 +56,7 @@ class Hosts:
         for name, text in SHIMS.items():
             (self.shims / name).write_text(f"#!/bin/bash\n{text}\n", encoding="utf-8")
             (self.shims / name).chmod(0o755)
-        self.links = NamespaceLinks({"n1": "A", "n2": "B", "n3": "C", "n4": "B"}, suffix=suffix)
+        self.links = NamespaceLinks({f"n{number}": domain for number, domain in enumerate(domains, 1)}, suffix=suffix)
         self.links.build()
 
     def close(self) -> None:

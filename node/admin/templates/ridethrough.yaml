@@ -107,6 +107,12 @@ spec:
                 mv /var/lib/ridethrough/new /var/lib/ridethrough/data
                 sync
               fi
+{%- if bft %}
+              # The volume was lost. The member rejoins under its own key, and signs nothing until then.
+              if [ ! -e /var/lib/ridethrough/data ]; then
+                python -m node.io --config /node/config.toml --declare-lost
+              fi
+{%- endif %}
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
           securityContext: &locked

@@ -16,7 +16,7 @@ from node.admin.errors import ClusterError
 from node.admin.folder import ClusterFolder
 from node.io.config.config import BFT, MACHINES, PROTOCOLS, RAFT, Member
 from sim.cli.cluster.model_settings import parse, set_option
-from sim.cli.cluster.operators import lie_option, stop_option, tolerance
+from sim.cli.cluster.operators import lie_option, stop_option, tolerance, trust_option
 from sim.cli.cluster.options import common, given_options, hint, say, show, wants_json, warn
 from sim.cli.tables import Grid
 from sim.local import disaster
@@ -29,6 +29,7 @@ SYSTEMD: Final = "systemd"
 KUBERNETES: Final = "kubernetes"
 NODES: Final = 3
 BFT_NODES: Final = 4
+_COMPARE: Final = "Compare with all other operators, before you start the node:"
 _GIVE_HOSTS: Final = "give a --host for each node, such as --host 10.0.0.1=A --host 10.0.0.2=B --host 10.0.0.3=C"
 
 _committee_option: Final = click.option(
@@ -150,7 +151,7 @@ def _report_deployment(made: Deployment, warnings: list[str], platform: str, fin
     for member in made.own_members if platform == SYSTEMD else ():
         say(f"  {made.node_folder(member.id)} is for the host {member.address.host} in domain {member.domain}")
     if fingerprint:
-        say(f"Compare with all other operators, before you start the node: {fingerprint}")
+        say(f"{_COMPARE} {fingerprint}")
     say(f"Next steps: {made.folder / README}")
     warn(warnings)
     return {
@@ -269,33 +270,41 @@ def backup(target: Path, folder: Path) -> dict[str, Any]:
     metavar="NODE[=FOLDER]",
     help="Read only the disks that are named so. FOLDER is a copy of the node's data folder; a deployed cluster needs it.",
 )
-@click.option(
-    "--trust", metavar="FINGERPRINT|FOLDER", help="For a BFT backup: what `backup` printed, or the old cluster's folder."
-)
+@trust_option
+@_committee_option
+@_keys_option
 @click.option("--unsafe", is_flag=True, help="Go on although acknowledged writes may be lost.")
 @click.option("--yes", is_flag=True, help="Do not ask for consent.")
 @common
 def recover(
     source: Path, place: Path, nodes: int | None, domains: int | None, platform: str | None, hosts: tuple[str, ...],
     port: int | None, http_port: int | None, disks: tuple[str, ...], unsafe: bool, yes: bool, folder: Path,
-    trust: str | None,
+    trust: str | None, committee_file: Path | None, keys_folder: Path | None,
 ) -> dict[str, Any]:  # fmt: skip
     """Create a new cluster with the state of SOURCE: a backup, or the folder of a stopped cluster.
 
     The new cluster is a local one. With --to systemd, NEW_FOLDER has the files for several hosts instead, as after `deploy`.
+    With --committee and --keys, it has only your own member of a BFT cluster that has several operators.
 
     If less than a majority of the disks (BFT: a quorum) can still be read, some acknowledged writes may be lost. The command
     then lists what is left, and needs --unsafe and your consent. SOURCE is not changed.
 
     The new cluster has the settings of the old one. Warnings name what it cannot keep."""
-    _check_platform(platform, hosts, local_options=(nodes, domains), ports=(port, http_port))
+    shared = None
+    if committee_file is not None or keys_folder is not None:
+        shared = _committee_and_keys(committee_file, keys_folder, "hosts", "nodes", "domains", "port")
+    _check_platform(platform, hosts, local_options=(nodes, domains), ports=(port, http_port), has_committee=shared is not None)
     members = deployment.read_hosts(hosts, port or PORT)
     layout.require_unused(place)  # now, because reading a large state takes long
     found = _survey(source, _read_disk_options(disks), trust)
     if not found.complete:
         _ask_for_consent(found, bool(disks), unsafe, yes)
     made: ClusterFolder
-    if members:
+    if shared is not None:
+        made, warnings = disaster.recover_own_member(found, place, *shared, http_port or HTTP_PORT)
+        domain_count = len({member.domain for member in shared[0].members})
+        next_step = f"Next steps: {place / README}"
+    elif members:
         made, warnings = disaster.recover_deployment(found, place, members, http_port or HTTP_PORT)
         domain_count = len({member.domain for member in members})
         next_step = f"Next steps: {place / README}"
@@ -310,14 +319,22 @@ def recover(
     warn([*(f"not kept: {text}" for text in not_kept), *warnings])
     entry = found.index
     hint(f"{place}: a new cluster with the state after entry {entry}, from {found.source}. {next_step}")
+    if shared is not None:
+        say(f"{_COMPARE} {shared[0].fingerprint}")
     return {
         "folder": str(made.folder), "cluster": made.cluster, "index": entry, "from": found.source, "complete": found.complete,
         "readable": found.found, "lost": found.lost, "not_kept": not_kept,
+        **({"fingerprint": shared[0].fingerprint} if shared else {}),
     }  # fmt: skip
 
 
 def _check_platform(
-    platform: str | None, hosts: Sequence[str], *, local_options: Sequence[int | None], ports: Sequence[int | None]
+    platform: str | None,
+    hosts: Sequence[str],
+    *,
+    local_options: Sequence[int | None],
+    ports: Sequence[int | None],
+    has_committee: bool,
 ) -> None:
     """Raises ClusterError unless the options of `recover` describe a local cluster, or one on hosts with systemd."""
     if platform == KUBERNETES:
@@ -326,11 +343,13 @@ def _check_platform(
             " Recover it to hosts with --to systemd, or leave out --to for a local cluster"
         )
     if platform is None:
+        if has_committee:
+            raise ClusterError("--committee and --keys need --to systemd")
         if hosts or any(ports):
             raise ClusterError("--host, --port and --http-port need --to systemd")
     elif any(option is not None for option in local_options):
         raise ClusterError("--nodes and --domains are for a local cluster; with systemd, give a --host for each node")
-    elif not hosts:
+    elif not hosts and not has_committee:
         raise ClusterError(_GIVE_HOSTS)
 
 

@@ -11,11 +11,12 @@ from consensus.bft.committee import CommitteeError
 from node.admin import deployment, operators
 from node.admin.deployment import PORT
 from node.admin.errors import ClusterError
-from node.admin.operators import MEMBER_FILE, CommitteeFile
+from node.admin.operators import MEMBER_FILE, CommitteeFile, PublicMember
 from node.io.config.config import MACHINES
 from sim.cli.cluster.model_settings import parse, set_option
 from sim.cli.cluster.options import given_options, say, show, without_cluster
 from sim.cli.tables import Grid
+from sim.local import disaster
 from sim.scenario.scenario import committee_counts
 
 stop_option = click.option(
@@ -23,6 +24,9 @@ stop_option = click.option(
 )
 lie_option = click.option(
     "--lie", type=click.IntRange(0), help="BFT: how many of those may be Byzantine.  [default: all, but at most (nodes - 1) / 3]"
+)
+trust_option = click.option(
+    "--trust", metavar="FINGERPRINT|FOLDER", help="For a BFT backup: what `backup` printed, or the old cluster's folder."
 )
 
 
@@ -60,22 +64,46 @@ def keys(target: Path, name: str, host: str, port: int) -> dict[str, Any]:
 @lie_option
 @click.option("--machine", type=click.Choice(MACHINES), default=MACHINES[0], show_default=True, help="State machine.")
 @set_option
+@click.option("--backup", type=click.Path(path_type=Path), metavar="FOLDER", help="For `recover`: begin with this backup.")
+@trust_option
 @without_cluster
 def committee(
-    file: Path, members: tuple[Path, ...], stop: int | None, lie: int | None, machine: str, assignments: tuple[str, ...]
-) -> dict[str, Any]:
+    file: Path, members: tuple[Path, ...], stop: int | None, lie: int | None, machine: str, assignments: tuple[str, ...],
+    backup: Path | None, trust: str | None,
+) -> dict[str, Any]:  # fmt: skip
     """Join the public files of all operators into FILE, which describes a new BFT cluster. Without them, show FILE.
 
     FILE has no secrets. Before they start their nodes, all operators compare its fingerprint."""
     if not members:
-        if given := given_options("stop", "lie", "machine", "assignments"):
+        if given := given_options("stop", "lie", "machine", "assignments", "backup", "trust"):
             raise ClusterError(f"{given} is for a new committee; name the {MEMBER_FILE} of each operator after {file}")
         return _show(operators.read_committee(file))
     public = [operators.read_member(path) for path in members]
-    stop, lie = tolerance(len(public), stop, lie)
-    made = operators.assemble(public, machine=machine, stop=stop, lie=lie, settings={"ranking": parse(assignments)})
+    if backup is None and trust is None:
+        stop, lie = tolerance(len(public), stop, lie)
+        made = operators.assemble(public, machine=machine, stop=stop, lie=lie, settings={"ranking": parse(assignments)})
+    else:
+        made = _for_backup(public, backup, trust, stop, lie)
     operators.write_committee(file, made)
     return _show(made)
+
+
+def _for_backup(
+    public: list[PublicMember], backup: Path | None, trust: str | None, stop: int | None, lie: int | None
+) -> CommitteeFile:
+    """Return a committee that begins with the state and the settings of a backup. Raises ClusterError."""
+    if backup is None or trust is None:
+        raise ClusterError("give both --backup and --trust, with the fingerprint that `backup` has printed or your old folder")
+    if given := given_options("machine", "assignments"):
+        raise ClusterError(f"{given}: the backup decides this, so leave it out")
+    found = disaster.survey(backup, trust=trust)
+    assert found.committee is not None  # with `trust`, only a backup of a BFT cluster is read
+    if stop is None and lie is None:
+        stop, lie = disaster.tolerance_for(found.committee, len(public))
+    stop, lie = tolerance(len(public), stop, lie)
+    settings = operators.without_paths(disaster.new_settings(found, len({member.domain for member in public})))
+    say(f"{backup}: the state after log entry {found.index}")
+    return operators.assemble(public, machine=found.machine, stop=stop, lie=lie, settings=settings)
 
 
 def _show(committee: CommitteeFile) -> dict[str, Any]:

@@ -15,7 +15,7 @@ import pytest
 from click.testing import CliRunner
 
 from node import Consistency, kv
-from node.admin import bft_download
+from node.admin import bft_download, deployment
 from node.admin.bft_history import decode
 from node.admin.errors import ClusterError
 from node.io import documents
@@ -132,6 +132,21 @@ def test_old_signatures_do_not_count_in_a_recovered_cluster_even_with_the_old_ke
             decode(data, replace(old, committee=new.committee()))
     with pytest.raises(ClusterError, match="would have the id of the old one"):
         disaster.add_state(found, replace(new, cluster=old.committee.cluster))
+
+
+def test_a_recovery_to_another_number_of_hosts_tolerates_what_they_allow(backups: Backups, tmp_path: Path) -> None:
+    found = disaster.survey(backups.young, trust=backups.fingerprint)
+
+    def recover_to(domains: str) -> deployment.Deployment:
+        hosts = deployment.read_hosts([f"127.0.0.{number}={domain}" for number, domain in enumerate(domains, 1)], 7000)
+        return disaster.recover_deployment(found, tmp_path / domains, hosts, 7001)[0]
+
+    committee = config_file.load(recover_to("ABCDEFG").node_folder("n1") / "config.toml")[0].bft_committee()
+    assert (committee.stop, committee.lie) == (2, 2)
+    with pytest.raises(ClusterError, match="domain A has too many members"):
+        recover_to("AAABCDE")
+    with pytest.raises(ClusterError, match="would tolerate no fault"):
+        recover_to("ABC")
 
 
 def test_a_member_needs_the_first_state_that_its_configuration_names(backups: Backups, tmp_path: Path) -> None:

@@ -54,6 +54,20 @@ def on_hosts(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
+def bft_on_hosts(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("deploy") / "hosts"
+    deploy(folder, "--to", "systemd", "--protocol", "bft", *THREE_HOSTS, "--host", "127.0.0.4=D")
+    return folder
+
+
+@pytest.fixture(scope="module")
+def bft_in_pods(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("deploy") / "pods"
+    deploy(folder, "--to", "kubernetes", "--image", IMAGE, "--protocol", "bft")
+    return folder
+
+
+@pytest.fixture(scope="module")
 def in_pods(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The files of three pods."""
     folder = tmp_path_factory.mktemp("deploy") / "pods"
@@ -174,8 +188,9 @@ def test_the_program_alone_knows_its_version_and_has_the_names_that_a_plugin_imp
 
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd is not installed")
-def test_systemd_accepts_the_unit(on_hosts: Path, tmp_path: Path) -> None:
-    text = (on_hosts / "nodes" / "n1" / "ridethrough.service").read_text(encoding="utf-8")
+@pytest.mark.parametrize("made", ["on_hosts", "bft_on_hosts"])
+def test_systemd_accepts_the_unit(made: str, request: pytest.FixtureRequest, tmp_path: Path) -> None:
+    text = (request.getfixturevalue(made) / "nodes" / "n1" / "ridethrough.service").read_text(encoding="utf-8")
     unit = tmp_path / "ridethrough.service"
     unit.write_text(text.replace("/opt/ridethrough/venv/bin/python", sys.executable), encoding="utf-8")
     done = subprocess.run(["systemd-analyze", "verify", str(unit)], capture_output=True, text=True, timeout=60)
@@ -208,19 +223,21 @@ def test_certificates_of_a_deployed_cluster_are_renewed_and_revoked(on_hosts: Pa
 # In Kubernetes
 
 
-@pytest.fixture(scope="module")
-def manifests(in_pods: Path) -> dict[str, Any]:
+def read_manifests(in_pods: Path) -> dict[str, Any]:
     """The manifests by kind and name."""
     found = list(yaml.safe_load_all((in_pods / "ridethrough.yaml").read_text(encoding="utf-8")))
     found += [json.loads((in_pods / name).read_text(encoding="utf-8")) for name in ("secrets.json", "first-start.json")]
     return {f"{one['kind']}/{one['metadata']['name']}": one for one in found}
 
 
-def test_the_manifests_fit_together(in_pods: Path, manifests: dict[str, Any]) -> None:
+@pytest.mark.parametrize(("made", "pods", "quorum"), [("in_pods", 3, 2), ("bft_in_pods", 4, 3)])
+def test_the_manifests_fit_together(made: str, pods: int, quorum: int, request: pytest.FixtureRequest) -> None:
+    in_pods = request.getfixturevalue(made)
+    manifests = read_manifests(in_pods)
     stateful = manifests["StatefulSet/ridethrough"]["spec"]
     pod = stateful["template"]["spec"]
     [node], [files] = pod["containers"], pod["initContainers"]
-    assert (stateful["replicas"], manifests["PodDisruptionBudget/ridethrough"]["spec"]["minAvailable"]) == (3, 2)
+    assert (stateful["replicas"], manifests["PodDisruptionBudget/ridethrough"]["spec"]["minAvailable"]) == (pods, quorum)
     assert {node["image"], files["image"]} == {IMAGE}
     assert f"Service/{stateful['serviceName']}" in manifests
     volumes = {volume["name"]: volume for volume in pod["volumes"]} | {
@@ -295,8 +312,9 @@ def test_a_renewal_adds_the_names_that_an_older_certificate_lacks(in_pods: Path,
     assert "are for Kubernetes" in renew(on_hosts, "--namespace", "shop", code=2)
 
 
-def test_a_pod_gets_an_empty_journal_at_the_first_start_and_never_again(manifests: dict[str, Any], tmp_path: Path) -> None:
+def test_a_pod_gets_an_empty_journal_at_the_first_start_and_never_again(in_pods: Path, tmp_path: Path) -> None:
     """Runs the script of the init container, with folders in place of the volumes."""
+    manifests = read_manifests(in_pods)
     pod = manifests["StatefulSet/ridethrough"]["spec"]["template"]["spec"]
     own, first, home, volume = (tmp_path / name for name in ("own", "first-start", "node", "volume"))
     for folder in (own, first, home, volume):

@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import json
+import os
+import re
 import shutil
+import subprocess
+import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -197,6 +201,34 @@ def test_an_operator_in_kubernetes_runs_one_pod_that_the_others_can_reach(folder
     config, _ = config_file.load(pod_files(cluster, "ridethrough-0", folder / "pod"))
     assert config.node == "carol"
     assert {"127.0.0.3", "ridethrough-0.ridethrough.ranking.svc"} <= set(certificates.inspect(config.tls.certificate).hosts)
+
+
+@pytest.mark.process
+def test_a_pod_whose_volume_is_lost_declares_it(folder: Path) -> None:
+    """Runs the script of the init container, with folders in place of the volumes."""
+    deploy(folder, "carol", *KUBERNETES)
+    config = pod_files(folder / "carol" / "cluster", "ridethrough-0", folder / "pod")
+    first, home, volume = (folder / name for name in ("first-start", "node", "volume"))
+    for path in (first, home, volume):
+        path.mkdir()
+    edit(config, lambda values: values.update(data=str(volume / "data")))
+    [script] = manifests(folder / "carol" / "cluster")["StatefulSet", "ridethrough"]["template"]["spec"]["initContainers"][0][
+        "args"
+    ]
+    for name, path in (("/own", config.parent), ("/first-start", first), ("/node", home), ("/var/lib/ridethrough", volume)):
+        script = re.sub(rf"(?<![\w-]){name}(?=/)", str(path), script)
+    script = script.replace("sync\n", "").replace("python -m", f"{sys.executable} -m")
+
+    def start() -> list[str]:
+        subprocess.run(["sh", "-ec", script], env={**os.environ, "POD_NAME": "ridethrough-0"}, check=True, capture_output=True)
+        return [path.name for path in (volume / "data").iterdir()]
+
+    (first / "ridethrough-0").write_bytes(b"a journal")
+    assert start() == ["journal-0000000000000001.seg"]
+    (first / "ridethrough-0").unlink()
+    assert start() == ["journal-0000000000000001.seg"]
+    shutil.rmtree(volume / "data")
+    assert start() == ["lost-1"]
 
 
 @pytest.mark.parametrize(("nodes", "quorum", "zones"), [(4, 3, 4), (9, 6, 3)])
