@@ -13,7 +13,7 @@ from consensus.hashing import BLAKE3, SHA256
 from consensus.quorum import max_witnesses
 from sim.explore.machines import with_machine
 from sim.faults.catalogue import not_in_plans
-from sim.faults.fault import Fault, FaultError, Topology
+from sim.faults.fault import Fault, FaultError, Params, Topology
 from sim.faults.themes import THEMES, Themes
 from sim.virtual import subjects
 from sim.virtual.faults.catalogue import KINDS
@@ -141,6 +141,10 @@ def _draw(seed: int, options: Options, mixed_share: float) -> Plan:
     themes = subject.themes or THEMES
     if all_faults and topology.damageable and rng.random() < themes.share:  # most themes damage a node
         plan = _themed(plan, rng, topology, themes)
+    if subject.rejoins:
+        plan = _with_declared_wipes(plan)
+        if all_faults and topology.damageable:
+            plan = _with_rejoins(plan, topology)
     if not subject.changes_members:
         return plan
     if not all_faults:
@@ -157,6 +161,8 @@ def drawable(options: Options) -> list[str]:
     subject = subjects.protocol(options.protocol)
     nodes = options.nodes or subject.nodes(Random(0))
     found = _allowed(_topology(Random(0), Plan(0, nodes=nodes), options), options)
+    if subject.rejoins and _all_faults(options, nodes) and subject.budget(nodes):
+        found.append(OLDER_DISK)
     if not subject.changes_members:
         return found
     if options.members:
@@ -355,6 +361,14 @@ OLDER_DISK_SHARE: Final = 0.08
 """Share of the runs in which a follower restarts on an older copy of its disk, besides the other faults."""
 BLACKOUT_SHARE: Final = 0.1
 """Of the runs without damage and with fixed members, the share with an older disk after a blackout."""
+DECLARED_SHARE: Final = 0.8
+"""Share of the wiped disks of BFT members that the operator declares lost."""
+REJOINS_SHARE: Final = 0.3
+"""Share of the BFT runs in which members lose their disks again and again, besides the other faults."""
+_JOURNAL_PARTS: Final = ("segment header", "segment state", "batch header", "batch records")
+"""Rot in these parts is found at the next start. In others it may be found when the cluster cannot spare the member."""
+_AGAINST_REJOINS: Final = ("rewind", "rewind", "rewind", "equivocate", "stale", "state liar", "lies about reads", "whimsical")
+"""Strategies of the Byzantine member in these runs."""
 
 
 def _with_process_restarts(plan: Plan) -> Plan:
@@ -399,3 +413,45 @@ def _with_older_disk(plan: Plan, topology: Topology) -> Plan:
     at = rng.randrange(CALM_US, plan.duration // 2)
     fault = Fault(_unused_number(plan), OLDER_DISK, at, plan.duration, KINDS[OLDER_DISK].draw(rng, topology))
     return replace(plan, schedule=_in_order(*plan.schedule, fault))
+
+
+def _rejoin_params(rng: Random) -> Params:
+    return {"rejoin": True, "cuts": rng.choice((0, 0, 1, 3, 8))}
+
+
+def _with_declared_wipes(plan: Plan) -> Plan:
+    """Let most BFT members whose disks are wiped rejoin."""
+    rng = Streams(plan.seed).fresh("declared wipes")
+    schedule = [
+        replace(fault, params={**fault.params, **_rejoin_params(rng)})
+        if fault.kind == "wipe" and rng.random() < DECLARED_SHARE
+        else fault
+        for fault in plan.schedule
+    ]
+    return replace(plan, schedule=tuple(schedule))
+
+
+def _with_rejoins(plan: Plan, topology: Topology) -> Plan:
+    """In a share of the runs, two to four disks of BFT members are lost, damaged or restored. Each of these faults waits until
+    the cluster can spare the member. In half of these runs, another member is Byzantine all the time."""
+    rng = Streams(plan.seed).fresh("rejoins")
+    if rng.random() >= REJOINS_SHARE:
+        return plan
+    wanted: list[tuple[str, int, Params]] = []
+    byzantine = {fault.params["node"] for fault in plan.schedule if KINDS[fault.kind].lies}
+    if topology.liars and not byzantine and rng.random() < 0.5:
+        byzantine = {topology.liars[0]}
+        wanted.append(("byzantine", CALM_US, {"node": topology.liars[0], "variant": rng.choice(_AGAINST_REJOINS)}))
+    victims = [name for name in topology.nodes if name not in byzantine]
+    damaged = {fault.params["node"] for fault in plan.schedule if KINDS[fault.kind].damages and "rejoin" not in fault.params}
+    if len(damaged) >= len(topology.damageable):  # the cluster will never be able to spare another member
+        victims = [name for name in topology.nodes if name in damaged]
+    for _ in range(rng.randint(2, 4)):
+        kind = rng.choice(("wipe", "rot", OLDER_DISK))
+        params = {**KINDS[kind].draw(rng, topology), "node": rng.choice(victims), **_rejoin_params(rng)}
+        if kind == "rot":
+            params["variant"] = rng.choice(_JOURNAL_PARTS)
+        wanted.append((kind, rng.randrange(CALM_US, plan.duration - 1_500_000), params))
+    first = _unused_number(plan)
+    faults = [Fault(number, kind, at, plan.duration, params) for number, (kind, at, params) in enumerate(wanted, first)]
+    return replace(plan, schedule=_in_order(*plan.schedule, *faults))

@@ -114,6 +114,10 @@ _LOSING: Final = {
     **_ERRORS,
     "reboot": optional(FLAG, "if false, only the process is restarted after an error, and the kernel keeps its cache"),
 }
+_REJOIN: Final = {
+    "rejoin": optional(FLAG, "a BFT member must [rejoin](#a-bft-member-that-rejoins)"),
+    "cuts": optional(whole(0, 1_000), "power cuts while it does"),
+}
 _NO_REBOOT: Final = 'Campaigns set "reboot" to false in 60 % of these faults'
 _UNTIL_STARTED: Final = required(WAIT, "time until it is started")
 
@@ -256,8 +260,8 @@ ENTRIES: Final = (
     ),
     # -------------------------------------------------------------------------------------------------------------- disks
     Entry(
-        "wipe", "disk", "a node restarts with an empty disk", params={"node": NAME},
-        damages=True, note="It must refuse to start, and counts as lost",
+        "wipe", "disk", "a node restarts with an empty disk", params={"node": NAME, **_REJOIN},
+        damages=True, note="Without `rejoin`, it must refuse to start, and counts as lost",
     ),
     Entry("gone", "power", "a node never returns", params={"node": NAME}, damages=True),
     Entry(
@@ -286,7 +290,7 @@ ENTRIES: Final = (
     ),
     Entry(
         "rot", "disk", "a bit flips in synced data",
-        params={"node": NODE, "variant": required(one_of(*ROTTING), "the damaged part of the files")},
+        params={"node": NODE, "variant": required(one_of(*ROTTING), "the damaged part of the files"), **_REJOIN},
         scenario=InScenarios(
             "damage", "only in the records of the newest journal file, while the node is killed. It must repair them", ("node",)
         ),
@@ -373,15 +377,16 @@ ENTRIES: Final = (
         note="At most half of the voters are witnesses. Drawn besides other faults in 14 % of the runs; an option adds it to all",
     ),
     Entry(
-        "older disk", "disk", "a follower restarts on an older copy of its disk (Raft only)",
+        "older disk", "disk", "a Raft follower or a BFT member restarts on an older copy of its disk",
         params={
             "node": NAME,
             "age": required(WAIT, "the least age of the copy"),
             "rest": _UNTIL_STARTED,
             "blackout": optional(FLAG, "all nodes lose power, and committed entries are at risk"),
             "late": optional(WAIT, "how much later the nodes with those entries return"),
+            **_REJOIN,
         },
-        damages=True, note="See [below](#an-older-disk). Drawn besides other faults in 8 % of the runs, with `blackout` in 5 %",
+        damages=True, note="See [below](#an-older-disk). Drawn besides other faults in 8 % of Raft runs, with `blackout` in 5 %",
     ),
 )
 # fmt: on

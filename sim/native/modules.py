@@ -46,7 +46,8 @@ _PACKAGES: Final = {
     "sim.virtual.clients": "bft_client client connection",
     "sim.virtual.disk": "memory_disk rot",
     "sim.virtual.oracles": (
-        "bft bft_reader bft_rules oracle raft raft_evidence raft_features raft_quorums raft_rules ranking standard"
+        "bft bft_chain bft_reader bft_rejoining bft_rules oracle raft raft_evidence raft_features raft_quorums raft_rules "
+        "ranking standard"
     ),
 }
 MODULES: Final = tuple(f"{package}.{name}" for package, names in _PACKAGES.items() for name in names.split())

@@ -123,6 +123,10 @@ class BaseWorld(ClientWorld):
         """Returns the nodes that can never start again -> the reason."""
         return {host.name: host.lost for host in self.hosts.values() if host.lost}
 
+    def forgetful(self) -> list[str]:
+        """Returns the BFT members that have yet to rejoin (`Host.forgot`)."""
+        return [host.name for host in self.hosts.values() if host.forgot and not host.lost]
+
     def has_lost_too_many(self) -> bool:
         """Whether more nodes are lost than the protocol tolerates, and the plan allows that."""
         return self.plan.over_budget and len(self.lost()) > self.budget

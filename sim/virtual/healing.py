@@ -136,6 +136,17 @@ class Healing:
                 "is repaired"
             )
 
+    def wait_for_rejoins(self) -> bool:
+        """Repair everything, and check that the BFT members that have forgotten what they signed vote again. Returns False if
+        they cannot, because the plan has left no quorum without them."""
+        world = self._world
+        self.heal()
+        if self.wait(lambda: not world.forgetful()) or self.divergence_has_spread():
+            return True
+        if world.plan.over_budget and len(world.lost()) + len(world.forgetful()) > world.budget:
+            return False
+        raise self._stuck(f"{', '.join(world.forgetful())}: not rejoined {self._limit} after everything was repaired")
+
     def check_quorum_progress(self) -> int:
         """Check that a random majority makes progress while all other nodes have permanent faults. Returns how many microseconds
         it took until every client had made progress; 0 if no progress is promised."""
@@ -223,7 +234,8 @@ class Healing:
         the cluster have changed, the lost nodes may be a minority of them. Then writes may go on, and nothing is checked."""
         world = self._world
         self.heal()
-        world.tell_phase("lost", f"more nodes are lost than the protocol tolerates: {world.lost()}")
+        lost = world.lost() | dict.fromkeys(world.forgetful(), "cannot rejoin")
+        world.tell_phase("lost", f"more nodes are lost than the protocol tolerates: {lost}")
         world.timeline.run(world.timeline.now + 1_000_000)  # messages in transit may still arrive
         if self._members_may_go_on():
             self.finish_operations()
@@ -231,7 +243,7 @@ class Healing:
         before = sum(client.done for client in world.clients)
         world.timeline.run(world.timeline.now + max(world.plan.quorum, 1_000_000))
         if sum(client.done for client in world.clients) > before:
-            raise Violation("loss is reported", f"writes are acknowledged although too many nodes are lost: {world.lost()}")
+            raise Violation("loss is reported", f"writes are acknowledged although too many nodes are lost: {lost}")
         self.finish_operations()
         world.notes["runs that reported their loss"] += 1
 

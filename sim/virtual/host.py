@@ -15,12 +15,14 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
 from consensus import marks
+from consensus.bft.messages import Vote
 from consensus.core import NEVER, CoreView, Record
 from consensus.raft.messages import AppendEntriesReply
 from node.disk import JOURNAL, SNAPSHOT, Append, DiskError, Job, NoSpace, Op, Sync, SyncDirectory
 from node.protocol import Answer, Outcome, QueryRefused
 from node.replica.replica import Replica
 from node.state.state import ReplicatedState, WatchedState
+from node.storage import forgetting
 from node.storage.disk_contents import read_disk
 from node.storage.journal import Journal, JournalError, merge
 from node.storage.segment import Identity
@@ -80,7 +82,8 @@ class Host(Receiver):
 
     - To read: `name`, `running`, `lost`, `view`, `applied`, `replica`, `disk`.
     - To change its speed: `turn_cost`, `slowness`, `clock`, `rearm`.
-    - To act on it: `boot`, `kill`, `cut_power`, `leave`, `pause`, `resume`, `wipe`, `restore`, `lie`, `listen`, `handle`.
+    - To act on it: `boot`, `kill`, `cut_power`, `leave`, `pause`, `resume`, `wipe`, `restore`, `declare_lost`, `lie`, `listen`,
+      `handle`.
     """
 
     def __init__(self, world: Environment, name: str, clock: Clock) -> None:
@@ -97,6 +100,8 @@ class Host(Receiver):
         self.lost = ""
         self.healing = False
         """Whether a part of the journal or the newest snapshot was damaged when the process started."""
+        self.forgot = False
+        """Whether this BFT member has lost or damaged its disk, and has not voted since. It counts as failed meanwhile."""
         self.view: CoreView | None = None
         """Role, term and other facts of the protocol after the latest turn. None while the process does not run."""
         self.applied = 0
@@ -172,6 +177,10 @@ class Host(Receiver):
             return
         if world.trace is not None:
             world.trace.tell(world.timeline.now, "boot", self.name, life=self.life, notes=notes)
+        if world.protocol.rejoins and getattr(replica.core, "rejoining", False):
+            for hook in world.observers.forgot:
+                hook(self)
+            self.forgot = True
         for hook in world.observers.recovered:
             hook(self, records)
         self.replica = replica
@@ -306,6 +315,17 @@ class Host(Receiver):
         self.disk.restore(image)
         for hook in self.world.observers.restored:
             hook(self, forgotten)
+
+    def declare_lost(self) -> None:
+        """Tell a BFT member, as its operator, not to rely on its disk. Only allowed while the process does not run."""
+        # An operator repeats the command until it succeeds, so it runs without the faults of this disk.
+        copy = MemoryDisk()
+        copy.restore(self.disk.image())
+        forgetting.declare_lost(copy)
+        self.disk.restore(copy.image())
+        self.lost, self.forgot = "", True
+        for hook in self.world.observers.forgot:
+            hook(self)
 
     def die_if_trapped(self, moment: str) -> bool:
         """End the process if a fault has set a trap for `moment` (one of `TRAPS`). Returns whether the process has ended."""
@@ -637,6 +657,8 @@ class WatchedSender:
     def to_peers(self, messages: Sequence[tuple[str, Any]]) -> None:
         """Send (receiver, message) pairs to other nodes. A fault can end the process after the first one."""
         host, links = self._host, self.links
+        if host.forgot and any(type(message) is Vote for _, message in messages):
+            host.forgot = False
         if host.lies is not None:
             host.lies.to_peers(messages)
             return
@@ -967,6 +989,8 @@ def obstacles(host: Host) -> list[str]:
         found.append("its disk is stalled")
     if view.lost_up_to:
         found.append(f"a damaged disk has lost entries that it had confirmed, up to {view.lost_up_to}")
+    if host.forgot:
+        found.append("has not voted since it forgot what it signed")
     if host.replica.quarantined:
         found.append(host.replica.quarantined)
     cut_off = [link.source for link in host.network.peer_links() if link.dest == host.name and link.cuts]

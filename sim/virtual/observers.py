@@ -35,6 +35,7 @@ class Observers:
         self.oracles = oracles
         self.formatted = _hooks(oracles, "formatted")
         self.restored = _hooks(oracles, "restored")
+        self.forgot = _hooks(oracles, "forgot")
         self.recovered = _hooks(oracles, "recovered")
         self.lost = _hooks(oracles, "lost")
         self.recorded = _hooks(oracles, "recorded")
@@ -75,7 +76,7 @@ class Observers:
         for hooks in (
             self.formatted, self.restored, self.recovered, self.lost, self.recorded, self.written, self.synced, self.went_down,
             self.crashed, self.changed, self.overdue, self.turned, self.applied, self.entered, self.event, self.replied,
-            self.queried, self.sent_in_vain, self.invoked, self.returned, self.finished,
+            self.queried, self.sent_in_vain, self.invoked, self.returned, self.finished, self.forgot,
         ):  # fmt: skip
             hooks.clear()
         for table in (self.said, self.overheard, self.heard):

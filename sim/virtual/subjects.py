@@ -105,6 +105,9 @@ class ProtocolSubject(ProtocolDescription):
     """The kind of the journal records that contain one log entry each (`consensus.core.encode_entry`). Such a record replaces the
     entry at its index and all later ones. None: this protocol has no such records."""
 
+    rejoins: bool = False
+    """Whether a node whose disk was lost or damaged rejoins under its own name. Its core then has the attribute `rejoining`."""
+
     def core(self, node: NodeId, members: Sequence[NodeId], rng: Random, plan: Plan) -> Core:
         """Returns a new core for a simulated run. Raises SubjectError if that is not possible with this plan."""
         return self.make(node, members, rng) if self.planned is None else self.planned(node, members, rng, plan)

@@ -57,6 +57,8 @@ class Notary:
         self._members = {name: self._secret_of("member", name) for name in names}
         self._by_public: dict[bytes, bytes] = {}
         """Public key of a client -> its secret."""
+        self.nonce_keys: set[bytes] = set()
+        """The public keys of `nonce_signer`."""
 
     def _secret_of(self, role: str, name: str) -> bytes:
         return blake2b(f"{role}/{name}".encode(), key=self._seed, digest_size=32).digest()
@@ -74,6 +76,12 @@ class Notary:
         secret = self._secret_of("client", name)
         signer = Signer(secret)
         self._by_public[signer.public] = secret
+        return signer
+
+    def nonce_signer(self, entropy: bytes) -> Signer:
+        """Like `client`, for the key with which a member signs one nonce (`consensus.bft.rejoining`)."""
+        signer = self.client(f"nonce/{entropy.hex()}")
+        self.nonce_keys.add(signer.public)
         return signer
 
     def verify(self, node: NodeId, data: bytes, signature: bytes) -> bool:

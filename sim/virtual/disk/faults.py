@@ -384,3 +384,21 @@ class Latency:
             took = self._low + int(self._rng.random() * (self._high - self._low + 1))
             return took if self._rng.random() < 1.0 - self._tail else took * 10
         return self._write + (len(op.data) * self._kib // 1024 if isinstance(op, Append) else 0)
+
+
+class Halt(DiskFault):
+    """A disk fault: the machine stops at the `count`-th operation that changes the disk. `halted`: whether this has happened."""
+
+    ops: tuple[type, ...] = (Create, Reserve, Append, Sync, SyncDirectory, Rename, Remove, Truncate)
+
+    def __init__(self, rng: Random, count: int) -> None:
+        super().__init__(rng)
+        self._left = count
+        self.halted = False
+
+    def perform(self, disk: MemoryDisk, onward: Handler, op: Any) -> None:
+        self._left -= 1
+        if self._left == 0:
+            self.halted = True
+            raise disk.failure(type(op).__name__, getattr(op, "name", ""), "the power is gone")
+        onward(op)

@@ -16,6 +16,7 @@ from sim.virtual.disk.rot import in_window, places
 from sim.virtual.environment import ActiveFault, Course
 from sim.virtual.faults.kind import UNTIL_THE_END, built_in
 from sim.virtual.faults.power import draw_node, victim
+from sim.virtual.faults.rejoining import can_spare, must_rejoin, start_with_cuts
 from sim.virtual.host import Host
 
 # -------------------------------------------------------------------------------------------------------- slow disks
@@ -158,9 +159,11 @@ def _draw_full(rng: Random, topology: Topology) -> Params:
 
 def _rot(world: BaseWorld, running: ActiveFault) -> Course:
     """A bit flips in synced data, in the part of the files named by `variant` (`sim.virtual.disk.rot.PARTS`). The node is
-    restarted and must detect the damage. A Raft node can often get the damaged data from its peers again; otherwise it must not
-    start. Damage that a single node cannot distinguish from a torn write (docs/explanation/durability.md) is avoided."""
+    restarted and must detect the damage. A Raft node can often get the damaged data from its peers again, and a BFT member
+    rejoins; otherwise it must not start. Damage that a single node cannot distinguish from a torn write
+    (docs/explanation/durability.md) is avoided. For `rejoin`, see `sim.virtual.faults.rejoining`."""
     host = victim(world, running)
+    rejoins = must_rejoin(world, running)
     yield 0
     # Look more often for an older segment: it only exists for a short time, until the next one is complete.
     pace = 2_000 if running.fault.params["variant"] == "older segment" else 50_000
@@ -170,6 +173,8 @@ def _rot(world: BaseWorld, running: ActiveFault) -> Course:
             for place in places(host.disk, [running.fault.params["variant"]])
             if not in_window(host.disk, place.name, place.start, place.stop)
         ]
+        if rejoins and not can_spare(world, host):
+            found = []
         if found or host.lost:
             break
         yield pace
@@ -188,6 +193,10 @@ def _rot(world: BaseWorld, running: ActiveFault) -> Course:
     world.excused[host.name] = f"rot in {place.name}"
     overwrite(host.disk, place.name, at, data, f"rot ({place.part})")
     running.took_effect(f"rotten {place.part}")
+    if rejoins:
+        host.forgot = True  # from now on, although it may stay without power for long before it finds the damage
+        yield from start_with_cuts(running, host)
+        return
     yield 20_000
     host.boot()
     if host.lost:

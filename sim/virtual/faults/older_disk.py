@@ -13,6 +13,8 @@ log cannot change. If the reminder does not come, it gets its newest disk back.
 With `blackout`, only the first condition holds, and entries can really be lost. The nodes that the leader does not need lose
 power first, so that a bare majority commits entries. Then all lose power, and the follower returns without those entries. The
 nodes that still have them return `late` microseconds after the others. `sim.virtual.oracles.raft_evidence` judges what follows.
+
+With `rejoin`, the node is a BFT member, and none of this applies: see `sim.virtual.faults.rejoining`.
 """
 
 from __future__ import annotations
@@ -30,6 +32,7 @@ from sim.virtual.base_world import BaseWorld
 from sim.virtual.disk.memory_disk import Image
 from sim.virtual.environment import ActiveFault, Course
 from sim.virtual.faults.kind import built_in
+from sim.virtual.faults.rejoining import must_rejoin, replace_disk
 from sim.virtual.host import Host
 from sim.virtual.oracles.raft_evidence import entry_at_risk
 from sim.virtual.oracles.raft_quorums import can_commit, is_quorum, voters_of
@@ -100,7 +103,10 @@ def _copy_and_wait(world: BaseWorld, host: Host, age: int) -> Generator[int, Non
 
 def _older_disk(world: BaseWorld, running: ActiveFault) -> Course:
     """`age`: the least age of the copy. `rest`: how long the node is down. Both in microseconds."""
-    if running.fault.params.get("blackout"):
+    params = running.fault.params
+    if must_rejoin(world, running):
+        return replace_disk(world, running, world.hosts[params["node"]], params["age"])
+    if params.get("blackout"):
         return _after_a_blackout(world, running)
     return _under_a_leader(world, running)
 

@@ -9,16 +9,15 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Sequence
 from random import Random
-from typing import Any, Final
+from typing import Final
 
-from node.disk import Append, Create, Remove, Rename, Reserve, Sync, SyncDirectory, Truncate
 from sim.faults.catalogue import AMID_THE_START, TRAPS
 from sim.faults.fault import Params, Topology
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.disk.faults import DiskFault
-from sim.virtual.disk.memory_disk import Handler, MemoryDisk
+from sim.virtual.disk.faults import Halt
 from sim.virtual.environment import ActiveFault, Course
 from sim.virtual.faults.kind import UNTIL_THE_END, built_in
+from sim.virtual.faults.rejoining import must_rejoin, replace_disk
 from sim.virtual.host import Host
 
 
@@ -225,24 +224,6 @@ def _amid_the_start(world: BaseWorld, running: ActiveFault, host: Host) -> Cours
         host.boot()
 
 
-class Halt(DiskFault):
-    """A disk fault: the machine stops at the `count`-th operation that changes the disk. `halted`: whether this has happened."""
-
-    ops: tuple[type, ...] = (Create, Reserve, Append, Sync, SyncDirectory, Rename, Remove, Truncate)
-
-    def __init__(self, rng: Random, count: int) -> None:
-        super().__init__(rng)
-        self._left = count
-        self.halted = False
-
-    def perform(self, disk: MemoryDisk, onward: Handler, op: Any) -> None:
-        self._left -= 1
-        if self._left == 0:
-            self.halted = True
-            raise disk.failure(type(op).__name__, getattr(op, "name", ""), "the power is gone")
-        onward(op)
-
-
 def _draw_trap(rng: Random, topology: Topology) -> Params:
     return {
         "node": draw_node(rng, topology),
@@ -339,8 +320,12 @@ def _draw_battery(rng: Random, topology: Topology) -> Params:
 
 
 def _wipe(world: BaseWorld, running: ActiveFault) -> Course:
-    """A node loses power, and its disk is erased. When power returns, it must refuse to start, and counts as lost."""
+    """A node loses power, and its disk is erased. When power returns, it must refuse to start, and counts as lost. For
+    `rejoin`, see `sim.virtual.faults.rejoining`."""
     host = world.hosts[running.fault.params["node"]]
+    if must_rejoin(world, running):
+        yield from replace_disk(world, running, host)
+        return
     yield 0
     host.cut_power(running)
     world.excused[host.name] = "wiped"

@@ -12,7 +12,9 @@ from hashlib import sha256
 from typing import Any, Final
 
 import msgpack
+from blake3 import blake3
 
+from consensus.core import EntryKind
 from sim.faults.byzantine.committee import CLUSTER, EPOCH, max_byzantine, notary
 
 _TAG: Final = b"ridethrough/bft/1"
@@ -29,6 +31,10 @@ SAFETY_RECORD: Final = 3
 BASE_RECORD: Final = 4
 """The kinds of journal records: a batch of commands, a block, the state that keeps a node from voting twice, and the block up to
 which a snapshot covers the log."""
+
+COMMANDS: Final = 3
+OPENING: Final = 4
+"""The kinds of signed client requests in a batch: commands of a session, and the opening of a session."""
 
 
 class Bad(Exception):
@@ -56,6 +62,13 @@ def statement(what: int, body: bytes) -> bytes:
     """Returns the bytes that a member of the simulated cluster signs. `what`: the type of the statement, such as `VOTE`."""
     name = CLUSTER.encode()
     return _TAG + struct.pack(">BQ", len(name), EPOCH) + name + bytes([what]) + body
+
+
+def batch_digest(kind: int, payload: bytes) -> bytes:
+    """Returns the digest by which blocks name a batch."""
+    function: Any = blake3 if kind == EntryKind.BLAKE3_BLOCK else sha256
+    digest: bytes = function(_TAG + b"/batch" + bytes((kind,)) + payload).digest()
+    return digest
 
 
 def _u64(number: int) -> bytes:
@@ -93,6 +106,11 @@ class Reader:
     def proposal(self, who: str, round: int, block: bytes, signature: bytes) -> bool:
         """Returns whether a proposal carries the member's signature."""
         return self.signed(who, PROPOSAL, _u64(round) + block, signature)
+
+    def is_nonce(self, payload: bytes) -> bool:
+        """Returns whether the payload of a valid batch is a nonce: it only opens a session for a key that was made for that."""
+        groups = msgpack.unpackb(payload, raw=False)
+        return len(groups) == 1 and groups[0][0] == OPENING and groups[0][1] in self._notary.nonce_keys
 
     def block(self, data: bytes) -> SeenBlock:
         """Decode a block. Raises Bad."""

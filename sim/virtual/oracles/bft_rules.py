@@ -1,7 +1,8 @@
 """Oracles for the rules by which honest members of a BFT cluster vote, propose and give up rounds.
 
 An honest member signs at most one vote and one proposal a round, and does not vote in a round after its timeout message, with
-which it gives up the round. This also holds across power cuts. Everything is on disk before it is sent.
+which it gives up the round. This also holds across power cuts and the loss of its disk. Everything is on disk before it is
+sent.
 
 These oracles detect the first message that breaks a rule. Such a message rarely leads to conflicting commits, which those in
 `sim.virtual.oracles.bft` detect.
@@ -11,18 +12,26 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from hashlib import sha256
 from typing import Any, ClassVar, Final
 
 import msgpack
-from blake3 import blake3
 
 from consensus.bft.messages import Proposal, Timeout, Vote
-from consensus.core import EntryKind, Record, entry_position
+from consensus.core import Record, entry_position
 from sim.check.audit.bft_leaders import Header, read_header, why_wrong
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.host import Host
-from sim.virtual.oracles.bft_reader import BASE_RECORD, BATCH_RECORD, BLOCK_RECORD, CONSENT, SAFETY_RECORD, Bad, Reader, SeenBlock
+from sim.virtual.oracles.bft_reader import (
+    BASE_RECORD,
+    BATCH_RECORD,
+    BLOCK_RECORD,
+    CONSENT,
+    SAFETY_RECORD,
+    Bad,
+    Reader,
+    SeenBlock,
+    batch_digest,
+)
 from sim.virtual.oracles.oracle import JournalOracle, Oracle
 
 VOTED: Final = 0
@@ -112,6 +121,9 @@ class DurableMessages(JournalOracle):
         self._recorded[host.name], self._durable[host.name] = _Contents(), _Contents()
         self._said.setdefault(host.name, [0, 0, 0, 0])
 
+    def forgot(self, host: Host) -> None:
+        self._said[host.name] = [0, 0, 0, 0]  # the oracle `Rejoins` remembers these rounds
+
     def recorded(self, host: Host, records: Sequence[Record]) -> None:
         if host.lied:
             return
@@ -152,8 +164,7 @@ class DurableMessages(JournalOracle):
                 journal.block_rounds[block.round] = None
             elif kind == BATCH_RECORD:
                 batch, end = data[0], 2 + data[1]
-                function: Any = blake3 if batch == EntryKind.BLAKE3_BLOCK else sha256
-                journal.batches[function(b"ridethrough/bft/1/batch" + bytes((batch,)) + data[end:]).digest()] = None
+                journal.batches[batch_digest(batch, data[end:])] = None
             elif kind == BASE_RECORD:
                 journal.base_round = max(journal.base_round, self._reader.block(data).round)
 
@@ -259,9 +270,6 @@ class VoteRules(Oracle):
             except Exception:
                 return  # a Byzantine member may send anything
 
-    def formatted(self, host: Host) -> None:
-        self._knows[host.name] = 0
-
     def _proposed(self, message: Proposal) -> None:
         try:
             block = self._reader.block(message.block)
@@ -274,7 +282,7 @@ class VoteRules(Oracle):
                 if block.parent_round >= max(high for _, high, _ in rows):
                     self._excused[block.digest] = None
         except Bad:
-            return  # another oracle (`sim.virtual.oracles.bft.Chain`) reports this
+            return  # another oracle (`sim.virtual.oracles.bft_chain.Chain`) reports this
 
     def _vote(self, name: str, vote: Vote) -> None:
         block = self._blocks.get(vote.block)

@@ -51,7 +51,10 @@ class Oracle(Observer):
 
     def restored(self, host: Host, forgotten: Forgotten | None) -> None:
         """A node's disk was replaced by an older copy, which lacks the entry `forgotten`. With None, it has got its newest disk
-        back."""
+        back, or the protocol is not Raft."""
+
+    def forgot(self, host: Host) -> None:
+        """A BFT member no longer knows what it has signed: its disk is declared lost, or it is starting and has yet to rejoin."""
 
     def recovered(self, host: Host, records: Sequence[Record]) -> None:
         """A node has read its journal and is starting."""

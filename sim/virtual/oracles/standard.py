@@ -288,6 +288,10 @@ class UndamagedStart(Oracle):
                         host.name,
                     )
 
+    def forgot(self, host: Host) -> None:
+        if not host.forgot and host.name not in self.world.excused:
+            self.violated(f"{host.name} gives up its disk, though it was not damaged", host.name)
+
     def lost(self, host: Host, why: str) -> None:
         if host.name not in self.world.excused:
             self.violated(f"{host.name} refuses to start, though its disk was not damaged: {why}", host.name)

@@ -13,7 +13,7 @@ from consensus.bft.timing import Timing
 from consensus.core import Core, NodeId
 from consensus.hashing import SHA256
 from node.machine import MachineAbilities
-from node.state.signed_requests import RequestCheck
+from node.state.signed_requests import RequestCheck, nonce_batch
 from sim.faults.bft_themes import BFT_THEMES
 from sim.faults.byzantine.client_lies import STRATEGIES
 from sim.faults.byzantine.committee import CLUSTER, EPOCH, budget, committee, max_byzantine, notary, quorum
@@ -48,8 +48,13 @@ def make(node: NodeId, members: Sequence[NodeId], rng: Random) -> Core:
 def planned(node: NodeId, members: Sequence[NodeId], rng: Random, plan: Plan) -> Core:
     """Returns the core of a node with the settings of a plan and simulated keys. Raises SubjectError if the plan has an unknown
     timing, or an invalid committee (how many nodes may fail, and how many of these may be Byzantine)."""
-    keyring = notary(tuple(members), plan.clients).keyring(node)
-    return BftCore(node, _committee(members, plan), keyring, rng, timing(plan), requests(plan).check)
+    keys = notary(tuple(members), plan.clients)
+
+    def draw_nonce() -> tuple[int, bytes]:
+        signer = keys.nonce_signer(rng.randbytes(16))  # each process of a run has its own `rng`
+        return nonce_batch(CLUSTER, signer.public, signer.sign)
+
+    return BftCore(node, _committee(members, plan), keys.keyring(node), rng, timing(plan), requests(plan).check, draw_nonce)
 
 
 def _committee(members: Sequence[NodeId], plan: Plan) -> Committee:
@@ -145,4 +150,5 @@ BFT = ProtocolSubject(
     leader=leader,
     liar=byzantine_strategy,
     takes_part=takes_part,
+    rejoins=True,
 )

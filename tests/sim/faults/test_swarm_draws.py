@@ -112,6 +112,7 @@ def test_every_byzantine_strategy_is_drawn_and_byzantine_nodes_count_as_damaged(
             str(fault.params["node"])
             for fault in plan.schedule
             if (KINDS[fault.kind].damages and fault.params["node"] != "leader") or KINDS[fault.kind].lies
+            if not fault.params.get("rejoin")  # such a fault waits until the cluster can spare the member
         }
         assert len(lying) <= (plan.nodes - 1) // 3
         assert len(lost) <= {4: 1, 6: 2, 7: 2}[plan.nodes]

@@ -88,6 +88,17 @@ def test_one_liar_among_four_stops_nothing_and_spoils_nothing(variant: str) -> N
     assert any(name.startswith(f"byzantine {variant}: lies") for name in bites)
 
 
+@pytest.mark.parametrize(
+    ("kind", "params"), [("wipe", {}), ("rot", {"variant": "segment state"}), ("older disk", {"age": 200_000, "rest": 20_000})]
+)
+def test_a_member_rejoins_through_power_cuts_beside_one_that_replays_the_past(kind: str, params: dict[str, Any]) -> None:
+    loss = Fault(1, kind, 400_000, QUICK.duration, {"node": "n1", "rejoin": True, "cuts": 3, **params})
+    result, _ = run(lying("rewind"), loss)
+    assert (result.outcome, result.text) == ("ok", "")
+    assert result.notes["rejoins"] == 1
+    assert not result.lost
+
+
 @pytest.mark.parametrize("nodes", [6, 7])
 def test_larger_clusters_tolerate_more_byzantine_and_more_stopped_nodes(nodes: int) -> None:
     faults = [lying("equivocate", "n3"), Fault(1, "gone", 400_000, 400_000, {"node": "n1"})]

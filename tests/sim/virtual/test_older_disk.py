@@ -82,11 +82,11 @@ def test_the_oracle_notices_an_alarm_without_a_cause(event: str, on_follower: bo
     assert caught.value.oracle == "rollback alarms"
 
 
-def test_general_campaigns_draw_older_disks_for_raft_only_and_restarts_without_a_reboot_for_all() -> None:
-    for options, older_disks in ((Options(), True), (Options(protocol="bft", nodes=4), False)):
+def test_general_campaigns_draw_older_disks_with_blackouts_for_raft_and_declared_ones_for_bft() -> None:
+    for options, is_raft in ((Options(), True), (Options(protocol="bft", nodes=4), False)):
         faults = [fault for seed in range(100) for fault in draw(seed, options).schedule]
-        assert any(fault.kind == OLDER_DISK for fault in faults) is older_disks
-        assert any(fault.params.get("blackout") for fault in faults) is older_disks
+        assert {fault.params.get("rejoin", False) for fault in faults if fault.kind == OLDER_DISK} == {not is_raft}
+        assert any(fault.params.get("blackout") for fault in faults) is is_raft
         assert {fault.params.get("reboot", True) for fault in faults if fault.kind == "sync error"} == {True, False}
 
 

@@ -22,7 +22,8 @@ from node.protocol import Answer
 from node.state.signed_requests import open_statement, submit_statement
 from sim.check.history import Operation
 from sim.faults.byzantine.committee import CLUSTER, committee, notary
-from sim.virtual.oracles.bft import BftLog, Blame, Chain, Checkpoints, TrueAges
+from sim.virtual.oracles.bft import BftLog, Blame, Checkpoints, TrueAges
+from sim.virtual.oracles.bft_chain import Chain
 from sim.virtual.oracles.bft_rules import DurableMessages, OneMessagePerRound, VoteRules
 from sim.virtual.oracles.oracle import Oracle, Violation
 from sim.virtual.timeline import Clock, Timeline
