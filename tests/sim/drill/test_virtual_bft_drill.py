@@ -70,6 +70,14 @@ REQUIRE = "[require]\nmin_writes_per_s = 3\nmax_outage_ms = 2500\n"
 """Each client waits for its write before it starts the next one. So there are few requests while all nodes are dark."""
 
 
+def test_members_rejoin_after_a_lost_and_a_rotten_disk_and_are_then_needed(tmp_path: Path, without_trace: None) -> None:
+    verdict = run(scenario.load("bft-disks"), tmp_path / "run")
+    assert exit_code(verdict) == PASSED, explained(verdict)
+    assert check(verdict, "members_rejoined")
+    (outage_ms,) = verdict["write_outage_ms"]
+    assert outage_ms < 1_000  # the domain is dark for 5 s
+
+
 def test_power_cuts_of_single_nodes_and_of_all_nodes_at_once_lose_nothing(tmp_path: Path, without_trace: None) -> None:
     cuts = cut(0.5, "leader", trap="true") + cut(1.5, "untouched") + cut(2.5, "all", trap="true")
     # No request is answered while all nodes are dark.

@@ -33,7 +33,14 @@ HERE = topology(Plan(1))
 WRITTEN_ONLY = {"full disk": {"stays"}}
 """Kind -> parameters that only hand-written schedules contain. With them, a run could not meet the requirements for runs with
 drawn faults."""
-ADDED_LATER = {"write error": {"reboot"}, "sync error": {"reboot"}, "members": {"learners"}, "older disk": {"blackout", "late"}}
+ADDED_LATER = {
+    "write error": {"reboot"},
+    "sync error": {"reboot"},
+    "members": {"learners"},
+    "wipe": {"rejoin", "cuts"},
+    "rot": {"rejoin", "cuts"},
+    "older disk": {"blackout", "late", "rejoin", "cuts"},
+}
 """Kind -> parameters that `sim.explore.swarm` adds to a drawn schedule."""
 
 
