@@ -73,7 +73,7 @@ REQUIRE = "[require]\nmin_writes_per_s = 3\nmax_outage_ms = 2500\n"
 def test_members_rejoin_after_a_lost_and_a_rotten_disk_and_are_then_needed(tmp_path: Path, without_trace: None) -> None:
     verdict = run(scenario.load("bft-disks"), tmp_path / "run")
     assert exit_code(verdict) == PASSED, explained(verdict)
-    assert check(verdict, "members_rejoined")
+    assert check(verdict, "members_rejoined")["counted"] >= 2
     (outage_ms,) = verdict["write_outage_ms"]
     assert outage_ms < 1_000  # the domain is dark for 5 s
 
