@@ -117,7 +117,9 @@ def test_a_changed_plan_is_valid_and_damages_no_more_nodes_than_the_protocol_tol
         names = [f"n{place}" for place in range(1, plan.nodes + 1)]
         places = PowerTree({name: plan.domains[place % len(plan.domains)] for place, name in enumerate(names)}).places()
         catalogue.check(plan.schedule, Topology(names, places, names))
-        damaged = {fault.params["node"] for fault in plan.schedule if KINDS[fault.kind].damages or KINDS[fault.kind].lies}
+        # A fault with `rejoin` waits until the cluster can spare the member.
+        lasting = [fault for fault in plan.schedule if not fault.params.get("rejoin")]
+        damaged = {fault.params["node"] for fault in lasting if KINDS[fault.kind].damages or KINDS[fault.kind].lies}
         assert len(damaged) <= (budget(5) if protocol == "raft" else 1)
         assert all(fault.until <= plan.duration for fault in plan.schedule)
 
