@@ -28,7 +28,7 @@ from sim.faults.shapes import Pair, reach
 from sim.report.svg import duration
 from sim.scenario import targets
 from sim.scenario.scenario import MEMBERS, ON_LINKS, POISON, ScenarioError, ScenarioFault
-from sim.scenario.targets import stopped_by_partition
+from sim.scenario.targets import Undrawable, stopped_by_partition
 from sim.workload.hostile import idle_ways
 
 THROTTLE_S: Final = 0.04
@@ -38,6 +38,9 @@ LEAVE_S: Final = 2.0
 """How long the process of a removed node may take to end."""
 REJOIN_S: Final = 30.0
 """How long a drill waits for a BFT member to rejoin."""
+DAMAGE_RETRIES: Final = 5
+GROW_S: Final = 0.3
+"""How often, and for how long, a BFT member is started again if its journal is too short to be damaged."""
 
 _Operation = Callable[[str], Awaitable[int]]
 """An operation of a world on a node."""
@@ -345,9 +348,22 @@ class Faults:
     async def _damage(self, fault: ActiveFault) -> None:
         damage = partial(require(self._world, DiskDamage).damage, seed=self._seed)
         if self._rejoins:
-            await self._destroy_and_rejoin(fault, damage, declare=False)  # the member must find the damage itself
+            # Nothing is declared: the member must find the damage itself.
+            await self._destroy_and_rejoin(fault, partial(self._damage_when_possible, damage), declare=False)
         else:
             await self._hold_node(fault, "killed_us", begin=self._world.kill, destroy=damage, end=self._world.start)
+
+    async def _damage_when_possible(self, damage: Callable[[str], Awaitable[None]], node: str) -> None:
+        """Damage the journal of a killed BFT member. It begins a new segment at every checkpoint, and damage in the first few
+        writes looks like a torn write. In that case, let the member write more, and kill it again."""
+        for _ in range(DAMAGE_RETRIES):
+            with contextlib.suppress(Undrawable, ClusterError):  # another cause is raised by the last attempt
+                await damage(node)
+                return
+            await self._world.start(node)
+            await trio.sleep(GROW_S)
+            await self._world.kill(node)
+        await damage(node)
 
     async def _erase(self, fault: ActiveFault) -> None:
         erase = require(self._world, DiskDamage).erase
