@@ -226,10 +226,10 @@ class LocalCluster:
         stop: int | None = None,
         lie: int | None = None,
         byzantine: Mapping[str, str] | str | None = None,
-        leaders: str | None = None,
         witnesses: int | None = None,
         base_port: int | None = None,
         settings: Mapping[str, Mapping[str, object]] | None = None,
+        leaders: str | None = None,
     ) -> None:
         """Check the arguments. Nothing is written or started yet.
 
@@ -239,11 +239,11 @@ class LocalCluster:
         - `machine`: `ranking` (default), `kv`, or `module:Class`. `protocol`: `raft` (default), `bft`, or `module:Class`.
         - `stop`, `lie`: BFT only; how many nodes may fail, and how many of those may be Byzantine.
         - `byzantine`: BFT only; node -> strategy, or a text such as `n2:equivocate`. This also changes an existing cluster.
-        - `leaders`: BFT only; `domains` (default), or `names`, the schedule of leaders that earlier releases know.
         - `witnesses`: Raft only; how many of the nodes only vote and store the log.
         - `base_port`: the first of a new cluster's consecutive ports; by default free ones are found.
         - `settings`: tables for every node's configuration, such as `{"storage": {"archive": False}}` or
           `{"ranking": {"max_users": 5_000_000}}`.
+        - `leaders`: BFT only; `domains` (default), or `names`, the schedule of leaders that earlier releases know.
         """
         given: object = folder
         if not isinstance(given, str | os.PathLike | None) or given == "":

@@ -15,6 +15,7 @@ from script_inside import ROOT, run_inside
 
 from consensus import wire
 from consensus.bft.block import ROTATION_VERSION
+from node.admin import operators
 from node.formats import NewerFormat, check_version
 from node.io.client import file as client_file
 from node.io.config import file as config_file
@@ -185,4 +186,5 @@ def test_the_reference_page_has_the_present_versions():
         "backup": disaster.VERSION, "node and client configuration": config_file.FORMAT, "scenario": scenario.FORMAT,
         "plan": plan.FORMAT, "run folder": run_folder.FORMAT, "benchmark result": results.FORMAT,
         "recording of a crash test": recorded_run.FORMAT, "exported model, campaign summary": 1, "BFT block": ROTATION_VERSION,
+        "an operator's `member.toml`, and the committee's file": operators.FORMAT,
     }  # fmt: skip
