@@ -31,7 +31,7 @@ class Rejoins(Oracle):
     def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._reader = Reader(world.names, world.plan.clients, world.may_lie)
-        self._signed: dict[str, int] = {}
+        self._last_signed: dict[str, int] = {}
         """Member -> the highest round in which it has ever signed."""
         self._forgotten: dict[str, int] = {}
         """The same when the member last forgot."""
@@ -45,7 +45,7 @@ class Rejoins(Oracle):
         """Members that have not voted since they forgot."""
 
     def forgot(self, host: Host) -> None:
-        self._forgotten[host.name] = self._signed.get(host.name, 0)
+        self._forgotten[host.name] = self._last_signed.get(host.name, 0)
         self._fresh[host.name] = set()
         self._without_vote.add(host.name)
 
@@ -88,8 +88,8 @@ class Rejoins(Oracle):
             self.violated(f"{name} signs a {what} of round {round}, but has forgotten what it signed up to {forgotten}", name)
         if round <= nonce_round:
             self.violated(f"{name} signs a {what} of round {round}, but its nonce is in round {nonce_round}", name)
-        if round > self._signed.get(name, 0):
-            self._signed[name] = round
+        if round > self._last_signed.get(name, 0):
+            self._last_signed[name] = round
 
     def _check_certificate(self, name: str, what: str, certificate: bytes) -> None:
         round, _ = self._reader.qc(certificate)
