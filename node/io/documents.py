@@ -218,7 +218,7 @@ def _inside(value: Any) -> list[Any]:
 
 
 def dump(values: Mapping[str, Any]) -> str:
-    """Returns a table as TOML text. It may contain scalars, paths, arrays of these, and one level of tables and arrays of tables.
+    """Returns a table as TOML text. It may contain scalars, paths, arrays of these, tables, and one level of arrays of tables.
     Keys whose value is None are left out. Raises ValueError for other values, such as dates or NaN."""
     lines: list[str] = []
     tables: list[tuple[str, Mapping[str, Any]]] = []
@@ -252,6 +252,8 @@ def _scalar(value: Any) -> str:
         return repr(value)
     if isinstance(value, list | tuple) and not any(isinstance(item, Mapping) for item in value):
         return "[" + ", ".join(map(_scalar, value)) + "]"
+    if isinstance(value, Mapping):
+        return "{ " + ", ".join(f"{_key(key)} = {_scalar(item)}" for key, item in value.items() if item is not None) + " }"
     if isinstance(value, str) or hasattr(value, "__fspath__"):
         text = str(value)
         return '"' + "".join(_ESCAPES.get(c) or (f"\\u{ord(c):04x}" if ord(c) < 32 or ord(c) == 127 else c) for c in text) + '"'

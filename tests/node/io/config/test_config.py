@@ -249,8 +249,13 @@ def test_values_written_as_toml_are_read_back_unchanged(values: dict[str, Any]) 
     assert tomllib.loads(documents.dump(values)) == values
 
 
+def test_a_table_within_a_table_is_written_as_toml() -> None:
+    values = {"cluster": {"timing": {"election_ms": 200, "a b": {}}}}
+    assert tomllib.loads(documents.dump(values)) == values
+
+
 def test_values_that_cannot_be_written_as_toml_are_refused() -> None:
-    for value in (math.nan, {"a": {"b": 1}}, datetime.now(UTC)):
+    for value in (math.nan, {"a": [{"b": 1}]}, datetime.now(UTC)):
         with pytest.raises(ValueError, match="cannot write"):
             documents.dump({"x": value})
 
