@@ -30,6 +30,7 @@ PUBLIC = {
     "sim.explore": "CampaignResult Failure run_campaign",
     "sim.explore.strategies": "WorldMachine faults plans run schedules",
     "sim.faults": "Fault Params Theme Topology",
+    "sim.grid": "GridResult run_grid",
     "sim.local": "ClusterError ClusterStatus LocalCluster WaitTimeout",
     "sim.report": "export read_verdict",
     "sim.scenario": "Scenario ScenarioError load",

@@ -46,6 +46,7 @@ SMALLER: Final = {
     r"^make bench$": r"\g<0> QUICK=1",
     r"^make drill$": r"\g<0> SCENARIO=tests/support/one-cut.toml",
     r"drill run quick (--seed 5|--ratings)": r"drill run tests/support/one-cut.toml \1",
+    r"(drill grid .*)4,7,10,13(.*--seeds) \d+": r"\g<1>4\2 2",
     r"drill run default": "drill run quick",
     r"(partition explore (?!.*--(mutant|plugin|own|stop-after)).*--seeds) \d+": r"\1 8",
     r"(partition (twins|byzzfuzz) .*--(scenarios|seeds)) \d+": r"\1 20",
@@ -142,7 +143,7 @@ NEEDS: Final[dict[str, Callable[[], str]]] = {
 """Commands that not every machine can run -> a function that returns what this machine lacks. Their whole step is left out."""
 
 EXPERIMENT: Final = re.compile(
-    r"^make (drill|bench)|ridethrough (bench|crash-test|drill (run|incidents|map))"
+    r"^make (drill|bench)|ridethrough (bench|crash-test|drill (run|grid|incidents|map))"
     r"|ridethrough partition (explore|shrink|mutants|sweep|disk|byzzfuzz)"
 )
 

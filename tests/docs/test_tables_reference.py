@@ -12,6 +12,7 @@ from node.admin.table_files import columns
 from sim.bench.results import Run
 from sim.bench.wan.results import WanRun
 from sim.explore.seed_table import SeedRow
+from sim.grid.results import Mean, ResultRow
 from sim.report.run_tables import TABLES
 from sim.selfcheck.mutants.findings import MutantRow
 
@@ -19,6 +20,8 @@ PAGE = (Path(__file__).parents[2] / "docs/reference/tables.md").read_text(encodi
 SECTIONS = dict(re.findall(r"^## (.*?)\n(.*?)(?=^## |\Z)", PAGE, re.M | re.S))
 ROWS: dict[str, type[Any]] = {
     **{name: row for name, (row, _) in TABLES.items()},
+    "results": ResultRow,
+    "summary": Mean,
     "seeds": SeedRow,
     "mutants": MutantRow,
     "Benchmarks": Run,

@@ -1,0 +1,191 @@
+"""The command `grid`: many drills of one scenario, with other values of its keys."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import shlex
+import sys
+from concurrent.futures.process import BrokenProcessPool
+from pathlib import Path
+from typing import Final
+
+import click
+
+from node.admin.errors import ClusterError
+from node.admin.table_files import CSV, TableError
+from node.io.terminal import echo
+from sim.cli import command_line, tables
+from sim.cli.drill.output import console, fail
+from sim.cli.system_option import system_option
+from sim.drill.run import WORLDS
+from sim.engine import EngineError, why_died
+from sim.grid import axes
+from sim.grid.cells import MAX_RUNS
+from sim.grid.phases import LOAD
+from sim.grid.plot import PANELS
+from sim.grid.results import FORMATS, PASSED, GridResult, Mean
+from sim.grid.run import RESULTS, SEEDS, prepare_grid
+from sim.local.network.links import LinksError
+from sim.scenario.scenario import ScenarioError
+from sim.systems.system import SystemUnavailable
+from sim.workload.stream import DataError
+
+MAX_LISTED: Final = 10
+"""Of the runs that did not pass, this many are printed."""
+
+
+@click.command()
+@click.argument("scenario", help="A name from `list`, or a TOML file.")
+@click.option(
+    "--vary",
+    multiple=True,
+    required=True,
+    metavar="KEY=A,B,...",
+    help="A key of the scenario with its values. May be repeated; the first one is the horizontal axis of the plots.",
+)
+@click.option(
+    "--seeds",
+    type=click.IntRange(1, MAX_RUNS),
+    default=SEEDS,
+    show_default=True,
+    help=f"Run each combination with the seeds 1 to this; at most {MAX_RUNS} runs in all.",
+)
+@click.option(
+    "--world",
+    type=click.Choice(WORLDS),
+    help="Where they run; virtual: simulated time, on all cores; local: real processes, one drill at a time.  "
+    "[default: virtual; with --system local]",
+)
+@system_option
+@click.option("--allow-stale-reads", is_flag=True, help="With --system: a lost write fails a run, but a stale read does not.")
+@click.option("--jobs", type=click.IntRange(1, 256), help="Parallel simulations.  [default: one per core]")
+@click.option("--engine", metavar="ADDRESS", help="Simulate on the dask.distributed cluster with this scheduler.")
+@click.option(
+    "--format",
+    "formats",
+    type=command_line.Names(FORMATS),
+    default=CSV,
+    show_default=True,
+    help=f"Formats of the tables, with commas: {', '.join(FORMATS)}.",
+)
+@click.option(
+    "--out",
+    type=click.Path(path_type=Path),
+    help="Folder for the results; runs that an earlier grid has finished there are kept.  [default: runs/<time>-grid-<scenario>]",
+)
+@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
+def grid(
+    *,
+    scenario: str,
+    vary: tuple[str, ...],
+    seeds: int,
+    world: str | None,
+    system: str | None,
+    allow_stale_reads: bool,
+    jobs: int | None,
+    engine: str | None,
+    formats: tuple[str, ...],
+    out: Path | None,
+    as_json: bool,
+) -> None:
+    """Run a scenario with every combination of some values, and compare goodput, latency and outages.
+
+    \b
+    A key, by its path:      --vary cluster.nodes=4,7 --vary cuts.1.dark_s=1,5
+    Keys that go together:   --vary cluster.nodes+cluster.domains=3+3,5+3
+    Without a liar or fault: --vary liars.1.strategy=none,equivocate
+
+    Only runs that pass count for the means. Exit code 1 if a run failed, else 3 if one was not possible or the grid was
+    interrupted, else 4 if one is void."""
+    command_line.interrupt_on_sigterm()
+    try:
+        with contextlib.redirect_stdout(sys.stderr):  # what a user's class prints must not end up in the JSON
+            prepared = prepare_grid(
+                scenario, axes.parse(vary), seeds=seeds, world=world, system=system, allow_stale_reads=allow_stale_reads,
+                jobs=jobs, engine=engine, formats=formats, out=out,
+            )  # fmt: skip
+    except (ScenarioError, TableError, DataError, LinksError, ClusterError, SystemUnavailable) as error:
+        fail(2, str(error), as_json)
+    stopped = ""
+    try:
+        with contextlib.redirect_stdout(sys.stderr):
+            prepared.run(lambda line: console.print(line, soft_wrap=True))
+    except KeyboardInterrupt:
+        stopped = "interrupted"
+    except BrokenProcessPool as error:
+        stopped = why_died(error)
+    except EngineError as error:
+        stopped = str(error)
+    except OSError as error:
+        stopped = f"{error.filename or prepared.folder}: {(error.strerror or str(error)).lower()}"
+    result = prepared.result
+    code = result.exit_code
+    if stopped:
+        stopped += f"; to continue, repeat the command with --out {shlex.quote(str(result.folder))}"
+        code = 1 if code == 1 else 3
+    if as_json:
+        echo(json.dumps(_as_json(result, code) | ({"error": stopped} if stopped else {})))
+    elif result.runs:
+        _show(result)
+    if stopped:
+        echo(f"drill: {stopped}", err=True)
+    sys.exit(code)
+
+
+def _files(result: GridResult) -> list[Path]:
+    return sorted((result.folder / RESULTS).glob("*"))
+
+
+def _as_json(result: GridResult, exit_code: int) -> dict[str, object]:
+    return {
+        "passed": result.passed,
+        "exit_code": exit_code,
+        "scenario": result.scenario,
+        "world": result.world,
+        "seeds": result.seeds,
+        "runs": {**result.counts, "missing": result.missing},
+        "folder": str(result.folder),
+        "files": [str(path) for path in _files(result)],
+        "results": result.rows,
+        "summary": result.summary,
+    }
+
+
+def _show(result: GridResult) -> None:
+    # The whole load mixes all phases. It matters only for a run that has no others.
+    show_load = any(len(run.phases) == 1 for run in result.runs)
+    for event in result.events:
+        if event != LOAD or show_load:
+            tables.show(_table(result, event))
+    for run in result.not_passed[:MAX_LISTED]:
+        echo(f"{run.verdict.upper()}  {run.cell.label} seed {run.seed}: {run.reason}\n  {run.command}")
+    if len(result.not_passed) > MAX_LISTED:
+        echo(f"and {len(result.not_passed) - MAX_LISTED} more; see the column `verdict` of the results")
+    counts = {**result.counts, "not made": result.missing}
+    left_out = "; only those that passed are in the means" if result.not_passed else ""
+    echo(f"runs: {', '.join(f'{count} {verdict}' for verdict, count in counts.items() if count)}{left_out}")
+    echo(f"in {result.folder / RESULTS}: {', '.join(path.name for path in _files(result))}")
+
+
+def _table(result: GridResult, event: str) -> tables.Grid:
+    rows = []
+    for phase in result.events[event]:
+        for cell in result.cells:
+            runs, means = result.runs_of(cell), result.means(cell)
+            if (event, phase, "goodput_per_s") not in means:
+                continue  # no run of this cell had the event
+            passed = sum(run.verdict == PASSED for run in runs)
+            figures = [_interval(means.get((event, phase, figure)), passed) for figure in PANELS]
+            rows.append([phase, *map(axes.label_of, cell.steps), f"{passed}/{len(runs)}", *figures])
+    numbers = ["passed", *(title.replace(", ", ",\n") for title in PANELS.values())]
+    columns = ["phase", *("+\n".join(axis.keys) for axis in result.axes), *numbers]
+    title = f"{event}, writes: " + ("means over the seeds, with 95 % intervals" if result.seeds > 1 else "one seed")
+    return tables.Grid(title, columns, rows, right=frozenset(numbers), spare=(numbers[1], numbers[3]), framed=False)
+
+
+def _interval(mean: Mean | None, passed: int) -> str:
+    if mean is None or mean.mean is None:
+        return "-"
+    text = f"{mean.mean:,.1f}" if mean.high is None else f"{mean.mean:,.1f} ± {mean.high - mean.mean:,.1f}"
+    return text if mean.runs == passed else f"{text} (of {mean.runs})"

@@ -1,0 +1,17 @@
+"""Grids: one scenario, run with every combination of some values of its keys and with several seeds.
+
+Start with `run.py`. `axes.py` reads what is varied, and `cells.py` makes a scenario of each combination. `phases.py` measures a
+finished run before, during and after each cut and fault. `results.py` has the tables, and `plot.py` draws them.
+"""
+
+from typing import TYPE_CHECKING
+
+from consensus.lazy_exports import export_lazily
+
+if TYPE_CHECKING:
+    from sim.grid.results import GridResult
+    from sim.grid.run import run_grid
+
+__all__ = ["GridResult", "run_grid"]
+
+export_lazily(__name__)

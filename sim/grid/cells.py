@@ -1,0 +1,179 @@
+"""The cells of a grid: an ordinary scenario for each combination of values. All are checked before the first one runs."""
+
+from __future__ import annotations
+
+import copy
+import hashlib
+import itertools
+import math
+import re
+import tempfile
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from node.io.config import plugins
+from sim.drill.run import VIRTUAL, DrillOptions, prepare
+from sim.drill.systems.plan import TIME_LIMITS
+from sim.grid.axes import REPEATED, Axis, is_required, label_of, text_of
+from sim.local.isolation import in_isolation
+from sim.scenario import scenario as scenarios
+from sim.scenario.scenario import Scenario, ScenarioError
+from sim.scenario.writing import to_toml, values_of
+from sim.virtual.scenario_plan import plan_of
+
+MAX_RUNS: Final = 2000
+"""Cells times seeds. Each run keeps a folder of some megabytes."""
+SCENARIO_FILE: Final = "scenario.toml"
+DEMANDS_ON_CUTS: Final = ("min_cuts", "leader_cut", "cut_between_write_and_fsync", "unsynced_bytes", "min_writes_per_s")
+"""Keys of [require] that a cell with fewer cuts than its scenario may be unable to meet."""
+
+
+@dataclass(slots=True, frozen=True)
+class Cell:
+    """One combination of values."""
+
+    steps: tuple[tuple[Any, ...], ...]
+    """One of each axis."""
+    values: Mapping[str, Any]
+    """The same by key."""
+    text: str
+    """Its scenario file."""
+    numbers: Mapping[str, Sequence[int]]
+    """For `cuts` and `faults`: the numbers that those of this cell have in the grid's scenario. They differ from their places if
+    one is left out."""
+
+    @property
+    def label(self) -> str:
+        return _describe(self.values)
+
+    @property
+    def folder_name(self) -> str:
+        """The hash keeps a continued grid from taking the runs of a scenario that has been edited since."""
+        readable = re.sub(r"[^A-Za-z0-9.+_-]", "-", "_".join(map(label_of, self.steps)))[:40].lstrip(".-")
+        return f"{readable}-{hashlib.sha256((self.label + self.text).encode(errors='replace')).hexdigest()[:8]}"
+
+
+@dataclass(slots=True, frozen=True)
+class Checked:
+    """What the check of all cells has found out."""
+
+    warnings: tuple[str, ...]
+    modules: tuple[str, ...]
+    """The user's modules that the scenarios name."""
+    needs_model: bool
+
+
+def base_of(name: str, options: DrillOptions) -> dict[str, Any]:
+    """Returns the tables of the scenario that a grid varies. Raises ScenarioError."""
+    scenario, base = scenarios.load(name), values_of(name)
+    if options.system is not None and scenarios.path_of(name).parent == scenarios.FOLDER:
+        # They are promises of Ridethrough. In a cell's file, they would count as the user's demands on the other system.
+        for key in TIME_LIMITS:
+            base.get("require", {}).pop(key, None)
+    return {"name": scenario.name, "title": scenario.title, **base}
+
+
+def cells_of(base: Mapping[str, Any], axes: Sequence[Axis], seeds: int) -> list[Cell]:
+    """Returns all combinations; the last axis changes fastest. Raises ScenarioError."""
+    if seeds < 1:
+        raise ScenarioError(f"a grid needs at least 1 seed, not {seeds}")
+    count = math.prod(len(axis.steps) for axis in axes)
+    if count * seeds > MAX_RUNS:
+        raise ScenarioError(
+            f"{count:,} combinations with {seeds:,} seeds are {count * seeds:,} runs, and a grid may have {MAX_RUNS:,}; "
+            "give fewer values or --seeds, or make several grids"
+        )
+    return [_cell(base, axes, steps) for steps in itertools.product(*(axis.steps for axis in axes))]
+
+
+def _cell(base: Mapping[str, Any], axes: Sequence[Axis], steps: tuple[tuple[Any, ...], ...]) -> Cell:
+    values = {key: value for axis, step in zip(axes, steps, strict=True) for key, value in zip(axis.keys, step, strict=True)}
+    tables = copy.deepcopy(dict(base))
+    # By number, so that a key finds its table also if an earlier one is left out.
+    for name in REPEATED:
+        tables[name] = {str(number): table for number, table in enumerate(tables.get(name, ()), 1)}
+    for key, value in values.items():
+        *path, last = key.split(".")
+        table = tables
+        for name in path:
+            table = table.setdefault(name, {})
+        table[last] = value  # None is not written
+    for key, value in values.items():
+        if value is None and is_required(key):
+            name, number, _ = key.split(".")
+            tables[name].pop(number, None)
+            _fit_requirements(tables, name, values)
+    numbers = {name: [int(number) for number in tables[name]] for name in REPEATED}
+    for name in REPEATED:
+        tables[name] = list(tables[name].values()) or None
+    try:
+        return Cell(steps, values, to_toml(tables), numbers)
+    except ValueError as error:
+        raise ScenarioError(f"with {_describe(values)}: {error}") from None
+
+
+def _fit_requirements(tables: dict[str, Any], left_out: str, varied: Mapping[str, Any]) -> None:
+    """Do not demand the effects of a cut or fault that the user has left out. `left_out`: its kind of table."""
+    required = tables.setdefault("require", {})
+    if left_out == "cuts":
+        for key in DEMANDS_ON_CUTS:
+            if f"require.{key}" not in varied:
+                required.pop(key, None)  # its default follows from the remaining cuts
+    if not any(tables[name] for name in REPEATED):
+        required.setdefault("min_cuts", 0)  # a run without failures, for comparison
+
+
+def _describe(values: Mapping[str, Any]) -> str:
+    return " ".join(f"{key}={text_of(value)}" for key, value in values.items())
+
+
+def check(cells: Sequence[Cell], options: DrillOptions) -> Checked:
+    """Make sure that a drill accepts the scenario of each cell. Raises what `prepare` raises."""
+    if options.system is None:
+        return _check(cells, options)
+    return in_isolation(lambda _: _check(cells, options))  # preparing the drill of a system changes the process's namespaces
+
+
+def _check(cells: Sequence[Cell], options: DrillOptions) -> Checked:
+    loaded: list[Scenario] = []
+    warned: dict[str, list[Cell]] = {}
+    with tempfile.TemporaryDirectory(prefix="ridethrough-grid-") as scratch:
+        path = Path(scratch, SCENARIO_FILE)
+        for number, cell in enumerate(cells):
+            path.write_text(cell.text, encoding="utf-8", errors="replace")
+            try:
+                drill = prepare(str(path), options, 1, Path(scratch, str(number)))
+                if options.world == VIRTUAL:
+                    plan_of(drill.scenario, 1, drill.scenario.cluster.domain_of)
+            except ScenarioError as error:
+                raise ScenarioError(f"with {cell.label}: {str(error).removeprefix(f'{path}: ')}") from None
+            loaded.append(drill.scenario)
+            for warning in drill.warnings:
+                warned.setdefault(warning, []).append(cell)
+    machines = {scenario.workload.machine for scenario in loaded}
+    for key in cells[0].values:
+        if reason := _why_without_effect(key, machines, options):
+            raise ScenarioError(f"{key} would have no effect: {reason}")
+    warnings = [
+        text if len(some) == len(cells) else f"with {' and '.join(cell.label for cell in some)}: {text}"
+        for text, some in warned.items()
+    ]
+    named = {*machines, *(scenario.cluster.protocol for scenario in loaded)}
+    modules = sorted({name.partition(":")[0] for name in named if plugins.is_plugin(name)})
+    return Checked(tuple(warnings), tuple(modules), "ranking" in machines)
+
+
+def _why_without_effect(key: str, machines: set[str], options: DrillOptions) -> str:
+    """A drill ignores some valid keys. Varying one would give a flat line that looks like a finding."""
+    table = key.partition(".")[0]
+    if options.system is not None and table in ("cluster", "protections") and key != "cluster.domains":
+        return "another system has the nodes and settings of its class"
+    if key == "workload.machine":
+        return "" if options.system is None else "another system always gets a key-value load"
+    if table in ("writes", "rank") and "ranking" not in machines:
+        return f"[{table}] is the load on a ranking model, and these runs have that of [workload]"
+    if table == "workload" and machines == {"ranking"}:
+        return "these runs have a ranking model, whose load is in [writes] and [rank]"
+    return ""

@@ -1,0 +1,207 @@
+"""The results of a grid: its runs, a table with a row for each phase of each run, and a table of the means over seeds."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import asdict, dataclass, field, make_dataclass
+from pathlib import Path
+from typing import Any, Final, get_type_hints
+
+from node.admin import table_files
+from node.admin.table_files import TableWriter
+from sim.bench.statistics import mean_interval
+from sim.grid.axes import Axis, text_of
+from sim.grid.cells import Cell
+from sim.grid.phases import FIGURES, PHASES, Phase
+
+JSON: Final = "json"
+FORMATS: Final = (*table_files.FORMATS, JSON)
+PASSED: Final = "passed"
+FAILED: Final = "failed"
+VOID: Final = "void"
+ERROR: Final = "error"
+"""The run was not possible, so it has no verdict and no figures."""
+EXIT_CODES: Final = {FAILED: 1, ERROR: 3, VOID: 4}
+"""Those of a drill. The first verdict here that any run has decides."""
+
+
+@dataclass(slots=True, frozen=True, kw_only=True)
+class GridRun:
+    """One finished run."""
+
+    cell: Cell
+    seed: int
+    verdict: str
+    """`passed`, `failed`, `void` or `error`."""
+    reason: str
+    """Why it has not passed."""
+    folder: Path
+    command: str
+    """The shell command that repeats it."""
+    phases: Sequence[Phase] = field(repr=False)
+
+
+@dataclass(slots=True, frozen=True, kw_only=True)
+class ResultRow(Phase):
+    """A row of the table `results`, without the columns of the varied keys."""
+
+    seed: int
+    verdict: str
+    reason: str
+    folder: str
+
+
+@dataclass(slots=True, frozen=True, kw_only=True)
+class Mean:
+    """A figure of a phase over the seeds of a cell. A row of the table `summary`, without the columns of the varied keys."""
+
+    event: str
+    phase: str
+    figure: str
+    mean: float | None
+    low: float | None
+    high: float | None
+    runs: int
+    left_out: int
+
+
+@dataclass(slots=True, frozen=True, kw_only=True)
+class GridResult:
+    """The finished runs of a grid. It is true if all have passed."""
+
+    scenario: str
+    world: str
+    """`virtual`, `local`, or the name of another system."""
+    axes: Sequence[Axis] = field(repr=False)
+    cells: Sequence[Cell] = field(repr=False)
+    seeds: int
+    runs: Sequence[GridRun] = field(repr=False)
+    folder: Path
+
+    @property
+    def missing(self) -> int:
+        """How many runs were not made, because the grid was interrupted."""
+        return len(self.cells) * self.seeds - len(self.runs)
+
+    @property
+    def not_passed(self) -> list[GridRun]:
+        """The runs that failed, are void or were not possible. No mean includes them."""
+        return [run for run in self.runs if run.verdict != PASSED]
+
+    @property
+    def passed(self) -> bool:
+        """Every run was made and has passed."""
+        return not self.missing and not self.not_passed
+
+    def __bool__(self) -> bool:
+        return self.passed
+
+    @property
+    def exit_code(self) -> int:
+        verdicts = {run.verdict for run in self.runs} | ({ERROR} if self.missing else set())
+        return next((code for verdict, code in EXIT_CODES.items() if verdict in verdicts), 0)
+
+    @property
+    def counts(self) -> dict[str, int]:
+        """Verdict -> number of runs."""
+        return {verdict: sum(run.verdict == verdict for run in self.runs) for verdict in (PASSED, *EXIT_CODES)}
+
+    @property
+    def rows(self) -> list[dict[str, Any]]:
+        """The table `results` (docs/reference/tables.md), as `pandas.DataFrame` takes it."""
+        keys = self._key_columns()
+        return [
+            {**keys[run.cell.label], **asdict(row)} for cell in self.cells for run in self.runs_of(cell) for row in _rows(run)
+        ]
+
+    @property
+    def summary(self) -> list[dict[str, Any]]:
+        """The table `summary`, likewise."""
+        keys = self._key_columns()
+        return [{**keys[cell.label], **asdict(mean)} for cell in self.cells for mean in self.means(cell).values()]
+
+    @property
+    def events(self) -> dict[str, list[str]]:
+        """The load, and the cuts and faults that happened in any run -> their phases."""
+        found = dict.fromkeys((phase.event, phase.phase) for run in self.runs for phase in run.phases)
+        return {event: [phase for phase in PHASES if (event, phase) in found] for event, _ in found}
+
+    def runs_of(self, cell: Cell) -> list[GridRun]:
+        return sorted((run for run in self.runs if run.cell is cell), key=lambda run: run.seed)
+
+    def means(self, cell: Cell) -> dict[tuple[str, str, str], Mean]:
+        """Returns (event, phase, figure) -> its mean over the runs of a cell that have passed."""
+        runs = self.runs_of(cell)
+        samples: dict[tuple[str, str, str], list[float]] = {}
+        for run in runs:
+            for phase in run.phases:
+                for figure in FIGURES:
+                    values = samples.setdefault((phase.event, phase.phase, figure), [])
+                    if run.verdict == PASSED and (value := getattr(phase, figure)) is not None:
+                        values.append(value)
+        return {place: _mean(*place, values, len(runs)) for place, values in samples.items()}
+
+    def _key_columns(self) -> dict[str, dict[str, Any]]:
+        """Returns the label of a cell -> its values in the columns of the varied keys."""
+        kinds = self.key_types()
+        return {
+            cell.label: {column_of(key): _as(kinds[column_of(key)], value) for key, value in cell.values.items()}
+            for cell in self.cells
+        }
+
+    def key_types(self) -> dict[str, type]:
+        """Returns the columns of the varied keys with their types."""
+        return {column_of(key): _common_type([cell.values[key] for cell in self.cells]) for key in self.cells[0].values}
+
+
+def column_of(key: str) -> str:
+    """A name without dots needs no quotes in SQL, or in the formulas of pandas."""
+    return key.replace(".", "_")
+
+
+def _common_type(values: Sequence[Any]) -> type:
+    kinds = {type(value) for value in values if value is not None}
+    if kinds in ({int}, {bool}):
+        return kinds.pop()
+    return float if kinds and kinds <= {int, float} else str
+
+
+def _as(kind: type, value: Any) -> Any:
+    if kind is str:
+        return text_of(value)
+    return None if value is None else kind(value)
+
+
+def _rows(run: GridRun) -> Iterator[ResultRow]:
+    for phase in run.phases:
+        yield ResultRow(**asdict(phase), seed=run.seed, verdict=run.verdict, reason=run.reason, folder=str(run.folder))
+
+
+def _mean(event: str, phase: str, figure: str, values: Sequence[float], runs: int) -> Mean:
+    interval = mean_interval(values).as_json() if values else dict.fromkeys(("mean", "low", "high"))
+    return Mean(event=event, phase=phase, figure=figure, **interval, runs=len(values), left_out=runs - len(values))
+
+
+def check_formats(formats: Sequence[str]) -> None:
+    """Raises TableError if the tables could not be written in these formats."""
+    if not formats or not set(formats) <= set(FORMATS):
+        raise table_files.TableError(f"the formats are some of {', '.join(FORMATS)}, not {formats!r}")
+    table_files.check_formats(formats)
+
+
+def write_tables(result: GridResult, to: Path, formats: Sequence[str]) -> None:
+    """Write both tables to a folder. Raises OSError and TableError."""
+    keys = {column: kind | None for column, kind in result.key_types().items()}
+    _write(result.rows, keys | get_type_hints(ResultRow), to / "results", formats)
+    _write(result.summary, keys | get_type_hints(Mean), to / "summary", formats)
+
+
+def _write(rows: Sequence[Mapping[str, Any]], columns: Mapping[str, Any], stem: Path, formats: Sequence[str]) -> None:
+    if JSON in formats:
+        stem.with_suffix(".json").write_text(json.dumps(rows) + "\n", encoding="utf-8")
+    if paths := [stem.with_suffix(f".{kind}") for kind in formats if kind != JSON]:
+        row_type: type[Any] = make_dataclass("Row", columns.items())
+        with TableWriter(row_type, paths) as table:
+            for row in rows:
+                table.add(row_type(**row))
