@@ -61,6 +61,13 @@ class _FaultKeys(TypedDict):
     what: str
     leader: str | None
     node: str | None
+    """The affected node, if there is exactly one."""
+    nodes: NotRequired[list[str]]
+    """The affected nodes, if there are several."""
+    no_target: NotRequired[str]
+    """Why the fault found nothing to hit."""
+    damaged: NotRequired[list[str]]
+    """What was done to which files of another program."""
     pairs: list[str]
     """The affected directions, as `sender>receiver`."""
     progress: bool
@@ -277,6 +284,12 @@ class RunRecord(LoadRecord, StateRecord, EarlyEndRecord, _WorldKeys):
     caught_up: bool
     behind: list[str]
     surprises: list[str]
+
+
+def nodes_of(fault: _FaultKeys) -> list[str]:
+    """Return the nodes that a fault of a process or a disk has affected."""
+    node = fault.get("node")
+    return fault.get("nodes") or ([node] if node else [])
 
 
 def close_fault(record: OpenFaultRecord, now_us: int) -> FaultRecord | None:

@@ -224,6 +224,8 @@ class RunVerdict(TypedDict):
     system: NotRequired[SystemJson]
     not_made: NotRequired[list[NotMade]]
     adapter_errors: NotRequired[list[AdapterErrorRecord]]
+    beyond_promise: NotRequired[str]
+    """A sentence, if the cuts and faults were more than the cluster promises to survive: which, and what was still demanded."""
     recovery_ms: NotRequired[list[float | None]]
     """For each cut, the time from the return of the power to the next acknowledged write."""
 
@@ -264,6 +266,8 @@ def sentence(verdict: RunVerdict) -> str:
     """Describe the verdict in one sentence. A second sentence says whether the scenario's hypothesis was confirmed, if it has
     one."""
     message = _sentence_of_system(verdict) if "system" in verdict else _sentence_of_result(verdict)
+    if beyond := verdict.get("beyond_promise"):
+        message += f" {beyond}"
     if not verdict.get("hypothesis"):
         return message
     outcome = {PASSED: "held", FAILED: "is refuted", VOID: "was not tested"}[exit_code(verdict)]
@@ -282,6 +286,8 @@ def _sentence_of_system(verdict: RunVerdict) -> str:
         counts = ((len(verdict["cuts"]), "kill" if system["no_loss"] else "power cut"), (len(verdict["faults"]), "fault"))
         events = " and ".join(f"{count} {name}{'s' * (count > 1)}" for count, name in counts if count)
         message = f"{title_of(system)} kept all {writes:,} acknowledged writes{f' through {events}' if events else ''}"
+        if "writes_kept" in {check["name"] for check in verdict.get("not_made", ())}:
+            message = f"{title_of(system)} returned no value that was not written"
         message += ", and its history is linearizable." if verdict["linearizable"] else "."
         if system.get("stale_reads_allowed"):
             message += " Stale reads were allowed."
@@ -313,6 +319,8 @@ def _sentence_of_result(verdict: RunVerdict) -> str:
         return f"Void: nothing failed, but the run proves nothing, because {'; '.join(verdict['void_reasons'])}."
     if verdict.get("faults"):
         return _sentence_of_faults(verdict)
+    if not cuts and not verdict.get("liars"):
+        return f"No failure was planned, so none was tested; all {writes:,} acknowledged updates are still there."
     unanswered = verdict["rank_requests_failed"]
     ranked = "every one" if not unanswered else f"all but {unanswered:,}"
     power = f"the power went out {cuts} time{'s' if cuts != 1 else ''}"

@@ -15,11 +15,12 @@ from typing import Final
 
 from sim.check.history import Operation
 from sim.check.records import FaultRecord, RunRecord
-from sim.check.run.availability import RANK_LIMIT_US, acknowledgements, failure, gaps, watched_faults, watched_heals, windows_of
+from sim.check.run.availability import RANK_LIMIT_US, acknowledgements, failure, gaps, watched_faults, watched_heals
 from sim.check.run.goodput import MILLION, WELL, Goodput
 from sim.check.run.stalls import Delay, Lateness, excuse, name_busy_machine, read_stalls
 from sim.check.run.under_attack import BUSY, HOSTILE, operations_during, percentile_99_ms, unanswered_during
 from sim.check.verdict import RunVerdict
+from sim.drill.quorum import Quorum
 from sim.report.run_folder import iterate_metrics
 from sim.scenario.scenario import Scenario
 
@@ -29,6 +30,12 @@ ALARM_US: Final = 1_000_000
 """The drill learns of an alarm within this time, if it and the nodes can run."""
 TRAP_US: Final = 1_000_000
 """The time before a cut in which the drill tries to catch a node between a write and its fsync."""
+OF_TIME: Final = (
+    "write_outages", "progress_during_faults", "progress_after_heals", "rank_requests_answered", "reads_answered",
+    "answered_in_time", "fresh_again", "went_to_its_end", "writes_settled", "all_recovered", "latency_under_attack",
+    "leader_under_attack", "poison_alarm", "poison_gone", "quality_restored", "hr_at_10", "ndcg_at_10",
+)  # fmt: skip
+"""The checks that something happens in time: those in `lateness_of`."""
 
 
 def weigh_stalls(
@@ -82,7 +89,7 @@ class _Run:
         self._queries = [operation for operation in operations if operation.op == "query"]
         self._acks = acknowledgements(operations)
         self._end_us: int = facts["load_end_us"]
-        self._windows = windows_of(facts["faults"])
+        self._windows = Quorum(facts, scenario, repairs="system" not in facts).windows()
         self._dark = [(cut["at_us"], cut.get("restored_at_us") or self._end_us) for cut in facts["cuts"]]
         self._progress_us = int(self._required.max_progress_ms * 1000)
 
@@ -144,10 +151,11 @@ class _Run:
     def _pauses_after_heals(self) -> Lateness:
         delays = []
         for window, took_us in watched_heals(self._acks, self._windows, self._progress_us, self._end_us, self._dark):
+            limit_us = max(self._progress_us, window.resume_us)
             if took_us is None:
-                delays.append(Delay(window.end_us, self._end_us, self._progress_us, ended=False))
-            elif took_us > self._progress_us:
-                delays.append(Delay(window.end_us, window.end_us + took_us, self._progress_us))
+                delays.append(Delay(window.end_us, self._end_us, limit_us, ended=False))
+            elif took_us > limit_us:
+                delays.append(Delay(window.end_us, window.end_us + took_us, limit_us))
         return Lateness(delays)
 
     def _failed_rank_requests(self) -> Lateness:

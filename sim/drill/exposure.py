@@ -11,8 +11,9 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from sim.check.history import Operation
-from sim.check.records import CutRecord, FaultRecord, RunRecord
+from sim.check.records import CutRecord, FaultRecord, RunRecord, nodes_of
 from sim.check.run.availability import acknowledgements, describe_fault
+from sim.drill.quorum import Members
 from sim.scenario.scenario import MEMBERS, Scenario
 
 RECENT_US: Final = 1_000_000
@@ -29,7 +30,7 @@ class Exposure:
 
     def __init__(self, facts: RunRecord, operations: Sequence[Operation], scenario: Scenario) -> None:
         self._facts = facts
-        self._scenario = scenario
+        self._members = Members(facts, scenario)
         load = scenario.writes if scenario.workload.machine == "ranking" else scenario.workload
         deadline_us = int(load.deadline_s * 1e6)
         self._writes = [(o.invoke, o.returned or o.invoke + deadline_us) for o in operations if o.op == "write"]
@@ -55,22 +56,22 @@ class Exposure:
         return [*reasons, *self._nothing_to_lose()]
 
     def _why_fault_is_harmless(self, fault: FaultRecord) -> str:
-        kind, node, leader = fault["kind"], fault["node"], fault["leader"]
+        kind, nodes, leader = fault["kind"], nodes_of(fault), fault["leader"]
         begin_us, end_us = fault["at_us"], fault["until_us"]
         if begin_us >= self._facts["load_end_us"]:
             return "the load had ended"
-        if kind == MEMBERS and self._members_after(fault) == self._members_at(begin_us):
+        if kind == MEMBERS and self._members.after(fault) == self._members.at(begin_us):
             return "these were the members already"
-        if node is not None and not self._takes_part(node, begin_us, math.inf if kind in _LASTING else end_us):
-            return f"{node} was no member, or had lost its files"
+        if nodes and not any(self._takes_part(node, begin_us, math.inf if kind in _LASTING else end_us) for node in nodes):
+            return f"{', '.join(nodes)} was no member, or had lost its files"
         # Under BFT the nodes lead in turn, also those that are down.
         aims_at_leader = "leader" in fault["what"] and self._facts["protocol"] != "bft"
         if aims_at_leader and leader is not None and self._is_down(leader, begin_us):
             return f"there was no leader, because {leader} was down already"
         if kind == "hang" and not self._was_written(begin_us, end_us):
             return "no write was under way, so no sync had to wait"
-        if kind == "hang" and node is not None and self._is_cut_off(node, begin_us, end_us):
-            return f"no write could reach {node}, so no sync had to wait"
+        if kind == "hang" and nodes and all(self._is_cut_off(node, begin_us, end_us) for node in nodes):
+            return f"no write could reach {', '.join(nodes)}, so no sync had to wait"
         if not self._was_written(begin_us - RECENT_US, end_us):
             return "no write was under way"
         return ""
@@ -95,7 +96,7 @@ class Exposure:
         return any(sent_us <= end_us and done_us >= begin_us for sent_us, done_us in self._writes)
 
     def _faults_on(self, node: str, kinds: Sequence[str]) -> list[FaultRecord]:
-        return [fault for fault in self._facts["faults"] if fault["bit"] and fault["node"] == node and fault["kind"] in kinds]
+        return [fault for fault in self._facts["faults"] if fault["bit"] and node in nodes_of(fault) and fault["kind"] in kinds]
 
     def _was_erased(self, node: str, before_us: int) -> bool:
         if self._facts["protocol"] == "bft":
@@ -114,7 +115,7 @@ class Exposure:
         for cut in self._facts["cuts"]:
             if node in cut["nodes"] and cut["at_us"] <= begin_us and end_us <= (cut.get("restored_at_us") or math.inf):
                 return True
-        senders = self._members_at(begin_us) - {node}
+        senders = self._members.at(begin_us) - {node}
         for fault in self._facts["faults"]:
             covers = fault["kind"] == "partition" and fault["at_us"] <= begin_us and end_us <= fault["until_us"]
             if covers and fault["leader"] != node and all(f"{sender}>{node}" in fault["pairs"] for sender in senders):
@@ -125,19 +126,5 @@ class Exposure:
         """Return whether a node has its files at `begin_us`, and is or becomes a member at some time until `end_us`."""
         if self._was_erased(node, begin_us):
             return False
-        changes = [change for change in self._changes() if change["at_us"] <= end_us and begin_us <= change["until_us"]]
-        return node in self._members_at(begin_us) or any(node in self._members_after(change) for change in changes)
-
-    def _changes(self) -> list[FaultRecord]:
-        return [fault for fault in self._facts["faults"] if fault["kind"] == MEMBERS]
-
-    def _members_after(self, change: FaultRecord) -> set[str]:
-        return set(self._scenario.faults[change["number"] - 1].members)
-
-    def _members_at(self, at_us: int) -> set[str]:
-        """Return the members according to the last change that was committed by then."""
-        members = set(list(self._facts["nodes"])[: self._scenario.cluster.founders or None])
-        for change in self._changes():
-            if change["bit"] and change["at_us"] + change["counts"]["change_us"] <= at_us:
-                members = self._members_after(change)
-        return members
+        changes = [change for change in self._members.changes if change["at_us"] <= end_us and begin_us <= change["until_us"]]
+        return node in self._members.at(begin_us) or any(node in self._members.after(change) for change in changes)

@@ -17,17 +17,17 @@ from node.io.client.client import Client
 from node.io.client.types import ClientError, NodeUnavailable
 from node.io.config.plugins import ProtocolDescription
 from node.replica.status import is_rejoining
-from sim.check.records import REJOIN, FaultRecord, OpenFaultRecord, close_fault
+from sim.check.records import REJOIN, FaultRecord, OpenFaultRecord, close_fault, nodes_of
 from sim.drill.failovers import Disturbance
 from sim.drill.live import Live
 from sim.drill.poison import Poisoner
 from sim.drill.timetable import Timetable
 from sim.drill.view import NodeView
-from sim.drill.world import Attacks, DiskDamage, HangingDisks, SlowDisks, SlowLinks, Upgrades, World, require
+from sim.drill.world import Attacks, DiskDamage, FileDamage, HangingDisks, SlowDisks, SlowLinks, Upgrades, World, require
 from sim.faults.shapes import Pair, reach
 from sim.report.svg import duration
 from sim.scenario import targets
-from sim.scenario.scenario import MEMBERS, ON_LINKS, POISON, ScenarioError, ScenarioFault
+from sim.scenario.tables import MEMBERS, ON_LINKS, ON_NODES, POISON, TRUNCATE, ScenarioError, ScenarioFault
 from sim.scenario.targets import Undrawable, stopped_by_partition
 from sim.workload.hostile import idle_ways
 
@@ -38,6 +38,9 @@ LEAVE_S: Final = 2.0
 """How long the process of a removed node may take to end."""
 REJOIN_S: Final = 30.0
 """How long a drill waits for a BFT member to rejoin."""
+SUCCESSOR_S: Final = 5.0
+"""How long a fault that aims at the leader waits for a new one, if another fault has taken the old one."""
+FIND_LEADER_S: Final = 0.05
 DAMAGE_RETRIES: Final = 5
 GROW_S: Final = 0.3
 """How often, and for how long, a BFT member is started again if its journal is too short to be damaged."""
@@ -91,6 +94,8 @@ class Faults:
         self._protocol = protocol
         self._poisoner = poisoner
         self._timetable = timetable or Timetable()
+        self._taken: set[str] = set()
+        """Nodes that have a fault of their process or disk now. A second one would undo it."""
         self.removed: set[str] = set()
         """Nodes that an operator has removed, or is removing. Their processes end."""
         self._busy = 0.0
@@ -125,13 +130,13 @@ class Faults:
 
     async def run(self, number: int, plan: ScenarioFault) -> None:
         """Execute fault `number` of the scenario (`plan`), beginning `plan.at_s` seconds from now. Raises ClusterError if the
-        world cannot carry it out, and Undrawable if no node or link fits its description."""
+        world cannot carry it out. If no node or link fits its description, it has no effect, and its record says why."""
         with self._timetable.carrying_out(plan):
             await self._timetable.wait_until(plan.at_s)
             await self._carry_out(number, plan)
 
     async def _carry_out(self, number: int, plan: ScenarioFault) -> None:
-        leader = await self._view.find_leader()
+        leader = await self._find_leader(plan)
         rng = targets.stream(self._seed, number)
         record = targets.new_record(number, plan, leader, self._quorum(plan) if self._quorum else None)
         label = record["label"]
@@ -140,9 +145,28 @@ class Faults:
         self.records.append(record)
         try:
             await self.handlers[plan.kind](ActiveFault(plan, record, rng))
+        except Undrawable as error:
+            # The run goes on: what the earlier faults have broken must still be found.
+            record["no_target"], record["until_us"] = str(error), self._world.now()
+            record["at_us"] = record["at_us"] or record["until_us"]
+            self._note(f"{message} has no effect: {error}")
+        else:
+            self._note(f"healed {message}: {self._describe_counts(record)}")
         finally:
             self._live.faults.pop(label, None)
-        self._note(f"healed {message}: {self._describe_counts(record)}")
+            self._taken.difference_update(nodes_of(record))
+
+    async def _find_leader(self, plan: ScenarioFault) -> str | None:
+        if "leader" in plan.what:
+            with trio.move_on_after(SUCCESSOR_S):
+                while plan.kind in ON_NODES and await self._view.find_leader() in self._taken:
+                    await trio.sleep(0.05)
+        elif self._live.faults or self._live.dark:
+            # There may be no leader until the other cut or fault is over. To wait for one would undo the overlap.
+            with trio.move_on_after(FIND_LEADER_S):
+                return await self._view.find_leader()
+            return self._view.leader
+        return await self._view.find_leader()
 
     async def _hold(self, fault: ActiveFault, at_us: int, down: Collection[str] = (), cut: Collection[Pair] = ()) -> None:
         """Wait until a fault that began at `at_us` is to end. `down`: the nodes that it has stopped. `cut`: the directions that
@@ -161,7 +185,7 @@ class Faults:
         """Read again how much data each fault on links has dropped and delayed. Connections that a fault broke may lose further
         bytes after its end."""
         for record in self.records:
-            if record["kind"] in ON_LINKS:
+            if record["kind"] in ON_LINKS and "no_target" not in record:
                 await self._count_effects(record)
 
     def _describe_counts(self, record: OpenFaultRecord) -> str:
@@ -191,10 +215,10 @@ class Faults:
         if reason:
             record["progress"], record["stops"] = False, reason
 
-    def _leaves_majority(self, lost: str = "", cut: Collection[Pair] = ()) -> bool:
-        """Return whether a node can communicate with a majority of the members, if the node `lost` does not run and the directed
+    def _leaves_majority(self, lost: Collection[str] = (), cut: Collection[Pair] = ()) -> bool:
+        """Return whether a node can communicate with a majority of the members, if the nodes `lost` do not run and the directed
         pairs in `cut` cannot communicate."""
-        left = [name for name in self._domains if name != lost and not self._live.is_gone(name)]
+        left = [name for name in self._domains if name not in lost and not self._live.is_gone(name)]
         return 2 * reach(left, cut) > len(self._domains) - len(self._live.outside)
 
     # Faults on links
@@ -346,16 +370,25 @@ class Faults:
             await self._hold_node(fault, "hung_us", begin=disks.hang, end=disks.unhang)
 
     async def _damage(self, fault: ActiveFault) -> None:
-        damage = partial(require(self._world, DiskDamage).damage, seed=self._seed)
+        if isinstance(self._world, FileDamage):
+            destroy = partial(self._damage_files, self._world, fault)
+            await self._hold_node(fault, "killed_us", begin=self._world.kill, destroy=destroy, end=self._world.start)
+            return
+        damage = partial(self._damage_when_possible, partial(require(self._world, DiskDamage).damage, seed=self._seed))
         if self._rejoins:
             # Nothing is declared: the member must find the damage itself.
-            await self._destroy_and_rejoin(fault, partial(self._damage_when_possible, damage), declare=False)
+            await self._destroy_and_rejoin(fault, damage, declare=False)
         else:
             await self._hold_node(fault, "killed_us", begin=self._world.kill, destroy=damage, end=self._world.start)
 
+    async def _damage_files(self, world: FileDamage, fault: ActiveFault, node: str) -> None:
+        done = await world.damage_file(node, fault.plan.files, fault.plan.variant == TRUNCATE, fault.rng)
+        fault.record.setdefault("damaged", []).append(f"{node}: {done}")
+        self._note(f"{node}: {done}")
+
     async def _damage_when_possible(self, damage: Callable[[str], Awaitable[None]], node: str) -> None:
-        """Damage the journal of a killed BFT member. It begins a new segment at every checkpoint, and damage in the first few
-        writes looks like a torn write. In that case, let the member write more, and kill it again."""
+        """Damage the journal of a killed node. It may just have begun a new segment, and damage in the first few writes looks
+        like a torn write. In that case, let the node write more, and kill it again."""
         for _ in range(DAMAGE_RETRIES):
             with contextlib.suppress(Undrawable, ClusterError):  # another cause is raised by the last attempt
                 await damage(node)
@@ -363,7 +396,10 @@ class Faults:
             await self._world.start(node)
             await trio.sleep(GROW_S)
             await self._world.kill(node)
-        await damage(node)
+        try:
+            await damage(node)
+        except ClusterError as error:
+            raise Undrawable(str(error)) from None
 
     async def _erase(self, fault: ActiveFault) -> None:
         erase = require(self._world, DiskDamage).erase
@@ -405,12 +441,24 @@ class Faults:
                     return
             await trio.sleep(0.05)
 
-    def _choose_node(self, fault: ActiveFault) -> str:
-        record = fault.record
-        running = [name for name, at in self._domains.items() if not self._live.is_gone(name) and at not in self._live.dark]
-        record["node"] = node = targets.victim(fault.plan, running, record["leader"], fault.rng)
-        record["progress"] &= self._leaves_majority(lost=node)
-        return node
+    def _choose_nodes(self, fault: ActiveFault) -> list[str]:
+        record, live = fault.record, self._live
+        candidates = targets.Candidates(
+            domain_of=self._domains,
+            members=len(self._domains) - len(live.outside),
+            running=[name for name, at in self._domains.items() if not live.is_gone(name) and at not in live.dark],
+            taken=self._taken,
+            leader=record["leader"],
+            byzantine=[node.id for node in self._world.nodes if node.lies],
+        )
+        nodes = targets.victims(fault.plan, candidates, fault.rng)
+        self._taken.update(nodes)
+        if len(nodes) == 1:
+            record["node"] = nodes[0]
+        else:
+            record["nodes"] = nodes
+        record["progress"] &= self._leaves_majority(lost=nodes)
+        return nodes
 
     async def _hold_node(
         self,
@@ -421,33 +469,66 @@ class Faults:
         destroy: Callable[[str], Awaitable[None]] | None = None,
         end: _Operation | None = None,
     ) -> None:
-        """Take a node out of service for the fault's time. `count`: the name under which that time is counted. `destroy`: what is
-        done to its disk after `begin`."""
+        """Take the fault's nodes out of service for its time. `count`: the name under which that time is counted. `destroy`: what
+        is done to each one's disk after `begin`."""
         plan, record = fault.plan, fault.record
-        node = self._choose_node(fault)
+        nodes = self._choose_nodes(fault)
         if self._protocol is not None:
-            self._may_stop(record, self._protocol.stopped_without(list(self._domains), [node]))
+            self._may_stop(record, self._protocol.stopped_without(list(self._domains), nodes))
         cuts = self._live.cuts
-        self._note(f"{plan.kind} {node}")
+        self._note(f"{plan.kind} {', '.join(nodes)}")
         with trio.CancelScope(shield=True):
             at_us = self._world.now()
-            begun = await self._unless_cut(cuts, begin, node)
-            if begun is None:
-                record["at_us"] = record["until_us"] = at_us
-                return
-            record["at_us"] = at_us = begun
-            if destroy is not None:
-                self._live.damaged[node] = plan.kind
-                await destroy(node)
+            begun = await self._on_each(cuts, begin, nodes)
+        record["at_us"] = at_us = min(begun.values(), default=at_us)
+        if not begun:
+            record["until_us"] = at_us
+            return
         try:
-            await self._hold(fault, at_us, down=[node] if plan.kind in ("kill", "pause") else [])
+            if destroy is not None:
+                with trio.CancelScope(shield=True):
+                    await self._destroy(cuts, plan.kind, destroy, list(begun))
+            await self._hold(fault, at_us, down=list(begun) if plan.kind in ("kill", "pause") else [])
         finally:
             with trio.CancelScope(shield=True):
-                ended = await self._unless_cut(cuts, end, node) if end else None
-                until_us = self._world.now() if ended is None else ended
-                record["until_us"] = until_us
+                ended = await self._on_each(cuts, end, list(begun)) if end else {}
+                record["until_us"] = until_us = max(ended.values(), default=self._world.now())
         record["bit"] = True
         record["counts"] = {count: until_us - at_us}
+
+    async def _destroy(self, cuts: int, kind: str, destroy: Callable[[str], Awaitable[None]], nodes: Sequence[str]) -> None:
+        for node in nodes:
+            before = dict(self._live.damaged)
+            self._live.damaged[node] = kind
+            try:
+                await destroy(node)
+            except (Undrawable, ClusterError) as error:
+                if node in before:
+                    self._live.damaged[node] = before[node]
+                else:
+                    del self._live.damaged[node]
+                if isinstance(error, ClusterError) and not self._was_cut(cuts, node):
+                    raise
+                raise Undrawable(str(error)) from None
+
+    async def _on_each(self, cuts: int, operation: _Operation, nodes: Sequence[str]) -> dict[str, int]:
+        """Execute an operation on all nodes at once. Returns when it took effect on those that had power."""
+        times: dict[str, int] = {}
+
+        async def execute(node: str) -> None:
+            if (at_us := await self._unless_cut(cuts, operation, node)) is not None:
+                times[node] = at_us
+
+        if len(nodes) == 1:
+            await execute(nodes[0])
+        else:
+            async with trio.open_nursery() as nursery:
+                for node in nodes:
+                    nursery.start_soon(execute, node)
+        return {node: times[node] for node in nodes if node in times}
+
+    def _was_cut(self, cuts: int, node: str) -> bool:
+        return self._live.cuts != cuts or self._domains[node] in self._live.dark
 
     async def _unless_cut(self, cuts: int, operation: _Operation, node: str) -> int | None:
         """Execute an operation on a node. Returns None if it fails and the power was cut: a node without power has no process,
@@ -455,25 +536,24 @@ class Faults:
         try:
             return await operation(node)
         except ClusterError:
-            if self._live.cuts == cuts and self._domains[node] not in self._live.dark:
+            if not self._was_cut(cuts, node):
                 raise
             return None
 
     async def _throttle(self, fault: ActiveFault) -> None:
         """Stop a process periodically, so that it gets only part of its CPU time."""
         world, plan, record = self._world, fault.plan, fault.record
-        node = self._choose_node(fault)
+        nodes = self._choose_nodes(fault)
         began = record["at_us"] = world.now()
-        self._note(f"throttle {node}: {plan.share:.0%} of its CPU time is taken away")
+        self._note(f"throttle {', '.join(nodes)}: {plan.share:.0%} of its CPU time is taken away")
         taken, cuts = 0, self._live.cuts
         try:
             while world.now() < began + plan.for_s * 1e6:
                 with trio.CancelScope(shield=True):
-                    begun = await self._unless_cut(cuts, partial(world.pause, quiet=True), node)
+                    begun = await self._on_each(cuts, partial(world.pause, quiet=True), nodes)
                     await trio.sleep(plan.share * THROTTLE_S)
-                    ended = await self._unless_cut(cuts, partial(world.resume, quiet=True), node) if begun is not None else None
-                if begun is not None and ended is not None:
-                    taken += ended - begun
+                    ended = await self._on_each(cuts, partial(world.resume, quiet=True), list(begun))
+                taken += max((ended[node] - begun[node] for node in ended), default=0)
                 await trio.sleep((1 - plan.share) * THROTTLE_S)
         finally:
             record["until_us"] = world.now()

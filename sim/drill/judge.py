@@ -39,7 +39,6 @@ from sim.check.run.availability import (
     rank_availability,
     watched_faults,
     watched_heals,
-    windows_of,
     write_outages,
     write_service,
 )
@@ -47,11 +46,12 @@ from sim.check.run.damaged_disks import check_damage_repaired
 from sim.check.run.goodput import Goodput, as_json, check_goodput, goodput
 from sim.check.run.replicated import NodeState
 from sim.check.run.under_attack import check_under_attack
-from sim.check.verdict import Check, Cut, Quality, Requirements, RunFacts, RunVerdict, write_verdict
+from sim.check.verdict import Check, Cut, Quality, RunFacts, RunVerdict, write_verdict
 from sim.drill.delays import weigh_stalls
 from sim.drill.exposure import Exposure
 from sim.drill.omissions import omissions
 from sim.drill.poison import check_recovery
+from sim.drill.quorum import Quorum
 from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
 from sim.local.folder.layout import load as load_cluster
 from sim.report.run_folder import read_facts
@@ -147,6 +147,8 @@ def judge(
         source=source_of(facts["protocol"]),
     )
     acks = acknowledgements(operations)
+    quorum = Quorum(facts, scenario)
+    scenario = quorum.allowing_failed_reads(operations, acks)
     for fault in facts["faults"]:
         if fault["kind"] in (MEMBERS, *ON_DISKS):
             fault["counts"]["longest_pause_us"] = longest_gap(acks, fault["at_us"], fault["until_us"])
@@ -195,6 +197,9 @@ def judge(
     add_description(verdict, run, scenario, served)
     if not_made := omissions(verdict, facts, scenario):
         verdict["not_made"] = not_made
+    has_limits = "max_outage_ms" in scenario.stated or not scenario.require.min_writes_per_s
+    if statement := quorum.statement(of_cuts_alone=not (has_limits and "rank_requests_may_fail" in scenario.stated)):
+        verdict["beyond_promise"] = statement
     weigh_stalls(verdict, folder, facts, operations, scenario, served, stopping=_stopping(run, scenario))
     write_verdict(verdict, folder)
     return verdict
@@ -239,12 +244,18 @@ def _verdict(
         faults=facts["faults"],
         void_reasons=void,
         stopping=_stopping(run, scenario),
+        queries=_has_queries(scenario),
     )
+
+
+def _has_queries(scenario: Scenario) -> bool:
+    return bool(scenario.rank.per_s if scenario.workload.machine == "ranking" else scenario.workload.read)
 
 
 def _stopping(run: RecordedRun, scenario: Scenario) -> dict[int, str]:
     plugin = plugin_of(scenario.cluster)
-    return {} if plugin is None else stopping_cuts(run, plugin)
+    found = Quorum(run.facts, scenario).stopping_cuts(acknowledgements(run.operations), run.facts["load_end_us"])
+    return found if plugin is None else found | stopping_cuts(run, plugin)
 
 
 def facts_of(run: RecordedRun, scenario: Scenario) -> RunFacts:
@@ -374,7 +385,7 @@ def check_record(run: RecordedRun, scenario: Scenario) -> list[Check]:
     if scenario.stop.in_time:
         checks.append(check_not_stopped(facts.get("stopped", ""), scenario.stop))
     if scenario.faults:
-        checks += check_progress(run, required)
+        checks += check_progress(run, scenario)
         checks += check_under_attack(run.operations, facts["faults"], required.max_times_slower)
     return checks
 
@@ -394,12 +405,12 @@ def check_not_stopped(stopped: str, wanted: ServiceThreshold) -> Check:
     return Check("went_to_its_end", not stopped, detail, 1)
 
 
-def check_progress(run: RecordedRun, required: Requirements) -> list[Check]:
+def check_progress(run: RecordedRun, scenario: Scenario) -> list[Check]:
     """Check that writes went on during and after the faults."""
     end_us = run.facts["load_end_us"]
-    windows = windows_of(run.facts["faults"])
+    windows = Quorum(run.facts, scenario, repairs="system" not in run.facts).windows()
     dark = [(cut.at_us, cut.restored_at_us or end_us) for cut in run.cuts]
-    bound = int(required.max_progress_ms * 1000)
+    bound = int(scenario.require.max_progress_ms * 1000)
     during = check_progress_during(run.operations, windows, bound, dark)
     for fault in run.facts["faults"]:
         if fault.get("stops"):
@@ -487,7 +498,8 @@ def faults_without_effect(faults: Sequence[FaultRecord], planned: int) -> list[s
     effects[POISON] = "no interaction of a fake user was acknowledged"
     effects |= dict.fromkeys(ON_NODES, "its node had no power")
     found = [
-        f"{describe_fault(fault)} had no effect: {effects.get(fault['kind'], 'no byte or packet was delayed')}"
+        f"{describe_fault(fault)} had no effect: "
+        + (fault.get("no_target") or effects.get(fault["kind"], "no byte or packet was delayed"))
         for fault in faults
         if not fault["bit"]
     ]

@@ -27,6 +27,7 @@ from sim.drill.live import Live, Watcher
 from sim.drill.load import Load, OperationRecorder
 from sim.drill.outages import Outages
 from sim.drill.poison import Poisoner
+from sim.drill.quorum import RESUME_US, Quorum
 from sim.drill.timetable import Timetable
 from sim.drill.view import NodeView
 from sim.drill.world import DrillNode, RealProcesses, World
@@ -161,6 +162,8 @@ class Drill(ABC, Generic[AnyWorld]):
         self._outages: Outages | None = None
         self._faults: Faults | None = None
         self._guard: Guard | None = None
+        self._last_write_us = 0
+        """When the latest write was sent that has been acknowledged."""
         self._load_us = [0, 0]
         """When the load began and ended (us)."""
         self._not_caught_up = ["the run was stopped before the end"]
@@ -235,7 +238,7 @@ class Drill(ABC, Generic[AnyWorld]):
             view=view,
             live=self.live,
             seed=self.seed,
-            quorum=lambda fault: fault.leaves_quorum(scenario),
+            quorum=lambda fault: fault.leaves_quorum(scenario) and fault.for_s * 1000 > scenario.require.max_progress_ms,
             protocol=plugin_of(scenario.cluster),
             poisoner=self._new_poisoner(recorder),
             timetable=timetable,
@@ -257,6 +260,8 @@ class Drill(ABC, Generic[AnyWorld]):
         def take_outcome(operation: Operation) -> None:
             guard.add(operation)
             failovers.add(operation)
+            if operation.op == "write" and operation.outcome == "ok":
+                self._last_write_us = max(self._last_write_us, operation.invoke)
 
         recorder.on_outcome = take_outcome
         async with trio.open_nursery() as nursery:
@@ -294,7 +299,15 @@ class Drill(ABC, Generic[AnyWorld]):
         after_cut_ms = max(LOAD_AFTER_CUT_S * 1e3, resumed_ms if plugins.is_plugin(scenario.cluster.protocol) else 0)
         until = [at + after_cut_ms * 1e3 for at in cuts]
         until += [at + resumed_ms * 1e3 for at in faults]
-        return self.cluster.now() > max(until, default=0)
+        return self.cluster.now() > max(until, default=0) and not self._awaits_writes(max([*cuts, *faults], default=0))
+
+    def _awaits_writes(self, healed_us: int) -> bool:
+        """Return whether writes have not resumed yet after a time without a quorum, and still may."""
+        assert self._outages is not None
+        assert self._faults is not None
+        if self._last_write_us > healed_us or self.cluster.now() > healed_us + RESUME_US + LOAD_AFTER_FAULT_MS * 1000:
+            return False
+        return bool(Quorum({"cuts": self._outages.records, "faults": self._faults.final_records()}, self.scenario).beyond)
 
     async def _record_events(self, events: AsyncIterable[dict[str, Any]], write_row: Callable[..., None]) -> None:
         """Write the events of nodes and links to metrics.jsonl, and note processes that end unexpectedly."""

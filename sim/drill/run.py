@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import multiprocessing
 import secrets
 import shlex
@@ -40,6 +41,7 @@ from sim.report import lanes
 from sim.report.facts import RunFacts, Violation
 from sim.report.html import render
 from sim.scenario import scenario as scenarios
+from sim.scenario.rules import check_own_nodes
 from sim.scenario.scenario import Scenario, ScenarioError, with_machine
 from sim.scenario.targets import Undrawable
 from sim.systems.system import System
@@ -56,6 +58,10 @@ WORLDS: Final = (LOCAL, VIRTUAL)
 LANES: Final = "lanes.html"
 """The page of `draw`."""
 MAX_SEED: Final = 2**32 - 1
+SYNTHETIC_EVENTS: Final = 20_000
+MOST_SYNTHETIC_EVENTS: Final = 2_000_000
+SPARE_S: Final = 15
+"""Cuts wait for recoveries and failovers, so they may end later than planned."""
 
 
 def run(
@@ -297,16 +303,24 @@ def run_drill(
         allow_stale_reads=allow_stale_reads,
     )
 
-    def carry_out(show: Callable[[str], None]) -> DrillResult:
-        drill = prepare(None if scenario is None else str(scenario), options, seed, folder)
-        for warning in drill.warnings:
+    return carry_out(None if scenario is None else str(scenario), options, seed, folder, progress)
+
+
+def carry_out(
+    name: str | None, options: DrillOptions, seed: int | None, out: Path | None, progress: Callable[[str], None]
+) -> DrillResult:
+    """Prepare a drill and run it. Unlike with `prepare`, this process stays in its namespaces. Raises like `run_drill`."""
+
+    def drill(show: Callable[[str], None]) -> DrillResult:
+        prepared = prepare(name, options, seed, out)
+        for warning in prepared.warnings:
             show(warning)
-        return drill.run(event_lines(show))
+        return prepared.run(event_lines(show))
 
-    return carry_out(progress) if system is None else _in_fork(carry_out, progress)
+    return drill(progress) if options.system is None else _in_fork(drill, progress)
 
 
-def _in_fork(carry_out: Callable[[Callable[[str], None]], DrillResult], progress: Callable[[str], None]) -> DrillResult:
+def _in_fork(drill: Callable[[Callable[[str], None]], DrillResult], progress: Callable[[str], None]) -> DrillResult:
     """The drill of a system changes the namespaces of its process, which the caller must be spared. `progress` is called here."""
     lines, sender = multiprocessing.Pipe(duplex=False)
 
@@ -318,7 +332,7 @@ def _in_fork(carry_out: Callable[[Callable[[str], None]], DrillResult], progress
     listener = threading.Thread(target=pass_on, daemon=True)
     listener.start()
     try:
-        return in_isolation(lambda _: carry_out(sender.send))
+        return in_isolation(lambda _: drill(sender.send))
     finally:
         with sender, contextlib.suppress(OSError):
             sender.send(None)
@@ -369,8 +383,8 @@ def prepare(name: str | None, options: DrillOptions, seed: int | None, out: Path
     if options.ratings is not None or options.synthetic:
         # The published figures are valid only for the complete MovieLens data set.
         scenario = scenarios.without_reference(scenario)
-    if impossible := scenarios.why_unsatisfiable(scenario):
-        warnings.append(f"this run cannot pass: {impossible}")
+    if impossible := scenarios.why_unsatisfiable(scenario, _load_s(scenario, stream), virtual=options.world == VIRTUAL):
+        raise ScenarioError(f"{name}: no run can pass: {impossible}")
     label = scenario.name if subject is None else scenarios.name_of(f"{scenario.name}-{subject.name}")
     folder = make_folder(out, f"{label}-{seed}", {"scenario.toml": text})
     command = f"{invocation.command('drill')} {shlex.join(['run', name, '--seed', str(seed), *options.arguments()])}"
@@ -384,6 +398,14 @@ def prepare(name: str | None, options: DrillOptions, seed: int | None, out: Path
         warnings=tuple(warnings),
         subject=subject,
     )
+
+
+def _load_s(scenario: Scenario, stream: Stream | None) -> float:
+    """Returns after how many seconds the training data runs out."""
+    if stream is None:
+        return math.inf
+    writes = scenario.writes
+    return (min(writes.interactions or len(stream), len(stream)) - writes.before) / writes.batch / writes.per_s
 
 
 def make_folder(out: Path | None, label: str, files: Mapping[str, str]) -> Path:
@@ -403,6 +425,13 @@ def make_folder(out: Path | None, label: str, files: Mapping[str, str]) -> Path:
 
 def _load_scenario(name: str, options: DrillOptions) -> Scenario:
     """Returns the scenario with the changes that the options ask for."""
+    check_options(options)
+    scenario = scenarios.load(name)
+    return for_own_nodes(scenario, options, name) if options.system is None else scenario
+
+
+def check_options(options: DrillOptions) -> None:
+    """Raise ScenarioError if the options do not fit together."""
     for option, value, known in (("world", options.world, WORLDS), ("links", options.links, NETWORKS)):
         if value not in known:
             raise ScenarioError(f"{option} is {' or '.join(known)}, not {value!r}")
@@ -411,7 +440,7 @@ def _load_scenario(name: str, options: DrillOptions) -> Scenario:
         rest = replace(options, system=None, kill_only=False, allow_stale_reads=False, links=links)
         if others := [word for word in rest.arguments() if word[:2] == "--"]:
             raise ScenarioError(f"--system runs another program as real processes; leave out {', '.join(others)}")
-        return scenarios.load(name)
+        return
     if options.allow_stale_reads:
         raise ScenarioError("--allow-stale-reads needs --system; Ridethrough's own reads each state their consistency")
     if options.kill_only:
@@ -421,11 +450,15 @@ def _load_scenario(name: str, options: DrillOptions) -> Scenario:
             raise ScenarioError("--before needs real processes that the drill starts; leave out --world and --against")
         if not (options.before / "node").is_dir():
             raise ScenarioError(f"--before: {options.before} contains no version of this project; name a checkout")
-    scenario = scenarios.load(name)
+
+
+def for_own_nodes(scenario: Scenario, options: DrillOptions, name: str) -> Scenario:
+    """Returns the scenario for the protocol, machine and cluster of the options. Raises ScenarioError."""
     if options.protocol is not None:
         scenario = scenarios.with_protocol(scenario, options.protocol)
     if options.machine is not None:
         scenario = with_machine(scenario, options.machine)
+    check_own_nodes(scenario, name)
     _check_world(scenario, options.world, options.links)
     if options.against is None:
         return scenario
@@ -436,9 +469,6 @@ def _load_scenario(name: str, options: DrillOptions) -> Scenario:
 
 
 def _check_world(scenario: Scenario, world: str, links: str) -> None:
-    for place, fault in enumerate(scenario.faults, 1):
-        if fault.kind == "hang" and fault.delay_ms:
-            raise ScenarioError(f"[[faults]] number {place}: a slow disk (hang with delay_ms) needs --system")
     if world == VIRTUAL:
         if links != RELAY:
             raise ScenarioError("--links is only for --world local")
@@ -451,12 +481,21 @@ def _check_world(scenario: Scenario, world: str, links: str) -> None:
         namespaces.check()
 
 
+def _events_for(scenario: Scenario) -> int:
+    """Returns how many synthetic interactions a scenario gets: enough to outlast its cuts and faults."""
+    writes = scenario.writes
+    end_s = max([*(cut.end_s for cut in scenario.cuts), *(fault.end_s for fault in scenario.faults)], default=0)
+    if writes.before + end_s * writes.per_s * writes.batch <= SYNTHETIC_EVENTS:
+        return SYNTHETIC_EVENTS
+    return min(writes.before + int((end_s + SPARE_S) * writes.per_s * writes.batch), MOST_SYNTHETIC_EVENTS)
+
+
 def _load_stream(name: str, scenario: Scenario, options: DrillOptions, seed: int) -> Stream | None:
     """Returns the training data of the ranking model; None for a scenario with another state machine."""
     if options.ratings is not None and options.synthetic:
         raise ScenarioError("give --ratings or --synthetic, not both")
     if scenario.workload.machine == "ranking":
-        stream = synthetic(seed=seed) if options.synthetic else movielens.load(options.ratings)
+        stream = synthetic(events=_events_for(scenario), seed=seed) if options.synthetic else movielens.load(options.ratings)
         if (items := len(stream.catalogue)) < MIN_ITEMS:
             raise ScenarioError(f"{stream.report}; there are {items} items, and the check of ranking quality needs {MIN_ITEMS}")
         return stream

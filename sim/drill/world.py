@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterable, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
+from random import Random
 from typing import Any, Protocol, TypeVar, cast, runtime_checkable
 
 from node.io.client.client import Client
@@ -168,6 +169,14 @@ class DiskDamage(Protocol):
 
     async def declare_lost(self, node: str) -> None:
         """Tell a BFT member that its disk was lost, so that it rejoins at its next start."""
+
+
+@runtime_checkable
+class FileDamage(World, Protocol):
+    """The files of another program can be damaged while it does not run."""
+
+    async def damage_file(self, node: str, pattern: str, truncate: bool, rng: Random) -> str:
+        """Change a bit of one file, or cut off its end, and return what was done. `pattern`: for the file's path; empty: any."""
 
 
 @runtime_checkable

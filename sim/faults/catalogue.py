@@ -7,7 +7,7 @@ To add a kind of fault:
 
 1. Add its `Entry` here. The order matters: a seed draws from the kinds of plans in this order.
 2. For plans, write its course in `sim/virtual/faults`, and add it to `KINDS` there. For scenarios, carry it out in
-   `sim/drill/faults.py`; a new key is a field of `sim.scenario.scenario.ScenarioFault`.
+   `sim/drill/faults.py`; a new key is a field of `sim.scenario.tables.ScenarioFault`.
 3. Run `python -m sim.faults.reference`.
 """
 
@@ -292,7 +292,10 @@ ENTRIES: Final = (
         "rot", "disk", "a bit flips in synced data",
         params={"node": NODE, "variant": required(one_of(*ROTTING), "the damaged part of the files"), **_REJOIN},
         scenario=InScenarios(
-            "damage", "only in the records of the newest journal file, while the node is killed. It must repair them", ("node",)
+            "damage",
+            "while the node is killed. Our nodes must repair the records of their newest journal file; with `--system`, "
+            "any file may be hit, or truncated",
+            ("node", "variant", "files"),
         ),
         variants=ROTTING, damages=True,
     ),

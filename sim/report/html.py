@@ -14,6 +14,7 @@ from typing import Any, Final
 import jinja2
 from markupsafe import Markup
 
+from sim.check.records import nodes_of
 from sim.check.run.availability import REJOIN_US, rates
 from sim.check.verdict import RunVerdict, checks_not_made, is_empty, sentence
 from sim.report.data import Run, later_gaps, load_run
@@ -163,7 +164,7 @@ def _faults(run: Run) -> list[dict[str, str]]:
         {
             "number": str(fault["number"]),
             "kind": fault["kind"],
-            "what": fault["node"] or fault["what"],
+            "what": ", ".join(nodes_of(fault)) or fault["what"],
             "at": f"{(fault['at_us'] - run.begin_us) / 1e6:.2f} s",
             "lasted": "to the end" if fault["until_us"] is None else duration(fault["until_us"] - fault["at_us"]),
             "leader": fault["leader"] or "none known",

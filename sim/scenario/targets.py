@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import random
 from collections.abc import Collection, Container, Mapping, Sequence
+from dataclasses import dataclass
 
 from node.io.config import plugins
 from node.io.config.plugins import ProtocolDescription
 from sim.check.records import OpenFaultRecord
 from sim.faults import shapes
-from sim.scenario.scenario import PowerCut, ScenarioFault
+from sim.scenario.tables import PowerCut, ScenarioFault, group_size, nodes_named
 
 
 class Undrawable(Exception):
@@ -65,20 +66,40 @@ def directions(fault: ScenarioFault, domains: Mapping[str, str], leader: str | N
     return found
 
 
-def victim(fault: ScenarioFault, nodes: Sequence[str], leader: str | None, rng: random.Random) -> str:
-    """Returns the node that a fault of a process affects. `nodes`: those that `follower` and `any` may mean. Raises Undrawable if
-    the fault affects the leader or one of them, and there is none."""
+@dataclass(slots=True, frozen=True, kw_only=True)
+class Candidates:
+    """The nodes at the moment when a fault of a process or a disk begins."""
+
+    domain_of: Mapping[str, str]
+    members: int
+    """How many of them are members."""
+    running: Sequence[str]
+    """The members that have power and their files."""
+    taken: Container[str] = ()
+    """Those that have another fault of their process or disk."""
+    leader: str | None = None
+    byzantine: Sequence[str] = ()
+
+
+def victims(fault: ScenarioFault, nodes: Candidates, rng: random.Random) -> list[str]:
+    """Returns the nodes that a fault of a process or a disk affects. Raises Undrawable if there is none."""
     if fault.node == "leader":
-        if leader is None:
+        if nodes.leader is None:
             raise Undrawable(f"there is no leader, so the fault {fault.kind} cannot be injected")
-        return leader
-    if fault.node not in ("follower", "any"):
-        return fault.node
-    found = [node for node in nodes if fault.node == "any" or node != leader]
+        named = [nodes.leader]
+    else:
+        named = list(nodes.byzantine) if fault.node == "byzantine" else nodes_named(fault.node, nodes.domain_of)
+    if named:
+        if free := [node for node in named if node not in nodes.taken]:
+            return free
+        raise Undrawable(f"another fault has taken {', '.join(named)}, so the fault {fault.kind} cannot be injected")
+    free = [node for node in nodes.running if node not in nodes.taken]
+    found = [node for node in free if fault.node != "follower" or node != nodes.leader]
     if not found:
         wanted = "follower" if fault.node == "follower" else "node"
         raise Undrawable(f"there is no {wanted} that runs, so the fault {fault.kind} cannot be injected")
-    return rng.choice(found)
+    count = min(group_size(fault.node, nodes.members), len(found))
+    return [rng.choice(found)] if count == 1 else sorted(rng.sample(found, count), key=found.index)
 
 
 def domain_to_cut(

@@ -98,6 +98,8 @@ _EXPLAINED: Final = {
 
 _MAY_BE_EMPTY: Final = ("refused_stay_out", "bounded_within_age")
 """Checks whose subject need not occur in every run."""
+_OF_QUERIES: Final = ("answers_match", "ages_true", "tiers_true", "rank_requests_answered")
+"""Checks that have no subject in a load of writes alone."""
 
 
 def check_of(finding: Finding) -> Check:
@@ -219,13 +221,14 @@ def assemble(
     faults: Sequence[FaultRecord] = (),
     void_reasons: Sequence[str] = (),
     stopping: Mapping[int, str] | None = None,
+    queries: bool = True,
 ) -> RunVerdict:
     """Combine all results into the verdict.
 
     `findings`: checks of the history, besides those in `replay`. `members`: the nodes whose logs must have every acknowledged
     write; None: all in `audit`. `more`: further checks of the caller. `reads`: replaces the check on rank requests if the load
     had none. `faults`: network and process faults with their counts. `void_reasons`: further reasons of the caller why the run
-    is void. `stopping`: see `check_outages`."""
+    is void. `stopping`: see `check_outages`. `queries`: whether the load was meant to have any."""
     required = required or Requirements()
     qualities = {"hr_at_10": hr_at_10, "ndcg_at_10": ndcg_at_10}
     logs = {name: log for name, log in audit.nodes.items() if members is None or name in members}
@@ -239,6 +242,8 @@ def assemble(
         *(check_quality(name, quality, required) for name, quality in qualities.items() if quality),
         *more,
     ]
+    for check in checks:
+        check.needs_count &= queries or check.name not in _OF_QUERIES
     verdict = bare_verdict(
         facts=facts,
         checks=checks,

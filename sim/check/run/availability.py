@@ -308,6 +308,10 @@ class Window:
     end_us: int
     progress: bool
     """True if writes must continue during the fault: a majority stays connected, and the scenario does not say otherwise."""
+    despite_overlap: bool = False
+    """True if a quorum is left even with the cuts and faults that overlap it."""
+    resume_us: int = 0
+    """If this is more than the usual limit, writes may take so long to resume after the fault."""
 
 
 def describe_fault(fault: FaultRecord) -> str:
@@ -344,15 +348,15 @@ def time_to_first(acks: Sequence[int], since_us: int) -> int | None:
 def watched_faults(windows: Sequence[Window], bound_us: int, others: Sequence[tuple[int, int]]) -> Iterator[Window]:
     """Yield the faults during which writes must not stop for longer than `bound_us`.
 
-    These are the faults with `progress`. A fault that overlaps another fault or a power cut is skipped, because both
-    together may leave no quorum. A fault that is not longer than `bound_us` is skipped, because it proves nothing. `others`:
+    These are the faults with `progress`. A fault that overlaps another fault or a power cut is skipped, unless they are known to
+    leave a quorum together. A fault that is not longer than `bound_us` is skipped, because it proves nothing. `others`:
     (begin, end) of each power cut.
     """
     for place, window in enumerate(windows):
         if not window.progress or window.end_us - window.begin_us <= bound_us:
             continue
         rest = [(w.begin_us, w.end_us) for at, w in enumerate(windows) if at != place]
-        if not any(begin < window.end_us and end > window.begin_us for begin, end in [*rest, *others]):
+        if window.despite_overlap or not any(begin < window.end_us and end > window.begin_us for begin, end in [*rest, *others]):
             yield window
 
 
@@ -372,7 +376,7 @@ def check_progress_during(
         f"writes continued during all {len(pauses)} faults that left a quorum; longest pause "
         f"{max(pauses, default=0) / 1000:.0f} ms{each}, allowed {bound_us / 1000:.0f} ms"
     )
-    wanted = any(window.progress for window in windows)
+    wanted = any(True for _ in watched_faults(windows, -1, others))
     return Check("progress_during_faults", not problems, "; ".join(problems) or detail, len(pauses), wanted)
 
 
@@ -386,16 +390,20 @@ def watched_heals(
     (begin, end) of each power cut.
     """
     spans = [*((w.begin_us, w.end_us) for w in windows), *others]
-    for window in windows:
-        ended_us = window.end_us
-        if any(begin <= ended_us < end for begin, end in spans):
-            continue
+    for window in _last_to_end(windows, others):
+        ended_us, limit_us = window.end_us, max(bound_us, window.resume_us)
         took = time_to_first(acks, ended_us)
-        if took is None or took > bound_us:
+        if took is None or took > limit_us:
             next_disturbance = min([end_us, *(begin for begin, _ in spans if begin > ended_us)])
-            if next_disturbance - ended_us < bound_us:
+            if next_disturbance - ended_us < limit_us:
                 continue
         yield window, took
+
+
+def _last_to_end(windows: Sequence[Window], others: Sequence[tuple[int, int]]) -> list[Window]:
+    """Return the faults at whose end no other fault or power cut is active."""
+    spans = [*((w.begin_us, w.end_us) for w in windows), *others]
+    return [window for window in windows if not any(begin <= window.end_us < end for begin, end in spans)]
 
 
 def check_progress_after(
@@ -404,7 +412,7 @@ def check_progress_after(
     """Check that a write is acknowledged within `bound_us` after each fault ends. See `watched_heals`."""
     problems, worst, counted = [], 0, 0
     for window, took in watched_heals(acknowledgements(operations), windows, bound_us, end_us, others):
-        if took is None or took > bound_us:
+        if took is None or took > max(bound_us, window.resume_us):
             message = "ever again" if took is None else f"for {took / 1000:.0f} ms"
             problems.append(f"{window.name}: after it ended, no write was acknowledged {message}")
         else:
@@ -414,4 +422,7 @@ def check_progress_after(
         f"writes were acknowledged again after all {counted} faults; the longest wait was {worst / 1000:.0f} ms, allowed "
         f"{bound_us / 1000:.0f} ms"
     )
-    return Check("progress_after_heals", not problems, "; ".join(problems) or detail, counted)
+    if longer_us := max((window.resume_us for window in windows), default=0):
+        detail += f", or {longer_us / 1000:.0f} ms after a time without a quorum"
+    wanted = bool(_last_to_end(windows, others)) or not windows
+    return Check("progress_after_heals", not problems, "; ".join(problems) or detail, counted, wanted)

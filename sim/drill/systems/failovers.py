@@ -72,7 +72,7 @@ class SystemFailovers(Failovers):
     def _obstacle(self, disturbance: Disturbance, active: Collection[Disturbance]) -> str:
         if not self._any_write:
             return "the system had acknowledged no write"
-        if self._world.ended:
+        if self._world.will_not_recover:
             return "the process of a node had ended by itself"
         if offers(self._system, "promote"):
             return "" if self._candidates(disturbance, active) else "no other node ran"

@@ -9,6 +9,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
+from sim.check.records import nodes_of
 from sim.check.run.all_checks import bare_verdict
 from sim.check.run.availability import (
     acknowledgements,
@@ -22,17 +23,19 @@ from sim.check.verdict import UNFLUSHED, Check, NotMade, RunVerdict, write_verdi
 from sim.drill import judge as own
 from sim.drill.delays import weigh_stalls
 from sim.drill.judge import RecordedRun
+from sim.drill.quorum import Quorum
 from sim.drill.systems.blinded import weigh_adapter_errors
 from sim.drill.systems.failover_check import check_failovers
 from sim.drill.systems.kept import KeptWrites
 from sim.drill.systems.load import WRITER
 from sim.drill.systems.observer import RECOVERY_S
 from sim.drill.systems.read_back import Agreement
-from sim.drill.systems.reads import check_reads
+from sim.drill.systems.reads import check_reads, check_values_alone
 from sim.scenario.scenario import Scenario
 
 RECENT_US: Final = 2_000_000
 """A cut tests durability only if a write was acknowledged at most this long before it."""
+_NEED_INTACT_MAJORITY: Final = ("writes_kept", "overwrites_kept", "general_linearizable", "all_recovered")
 
 _Result = Check | NotMade
 
@@ -48,10 +51,20 @@ def judge(folder: Path, scenario: Scenario, say: Callable[[str], None] = lambda 
     outages = write_outages(operations, [cut.at_us for cut in cuts], effects_end_us=ends_of_effects(cuts, facts["faults"]))
     void = own.reasons_for_void(run, scenario)
     results: list[_Result] = []
-    if acked:
+    quorum = Quorum(facts, scenario, repairs=False)
+    beyond = quorum.statement(of_cuts_alone=False)
+    damaged = sorted(
+        {node for fault in facts["faults"] if fault["kind"] == "damage" and fault["bit"] for node in nodes_of(fault)}
+    )
+    if acked and 2 * len(damaged) >= len(facts["nodes"]):
+        why = f"the files of {', '.join(damaged)} were damaged, and no majority was intact"
+        beyond = f"Only safety was demanded, because {why}: data may be lost, but no wrong value may be returned."
+        results += [check_values_alone(run), _check_surprises(run)]
+        results += [_not_made(name, why) for name in _NEED_INTACT_MAJORITY]
+    elif acked:
         say("checking linearizability, key by key")
         results += kept.checks(void)
-        results += check_reads(run, void)
+        results += check_reads(run, void, [label for episode in quorum.beyond for label in episode.labels])
         results += _check_course(run, scenario, kept.agreement, void)
         results += check_failovers(facts.get("failovers", []), void)
         results += _check_times(run, scenario, check_outages(outages, scenario.require))
@@ -88,6 +101,8 @@ def judge(folder: Path, scenario: Scenario, say: Callable[[str], None] = lambda 
         "recovery_ms": [None if wait is None else round(wait / 1000, 1) for wait in _recoveries_us(run, acks)],
         "adapter_errors": facts.get("adapter_errors", []),
     }
+    if beyond:
+        verdict["beyond_promise"] = beyond
     weigh_stalls(verdict, folder, facts, operations, scenario, served)
     write_verdict(verdict, folder)
     return verdict
@@ -142,7 +157,10 @@ def _check_recovery(run: RecordedRun, agreement: Agreement, void: list[str]) -> 
     if agreement.adapter_bug:
         return _not_made(name, agreement.adapter_bug)
     if not late:
-        return Check(name, True, "every node serves again", count)
+        damaged = [node for node, about in run.facts["nodes"].items() if about.get("disk")]
+        silent = [node for node in damaged if not run.facts["read_back"][node]["complete"]]
+        but = f", but for {', '.join(silent)}, whose files were damaged" if silent else ""
+        return Check(name, True, f"every node serves again{but}", count)
     if limit_s is not None:
         return Check(name, False, f"not within `recovery_s`, {limit_s:g} s: {'; '.join(late)}", count)
     reason = f"the time for the recovery ran out before the nodes agreed: {'; '.join(late)}. {_more_time(run)}"
@@ -150,11 +168,14 @@ def _check_recovery(run: RecordedRun, agreement: Agreement, void: list[str]) -> 
     return _not_made(name, reason)
 
 
+def _check_surprises(run: RecordedRun) -> Check:
+    surprises, events = run.facts["surprises"], len(run.cuts) + len(run.facts["faults"]) + 1
+    return Check("no_surprise", not surprises, "; ".join(surprises) or "no node process ended unexpectedly", events)
+
+
 def _check_course(run: RecordedRun, scenario: Scenario, agreement: Agreement, void: list[str]) -> Iterator[_Result]:
-    surprises = run.facts["surprises"]
     yield _check_recovery(run, agreement, void)
-    events = len(run.cuts) + len(run.facts["faults"]) + 1
-    yield Check("no_surprise", not surprises, "; ".join(surprises) or "no node process ended unexpectedly", events)
+    yield _check_surprises(run)
     if scenario.stop.in_time:
         yield own.check_not_stopped(run.facts.get("stopped", ""), scenario.stop)
 
@@ -165,7 +186,7 @@ def _check_times(run: RecordedRun, scenario: Scenario, outages: Check) -> Iterat
     if run.cuts:
         yield outages if "max_outage_ms" in limits else _not_made("write_outages", reason.format("max_outage_ms"))
     if scenario.faults:
-        for check in own.check_progress(run, scenario.require):
+        for check in own.check_progress(run, scenario):
             yield check if "max_progress_ms" in limits else _not_made(check.name, reason.format("max_progress_ms"))
 
 

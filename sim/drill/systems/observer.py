@@ -127,12 +127,12 @@ class Observer:
 
     @property
     def recovered(self) -> bool:
-        """Whether all nodes serve and writes succeed again. Also true if waiting for that is in vain: a process has ended by
-        itself, or no write has ever succeeded."""
-        if self.world.ended or not self._acknowledged:
-            return bool(self.world.ended) or self.world.now() - self._prepared_us > FIRST_WRITE_US
+        """Whether all nodes with intact files serve and writes succeed again. Also true if waiting for that is in vain, as when
+        no write has ever succeeded."""
+        if self.world.will_not_recover or not self._acknowledged:
+            return self.world.will_not_recover or self.world.now() - self._prepared_us > FIRST_WRITE_US
         first, latest = self._acknowledged
-        ready = all(self.serves(node.name) for node in self.world.places)
+        ready = all(self.serves(node.name) for node in self.world.places if node.name not in self.world.damaged)
         return ready and first >= max(self.world.started_us.values()) and latest - first >= SERVED_US
 
     async def prepare(self) -> None:

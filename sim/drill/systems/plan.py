@@ -13,7 +13,7 @@ from sim.scenario.scenario import ALL, MAX_NODES, ON_LINKS, Scenario, ScenarioEr
 from sim.systems import lookup
 from sim.systems.system import System, offers
 
-KINDS: Final = ("partition", "rate", "kill", "pause", "throttle", "hang")
+KINDS: Final = ("partition", "rate", "kill", "pause", "throttle", "hang", "damage")
 """The kinds of [[faults]] that need no knowledge of a program."""
 TIME_LIMITS: Final = ("max_outage_ms", "max_progress_ms")
 """Keys of [require] whose defaults, and whose values in shipped scenarios, are promises of Ridethrough."""
@@ -42,14 +42,13 @@ def subject_of(system: str | System | type[System], scenario: Scenario, name_or_
     machine = isolate()
     no_loss = "--kill-only was given" if kill_only else machine.no_disks
     no_disks = machine.no_disks or (no_slow_disks() if any(fault.kind == "hang" for fault in scenario.faults) else "")
-    return Subject(*lookup.named(system), no_loss, no_disks, machine.no_network, _stated_limits(name_or_path))
+    return Subject(*lookup.named(system), no_loss, no_disks, machine.no_network, _stated_limits(scenario, name_or_path))
 
 
-def _stated_limits(name_or_path: str) -> tuple[str, ...]:
+def _stated_limits(scenario: Scenario, name_or_path: str) -> tuple[str, ...]:
     """Return those of `TIME_LIMITS` that a scenario of the user's states."""
-    path = scenarios.path_of(name_or_path)
-    stated = {} if path.parent == scenarios.FOLDER else scenarios.read_file(path).get("require", {})
-    return tuple(key for key in TIME_LIMITS if key in stated)
+    shipped = scenarios.path_of(name_or_path).parent == scenarios.FOLDER
+    return tuple(key for key in TIME_LIMITS if key in scenario.stated and not shipped)
 
 
 def fit(scenario: Scenario, subject: Subject) -> tuple[Scenario, list[str]]:
@@ -74,7 +73,8 @@ def fit(scenario: Scenario, subject: Subject) -> tuple[Scenario, list[str]]:
         unsynced_bytes=False,
         min_writes_per_s=0,
     )
-    return replace(fitted, require=required), changes
+    stated = tuple(key for key in fitted.stated if key not in TIME_LIMITS or key in subject.time_limits)
+    return replace(fitted, require=required, stated=stated), changes
 
 
 def _knows_leader(system: System) -> bool:

@@ -132,7 +132,7 @@ class FinalReader:
                 self.agreement.obstacle = "the answers keep changing"
                 return
             # With a node that has ended, the run has failed. The others may be no quorum, and then waiting is in vain.
-            in_vain = bool(self._world.ended) and not self._markers and round_s - began_s >= QUIET_S
+            in_vain = self._world.will_not_recover and not self._markers and round_s - began_s >= QUIET_S
             if not agreed and (round_s > deadline_s or in_vain or len(self._world.ended) == len(connections)):
                 return
             await trio.sleep(PAUSE_S)
@@ -203,9 +203,9 @@ class FinalReader:
         found.overwritten = {key: values[key][:80] for key in self._overwritten if key in values}
 
     def _unread(self) -> list[str]:
-        """Return the nodes that run, and have neither answered nor refused."""
+        """Return the nodes that run with intact files, and have neither answered nor refused."""
         silent = [node for node, found in self.readings.items() if not found.complete and not found.refuses]
-        return [node for node in silent if node not in self._world.ended]
+        return [node for node in silent if node not in self._world.ended and node not in self._world.damaged]
 
     def _obstacle(self) -> str:
         read = self._read()
@@ -230,7 +230,8 @@ class FinalReader:
     def _explain(self) -> None:
         """Say what has not come back, and whether more time might have helped."""
         world, agreement = self._world, self.agreement
-        agreement.failures += [f"{node} {how}; {world.log_end(node)}" for node, how in world.ended.items()]
+        intact = {node: how for node, how in world.ended.items() if node not in world.damaged}
+        agreement.failures += [f"{node} {how}; {world.log_end(node)}" for node, how in intact.items()]
         unread = self._unread()
         for node in unread:
             failure = self._read_failures[node]

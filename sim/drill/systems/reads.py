@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Container, Iterator, Sequence
 from typing import Final
 
 from sim.check.general import READ, Op, Outcome, check_history, describe
@@ -15,10 +15,11 @@ from sim.drill.systems.load import OVERWRITER, WRITER, key_of
 LINEARIZABLE: Final = "general_linearizable"
 
 
-def check_reads(run: RecordedRun, void: list[str]) -> Iterator[Check | NotMade]:
-    """Check linearizability, or else that reads return written values. Adds to `void` if a check is due and cannot be made."""
+def check_reads(run: RecordedRun, void: list[str], without_quorum: Container[str] = ()) -> Iterator[Check | NotMade]:
+    """Check linearizability, or else that reads return written values. Adds to `void` if a check is due and cannot be made.
+    `without_quorum`: the labels of the faults during which no register could be changed."""
     system = run.facts["system"]
-    operations = [o for o in run.operations if not o.client.startswith((WRITER, OVERWRITER))]
+    operations = _on_registers(run)
     ops = without_unseen(as_texts(operations))
     if system.get("stale_reads_allowed"):
         yield NotMade(name=LINEARIZABLE, reason="--allow-stale-reads was given")
@@ -26,9 +27,29 @@ def check_reads(run: RecordedRun, void: list[str]) -> Iterator[Check | NotMade]:
         reason = "the system does not promise it; a scenario with a partition checks it all the same"
         yield NotMade(name=LINEARIZABLE, reason=reason)
     else:
-        yield _check_linearizable(run, operations, ops, void)
+        yield _check_linearizable(run, operations, ops, void, without_quorum)
         return
     yield _check_values(ops)
+
+
+def check_values_alone(run: RecordedRun) -> Check:
+    """Check that no read and no reading back has returned a value that was never written."""
+    name = "reads_were_written"
+    registers = _check_values(without_unseen(as_texts(_on_registers(run))))
+    if isinstance(registers, Check) and not registers.passed:
+        return registers
+    count = registers.counted if isinstance(registers, Check) else 0
+    written = {(op.key, op.value) for op in as_texts(run.operations) if op.kind != READ}
+    for node, found in run.facts.get("read_back", {}).items():
+        values = {**found["wrong"], **found.get("overwritten", {})}
+        if invented := [(key, value) for key, value in values.items() if (key, value) not in written]:
+            key, value = invented[0]
+            return Check(name, False, f"{node} has {len(invented):,} values that were not written: {key} is {value!r}", count)
+    return Check(name, True, f"all {count:,} values that clients read, and all that were read back, had been written", count)
+
+
+def _on_registers(run: RecordedRun) -> list[Operation]:
+    return [o for o in run.operations if not o.client.startswith((WRITER, OVERWRITER))]
 
 
 def without_unseen(ops: Sequence[Op]) -> list[Op]:
@@ -51,7 +72,9 @@ def _check_values(ops: Sequence[Op]) -> Check | NotMade:
     return Check(name, True, f"all {len(reads):,} values that were read had been written", len(reads))
 
 
-def _check_linearizable(run: RecordedRun, operations: Sequence[Operation], ops: list[Op], void: list[str]) -> Check | NotMade:
+def _check_linearizable(
+    run: RecordedRun, operations: Sequence[Operation], ops: list[Op], void: list[str], without_quorum: Container[str]
+) -> Check | NotMade:
     verdict = check_history(ops, GENERAL_S)
     if verdict.failure is not None and verdict.failure.failed is not None:
         op = ops[verdict.failure.failed]
@@ -66,7 +89,7 @@ def _check_linearizable(run: RecordedRun, operations: Sequence[Operation], ops: 
     if reason:
         void.append(reason)
         return NotMade(name=LINEARIZABLE, reason=reason)
-    tested, untested = _isolations(run, operations)
+    tested, untested = _isolations(run, operations, without_quorum)
     if untested:
         if not tested:
             void.append(f"no stale read was possible: {untested[0]}")
@@ -106,7 +129,7 @@ def _silent_during_faults(run: RecordedRun, operations: Sequence[Operation]) -> 
     return not any(begin <= o.invoke and (o.returned or 0) <= end for o in answered for begin, end in spans)
 
 
-def _isolations(run: RecordedRun, operations: Sequence[Operation]) -> tuple[list[str], list[str]]:
+def _isolations(run: RecordedRun, operations: Sequence[Operation], without_quorum: Container[str]) -> tuple[list[str], list[str]]:
     """Describe the partitions that cut nodes off from a majority: those that tested for stale reads, and those that did not.
 
     The majority must have changed a register, and each node that was cut off must have been asked after that. It need not
@@ -123,6 +146,8 @@ def _isolations(run: RecordedRun, operations: Sequence[Operation]) -> tuple[list
         for write in (o for o in done if o.op == "write" and o.node not in isolated):
             changed_us.setdefault(key_of(write), write.returned or 0)
         asked = [o for o in during if o.op == "query" and o.node in isolated and _could_be_stale(o, changed_us, end_us)]
+        if not changed_us and label in without_quorum:
+            continue
         if not changed_us:
             untested.append(f"the other nodes changed no register while {label} cut off {names}")
         elif not any(o.op == "query" for o in done):

@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from random import Random
 from typing import Any, Final, TypeVar
 
 import trio
@@ -19,6 +20,7 @@ from node import escape
 from node.admin.errors import ClusterError
 from sim.check.records import FailoverRecord, WorldRecord
 from sim.check.verdict import SystemJson
+from sim.drill.systems.file_damage import damage_file
 from sim.drill.systems.plan import Subject
 from sim.faults.effects import CutEffects, LinkEffects
 from sim.local import sandbox
@@ -65,6 +67,8 @@ class SystemWorld:
         """Node that has a process -> when that was started."""
         self.ended: dict[str, str] = {}
         """Node whose latest process has ended by itself -> how."""
+        self.damaged: set[str] = set()
+        """Nodes whose files were damaged. They may end or stop serving, which is better than to serve wrong data."""
         self.to_follow: dict[str, Node] = {}
         """Node that is not started before `follow` has made it a replica -> its leader."""
         self.failovers: list[FailoverRecord] = []
@@ -179,14 +183,21 @@ class SystemWorld:
     async def _watch_processes(self) -> None:
         while True:
             for node in list(self.started_us):
-                if (code := self._programs[node].poll()) is not None:
+                # A node that was started while a cut waited for its turn is ended by that cut.
+                if self._domains[node] not in self._dark and (code := self._programs[node].poll()) is not None:
                     del self.started_us[node]
                     self.ended[node] = f"ended with code {code}"
-                    self._emit("exit", now_us(), node=node, code=code, expected=not self._prepared, tail=self._tail(node, 2))
+                    expected = not self._prepared or node in self.damaged
+                    self._emit("exit", now_us(), node=node, code=code, expected=expected, tail=self._tail(node, 2))
             await trio.sleep(0.05)
 
     def _tail(self, node: str, lines: int) -> list[str]:
         return [escape.one_line(line[:300]) for line in self._programs[node].tail(lines)]
+
+    @property
+    def will_not_recover(self) -> bool:
+        """Whether waiting is in vain: a process with intact files has ended by itself, or no majority has a process."""
+        return bool(self.ended.keys() - self.damaged) or 2 * len(self.ended) >= len(self.nodes)
 
     def log_end(self, node: str) -> str:
         """Describe the end of a node's log."""
@@ -337,6 +348,13 @@ class SystemWorld:
     async def hang(self, node: str) -> int:
         await self._do(self._disks[self._with_power(node)].hang)
         return self._emit("hang", now_us(), node=node)
+
+    async def damage_file(self, node: str, pattern: str, truncate: bool, rng: Random) -> str:
+        """Implements `sim.drill.world.FileDamage`."""
+        done = await self._do(partial(damage_file, self.place_of(self._with_power(node)).data, pattern, truncate, rng))
+        self.damaged.add(node)
+        self._emit("damage", now_us(), node=node, detail=done)
+        return done
 
     async def slow(self, node: str, delay_us: int) -> int:
         await self._do(partial(self._disks[self._with_power(node)].delay, delay_us / 1e6))

@@ -1,0 +1,159 @@
+"""The command `ridethrough drill explore`."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import sys
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import click
+from rich.live import Live as RichLive
+from rich.text import Text
+
+from node.admin.errors import ClusterError
+from node.io.terminal import echo
+from sim.check.history import HistoryError
+from sim.check.verdict import PASSED
+from sim.cli.drill.output import console, fail
+from sim.cli.drill.summary import wrapped
+from sim.cli.system_option import system_option
+from sim.drill import run as drills
+from sim.drill.explore.campaign import MAX_SEEDS, Campaign, Exploration, Finding, Progress
+from sim.drill.explore.runs import NOT_POSSIBLE, Outcome
+from sim.drill.explore.schedules import WEIGHTS, Event
+from sim.drill.run import MAX_SEED, DrillOptions
+from sim.local.network.links import LinksError
+from sim.scenario.scenario import ScenarioError
+from sim.systems.system import SystemUnavailable
+from sim.workload.stream import DataError
+
+_STYLES = {"passed": "green", "failed": "bold red", "void": "yellow", NOT_POSSIBLE: "yellow"}
+
+
+@click.command()
+@click.argument(
+    "scenario", required=False, help="Take the cluster and the load from this scenario.  [default: each seed draws them]"
+)
+@click.option("--seeds", type=click.IntRange(1, MAX_SEEDS), default=10, show_default=True, help="Number of seeds.")
+@click.option("--first", type=click.IntRange(0, MAX_SEED), default=1, show_default=True, help="The first seed.")
+@click.option("--protocol", help="Protocol: raft, bft or your own as module:Class.  [default: the scenario's, or raft]")
+@click.option("--machine", help="State machine: ranking, kv, or your own as module:Class.  [default: the first two in turn]")
+@system_option
+@click.option("--allow-stale-reads", is_flag=True, help="With --system: a lost write fails a run, but a stale read does not.")
+@click.option(
+    "--fault",
+    "kinds",
+    multiple=True,
+    metavar="KIND",
+    help=f"Draw only this kind: {', '.join(WEIGHTS)}. May be repeated.  [default: all; with --system, not damage]",
+)
+@click.option(
+    "--world",
+    type=click.Choice(drills.WORLDS),
+    default=drills.LOCAL,
+    show_default=True,
+    help="Where it runs; local: real processes; virtual: simulated time, network and disks.",
+)
+@click.option("--stop-after", type=click.IntRange(0), default=0, help="Stop after this many failures.  [default: run all seeds]")
+@click.option("--shrink/--no-shrink", default=True, help="Make the first failure of each kind smaller.  [default: shrink]")
+@click.option("--repeat", type=click.IntRange(0, 100), default=3, show_default=True, help="Runs of each shrunk scenario.")
+@click.option(
+    "--out",
+    type=click.Path(path_type=Path),
+    help="Folder for the results; a campaign that it has already is resumed.  [default: runs/<time>-explore]",
+)
+@click.option("--json", "as_json", is_flag=True, help="Print the summary as JSON on standard output.")
+def explore(
+    scenario: str | None,
+    seeds: int,
+    first: int,
+    protocol: str | None,
+    machine: str | None,
+    system: str | None,
+    allow_stale_reads: bool,
+    kinds: tuple[str, ...],
+    world: str,
+    stop_after: int,
+    shrink: bool,
+    repeat: int,
+    out: Path | None,
+    as_json: bool,
+) -> None:
+    """Run drills with random faults, and shrink those that fail.
+
+    Each seed draws cuts and faults that overlap, and takes about half a minute. A failure is saved as a scenario for `run`."""
+    options = DrillOptions(protocol=protocol, machine=machine, world=world, system=system, allow_stale_reads=allow_stale_reads)
+    display = _Display()
+    show = Progress(starts=display.starts, event=display.event, ends=display.ends)
+    resume = ""
+    try:
+        with contextlib.redirect_stdout(sys.stderr):  # what a user's class prints must not end up in the JSON
+            campaign = Campaign(scenario, options, seeds=range(first, first + seeds), kinds=kinds, out=out, show=show)
+            resume = f"; to resume, repeat the command with --out {campaign.result.folder}"
+            console.print(Text(f"results go to {campaign.result.folder}"), soft_wrap=True)
+            with display.line:
+                result = campaign.run(stop_after=stop_after, shrinks=shrink, repeats=repeat)
+    except (ScenarioError, DataError, SystemUnavailable) as error:
+        fail(2, str(error), as_json)
+    except (ClusterError, LinksError, HistoryError) as error:
+        fail(3, str(error), as_json)
+    except OSError as error:
+        fail(3, f"{error.filename or 'a run'}: {(error.strerror or str(error)).lower()}{resume}", as_json)
+    except KeyboardInterrupt:
+        fail(3, f"interrupted{resume}", as_json)
+    if as_json:
+        echo(json.dumps(result.as_json()))
+    console.print()
+    for line in _summary(result):
+        console.print(line, soft_wrap=True)
+    sys.exit(result.exit_code)
+
+
+class _Display:
+    """Two lines for each run, and below them what happens now."""
+
+    def __init__(self) -> None:
+        # A thread that redraws could hold a lock at the moment when a run is forked.
+        self.line = RichLive(console=console, auto_refresh=False, transient=True, redirect_stdout=False, redirect_stderr=False)
+
+    def starts(self, what: str, events: Sequence[Event]) -> None:
+        console.print(wrapped(f"{what}: {'; '.join(map(str, events))}", console.width), soft_wrap=True)
+
+    def event(self, line: str) -> None:
+        self.line.update(Text(line, style="dim", no_wrap=True, overflow="ellipsis"), refresh=True)
+
+    def ends(self, run: Outcome) -> None:
+        self.event("")
+        usual = f"{run.acknowledged_writes:,} writes. {run.beyond_promise}"
+        line = wrapped(", ".join(run.failed) or "; ".join(run.reasons) or usual, console.width, f"  {run.outcome}: ")
+        line.stylize(_STYLES[run.outcome], 2, 2 + len(run.outcome))
+        console.print(line, soft_wrap=True)
+
+
+def _summary(result: Exploration) -> Iterator[Text]:
+    width = console.width
+    effects = ", ".join(f"{kind} {result.effective[kind]} of {count}" for kind, count in result.drawn.most_common())
+    yield wrapped(effects, width, "took effect: ")
+    for finding in result.findings:
+        yield from _described(finding, width)
+    counts = ", ".join(f"{result.outcomes[outcome]} {outcome}" for outcome in _STYLES if result.outcomes[outcome])
+    if result.exit_code == PASSED:
+        mark = "PASSED"
+    elif result.findings:
+        mark = "FAILED"
+    else:
+        mark = "NOT POSSIBLE" if result.outcomes[NOT_POSSIBLE] else "VOID"
+        counts = "; ".join([counts, *result.void_reasons])
+    yield wrapped(f"{mark}: of {len(result.runs)} seed{'s' * (len(result.runs) > 1)}, {counts}", width)
+    yield Text(f"runs that did not pass: {result.folder / 'runs'}" if result.outcomes["passed"] < len(result.runs) else "")
+
+
+def _described(finding: Finding, width: int) -> Iterator[Text]:
+    seeds = ", ".join(map(str, finding.seeds))
+    yield wrapped(f"{finding.check} failed in seed{'s' * (len(finding.seeds) > 1)} {seeds}: {finding.detail}", width)
+    yield wrapped("; ".join(finding.faults), width, "  faults: ")
+    if finding.repeats:
+        yield Text(f"  it failed in {finding.repeats_failed} of {finding.repeats} further runs")
+    yield Text(f"  {finding.command}")

@@ -1,0 +1,1 @@
+"""Drills with random faults: `schedules` draws them, `campaign` runs them, and `shrinking` makes a failing one smaller."""

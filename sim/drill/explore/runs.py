@@ -1,0 +1,139 @@
+"""The runs of a campaign, and the folder that remembers them. A run that the folder has already is not made again, so a campaign
+goes on where it was interrupted, also in the middle of shrinking."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import shutil
+from collections.abc import Callable, Mapping
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+from node.admin.errors import ClusterError
+from node.formats import take_version
+from sim.check.verdict import FAILED, PASSED, RunVerdict, exit_code
+from sim.drill.delays import OF_TIME
+from sim.drill.explore.schedules import CUT, Values
+from sim.drill.run import DrillOptions, carry_out, make_folder
+from sim.local.network.links import LinksError
+from sim.scenario.scenario import ScenarioError
+from sim.scenario.writing import to_toml
+
+FORMAT: Final = 1
+SETTINGS: Final = "explore.json"
+RUNS: Final = "runs.jsonl"
+NOT_POSSIBLE: Final = "not possible"
+
+
+@dataclass(slots=True, frozen=True, kw_only=True)
+class Outcome:
+    """What a campaign keeps of a run."""
+
+    name: str
+    """Its scenario is `scenarios/<name>.toml`. Unless it has passed, its folder is `runs/<name>`."""
+    seed: int
+    scenario: str
+    """The text of that file."""
+    outcome: str
+    """`passed`, `failed`, `void` or `NOT_POSSIBLE`."""
+    failed: dict[str, str] = field(default_factory=dict)
+    """Check -> what it found; those of safety first."""
+    reasons: list[str] = field(default_factory=list)
+    """Why it is void, or was not possible."""
+    effective: list[str] = field(default_factory=list)
+    """The kind of each cut and fault that took effect."""
+    beyond_promise: str = ""
+    acknowledged_writes: int = 0
+    command: str = ""
+
+
+class Runs:
+    """Makes the runs of a campaign, or remembers them."""
+
+    def __init__(self, out: Path | None, settings: Mapping[str, Any], options: DrillOptions, say: Callable[[str], None]) -> None:
+        """`settings`: what a campaign must share with the one in `out` to resume it. `say` receives the events of each run.
+        Raises ScenarioError."""
+        self._options, self._say = options, say
+        self._known: dict[str, Outcome] = {}
+        if out is not None and (out / SETTINGS).is_file():
+            self.folder = out
+            self._resume(settings)
+        else:
+            self.folder = make_folder(out, "explore", {SETTINGS: json.dumps({"format": FORMAT, **settings}, indent=2) + "\n"})
+
+    def _resume(self, settings: Mapping[str, Any]) -> None:
+        path = self.folder / SETTINGS
+        try:
+            before = json.loads(path.read_text(encoding="utf-8-sig"))
+            take_version("the campaign", before, FORMAT)
+            different = [key for key, value in settings.items() if before.get(key) != value]
+        except (OSError, ValueError, AttributeError, TypeError) as error:
+            raise ScenarioError(f"{path}: {error}; give another --out") from None
+        if different:
+            was = ", ".join(f"{key} {before.get(key)!r}" for key in different)
+            raise ScenarioError(
+                f"{self.folder} has a campaign with {was}; repeat its options to resume it, or give another --out"
+            )
+        with contextlib.suppress(FileNotFoundError):
+            for line in (self.folder / RUNS).read_bytes().splitlines():
+                with contextlib.suppress(ValueError, TypeError):  # a line that an interruption has torn; its run is repeated
+                    known = Outcome(**json.loads(line))
+                    self._known[known.name] = known
+
+    def run(self, name: str, values: Values, seed: int) -> Outcome:
+        """Return the outcome of a scenario. Raises what `sim.drill.run.prepare` does, OSError and HistoryError."""
+        text, known = to_toml(values), self._known.get(name)
+        if known is not None and known.scenario == text and known.outcome != NOT_POSSIBLE:
+            return known
+        file, folder = self.save(Path("scenarios", name), values), self.folder / "runs" / name
+        shutil.rmtree(folder, ignore_errors=True)  # of an interrupted run
+        try:
+            verdict = carry_out(str(file), self._options, seed, folder, self._say).verdict
+            outcome = _outcome_of(verdict, name, text)
+        except (ClusterError, LinksError) as error:
+            outcome = Outcome(name=name, seed=seed, scenario=text, outcome=NOT_POSSIBLE, reasons=[str(error)])
+        self._remember(outcome)
+        if outcome.outcome == "passed":
+            shutil.rmtree(folder)  # the journals of many runs would fill the disk
+        return outcome
+
+    def save(self, name: Path, values: Values) -> Path:
+        """Write a scenario into the folder, and return its path."""
+        file = self.folder / f"{name}.toml"
+        file.parent.mkdir(exist_ok=True)
+        file.write_text(to_toml(values), encoding="utf-8")
+        return file
+
+    def _remember(self, outcome: Outcome) -> None:
+        self._known[outcome.name] = outcome
+        with open(self.folder / RUNS, "a+b") as rows:
+            is_torn = rows.tell() and os.pread(rows.fileno(), 1, rows.tell() - 1) != b"\n"
+            rows.write((b"\n" if is_torn else b"") + json.dumps(asdict(outcome)).encode() + b"\n")
+            rows.flush()
+            os.fsync(rows.fileno())
+
+
+def is_of_safety(check: str) -> bool:
+    """Return whether a check is about wrong results, and not about late or missing ones."""
+    return check not in OF_TIME
+
+
+def _outcome_of(verdict: RunVerdict, name: str, text: str) -> Outcome:
+    failed = [check for check in verdict["checks"] if not check["passed"]]
+    failed.sort(key=lambda check: not is_of_safety(check["name"]))
+    harmless = [reason for reason in verdict["void_reasons"] if reason.startswith("cut ") and "could do no harm" in reason]
+    return Outcome(
+        name=name,
+        seed=verdict["seed"],
+        scenario=text,
+        outcome={PASSED: "passed", FAILED: "failed"}.get(exit_code(verdict), "void"),
+        failed={check["name"]: check["detail"] for check in failed},
+        reasons=verdict["void_reasons"],
+        effective=[CUT] * (len(verdict["cuts"]) - len(harmless)) + [one["kind"] for one in verdict["faults"] if one["bit"]],
+        beyond_promise=verdict.get("beyond_promise", ""),
+        acknowledged_writes=verdict["acked_updates"],
+        command=verdict["command"],
+    )

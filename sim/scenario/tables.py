@@ -1,0 +1,432 @@
+"""The keys of a scenario file, with their defaults and bounds. A test compares docs/reference/scenario-format.md with them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field, fields
+from typing import Annotated, Final
+
+from consensus.bft.committee import Committee, CommitteeError
+from consensus.quorum import majority
+from node import escape
+from node.io.config import config, plugins
+from node.io.config.config import MachineName, ProtocolName
+from node.io.config.plugins import ProtocolDescription
+from node.io.schema import Keys, Number, ParsedText, Share, Whole, bounds, one_of, text_of_form
+from sim.check.verdict import Requirements
+from sim.faults import catalogue, shapes
+from sim.faults.shapes import Setting
+
+MAX_NODES: Final = 25
+"""The largest number of nodes that a local cluster supports."""
+DAY: Final = 86_400.0
+HOUR_S: Final = 3_600.0
+"""A day and an hour in seconds."""
+HOUR_MS: Final = 3_600_000
+ALL: Final = "all"
+"""Used in place of a domain's name in a cut: all domains at once."""
+ANY_LOAD: Final = 1.0
+"""Writes per second that suffice to measure how long a power cut stops them."""
+
+ON_LINKS: Final = catalogue.scenario_kinds("links")
+ON_DISKS: Final = catalogue.scenario_kinds("disk")
+ON_NODES: Final = catalogue.scenario_kinds("process", "disk")
+BY_CLIENTS: Final = catalogue.scenario_kinds("clients")
+"""Additional load from another program. The nodes and the network work as usual."""
+MEMBERS: Final = "members"
+"""Not a fault: an operator changes the members of the cluster."""
+POISON: Final = "poison"
+KINDS: Final = tuple(catalogue.IN_SCENARIOS)
+GROUPS: Final = ("minority", "majority", ALL, "byzantine")
+"""Values of a fault's `node` that may mean several nodes, as a domain's name does."""
+RESTARTING: Final = ("kill", "upgrade", "damage", "erase")
+"""Kinds of faults that end a node's process."""
+TRUNCATE: Final = "truncate"
+OUTSIDE: Final = "outside"
+"""In a direction such as `outside>n3`: every process that is not a node of the cluster, such as a client."""
+
+ScenarioName = Annotated[
+    str,
+    text_of_form(
+        re.compile(r"[A-Za-z0-9_-][A-Za-z0-9_.-]{0,79}").fullmatch,
+        "at most 80 letters (a to z), digits, dots, dashes and underscores, not starting with a dot",
+    ),
+]
+"""The name becomes part of a run's folder name, so it must not contain a path."""
+_Line = Annotated[
+    str, text_of_form(lambda text: escape.one_line(text) == text and len(text) <= 200, "one line of at most 200 characters")
+]
+
+
+class ScenarioError(ValueError):
+    """A scenario, an incident or a site is invalid. The text names the file, the key, and what would be valid."""
+
+
+@dataclass(slots=True, frozen=True)
+class ClusterShape:
+    """Table [cluster]. The nodes are divided into power domains. The nodes of a domain lose their power together."""
+
+    nodes: Annotated[int, Whole(1, MAX_NODES)] = 5
+    founders: Annotated[int, Whole(0, MAX_NODES)] = 0
+    """Raft only: how many of the nodes are members at first. Faults of kind `members` can add the others. If this is 0, all nodes
+    are members at first."""
+    witnesses: Annotated[int, Whole(0, MAX_NODES)] = 0
+    """Raft only: number of witnesses. These are the last of the nodes. They vote and store the log, but do not apply it."""
+    domains: Annotated[int, Whole(1, MAX_NODES)] = 3
+    protocol: ProtocolName = "raft"
+    """`raft`, `bft`, or a plugin (`node.io.config.plugins`)."""
+    stop: Annotated[int, Whole(0, MAX_NODES)] | None = None
+    """BFT only: how many nodes may fail in total. None: (nodes - 1) / 3, rounded down."""
+    lie: Annotated[int, Whole(0, MAX_NODES)] | None = None
+    """BFT only: how many of those may be Byzantine. None: all of them, but at most (nodes - 1) / 3."""
+    timing: Annotated[dict[str, int], Keys(bounds(config.Timing))] = field(default_factory=dict)
+    """Values that replace those of [timing] in each node's configuration."""
+    storage: Annotated[dict[str, int], Keys(bounds(config.Storage))] = field(default_factory=dict)
+    """Values that replace those of [storage] in each node's configuration."""
+    rank_per_s: Annotated[float, Number(0, 1_000_000)] = 0.0
+    """Rank requests per second that one node can answer. 0: no limit."""
+    cold_s: Annotated[float, Number(0, HOUR_S)] = 0.0
+    """For this many seconds after its start, a node answers only a quarter of `rank_per_s`."""
+
+    @property
+    def node_names(self) -> list[str]:
+        """The names of the nodes: n1, n2 and so on."""
+        return [f"n{number}" for number in range(1, self.nodes + 1)]
+
+    @property
+    def domain_of(self) -> dict[str, str]:
+        """Node -> power domain."""
+        return deal(self.nodes, self.domains)
+
+    @property
+    def committee(self) -> Committee | None:
+        """The members of a BFT cluster, and how many faults they tolerate. None with another protocol. Raises CommitteeError."""
+        if self.protocol != "bft":
+            return None
+        stop, lie = committee_counts(self.nodes, self.stop, self.lie)
+        return Committee("", 1, tuple(self.node_names), stop, lie)
+
+
+@dataclass(slots=True, frozen=True)
+class ByzantineNode:
+    """Table [[liars]]: a node that is Byzantine for the whole run. Only with `protocol = "bft"`."""
+
+    node: str
+    strategy: str
+    """How it misbehaves: a name in `sim.faults.byzantine.client_lies.STRATEGIES`. Hyphens may replace spaces."""
+
+
+@dataclass(slots=True, frozen=True)
+class WriteLoad:
+    """Table [writes]: training data for the ranking model. Each command contains interactions (user, item) from a recorded
+    stream. The commands are sent at a fixed rate, whether or not earlier ones were answered."""
+
+    per_s: Annotated[float, Number(0.1, 10_000)] = 220.0
+    """Commands per second."""
+    batch: Annotated[int, Whole(1, 256)] = 4
+    """Interactions per command."""
+    interactions: Annotated[int, Whole(0, 100_000_000)] = 0
+    """How many interactions of the stream are replayed. 0: all."""
+    before: Annotated[int, Whole(0, 100_000_000)] = 0
+    """How many of those are written at full speed before the load begins."""
+    deadline_s: Annotated[float, Number(0.01, HOUR_S)] = 30.0
+    """A client gives up a write after this time; its outcome may stay unknown."""
+
+
+@dataclass(slots=True, frozen=True)
+class Ranking:
+    """Table [rank]: requests for a ranking of items, sent at a fixed rate, for users whose updates have been acknowledged."""
+
+    per_s: Annotated[float, Number(0, 10_000)] = 40.0
+    k: Annotated[int, Whole(1, 1000)] = 10
+    """Number of items in a ranking."""
+    any: Share = 0.5
+    bounded: Share = 0.3
+    linearizable: Share = 0.2
+    """Shares of the three consistency levels among the requests. They must add up to 1. `any`: any node answers from its own
+    state, however old that is."""
+    max_age_ms: Annotated[int, Whole(0, HOUR_MS)] = 1000
+    """Largest age of the state that answers a `bounded` request."""
+    patience_ms: Annotated[int, Whole(1, HOUR_MS)] = 500
+    """Users wait this long for an answer."""
+    popular: bool = True
+    """Users get popular items if their own ranking takes too long."""
+    retries: Annotated[int, Whole(0, 100)] = 0
+    """How often a user repeats a request that was not answered within `patience_ms`."""
+    hedge_ms: Annotated[int, Whole(0, HOUR_MS)] = 40
+    """Without an answer within this time, the client also asks a node in another domain."""
+    fallback_after_ms: Annotated[int, Whole(0, HOUR_MS)] = 300
+    """Without an answer within this time, consistency `any` is accepted instead. The reply and the results of the run record
+    this."""
+
+
+@dataclass(slots=True, frozen=True)
+class ServiceThreshold:
+    """Tables [steady] and [stop]: a threshold for the share of requests answered in time. `Scenario.steady` and
+    `Scenario.stop` say what happens below it."""
+
+    in_time: Share = 0.0
+    """Lowest acceptable share of rank requests (or of key-value reads) answered in time. 0: not checked."""
+    seconds: Annotated[float, Number(0.5, HOUR_S)] = 3.0
+    """Length of the time window over which the share is measured."""
+
+
+@dataclass(slots=True, frozen=True)
+class Protections:
+    """Table [protections]: measures that keep an overload from sustaining itself. A scenario may switch off each of them to show
+    its effect."""
+
+    refuse_late: bool = True
+    """Nodes refuse requests whose user has already given up."""
+    cheaper: bool = True
+    """Nodes answer with popular items when time is short."""
+    retry_budget: bool = True
+    """Clients limit retries to a tenth of all requests."""
+
+
+@dataclass(slots=True, frozen=True)
+class PowerCut:
+    """Table [[cuts]]: one power cut, of one domain or of all."""
+
+    at_s: Annotated[float, Number(0, DAY)]
+    """When the power fails, in seconds after the load began."""
+    dark_s: Annotated[float, Number(0.01, HOUR_S)]
+    """How long it is off, in seconds."""
+    domain: str
+    """A domain's name, or one of: `leader`, the leader's domain; `untouched`, a domain that has not been cut yet; `all`, every
+    domain at once. `untouched` avoids the leader's domain if another one is left. If all have been cut, it selects any domain
+    with power. `leader` and `untouched` never select a domain with Byzantine nodes."""
+    trap: bool = False
+    """Let the power fail exactly when a node has written to its disk and not yet called fsync."""
+    battery_s: Annotated[float, Number(0, HOUR_S)] = 0.0
+    """For this many seconds before the cut, the domain runs on battery, and its nodes are informed."""
+    network: bool = False
+    """Only the domain's network loses power. Its nodes keep running but cannot be reached."""
+    after_recovery: bool = True
+    """First wait (up to 20 s) until every honest node answers and has caught up. This keeps two outages from merging into one."""
+    wait_for_failover_s: Annotated[float, Number(0, HOUR_S)] = 0.0
+    """If the leader is in the domain, the power stays off after `dark_s` until another node has acknowledged writes, but at most
+    this much longer."""
+
+    @property
+    def end_s(self) -> float:
+        """When it is planned to end, in seconds after the load began."""
+        return self.at_s + self.dark_s
+
+
+@dataclass(slots=True, frozen=True)
+class ScenarioFault:
+    """Table [[faults]]: one fault of links, a process or a disk. It can also be additional load, or a change of the members. The
+    power stays on."""
+
+    at_s: Annotated[float, Number(0, DAY)]
+    """When the fault begins, in seconds after the load began."""
+    for_s: Annotated[float, Number(0.01, HOUR_S)]
+    """How long it lasts, in seconds."""
+    kind: Annotated[str, ParsedText(catalogue.scenario_kind)]
+    """A name in `sim.faults.catalogue.IN_SCENARIOS`, which says what each kind does and which of the keys below it has."""
+    shape: str = ""
+    """Faults of links only: a rule that selects links, such as `bridge`, optionally with a direction, as in `bridge:out`.
+    `sim.faults.shapes` has all rules. Without `shape` and `pairs`, the fault affects all links between nodes; a partition needs
+    one of the two."""
+    pairs: tuple[str, ...] = ()
+    """Affected directions (sender>receiver), given instead of a shape, for example `n1>n2`, `outside>n3` or `leader>outside`."""
+    node: str = ""
+    """Faults of a process or a disk only: `leader`, `any` (a member that has power and its files), `follower` (the same, but
+    not the leader), one of `GROUPS`, or names of nodes and domains with commas between them."""
+    delay_ms: Annotated[float, Number(0, 60_000)] = 0.0
+    jitter_ms: Annotated[float, Number(0, 60_000)] = 0.0
+    """Delays only: upper limit of a random additional delay, drawn for each piece of data."""
+    kbytes_per_s: Annotated[float, Number(0, 1_000_000_000)] = 0.0
+    """Rates only: thousands of bytes per second in each direction."""
+    members: tuple[str, ...] = ()
+    """Only with `members`: the nodes that will be the members of the cluster."""
+    share: Annotated[float, Number(0, 0.95)] = 0.0
+    """Throttling only: the share of CPU time that the process loses."""
+    progress: bool = True
+    """Whether the run fails if writes stop during the fault. Only checked for faults that leave a connected majority."""
+    users: Annotated[int, Whole(0, 100_000)] = 0
+    """Poison only: the number of fake users."""
+    rollback: str = ""
+    """Poison only: `reset` (the default) also resets the learning model and popularity; `plain` does not."""
+    wait_for_failover_s: Annotated[float, Number(0, HOUR_S)] = 0.0
+    """Partitions, kills and pauses only: if it takes the leader away, it goes on after `for_s` until another node has
+    acknowledged writes, but at most this much longer."""
+    variant: Annotated[str, one_of("", "flip", TRUNCATE)] = ""
+    """Damage only: `flip` (the default) changes a bit. `truncate` cuts off the end of a file, and needs another program."""
+    files: str = ""
+    """Damage to another program only: a pattern such as `*.wal` for the paths of the files from which one is chosen."""
+
+    @property
+    def end_s(self) -> float:
+        """When it is planned to end, in seconds after the load began."""
+        return self.at_s + self.for_s
+
+    def named_nodes(self, scenario: Scenario) -> list[str]:
+        """The nodes that `node` means, if they are known before the run; else none."""
+        if self.node == "byzantine":
+            return [member.node for member in scenario.liars]
+        return nodes_named(self.node, scenario.cluster.domain_of)
+
+    def node_count(self, scenario: Scenario) -> int:
+        """How many nodes a fault of a process or a disk takes at most."""
+        return len(self.named_nodes(scenario)) or group_size(self.node, scenario.cluster.nodes)
+
+    @property
+    def what(self) -> str:
+        """A short description of the affected links or process."""
+        if self.kind == POISON:
+            return f"by {self.users:,} users"
+        if self.kind in BY_CLIENTS:
+            return "client" if self.kind == "hostile" else "program"
+        return self.shape or ", ".join(self.pairs) or ", ".join(self.members) or self.node or "all links"
+
+    @property
+    def quorum(self) -> bool:
+        """Whether a connected majority remains in a cluster with an odd number of nodes, at least 3, whichever nodes or links are
+        chosen at random. False for `pairs` and for rates, whose effect is not computed."""
+        if self.kind == "rate" or self.pairs or (self.node in ("majority", ALL) and self.kind != "throttle"):
+            return False
+        return self.kind != "partition" or shapes.parse(self.shape)[0].quorum
+
+    def leaves_quorum(self, scenario: Scenario) -> bool:
+        """Whether a connected quorum remains in the cluster of `scenario`. For Raft, one node must be able to communicate with a
+        majority. With BFT, the quorum must consist of honest nodes that receive each other's
+        messages."""
+        if not self.quorum or self.kind in (*BY_CLIENTS, MEMBERS, POISON):
+            return self.quorum
+        nodes, committee = scenario.cluster.node_names, scenario.cluster.committee
+        changes = [fault.members for fault in scenario.faults if fault.kind == MEMBERS and fault.at_s < self.at_s]
+        members = changes[-1] if changes else nodes[: scenario.cluster.founders or None]
+        quorum = majority(members) if committee is None else committee.quorum
+        byzantine = [member.node for member in scenario.liars]
+        honest = [name for name in members if name not in byzantine]
+        if self.kind in ON_NODES:
+            named = self.named_nodes(scenario)
+            lost = len(set(named) - set(byzantine)) if named else group_size(self.node, len(members))
+            return len(honest) - lost >= quorum
+        cut = self.shape if self.kind == "partition" else ""
+        setting = Setting(nodes, None, scenario.cluster.domain_of)  # a shape refers to all nodes, not only to the members
+        if committee is None:
+            return shapes.smallest_reach(cut, setting, members) >= quorum
+        return shapes.smallest_connected_group(cut, setting, honest) >= quorum
+
+
+@dataclass(slots=True, frozen=True)
+class Workload:
+    """Table [workload]: the state machine that the nodes run, and the load on it. The load on a ranking machine is described by
+    [writes] and [rank] instead."""
+
+    machine: MachineName = "ranking"
+    """`ranking`, `kv` (a key-value store), or a plugin."""
+    clients: Annotated[int, Whole(1, 256)] = 6
+    """Each client runs one operation at a time."""
+    per_s: Annotated[float, Number(0.1, 10_000)] = 120.0
+    """Operations started per second by all clients together, as long as the cluster keeps up."""
+    keys: Annotated[int, Whole(1, 10_000)] = 4
+    """Half of the keys, rounded up, are registers (put, compare-and-set). The others are lists (append)."""
+    read: Share = 0.45
+    """Share of reads."""
+    cas: Share = 0.5
+    """Share of compare-and-set operations among the writes to registers."""
+    linearizable: Share = 0.7
+    bounded: Share = 0.15
+    any: Share = 0.15
+    """Shares of the three consistency levels among the reads. They must add up to 1."""
+    max_age_ms: Annotated[int, Whole(0, HOUR_MS)] = 1000
+    """Largest age of the state that answers a `bounded` read."""
+    deadline_s: Annotated[float, Number(0.01, HOUR_S)] = 2.0
+    """A client gives up a write after this time; its outcome stays unknown."""
+    patience_ms: Annotated[int, Whole(1, HOUR_MS)] = 1000
+    """A read that gets no answer within this time has failed."""
+
+
+@dataclass(slots=True, frozen=True)
+class Scenario:
+    """One experiment: everything that a scenario file contains."""
+
+    name: ScenarioName
+    title: _Line
+    cluster: ClusterShape
+    writes: WriteLoad
+    rank: Ranking
+    cuts: tuple[PowerCut, ...]
+    faults: tuple[ScenarioFault, ...]
+    workload: Workload
+    require: Requirements
+    protections: Protections = Protections()
+    hypothesis: _Line = ""
+    """What the experiment should confirm or refute, as text for people."""
+    steady: ServiceThreshold = ServiceThreshold()
+    """Checked just before the first cut or fault. If the share is below this threshold, no fault is injected and the run is void
+    (it proves nothing)."""
+    stop: ServiceThreshold = ServiceThreshold()
+    """If the share falls below this threshold, all power is restored immediately and the run ends."""
+    evaluate_last: Annotated[int, Whole(1, 100_000_000)] = 50_000
+    """How many interactions at the end of the replayed stream are used to measure ranking quality."""
+    liars: tuple[ByzantineNode, ...] = ()
+    """The Byzantine nodes."""
+    compare_with_reference: bool = False
+    """Compare the ranking quality with published figures. Only valid for the complete MovieLens data set."""
+    seconds: Annotated[float, Number(0, DAY)] = 0.0
+    """The load ends after this many seconds, but not before every cut and fault is over. If this is 0, the load on a ranking
+    model ends with the recorded stream, and any other load with the last cut or fault."""
+    stated: tuple[str, ...] = tuple(key.name for key in fields(Requirements))
+    """No key of the file: those keys of [require] that the file has. The others follow from the cuts, faults and load."""
+
+    @property
+    def answer_timeout_us(self) -> int:
+        """How long a user of this scenario's workload waits for an answer, in microseconds."""
+        table = self.rank if self.workload.machine == "ranking" else self.workload
+        return table.patience_ms * 1000
+
+
+def deal(nodes: int, domains: int) -> dict[str, str]:
+    """Returns node -> domain. Deals the nodes n1, n2... to the domains A, B... in order: of 5 nodes in 3 domains, n1 and n2 are
+    in A, n3 and n4 in B, and n5 in C."""
+    share, extra = divmod(nodes, domains)
+    sizes = [share + (1 if place < extra else 0) for place in range(domains)]
+    names = [chr(ord("A") + place) for place, size in enumerate(sizes) for _ in range(size)]
+    return {f"n{number}": name for number, name in enumerate(names, 1)}
+
+
+def nodes_named(text: str, domain_of: Mapping[str, str]) -> list[str]:
+    """Returns the nodes that a text such as `n4, n5`, `B` or `all` names."""
+    words = {word.strip() for word in text.split(",")}
+    return [node for node, domain in domain_of.items() if words & {node, domain, ALL}]
+
+
+def group_size(text: str, members: int) -> int:
+    """Returns how many nodes a target takes that is chosen during the run: the largest minority, the smallest majority, or 1."""
+    return {"minority": max(1, (members - 1) // 2), "majority": members // 2 + 1}.get(text, 1)
+
+
+def committee_counts(nodes: int, stop: int | None, lie: int | None) -> tuple[int, int]:
+    """Returns how many nodes of a BFT cluster may fail, and how many of those may be Byzantine. Without
+    `stop`, (nodes - 1) / 3 may fail, rounded down. Without `lie`, all of those may be Byzantine, but at most (nodes - 1) / 3.
+    Raises CommitteeError if no node would be left."""
+    most = (nodes - 1) // 3
+    stop = most if stop is None else stop
+    if stop >= nodes:
+        raise CommitteeError(
+            f"{stop} of {nodes} nodes may stop: none would be left to order the log. Of {nodes}, {most} may fail if all "
+            f"of those may be Byzantine, and {(nodes - 1) // 2} if none may"
+        )
+    return stop, min(most, stop) if lie is None else lie
+
+
+def serving_of(scenario: Scenario) -> dict[str, int | bool]:
+    """Returns the table [serving] for every node's configuration: its capacity for rank requests, and the protections."""
+    shape, protections = scenario.cluster, scenario.protections
+    return {
+        "model_us": round(1e6 / shape.rank_per_s) if shape.rank_per_s else 0,
+        "cold_ms": round(shape.cold_s * 1000),
+        "refuse_late": protections.refuse_late,
+        "cheaper": protections.cheaper,
+    }
+
+
+def plugin_of(shape: ClusterShape) -> ProtocolDescription | None:
+    """Returns the description of a cluster's protocol if it is a plugin, else None."""
+    return plugins.protocol(shape.protocol) if plugins.is_plugin(shape.protocol) else None
