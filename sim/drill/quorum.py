@@ -171,7 +171,7 @@ class Quorum:
             long = [(begin, end) for begin, end in gaps(acks, at_us, last_us) if begin < next_us and end - begin >= limit_us]
             causes = [self._beyond_during(begin, end, REJOIN_US) for begin, end in long]
             if causes and all(causes):
-                found[number] = f"no quorum was left during {_listed(causes[0])}"
+                found[number] = f"no quorum was left ({_listed(causes[0])})"
         return found
 
     def _beyond_during(self, begin_us: int, end_us: int, after_us: int) -> list[Episode]:
@@ -197,7 +197,7 @@ class Quorum:
         episodes = [episode for episode in self.beyond if episode.faults or of_cuts_alone]
         if not episodes:
             return ""
-        return f"No quorum was left during {_listed(episodes)}, so only safety and a later recovery were demanded."
+        return f"At times no quorum was left ({_listed(episodes)}); for those, only safety and a later recovery were demanded."
 
 
 def _resumed_us(episode: Episode, acks: Sequence[int]) -> float:
@@ -206,7 +206,7 @@ def _resumed_us(episode: Episode, acks: Sequence[int]) -> float:
 
 
 def _listed(episodes: Sequence[Episode]) -> str:
-    return ", ".join(" with ".join(episode.labels) for episode in episodes)
+    return ", ".join(label for episode in episodes for label in episode.labels)
 
 
 def _spans(facts: Happened) -> Iterator[_Span]:

@@ -18,6 +18,7 @@ SECTIONS: Final = {
         Entry("list", "sim.cli.drill.run", "List the scenarios and incidents that ship with the project."),
     ),
     "Run many drills": (Entry("grid", "sim.cli.drill.grid", "Vary keys of a scenario; get a table and plots."),),
+    "Run many drills": (Entry("explore", "sim.cli.drill.explore", "Run drills with random faults, and shrink those that fail."),),
     "Use the results": (
         Entry("compare", "sim.cli.drill.results", "Compare the settings, checks and figures of runs."),
         Entry("export", "sim.cli.drill.results", "Write the data of a run as tables."),

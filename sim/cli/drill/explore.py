@@ -126,7 +126,7 @@ class _Display:
 
     def ends(self, run: Outcome) -> None:
         self.event("")
-        usual = f"{run.acknowledged_writes:,} writes. {run.beyond_promise}"
+        usual = f"{run.acknowledged_writes:,} writes" + "; the faults exceeded what is promised" * bool(run.beyond_promise)
         line = wrapped(", ".join(run.failed) or "; ".join(run.reasons) or usual, console.width, f"  {run.outcome}: ")
         line.stylize(_STYLES[run.outcome], 2, 2 + len(run.outcome))
         console.print(line, soft_wrap=True)

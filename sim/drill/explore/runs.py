@@ -74,9 +74,7 @@ class Runs:
             raise ScenarioError(f"{path}: {error}; give another --out") from None
         if different:
             was = ", ".join(f"{key} {before.get(key)!r}" for key in different)
-            raise ScenarioError(
-                f"{self.folder} has a campaign with {was}; repeat its options to resume it, or give another --out"
-            )
+            raise ScenarioError(f"{self.folder} has a campaign with {was}; repeat its options, or give another --out")
         with contextlib.suppress(FileNotFoundError):
             for line in (self.folder / RUNS).read_bytes().splitlines():
                 with contextlib.suppress(ValueError, TypeError):  # a line that an interruption has torn; its run is repeated
