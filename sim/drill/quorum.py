@@ -21,6 +21,8 @@ from sim.scenario.targets import stopped_by_partition
 
 RESUME_US: Final = 30_000_000
 """When a quorum is back, writes must resume within this time. Processes may have to start, and time-outs may have grown."""
+WAIVED: Final = ("max_outage_ms", "max_progress_ms", "rank_requests_may_fail")
+"""The keys of [require] whose defaults do not apply without a quorum."""
 RECONNECT_US: Final = 1_000_000
 """When writes have resumed, every client has found a node again within this time."""
 
@@ -197,7 +199,9 @@ class Quorum:
         episodes = [episode for episode in self.beyond if episode.faults or of_cuts_alone]
         if not episodes:
             return ""
-        return f"At times no quorum was left ({_listed(episodes)}); for those, only safety and a later recovery were demanded."
+        sentence = f"At times no quorum was left ({_listed(episodes)}); for those, only safety and a later recovery were demanded"
+        stated = [key for key in WAIVED if key in self._scenario.stated]
+        return f"{sentence}, and the scenario's own {' and '.join(stated)}." if stated else f"{sentence}."
 
 
 def _resumed_us(episode: Episode, acks: Sequence[int]) -> float:

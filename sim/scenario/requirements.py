@@ -12,7 +12,7 @@ from typing import Any, Final
 from consensus.quorum import majority
 from node.io.config import plugins
 from sim.check.verdict import Requirements
-from sim.scenario.tables import ALL, ANY_LOAD, PowerCut, Scenario
+from sim.scenario.tables import ALL, ANY_LOAD, PowerCut, Scenario, WriteLoad
 
 _USUAL: Final = Requirements()
 IDLE_CHANCE: Final = 1e-4
@@ -60,7 +60,7 @@ def _least_writes_per_s(scenario: Scenario) -> float:
     if scenario.workload.machine != "ranking":
         # These clients wait for each answer, so they send few writes while none is acknowledged.
         return min(ANY_LOAD, planned / 10, scenario.workload.clients / scenario.workload.deadline_s / 4)
-    return _USUAL.min_writes_per_s if planned >= 1.1 * _USUAL.min_writes_per_s else planned / 2
+    return _USUAL.min_writes_per_s if planned >= WriteLoad().per_s else planned / 2
 
 
 def _allowing_for(idle: float, limit_ms: float) -> float:

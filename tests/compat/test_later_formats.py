@@ -33,6 +33,7 @@ from node.storage.journal import Identity
 from sim.bench import results
 from sim.check.audit.folders import ReadOnlyDisk
 from sim.crash import recorded_run
+from sim.drill.explore import runs as explored_runs
 from sim.local import disaster
 from sim.local.folder import layout
 from sim.report import run_folder
@@ -187,4 +188,5 @@ def test_the_reference_page_has_the_present_versions():
         "plan": plan.FORMAT, "run folder": run_folder.FORMAT, "benchmark result": results.FORMAT,
         "recording of a crash test": recorded_run.FORMAT, "exported model, campaign summary": 1, "BFT block": ROTATION_VERSION,
         "an operator's `member.toml`, and the committee's file": operators.FORMAT,
+        "folder of `drill explore`": explored_runs.FORMAT,
     }  # fmt: skip

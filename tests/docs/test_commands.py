@@ -37,7 +37,7 @@ NOT_RUN: Final = {
     r"^(kubectl|docker) |^cd clusters/pods": "needs a container registry and Kubernetes",
     r"pip install|jupyter lab": "needs a package index; test_notebook.py runs the notebook",
     r"simple_http_infer_client\.py": "is a file in Triton's repository; test_standard_client.py uses that client",
-    r"drill run .*--system|bench systems": "needs root and other programs; tests/sim/drill/systems runs shorter drills",
+    r"drill (run|explore) .*--system|bench systems": "needs root and other programs; tests/sim/drill/systems runs shorter drills",
     r"^make test": "would run this test again",
 }
 """Commands that are not run -> why."""
@@ -48,6 +48,7 @@ SMALLER: Final = {
     r"drill run quick (--seed 5|--ratings)": r"drill run tests/support/one-cut.toml \1",
     r"(drill grid .*)4,7,10,13(.*--seeds) \d+": r"\g<1>4\2 2",
     r"drill run default": "drill run quick",
+    r"(drill explore --seeds) 30": r"\1 1 --first 2 --world virtual",
     r"(partition explore (?!.*--(mutant|plugin|own|stop-after)).*--seeds) \d+": r"\1 8",
     r"(partition (twins|byzzfuzz) .*--(scenarios|seeds)) \d+": r"\1 20",
     r"(partition explore .*--minutes) \d+": r"\1 0.1",

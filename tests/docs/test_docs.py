@@ -75,7 +75,7 @@ def scenario_sections() -> dict[str, str]:
 def test_the_scenario_page_lists_exactly_the_keys_that_a_scenario_takes() -> None:
     sections = scenario_sections()
     tables = {name.strip("[]") for name in PARTS}
-    top = {field.name for field in dataclasses.fields(Scenario)} - tables
+    top = {field.name for field in dataclasses.fields(Scenario)} - tables - {"stated"}
     expected = {"Top level": top} | {name: {field.name for field in dataclasses.fields(kind)} for name, kind in PARTS.items()}
     assert {name: set(re.findall(r"^\| `(\w+)` \|", body, re.M)) for name, body in sections.items()} == expected
 

@@ -52,7 +52,7 @@ class Store:
     def __post_init__(self) -> None:
         self.nodes = [SimpleNamespace(id=node, domain=at, lies="") for node, at in deal(self.count, self.count).items()]
         self.world, self.subject = self, SimpleNamespace(system=Memory())
-        self.ended: dict[str, str] = {}
+        self.will_not_recover = False
         self.to_follow: dict[str, str] = {}
         self.failovers: list[Any] = []
         self._begin = trio.current_time()

@@ -15,6 +15,7 @@ from virtual_drills import KV
 from virtual_drills import made as scenario
 
 from node.admin.errors import ClusterError
+from sim.check.records import nodes_of
 from sim.drill.faults import Faults, change_members
 from sim.drill.judge import check_reads, faults_without_effect, inactive_byzantine_nodes
 from sim.drill.live import Live
@@ -177,8 +178,45 @@ async def test_a_follower_or_any_node_is_a_member_that_has_its_files_and_power(
         assert made.records[0]["node"] in ({"n4"} if node == "follower" else {"n2", "n4"})
     live.outside.add("n4")
     live.damaged["n2"] = "erase"
-    with pytest.raises(Undrawable, match="that runs, so the fault kill cannot"):
-        await Faults(world=Switch({}), view=ClientView(Led()), live=live, seed=1).run(1, plan("kill", node=node))  # type: ignore[arg-type]
+    made = Faults(world=Switch({}), view=ClientView(Led()), live=live, seed=1)  # type: ignore[arg-type]
+    await made.run(1, plan("kill", node=node))
+    (reason,) = faults_without_effect(made.final_records(), 1)
+    assert "that runs, so the fault kill cannot" in reason
+
+
+@pytest.mark.parametrize(
+    ("node", "count", "among"),
+    [("minority", 2, 5), ("majority", 3, 5), ("all", 5, 5), ("A", 2, 2), ("A, n3", 3, 3), ("byzantine", 1, 1)],
+)
+async def test_a_fault_takes_several_nodes_and_gives_all_back(autojump_clock, node, count, among):
+    switch = Switch({})
+    switch.nodes[0] = Machine("n1", "A", "silent")
+    made = faults(switch)
+    await made.run(1, plan("pause", node=node))
+    paused, resumed = ({keys["node"] for op, keys in switch.calls if op == wanted} for wanted in ("pause", "resume"))
+    assert paused == resumed == set(nodes_of(made.records[0]))
+    assert len(paused) == count
+    assert paused <= set(list(deal(5, 3))[:among])
+
+
+async def test_overlapping_faults_take_different_nodes_until_none_is_left(autojump_clock):
+    made = faults(Switch({}))
+    async with trio.open_nursery() as nursery:
+        for number, node in enumerate(("majority", "all", "any"), 1):
+            nursery.start_soon(made.run, number, ScenarioFault(at_s=number, for_s=4, kind="kill", node=node))
+        nursery.start_soon(made.run, 4, ScenarioFault(at_s=9, for_s=1, kind="pause", node="all"))
+    first, second, third, later = made.final_records()
+    assert sorted(nodes_of(first) + nodes_of(second)) == nodes_of(later) == list(deal(5, 3))
+    assert (third["bit"], nodes_of(third)) == (False, [])
+
+
+async def test_a_fault_during_another_does_not_wait_for_a_leader(autojump_clock):
+    leaderless = Led()
+    leaderless.leader = None
+    made = Faults(world=Switch({}), view=ClientView(leaderless), live=Live(dark={"A": "n1, n2"}), seed=1)
+    began_us = Switch({}).now()
+    await made.run(1, plan("pause", node="any"))
+    assert made.records[0]["at_us"] - began_us < 1_100_000
 
 
 async def test_writes_may_stop_if_a_fault_leaves_no_majority_of_the_members(autojump_clock: trio.testing.MockClock) -> None:

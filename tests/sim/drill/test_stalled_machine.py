@@ -106,7 +106,8 @@ def operations(*silences: tuple[int, int]) -> list[Operation]:
 
 
 def fault(kind: str, at_us: int, until_us: int, **more: Any) -> dict[str, Any]:
-    return {"label": kind, "kind": kind, "what": "", "at_us": at_us, "until_us": until_us, "progress": True, "bit": True, **more}
+    times = {"at_us": at_us, "until_us": until_us}
+    return {"label": kind, "kind": kind, "what": "", **times, "progress": True, "bit": True, "pairs": [], "counts": {}, **more}
 
 
 def verdict_of(folder: Path, history: list[Operation], *more: Check, **changed: Any) -> Any:
@@ -114,7 +115,7 @@ def verdict_of(folder: Path, history: list[Operation], *more: Check, **changed: 
     facts = {
         "begin_us": 0, "load_begin_us": 0, "load_end_us": END_US, "duration_s": 21, "faults": [], "unsteady": "", "stopped": "",
         "cuts": [{"domain": "a", "at_us": S, "restored_at_us": 2 * S, "leader_domain": True, "between_write_and_fsync": True,
-                  "unsynced_bytes_dropped": 1}],
+                  "unsynced_bytes_dropped": 1, "nodes": ["n1"]}],
         "writes_unsettled": 0, "writes_begun": 1, "caught_up": True, "behind": [], "surprises": [], "digests": {"n1": []},
     } | changed  # fmt: skip
     required = Requirements(min_cuts=1, min_writes_per_s=10, max_progress_ms=1000, min_in_time=0.99, max_recovery_s=2)
@@ -222,6 +223,7 @@ domain = "all"
 
 [require]
 min_cuts = 1
+max_outage_ms = 1000
 min_writes_per_s = 1
 cut_between_write_and_fsync = false
 unsynced_bytes = false

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 from pathlib import Path
 
 import pytest
@@ -73,15 +72,19 @@ def test_the_default_scenario_cuts_the_power_of_every_domain_and_compares_the_ra
         (fault('kind = "partition"\npairs = [3]'), "faults[1].pairs[1]: is 3; it must be a string"),
         (fault('kind = "partition"\nshape = "bridge"\ndelay_ms = 3'), "delay_ms is only for delay, hang, not for partition"),
         (fault('kind = "pause"\nshape = "bridge"'), "shape is only for partition, delay, rate, not for pause"),
-        (fault('kind = "pause"\nnode = "n9"'), "node must be one of leader, follower, any, n1"),
+        (fault('kind = "pause"\nnode = "n9"'), "node must be one of leader, follower, minority, any, majority, all, or some"),
+        (fault('kind = "pause"\nnode = ["n1", "leader"]'), "or some of n1, n2, n3, n4, n5, A, B, C, not 'n1, leader'"),
+        (fault('kind = "pause"\nnode = "byzantine"'), "the scenario has no [[liars]]"),
+        (fault('kind = "damage"\nnode = "n1"\nvariant = "truncat"'), "did you mean 'truncate'"),
+        ("stated = []", "stated: is not a known key"),
         (fault('kind = "kill"'), "node must be one of leader"),
         (fault('kind = "delay"'), "a delay needs delay_ms or jitter_ms"),
         (fault('kind = "rate"'), "a rate needs kbytes_per_s"),
         (fault('kind = "pause"\nnode = "any"', for_s=0), "for_s: is 0; it must be from 0.01 to 3600"),
-        (fault('kind = "pause"\nnode = "any"', for_s=2), "for_s must be longer than [require] max_progress_ms"),
+        (fault('kind = "pause"\nnode = "any"', for_s=2) + "[require]\nmax_progress_ms = 2000", "for_s must be longer than"),
         (fault('kind = "pause"\nnode = "n1"', 5) + fault('kind = "pause"\nnode = "n1"', 1), "[[faults]] must be sorted"),
         (fault(BRIDGE, 1) + fault(BRIDGE, 4), "number 2 begins at 4 s, before number 1 ends at 5 s"),
-        (fault('kind = "pause"\nnode = "n1"', 1) + fault('kind = "kill"\nnode = "n2"', 4), "processes must not overlap"),
+        (fault('kind = "pause"\nnode = "A"', 1) + fault('kind = "kill"\nnode = "n2"', 4), "none is left for it"),
         ("cluster = 3", "cluster: is 3; it must be a table [cluster]"),
         ('[cluster]\nprotocol = "paxos"', "cluster.protocol: 'paxos' is not known; it must be 'raft' or 'bft' or 'module:Class'"),
         ("[cluster]\nlie = 1", '[cluster] stop and lie need protocol = "bft"'),
@@ -118,7 +121,7 @@ def test_the_default_scenario_cuts_the_power_of_every_domain_and_compares_the_ra
         ("[workload]\nclients = 100000", "clients: is 100000; it must be from 1 to 256"),
         ("seconds = inf", "seconds: is inf; it must be from 0 to 86400"),
         (fault('kind = "pause"\nnode = "any"', for_s=1e11), "for_s: is 100000000000.0; it must be from 0.01 to 3600"),
-        ("[cluster]\nnodes = 1\ndomains = 1\n" + fault('kind = "pause"\nnode = "follower"'), "one of leader, any, n1, not"),
+        ("[cluster]\nnodes = 1\ndomains = 1\n" + fault('kind = "pause"\nnode = "follower"'), "one of leader, any, majority"),
         (cut("A", dark_s=1e11), "cuts[1].dark_s: is 100000000000.0; it must be from 0.01 to 3600"),
         (cut("A", dark_s=0), "dark_s: is 0; it must be from 0.01 to 3600"),
         (cut("Z"), "[[cuts]] number 1: domain must be one of leader, untouched, all, A, B, C, not 'Z'"),
@@ -239,7 +242,7 @@ def test_without_cuts_the_default_requirements_on_cuts_do_not_apply(tmp_path: Pa
     said = written(tmp_path, fault(BRIDGE) + "[require]\nmin_cuts = 2\n")
     assert said.require.min_cuts == 2
     both = written(tmp_path, fault(BRIDGE) + '[[cuts]]\nat_s = 1\ndark_s = 1\ndomain = "A"\n')
-    assert both.require.min_cuts == 3
+    assert both.require.min_cuts == 1
 
 
 def test_the_scenario_bft_cuts_each_of_four_domains_and_requires_as_much_as_the_default() -> None:
@@ -303,18 +306,3 @@ def test_with_bft_progress_is_required_during_faults_that_leave_a_quorum_of_hone
 @pytest.mark.parametrize("name", scenario.names())
 def test_no_built_in_scenario_has_a_requirement_that_it_cannot_meet(name: str) -> None:
     assert scenario.why_unsatisfiable(scenario.load(name)) == ""
-
-
-def test_a_cut_that_leaves_no_quorum_is_reported_as_unsatisfiable() -> None:
-    plan = scenario.load("default")
-    over_bft = scenario.why_unsatisfiable(scenario.with_protocol(plan, "bft"))
-    assert "may leave 3 honest nodes of 5 with power, and a quorum is 4" in over_bft
-    assert "for 6 s, and [require] max_outage_ms is 1000" in over_bft
-    everything = dataclasses.replace(plan, cuts=(dataclasses.replace(plan.cuts[0], domain="all"),))
-    assert "a cut of 'all' may leave 0 honest nodes of 5" in scenario.why_unsatisfiable(everything)
-    longer = dataclasses.replace(plan.require, max_outage_ms=6_500)
-    assert scenario.why_unsatisfiable(dataclasses.replace(everything, require=longer)) == "", "the bound outlasts the cut"
-    hybrid = scenario.load("bft-hybrid")
-    closer = dataclasses.replace(hybrid.cluster, domains=3)
-    found = scenario.why_unsatisfiable(dataclasses.replace(hybrid, cluster=closer))
-    assert "may leave 3 honest nodes of 6 with power, and a quorum is 4" in found, "a liar does not count"

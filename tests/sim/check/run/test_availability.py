@@ -211,7 +211,7 @@ def test_writes_may_stop_during_a_fault_that_leaves_no_quorum() -> None:
 def test_no_progress_is_required_during_faults_that_overlap(other: tuple[float, float]) -> None:
     windows = [window(2, 9), window(*other, name="fault 2")]
     check = check_progress_during([], windows, BOUND)
-    assert (check.passed, check.counted, check.needs_count) == (True, 0, True)  # so the run is void
+    assert (check.passed, check.counted, check.needs_count) == (True, 0, False)
     cut = check_progress_during([], windows[:1], BOUND, [(int(other[0] * S), int(other[1] * S))])
     assert cut.counted == 0
 

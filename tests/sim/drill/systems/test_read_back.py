@@ -51,7 +51,10 @@ def read_back(
 ) -> FinalReader:
     places = [Node(number, "127.0.0.1", (1,), Path(), Path()) for number in (1, 2)]
     subject = SimpleNamespace(system=SimpleNamespace(recovery_s=None))
-    world = SimpleNamespace(places=places, ended={}, subject=subject, log_end=lambda node: "its log")
+    world = SimpleNamespace(
+        places=places, ended={}, damaged=changes.pop("damaged", ()), will_not_recover=False, subject=subject,
+        log_end=lambda node: "its log",
+    )  # fmt: skip
     usual = {"connect": lambda node: kind(node, store), "serves": lambda node: True, "rival_leaders": []}
     observer: Any = SimpleNamespace(world=world, recovery_s=RECOVERY_S, **(usual | changes))
     reader = FinalReader(observer, acknowledged=list(keys), refused=[], overwritten=[])
@@ -101,6 +104,8 @@ def test_a_node_that_cannot_be_read_has_failed_only_if_it_claims_to_be_ready(rea
 
     agreement, problems = read_back(store, serves=lambda node: ready).agreement, ["n2 could not be read (corrupt); its log"]
     assert (agreement.failures, agreement.late) == ((problems, []) if ready else ([], problems))
+    excused = read_back(store, serves=lambda node: ready, damaged={"n2"}).agreement
+    assert (excused.failures, excused.late, excused.obstacle) == ([], [], "")
 
 
 def test_a_node_whose_last_reading_alone_has_failed_is_only_late() -> None:

@@ -1,0 +1,150 @@
+"""Tests `drill explore`: its schedules, its shrinking, and that it resumes."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from itertools import pairwise
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from click.testing import CliRunner
+
+from node.admin.errors import ClusterError
+from sim.cli.drill.explore import explore
+from sim.drill import delays
+from sim.drill.explore import runs
+from sim.drill.explore.campaign import Campaign, Progress
+from sim.drill.explore.schedules import WEIGHTS, Event, events_of
+from sim.drill.explore.shrinking import shrink
+from sim.drill.explore.subjects import draw_scenarios, kinds_to_draw
+from sim.drill.run import DrillOptions
+from sim.scenario import scenario
+from sim.scenario.scenario import ScenarioError
+from sim.scenario.writing import values_of
+
+
+def drawn(seeds, name=None, kinds=(), **options):
+    options = DrillOptions(**options)
+    return draw_scenarios(name, options, kinds_to_draw(kinds, options), range(seeds))
+
+
+@pytest.mark.parametrize("protocol", ["raft", "bft"])
+def test_schedules_have_every_kind_and_target_and_overlap_and_half_have_the_model(protocol):
+    scenarios = drawn(100, protocol=protocol)
+    schedules = [events_of(values) for values in scenarios.values()]
+    assert {event.kind for events in schedules for event in events} == set(WEIGHTS)
+    targets = {event.target for events in schedules for event in events if event.kind in ("kill", "pause")}
+    assert targets >= {"leader", "minority", "majority", "all", "A"}
+    assert sum(any(b.at_s < a.end_s for a, b in pairwise(events)) for events in schedules) > 70
+    loaded = [scenario.from_values(values, Path("s")) for values in scenarios.values()]
+    assert Counter(one.workload.machine for one in loaded) == {"ranking": 50, "kv": 50}
+    assert any(one.liars for one in loaded) is (protocol == "bft")
+    assert drawn(3, protocol=protocol)[2] == scenarios[2]
+
+
+def test_a_scenario_gives_its_cluster_and_load_but_not_its_faults():
+    (values,) = drawn(1, "bft-liar", kinds=["pause"]).values()
+    assert values["liars"] == values_of("bft-liar")["liars"]
+    assert {event.kind for event in events_of(values)} == {"pause"}
+
+
+def test_a_kind_that_is_not_possible_is_refused_with_the_reason():
+    with pytest.raises(ScenarioError, match="did you mean 'partition'"):
+        drawn(1, kinds=["partiton"])
+    with pytest.raises(ScenarioError, match="damage needs the protocol raft or bft"):
+        drawn(1, kinds=["damage"], protocol="sim.examples.fixed_leader:FixedLeader")
+
+
+EVENTS = [Event({"at_s": 2.0 + place, "for_s": 3, "kind": "kill", "node": f"n{place}"}) for place in range(1, 6)]
+
+
+@pytest.mark.parametrize("needed", [{"n4"}, {"n2", "n5"}])
+def test_shrinking_keeps_what_is_needed_even_if_only_every_second_run_fails(needed):
+    smallest = shrink(EVENTS, lambda events, attempt: attempt == 2 and needed <= {event.target for event in events})
+    assert {event.target for event in smallest} == needed
+    assert smallest[0].at_s == 2
+
+
+class Drills:
+    """Replaces the drills. A cut of all domains loses a write, and any pause stalls."""
+
+    def __init__(self, monkeypatch):
+        self.made, self.error, self.limit = [], KeyboardInterrupt, None
+        monkeypatch.setattr(runs, "carry_out", self.carry_out)
+
+    def carry_out(self, name, options, seed, folder, say):
+        folder.mkdir(parents=True)
+        if len(self.made) == self.limit:
+            raise self.error
+        self.made.append(folder.name)
+        plan = scenario.load(name)
+        holds = {
+            "progress_after_heals": all(fault.kind != "pause" for fault in plan.faults),
+            "writes_in_log": all(cut.domain != "all" for cut in plan.cuts),
+        }
+        verdict = {
+            "checks": [{"name": check, "passed": passed, "detail": ""} for check, passed in holds.items()],
+            "faults": [{"kind": fault.kind, "bit": fault.kind != "kill"} for fault in plan.faults],
+            "cuts": plan.cuts, "void": False, "void_reasons": [], "seed": seed, "acked_updates": 1, "command": "",
+        }  # fmt: skip
+        return SimpleNamespace(verdict=verdict)
+
+
+def campaign(out, kinds=()):
+    return Campaign(None, DrillOptions(), seeds=range(1, 9), kinds=kinds, out=out, show=Progress())
+
+
+def test_each_kind_of_failure_is_shrunk_to_a_scenario_and_safety_comes_first(tmp_path, monkeypatch):
+    Drills(monkeypatch)
+    result = campaign(tmp_path / "out").run()
+    lost, stalled = result.findings
+    assert (lost.check, stalled.check, result.exit_code) == ("writes_in_log", "progress_after_heals", 1)
+    assert stalled.seeds[0] < lost.seeds[0]
+    smallest = scenario.load(lost.scenario)
+    assert ([cut.domain for cut in smallest.cuts], smallest.faults) == (["all"], ())
+    assert (lost.repeats, lost.repeats_failed) == (3, 3)
+    assert json.loads((tmp_path / "out/summary.json").read_text()) == result.as_json()
+
+
+@pytest.mark.parametrize("limit", [3, 10])
+def test_an_interrupted_campaign_makes_no_run_twice(tmp_path, monkeypatch, limit):
+    whole = Drills(monkeypatch)
+    campaign(tmp_path / "whole").run()
+    drills = Drills(monkeypatch)
+    drills.limit = limit
+    with pytest.raises(KeyboardInterrupt):
+        campaign(tmp_path / "out").run()
+    with open(tmp_path / "out/runs.jsonl", "a") as rows:
+        rows.write('{"name": "torn')
+    drills.limit = None
+    for _ in range(2):
+        campaign(tmp_path / "out").run()
+        assert drills.made == whole.made
+    with pytest.raises(ScenarioError, match="has a campaign with faults"):
+        campaign(tmp_path / "out", ["cut"])
+
+
+def test_a_campaign_does_not_pass_if_a_kind_had_no_effect_or_a_run_was_not_possible(tmp_path, monkeypatch):
+    drills = Drills(monkeypatch)
+    assert campaign(tmp_path / "fine", ["partition"]).run().exit_code == 0
+    assert campaign(tmp_path / "void", ["partition", "kill"]).run().void_reasons == ["no fault of kind kill took effect"]
+    drills.limit, drills.error = len(drills.made) + 1, ClusterError("no start")
+    assert campaign(tmp_path / "broken", ["partition"]).run().exit_code == 3
+
+
+def test_the_checks_of_time_are_those_that_a_stall_can_excuse():
+    methods = SimpleNamespace(**{name: lambda *_: None for name in vars(delays._Run) if not name.startswith("__")})
+    assert set(delays._Run.lateness_of(methods, None, set())) == set(delays.OF_TIME)
+
+
+@pytest.mark.simulation
+@pytest.mark.usefixtures("without_trace")
+def test_the_command_runs_a_seed(tmp_path):
+    (tmp_path / "s.toml").write_text('seconds = 1\n[cluster]\nnodes = 3\n[workload]\nmachine = "kv"\nper_s = 40\nclients = 2\n')
+    words = [str(tmp_path / "s.toml"), "--seeds", "1", "--world", "virtual", "--out", str(tmp_path / "out"), "--json"]
+    done = CliRunner().invoke(explore, words)
+    summary = json.loads(done.stdout)
+    assert (done.exit_code, summary["outcomes"]) == (0, {"passed": 1}), summary
+    assert all(counts["drawn"] == counts["took_effect"] for counts in summary["faults"].values())
