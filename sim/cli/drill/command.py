@@ -17,8 +17,10 @@ SECTIONS: Final = {
         Entry("incidents", "sim.cli.drill.run", "Run models of real outages."),
         Entry("list", "sim.cli.drill.run", "List the scenarios and incidents that ship with the project."),
     ),
-    "Run many drills": (Entry("grid", "sim.cli.drill.grid", "Vary keys of a scenario; get a table and plots."),),
-    "Run many drills": (Entry("explore", "sim.cli.drill.explore", "Run drills with random faults, and shrink those that fail."),),
+    "Run many drills": (
+        Entry("explore", "sim.cli.drill.explore", "Run drills with random faults, and shrink those that fail."),
+        Entry("grid", "sim.cli.drill.grid", "Vary keys of a scenario; get a table and plots."),
+    ),
     "Use the results": (
         Entry("compare", "sim.cli.drill.results", "Compare the settings, checks and figures of runs."),
         Entry("export", "sim.cli.drill.results", "Write the data of a run as tables."),

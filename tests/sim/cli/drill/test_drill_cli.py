@@ -122,10 +122,11 @@ def test_a_short_drill_of_real_bft_nodes_passes(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_run_without_the_required_power_cut_is_void_and_not_passed(tmp_path: Path) -> None:
+def test_a_run_whose_fault_had_no_effect_is_void_and_not_passed(tmp_path: Path) -> None:
     plan = tmp_path / "calm.toml"
-    plan.write_text(SMALL.format(cuts=1, bites="true").replace("seconds = 8", "seconds = 2"), encoding="utf-8")
-    done = drill("run", str(plan), "--synthetic", "--out", str(tmp_path / "run"), "--json")
+    no_traffic = '[[faults]]\nat_s = 1\nfor_s = 0.5\nkind = "partition"\npairs = ["leader>n1", "n1>leader"]\n'
+    plan.write_text('[cluster]\nnodes = 1\ndomains = 1\n[workload]\nmachine = "kv"\n' + no_traffic, encoding="utf-8")
+    done = drill("run", str(plan), "--out", str(tmp_path / "run"), "--json")
     verdict = verdict_of(done)
     assert done.returncode == 4
     assert verdict["void"] is True
