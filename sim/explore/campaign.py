@@ -179,6 +179,8 @@ class _RunningCampaign:
         campaign must end."""
         before = self.summary.seeds
         ended = self.summary.take(batch, self.campaign.stop_after)
+        if ended and self.summary.seeds < self.campaign.seeds:
+            self.summary.next_seed = self.campaign.first + self.summary.seeds
         for result in batch.results[: self.summary.seeds - before]:
             self.record(result)
             if self.guide is not None:
@@ -239,6 +241,7 @@ class CampaignResult:
     seeds: int
     """How many were run."""
     failures: tuple[Failure, ...]
+    """Kind by kind, in the order of `kinds`."""
     void_reasons: tuple[str, ...]
     """Why the campaign proves nothing, for example because no fault had an effect."""
     seconds: float
@@ -248,6 +251,9 @@ class CampaignResult:
     """Label of a fault -> how often it had an effect."""
     figures: Mapping[str, Any] = field(repr=False)
     """Everything, as `explore --json` prints it."""
+    kinds: Mapping[str, tuple[Failure, ...]] = field(default_factory=dict, repr=False)
+    """Name of a kind of failure -> its failures, by seed. Violations come first, then crashes, then stalls. The name is that of
+    the oracle; for a crash, the exception and its source file follow."""
 
     def __bool__(self) -> bool:
         """`passed`, so that `assert run_campaign(...)` means what it says."""
@@ -313,18 +319,20 @@ def run_campaign(
     if summary.died:
         raise EngineError(summary.died)
     replays = {run.plan.seed: replay_line(request, run.plan.seed) for run in summary.failures}
-    failures = [
-        Failure(run.plan.seed, run.outcome, run.oracle, run.text, replays[run.plan.seed], run.plan) for run in summary.failures
-    ]
+    kinds: dict[str, tuple[Failure, ...]] = {}
+    for (_, name), runs in summary.kinds().items():
+        failures = [Failure(run.plan.seed, run.outcome, run.oracle, run.text, replays[run.plan.seed], run.plan) for run in runs]
+        kinds[name] = (*kinds.get(name, ()), *failures)  # a user's oracle may be called `liveness`, too
     return CampaignResult(
         passed=summary.exit_code() == EXIT_OK,
         seeds=summary.seeds,
-        failures=tuple(failures),
+        failures=tuple(failure for group in kinds.values() for failure in group),
         void_reasons=tuple(summary.void()),
         seconds=summary.wall_s,
         digest=summary.digest(),
         faults=summary.faults(),
         figures=summary.as_json(replays, {}),
+        kinds=kinds,
     )
 
 

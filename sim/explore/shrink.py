@@ -7,7 +7,6 @@ of everything after it, so a rare race may disappear by chance. For this reason 
 from __future__ import annotations
 
 import dataclasses
-import re
 import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
@@ -15,6 +14,7 @@ from typing import Any, Final
 
 from consensus.quorum import max_witnesses
 from sim.explore import worker
+from sim.explore.failure_kinds import signature
 from sim.explore.request import HARNESS, Request, play
 from sim.explore.time_limit import Hung, limited
 from sim.faults.fault import Fault
@@ -35,9 +35,6 @@ SLACK_US: Final = 500_000
 NEIGHBOURS: Final = 60
 """The most candidates that are tried to find the nearest passing run."""
 
-Signature = tuple[str, str]
-"""(outcome, oracle)"""
-
 
 class NotFailing(ValueError):
     """The plan passes, so there is nothing to shrink."""
@@ -45,18 +42,6 @@ class NotFailing(ValueError):
 
 class HarnessFailed(Exception):
     """The run produced no verdict, because the test harness failed or the run took too long. The text says which."""
-
-
-def signature(result: RunResult) -> Signature:
-    """Returns what two equal failures have in common: outcome and oracle; for a crash also the exception and its source file."""
-    if result.outcome == CRASH:
-        kind = re.search(r"\b\w*(?:Error|Exception|Interrupt|Iteration|Exit)\b", result.text)
-        place = re.search(r"\((\w+\.py):\d+\)\s*$", result.text)
-        what = kind.group() if kind else result.text[:40]
-        where = place.group(1) if place else ""
-        named = f"{what} {where}"
-        return CRASH, f"{result.oracle}: {named.strip()}"
-    return result.outcome, result.oracle
 
 
 @dataclass(slots=True)

@@ -18,6 +18,7 @@ from sim.explore.coverage import (
     shares_hold,
     without_direction,
 )
+from sim.explore.failure_kinds import GRAVEST_FIRST, Signature, by_kind, signature
 from sim.explore.machines import family
 from sim.explore.request import Request
 from sim.explore.statistics import until_first, wilson
@@ -29,8 +30,6 @@ EXIT_OK, EXIT_VIOLATION, EXIT_BAD_INPUT, EXIT_LIVENESS, EXIT_VOID, EXIT_CRASH = 
 EXIT_INTERRUPTED, EXIT_CLOSED = 130, 141
 EXITS: Final[Mapping[str, int]] = {OK: EXIT_OK, VIOLATION: EXIT_VIOLATION, LIVENESS: EXIT_LIVENESS, CRASH: EXIT_CRASH}
 """Outcome of a run -> exit code."""
-GRAVEST_FIRST: Final = (VIOLATION, CRASH, LIVENESS)
-"""The outcomes of failed runs, the worst first."""
 
 MIN_RANKING_SEEDS: Final = 5
 """Of so many ranking seeds, one must reach the oracle. A single run may end earlier, for example because it has lost a quorum."""
@@ -76,6 +75,8 @@ class Summary:
     hashes: list[tuple[int, str]] = field(default_factory=list)
     """(seed, trace hash). The hash covers the times of all messages and the results of all client operations."""
     interrupted: bool = False
+    next_seed: int | None = None
+    """The first seed that was left out because enough seeds had failed (`Campaign.stop_after`). None if there is none."""
     died: str = ""
     """Why a worker process died, or an empty string."""
     complete: bool = False
@@ -121,6 +122,10 @@ class Summary:
         self.hashes.append((result.plan.seed, result.trace_hash))
 
     # ------------------------------------------------------------------------------ effects, marks and exit code
+
+    def kinds(self) -> dict[Signature, list[RunResult]]:
+        """Returns each kind of failure with its runs, safety first."""
+        return by_kind(self.failures, signature)
 
     def faults(self) -> dict[str, int]:
         """Returns label of a fault -> how often it had an effect, for every fault that could be drawn or had an effect."""
@@ -230,6 +235,11 @@ class Summary:
             row = {"seed": seed, "oracle": result.oracle, "text": result.text, "nodes": result.nodes}
             row |= {"at": result.at, "replay": replays[seed], "folder": folders.get(seed)}
             rows[result.outcome].append(row)
+        kinds = []
+        for (outcome, name), runs in self.kinds().items():
+            seeds = [run.plan.seed for run in runs]
+            kind = {"outcome": outcome, "oracle": runs[0].oracle, "name": name, "count": len(runs), "seeds": seeds}
+            kinds.append(kind | {"text": runs[0].text, "replay": replays[seeds[0]], "folder": folders.get(seeds[0])})
         operations = self.operations or [0]
         return {
             "seeds": self.seeds,
@@ -253,11 +263,13 @@ class Summary:
             "marks_never_reached": self.unreached(),
             "notes": dict(sorted(self.notes.items())),
             "nodes_lost": self.lost,
+            "failure_kinds": kinds,
             "violations": rows[VIOLATION],
             "liveness": rows[LIVENESS],
             "crashes": rows[CRASH],
             "void": self.void(),
             "interrupted": self.interrupted,
+            "next_seed": self.next_seed,
             "died": self.died,
             "hashes_digest": self.digest(),
             "exit_code": self.exit_code(),

@@ -23,6 +23,7 @@ from sim.engine import EngineError
 from sim.engine.sources import OtherSources, fingerprint
 from sim.explore import campaign as campaigns
 from sim.explore import worker
+from sim.explore.failure_kinds import examples
 from sim.explore.guided.corpus import load, save
 from sim.explore.replay import plan_line, replay, replay_line, write
 from sim.explore.request import Request, check
@@ -34,7 +35,7 @@ from sim.virtual.plan import Plan
 from sim.virtual.subjects import SubjectError
 
 REPORTED: Final = 3
-"""How many failing seeds of a campaign get a report."""
+"""How many failing seeds of a campaign get a report. With more kinds of failure than this, the first seed of each gets one."""
 BAD_INPUT: Final = (ScheduleError, FaultError, SubjectError, TableError, EngineError, OtherSources)
 """Exceptions that invalid options or an unsuitable environment cause. Their text is shown to the user."""
 
@@ -49,7 +50,7 @@ BAD_INPUT: Final = (ScheduleError, FaultError, SubjectError, TableError, EngineE
     type=click.IntRange(min=0),
     default=0,
     show_default=True,
-    help="Stop after this many failures; 0: run all seeds.",
+    help="Stop after this many failures of any kind; 0: run all seeds.",
 )
 @click.option(
     "--complete/--no-complete",
@@ -148,7 +149,8 @@ def finish(summary: Summary, out: Path | None, as_json: bool) -> NoReturn:
     """Print the results of a campaign, write its reports, and exit."""
     request = summary.request
     if summary.failures and out is None:
-        out = Path("runs") / f"{time.strftime('%Y%m%d-%H%M%S')}-explore-{summary.failures[0].plan.seed}"
+        gravest = examples(summary.kinds(), 1)[0]
+        out = Path("runs") / f"{time.strftime('%Y%m%d-%H%M%S')}-explore-{gravest.plan.seed}"
     replays = {result.plan.seed: replay_line(request, result.plan.seed) for result in summary.failures}
     if summary.guided and out is not None:
         # A plan of a guided campaign cannot be drawn again from its seed.
@@ -187,7 +189,7 @@ def write_results(
     """Write the hash of each run, the summary and the reports to `folder`, and add the path of each report to `folders` (seed ->
     path). Returns the summary for JSON output. Raises OSError."""
     request = summary.request
-    for result in summary.failures[:REPORTED]:
+    for result in examples(summary.kinds(), REPORTED):
         assert folder is not None
         seed = result.plan.seed
         report = write(folder / f"seed-{seed}", replay(request, result.plan, replays[seed]))

@@ -275,7 +275,7 @@ def _ending(tally: Tally, asked: LockstepRequest) -> Iterable[str]:
         mean = sum(rounds * runs for rounds, runs in tally.rounds.items()) / sum(tally.rounds.values())
         yield f"rounds after the healing until every node had committed everything: mean {mean:.1f}, maximum {most}"
     seen: dict[str, int] = {}
-    for found in tally.findings[:SHOWN]:
+    for found in tally.examples(SHOWN):
         first = seen.setdefault(found.text, found.number)
         yield f"{asked.one} {found.number}: {found.oracle}"
         yield f"    {found.text}" if first == found.number else f"    the same as {asked.one} {first}"

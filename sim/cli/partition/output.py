@@ -17,9 +17,10 @@ from node.io.terminal import echo
 from sim.cli import command_line
 from sim.explore.campaign import FOR_EVER, Campaign, Progress
 from sim.explore.coverage import all_places
+from sim.explore.failure_kinds import examples
 from sim.explore.replay import seconds
 from sim.explore.summary import EXIT_BAD_INPUT, Summary
-from sim.virtual.result import CHECKS_OF, OK, RunResult
+from sim.virtual.result import CHECKS_OF, OK, VIOLATION, RunResult
 
 
 def fail(text: str, as_json: bool, code: int = EXIT_BAD_INPUT) -> NoReturn:
@@ -38,7 +39,7 @@ def say(lines: Iterable[str], as_json: bool) -> None:
 EVERY_S: Final = 5
 """Seconds between two lines of progress if standard error is not a terminal."""
 SHOWN: Final = 10
-"""How many failing seeds are shown with their full error text."""
+"""How many failing seeds are shown with their full error text. The kinds of failure share this number, and `LISTED`."""
 DIVERGED: Final = ("diverged", "repaired")
 """Names of two counters: node states found to be damaged by an injected fault, and repairs of such states. They are printed on a
 separate line, because among the other counts they would look like failures."""
@@ -139,7 +140,7 @@ def ending(summary: Summary, replays: Mapping[int, str]) -> list[str]:
         coverage = [*(_faults(summary) if options.kinds else _faults_in_brief(summary)), *_own_marks(summary)]
     else:
         coverage = [*_faults(summary), *_marks(summary, summary.places())]
-    return [*coverage, *_figures(summary), *_failures(summary, replays), *_verdict(summary)]
+    return [*coverage, *_figures(summary), *_failures(summary, replays), *_kinds(summary), *_verdict(summary)]
 
 
 def _faults_in_brief(summary: Summary) -> list[str]:
@@ -220,17 +221,36 @@ def _failing(summary: Summary) -> str:
 def _failures(summary: Summary, replays: Mapping[int, str]) -> list[str]:
     lines: list[str] = []
     told: dict[str, int] = {}
-    for place, result in enumerate(summary.failures[:LISTED]):
+    kinds = summary.kinds()
+    listed = examples(kinds, LISTED)
+    shown = {result.plan.seed for result in examples(kinds, SHOWN)}
+    for result in listed:
         seed = result.plan.seed
         lines.append(f"seed {seed}: {result.outcome} at {result.at / 1e6:.6f} s, {result.oracle}")
         if result.text in told:
             lines.append(f"    the same as seed {told[result.text]}")
-        elif place < SHOWN:
+        elif seed in shown:
             told[result.text] = seed
             lines += [f"    {line}" for line in result.text.splitlines()]
         lines.append(f"    {replays[seed]}")
-    if len(summary.failures) > LISTED:
-        lines.append(f"and {len(summary.failures) - LISTED:,} more failed seeds; summary.json lists all of them")
+    if len(summary.failures) > len(listed):
+        lines.append(f"and {len(summary.failures) - len(listed):,} more failed seeds; summary.json lists all of them")
+    return lines
+
+
+def _kinds(summary: Summary) -> list[str]:
+    """Returns a line for each kind of failure if there are several, and a warning if a violation may have been missed."""
+    kinds = summary.kinds()
+    lines = []
+    if len(kinds) > 1:
+        lines.append("kinds of failure, safety first: number of seeds, outcome, oracle, first seed")
+        for (outcome, name), runs in kinds.items():
+            lines.append(f"  {len(runs):>7,}  {outcome:9}  {name}  (seed {runs[0].plan.seed})")
+    if summary.next_seed is not None and not summary.outcomes[VIOLATION]:
+        lines.append(
+            f"--stop-after ended the campaign before seed {summary.next_seed}, without a violation so far; the other seeds may "
+            "have one, so run them without it"
+        )
     return lines
 
 

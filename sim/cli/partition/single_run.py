@@ -24,9 +24,10 @@ from sim.cli.partition.mutants import with_mutant_option
 from sim.cli.partition.output import fail, say
 from sim.explore.debug import language
 from sim.explore.debug.language import CommandError
+from sim.explore.failure_kinds import signature
 from sim.explore.replay import TracedRun, as_command, describe_plan, plan_line, replay, replay_line, verdict_lines, write
 from sim.explore.request import Request, check, check_plan
-from sim.explore.shrink import HarnessFailed, Neighbour, NotFailing, Reduction, Shrinker, Shrunk, nearest_passing, signature, size
+from sim.explore.shrink import HarnessFailed, Neighbour, NotFailing, Reduction, Shrinker, Shrunk, nearest_passing, size
 from sim.explore.summary import EXIT_CRASH, EXIT_OK, EXITS
 from sim.explore.worker import run_plan
 from sim.faults.fault import FaultError, ScheduleError

@@ -15,15 +15,17 @@ from functools import cache, lru_cache
 from typing import Any, Final, Protocol
 
 from sim.engine import processes, why_died
+from sim.explore.failure_kinds import Signature, by_kind, examples
 from sim.explore.lockstep import byzzfuzz, twins
 from sim.explore.lockstep.lockstep import CRASH, TERMINATION, LockstepResult
 from sim.explore.lockstep.scenarios import Order, Space
 from sim.explore.summary import EXIT_CRASH, EXIT_INTERRUPTED, EXIT_LIVENESS, EXIT_OK, EXIT_VIOLATION, EXIT_VOID
+from sim.virtual.result import LIVENESS, VIOLATION
 
 BATCH: Final = 50
 """Tests per batch. A worker process returns its results after each batch."""
 KEPT: Final = 50
-"""How many failures are kept in full."""
+"""How many failures are kept in full. The kinds of failure share this number."""
 FOR_EVER: Final = 1 << 200
 """The number of tests if only the time is limited."""
 
@@ -115,8 +117,7 @@ class Tally:
         self.cut += run.counts.cut
         if run.oracle:
             self.found[run.oracle] += 1
-            if len(self.findings) < KEPT:
-                self.findings.append(run)
+            self._keep([run])
         else:
             self.rounds[run.counts.rounds] += 1
 
@@ -126,7 +127,15 @@ class Tally:
             setattr(self, name, getattr(self, name) + getattr(other, name))
         self.rounds += other.rounds
         self.found += other.found
-        self.findings += other.findings[: KEPT - len(self.findings)]
+        self._keep(other.findings)
+
+    def _keep(self, failures: list[LockstepResult]) -> None:
+        self.findings += failures
+        self.findings = self.examples(KEPT)
+
+    def examples(self, limit: int) -> list[LockstepResult]:
+        """Returns `limit` of the findings, and at least one of each kind, safety first."""
+        return examples(by_kind(self.findings, _kind_of), limit)
 
     def void(self, byzantine: bool) -> list[str]:
         """Returns the reasons why these runs prove nothing, if there are any. `byzantine`: whether some node should be
@@ -169,6 +178,11 @@ class Tally:
             "interrupted": self.interrupted,
             "died": self.died,
         }
+
+
+def _kind_of(run: LockstepResult) -> Signature:
+    outcomes = {CRASH: CRASH, TERMINATION: LIVENESS}
+    return outcomes.get(run.oracle, VIOLATION), run.oracle
 
 
 @cache

@@ -12,8 +12,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from sim.explore import shrink
+from sim.explore.failure_kinds import signature
 from sim.explore.request import Request, play
-from sim.explore.shrink import NotFailing, Shrinker, nearest_passing, signature
+from sim.explore.shrink import NotFailing, Shrinker, nearest_passing
 from sim.explore.swarm import Options, draw
 from sim.faults.fault import Fault
 from sim.virtual import plan as plans

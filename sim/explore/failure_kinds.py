@@ -1,0 +1,48 @@
+"""Sorts the failures of a campaign by kind, safety first. Wherever only some of them are shown or kept, every kind has its share,
+so that many stalls cannot hide one violation."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final, TypeVar
+
+from sim.virtual.result import CRASH, LIVENESS, VIOLATION, RunResult
+
+GRAVEST_FIRST: Final = (VIOLATION, CRASH, LIVENESS)
+"""The outcomes of failed runs, the worst first."""
+
+Signature = tuple[str, str]
+"""A kind of failure: (outcome, oracle)."""
+
+T = TypeVar("T")
+
+
+def signature(result: RunResult) -> Signature:
+    """Returns what two equal failures have in common: outcome and oracle; for a crash also the exception and its source file."""
+    if result.outcome != CRASH:
+        return result.outcome, result.oracle
+    usual_name = re.search(r"\b(\w*(?:Error|Exception|Interrupt|Iteration|Exit))\b", result.text)
+    exception = usual_name or re.match(r"(?:n\d+: )?(\w+): ", result.text)
+    place = re.search(r"\((\w+\.py):\d+\)\s*$", result.text)
+    what = exception.group(1) if exception else result.text[:40]
+    where = place.group(1) if place else ""
+    named = f"{what} {where}"
+    return CRASH, f"{result.oracle}: {named.strip()}"
+
+
+def by_kind(failures: Iterable[T], kind_of: Callable[[T], Signature]) -> dict[Signature, list[T]]:
+    """Returns kind -> its failures. Graver kinds come first; otherwise the order stays."""
+    kinds: dict[Signature, list[T]] = {}
+    for failure in failures:
+        kinds.setdefault(kind_of(failure), []).append(failure)
+    return dict(sorted(kinds.items(), key=lambda item: GRAVEST_FIRST.index(item[0][0])))
+
+
+def examples(kinds: Mapping[Signature, list[T]], limit: int) -> list[T]:
+    """Returns the first failures of each kind, kind by kind. The kinds take turns until there are `limit` in all, but each gets
+    one even if that makes more."""
+    turns = [(place, kind) for kind, failures in kinds.items() for place in range(min(len(failures), limit))]
+    turns.sort(key=lambda turn: turn[0])
+    chosen = set(turns[: max(limit, len(kinds))])
+    return [failure for kind, group in kinds.items() for place, failure in enumerate(group[:limit]) if (place, kind) in chosen]
