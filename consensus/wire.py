@@ -32,6 +32,11 @@ def speaks(version: int) -> bool:
 MAX_FRAME_BYTES: Final = 8 << 20
 """Maximum length of an encoded message, in bytes. On a connection, each message is a frame: its length, then its body."""
 
+PEER_KINDS: Final = frozenset(range(1, 40)) | frozenset(range(45, 50))
+"""The built-in kinds that a node passes from a peer to its replica: the protocols, hashes of states, snapshots."""
+FIRST_PLUGIN_KIND: Final = 100
+"""The kinds of protocols that are defined outside this repository begin here."""
+
 MAX_INT: Final = (1 << 63) - 1
 _QUICK_INT: Final = 0x3FFF_FFFF_FFFF_FFFF
 """Compiled code compares numbers up to this one in a single instruction."""
@@ -60,6 +65,8 @@ _by_kind: dict[int, tuple[type, Decoder, tuple[Check, ...], tuple[str, ...]]] = 
 """Kind -> (message class, decoder, a check for each field, names of the fields)."""
 _kind_of: dict[type, int] = {}
 _fields_of: dict[type, Callable[[Any], list[Any]]] = {}
+_types_of: dict[type, dict[str, Any]] = {}
+"""Message class -> the declared type of each field."""
 _added: dict[type, dict[str, int]] = {}
 """Message class -> its fields that older versions lack, with the version that added them."""
 _since: dict[type, int] = {}
@@ -115,6 +122,14 @@ def _check_for(hint: Any) -> Check:
     raise TypeError(f"no wire check for a field of type {hint!r}")
 
 
+def _check_of_field(cls: type, name: str, hint: Any) -> Check:
+    try:
+        return _check_for(hint)
+    except TypeError as error:
+        allowed = "int, float, bool, str, bytes, Any, list[T], dict[str, T] and T | None"
+        raise TypeError(f"{cls.__name__}.{name}: {error}; the wire format has {allowed}") from None
+
+
 _INLINE: Final = {
     int: "type(v[{i}]) is int and 0 <= v[{i}] <= MAX_INT",
     bytes: "type(v[{i}]) is bytes",
@@ -155,9 +170,10 @@ def register(
         names = tuple(field.name for field in dataclasses.fields(cls))  # type: ignore[arg-type]
         if exactly is not None and exactly.keys() != set(names):
             raise TypeError(f"{cls.__name__} has the fields {', '.join(names)}, not {', '.join(exactly)}")
-        checks = tuple(_check_for(hints[name]) for name in names)
+        checks = tuple(_check_of_field(cls, name, hints[name]) for name in names)
         _by_kind[kind] = (cls, _decoder(cls, [hints[name] for name in names], checks), checks, names)
         _kind_of[cls], _since[cls] = kind, since
+        _types_of[cls] = {name: hints[name] for name in names}
         if added:
             _added[cls] = dict(added)
         origins = [get_origin(hints[name]) for name in names]
@@ -222,6 +238,16 @@ def is_known(message: Any, version: int) -> bool:
 def kind_of(message: Any) -> int:
     """Return the kind under which a message's class is registered."""
     return _kind_of[type(message)]
+
+
+def kind_of_class(cls: type) -> int:
+    """Return the kind under which a class is registered."""
+    return _kind_of[cls]
+
+
+def field_types(cls: type) -> dict[str, Any] | None:
+    """Return the declared type of each field of a message class, or None if the class is not registered."""
+    return _types_of.get(cls)
 
 
 def decode(body: bytes, accepted: Collection[int] | None = None) -> Any:

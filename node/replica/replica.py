@@ -19,6 +19,7 @@ backups                        snapshots for the operator
 clients                        requests and replies
 snapshots                      when to take a snapshot, and whom to ask for one
 digests, repair                finding and replacing a diverged state
+output_check                   the messages and records of a plugin's core
 """
 
 from __future__ import annotations
@@ -52,6 +53,7 @@ from node.replica.backlog import Backlog
 from node.replica.backups import Backups
 from node.replica.clients import Clients
 from node.replica.digests import PORTION_PAUSE, ByzantineDigestWatch, DigestWatch, MarkSchedule
+from node.replica.output_check import MessageCheck, check_pairs, check_records
 from node.replica.repair import Repair
 from node.replica.snapshots import SnapshotSchedule, SnapshotSearch
 from node.replica.status import MISSED_US, OptionalFields, StatusFields
@@ -98,13 +100,16 @@ class Replica:
         self, *, node: NodeId, identity: Identity, core: Core, journal: Recorder, recovered: RecoveredJournal,
         state: ReplicatedState, disk: Disk, newest: tuple[SnapshotMeta, list[bytes]] | None = None,
         settings: Settings | None = None, requests: RequestCheck | None = None, domains: Mapping[NodeId, str] | None = None,
+        plugin_check: MessageCheck | None = None,
     ) -> None:  # fmt: skip
         """`recovered`: what was read from the journal. `newest`: (description, chunks) of the newest snapshot, if there is one.
         `disk`: only used to read file names, snapshots and the free space. `requests`: checks signed requests; if it is given,
         only signed requests are accepted. `domains`: member -> its power domain, for the status of a core that does not know
-        them. Raises ValueError if journal and snapshot do not fit together."""
+        them. `plugin_check`: given for the core of a plugin; `turn` then raises ProtocolError for a message that cannot be sent
+        or a record that cannot be stored. Raises ValueError if journal and snapshot do not fit together."""
         self.node = node
         self.core = core
+        self._plugin_check = plugin_check
         self._domains = domains or {}
         self.abilities = abilities = CoreAbilities(core)
         self.state = state
@@ -368,6 +373,8 @@ class Replica:
         again = bool(applies or (queries.answerable and queries.can_answer(now)))
         if not (again or effects.peers or effects.jobs or effects.clients or effects.bulk or effects.events):
             return _NOTHING
+        if self._plugin_check is not None:
+            self._plugin_check.check(effects)  # only now: a core may change a message while it waits for the disk
         # Use two objects alternately. Creating a new one in each turn took 2.5% of a simulation's run time.
         self._effects, self._returned = self._returned, effects
         self._effects.clear()
@@ -555,6 +562,8 @@ class Replica:
             self._effects.peers += out.now
             out.now.clear()
         if out.wait:
+            if self._plugin_check is not None:
+                check_pairs(out.wait)
             # Ordering rule 2 (`consensus.core`): these messages wait for all unfinished journal writes. If there are none, they
             # are sent now.
             self._gate.send_when_durable(out.ticket, out.wait, self._effects)
@@ -717,13 +726,18 @@ class Replica:
         if out.records:
             if self.abilities.promises is not None:
                 out.records.append(self.abilities.promises.promise())
+            if self._plugin_check is not None:
+                check_records(out.records, "`out.records`")
             self._gate.write(out.records, out.ticket, self._effects)
             out.records.clear()
         if self._compaction.rotate:
             self._compaction.rotate = False
             # While entries are missing, the damaged segment stays: it may contain the only copy of later ones.
             if not (self._damaged or self.view.conflict_index):
-                self._gate.rotate(self.core.state_records(), out.ticket, self._effects)
+                records = self.core.state_records()
+                if self._plugin_check is not None:
+                    check_records(records, "`state_records()`")
+                self._gate.rotate(records, out.ticket, self._effects)
 
     def _snapshot_job_done(self, number: int, now: int) -> None:
         """Handle the end of disk job `number`, if it wrote a snapshot: tell the core, and restore the state from it if it was
@@ -766,6 +780,8 @@ class Replica:
 
     def _update_space(self, now: int) -> None:
         """Tell the core how many bytes of entries still fit on the disk, if that has changed."""
+        if self._plugin_check is not None:
+            check_records(self._out.records, "`out.records`")
         room = self.space.look(self._out.records, now, self._effects)
         if room is not None:
             self.core.disk_space(room, now, self._out)

@@ -16,6 +16,8 @@ from typing import Any
 
 from consensus import wire
 from consensus.core import Core, CoreAbilities, CoreView, EntryKind, NodeId, Out, Record, Refusal, SnapshotMeta, entry_position
+from consensus.sendable import Unsendable, check_message
+from node.replica.output_check import ProtocolError, check_pairs, check_records
 from sim.conformance.faulty_cluster import FaultyCluster, FaultyHost
 from sim.cores import Input
 
@@ -31,6 +33,20 @@ def show(out: Out, deadline: int) -> tuple[Any, ...]:
     refused = [(token, repr(refusal)) for token, refusal in out.refused_reads]
     asked = (list(out.committed), list(out.reads), refused, out.install, out.changed)
     return (list(out.records), out.ticket, messages, *asked, deadline)
+
+
+def check_formats(out: Out, what: str) -> None:
+    """Check that the wire format can carry the messages, and the journal the records."""
+    messages = [*out.now, *out.wait]
+    try:
+        check_records(out.records, "`out.records`")
+        check_pairs(messages)
+        for _, message in messages:
+            check_message(message)
+            again = wire.decode(wire.encode(message))
+            assert again == message, f"{what}: {message} comes out of the wire format as {again}"
+    except (ProtocolError, Unsendable) as error:
+        raise AssertionError(f"{what}: {error}") from None
 
 
 def stand(view: CoreView) -> tuple[Any, ...]:
@@ -124,8 +140,9 @@ class Bench(FaultyCluster[Node]):
         kept = (args[0], wire.encode(args[1]), args[2]) if method == "receive" else args
         node.recording.inputs.append((method, kept))
         answer = super().call(node, method, *args)
-        node.recording.outputs.append(show(out, core.deadline))
         what = f"{node.name}, {method} at {self.now}"
+        check_formats(out, what)
+        node.recording.outputs.append(show(out, core.deadline))
         assert bool(out.records) == (out.ticket > ticket), (
             f"{what}: the ticket must grow exactly if there are records: {len(out.records)} records, {ticket} became {out.ticket}"
         )
@@ -149,11 +166,9 @@ class Bench(FaultyCluster[Node]):
 
     def _messages(self, node: Node, what: str) -> None:
         out = node.out
-        for dest, message in (*out.now, *out.wait):
+        for dest, _ in (*out.now, *out.wait):
             assert dest in self.names, f"{what}: a message to {dest}, which is not a member"
             assert dest != node.name, f"{what}: a message to itself"
-            again = wire.decode(wire.encode(message))
-            assert again == message, f"{what}: {message} comes out of the wire format as {again}"
         if out.wait and next(self._recovery_checks) % self.recovery_check_every == 0:
             # Rules 1 and 2: messages in `out.wait` leave when all records so far are durable. A restart from these records must
             # recover everything that the messages promise.

@@ -318,7 +318,10 @@ class Drill(ABC, Generic[AnyWorld]):
             removed = self._faults is not None and node in self._faults.removed and event.get("code") == 0
             erased = self.live.damaged.get(node) == "erase"  # when its power returns, it starts, finds no files, and ends
             if event.get("event") == "exit" and not (event.get("expected") or removed or erased):
-                tail = " | ".join(event.get("tail") or [])
+                lines = event.get("tail") or []
+                if lines and lines[-1].startswith("ridethrough: "):  # the node has said why it stops
+                    lines = [lines[-1].removeprefix("ridethrough: ")]
+                tail = " | ".join(lines)
                 self.surprises.append(f"{node} ended unexpectedly (code {event.get('code')}): {tail[:300]}")
 
     async def _sample_nodes(

@@ -24,13 +24,14 @@ from consensus import marks
 from consensus.core import NEVER, CoreView
 from node.admin.errors import ClusterError
 from node.io.client.client import Client
-from node.io.client.types import EventHook
+from node.io.client.types import ClientError, EventHook
 from node.io.config import plugins
 from node.io.server.applied_log import AppliedLog
 from node.storage import forgetting
 from sim.check.audit.bft_promises import Signatures
 from sim.check.history import Operation
 from sim.check.records import WorldRecord
+from sim.exception_groups import first
 from sim.faults.byzantine.committee import CLUSTER, EPOCH, committee, notary
 from sim.faults.byzantine.lie_counts import LIES_FILE
 from sim.faults.byzantine.naming import strategy_name
@@ -186,7 +187,13 @@ class VirtualCluster:
         """Run a trio program on virtual time. If an oracle finds a violation, the program ends early, without an error."""
         began = time.perf_counter()
         world = self.world
-        self._clock.run(program, self._seed)
+        try:
+            self._clock.run(program, self._seed)
+        except* (ClientError, ClusterError, Undrawable) as errors:
+            if not world.core_error:
+                raise
+            # Such a run gets no verdict, which would name the exception.
+            raise ClusterError(f"a process ended by itself: {world.core_error}; {first(errors)}") from None
         verdict = self._clock.verdict
         if verdict is None:
             try:

@@ -7,6 +7,8 @@ from __future__ import annotations
 import dataclasses
 from typing import Final
 
+from node.io.config.plugins import is_plugin
+from node.replica.output_check import check_records
 from sim.check.formats import convert
 from sim.check.general import Outcome, check_history
 from sim.check.history import Operation
@@ -40,6 +42,39 @@ def check_run(world: BaseWorld) -> None:
     log = committed(world)
     if log is None:
         return
+    state = _check_history(world, log)
+    if world.plan.machine == "kv" and world.plan.seed % GENERAL_EVERY == 0:
+        _check_linearizability(world)
+    _check_states(world, state, len(log))
+    _check_snapshots(world, log)
+
+
+def check_state_records(world: BaseWorld) -> None:
+    """Check that the journal can store the state of a plugin's core. A replica asks for it only after a snapshot, and many runs
+    have none. Raises CoreFailed."""
+    if not is_plugin(world.plan.protocol):
+        return
+    for host in world.hosts.values():
+        if host.replica is None:
+            continue
+        try:
+            check_records(host.replica.core.state_records(), "`state_records()`")
+        except Exception as error:
+            host.core_failed(error)
+
+
+def check_stalled_run(world: BaseWorld) -> None:
+    """Check what the clients were told in a run that has stopped making progress, so that the stall does not hide a wrong answer.
+    Raises Violation."""
+    if world.harmed or world.at_risk is not None:
+        return  # a fault may excuse wrong answers, which only the rest of the run could have shown
+    log = committed(world)
+    if log is not None:
+        _check_history(world, log)
+
+
+def _check_history(world: BaseWorld, log: list[bytes]) -> NodeState:
+    """Compare the clients' operations with the committed log. Returns the state that results from the log."""
     state = NodeState(world.machine.make(), world.first_limits)
     replay = replay_history(log, state, world.history)
     answers = check_answers(world.history, replay.positions, world.settings.fresh, 2, _in_world_time(world))
@@ -49,10 +84,7 @@ def check_run(world: BaseWorld) -> None:
             raise Violation(f"history: {finding.name.replace('_', ' ')}", text)
     if replay.acked_updates_lost:
         raise Violation("history: writes in log", f"{replay.acked_updates_lost} acknowledged writes are lost")
-    if world.plan.machine == "kv" and world.plan.seed % GENERAL_EVERY == 0:
-        _check_linearizability(world)
-    _check_states(world, state, len(log))
-    _check_snapshots(world, log)
+    return state
 
 
 def _check_linearizability(world: BaseWorld) -> None:

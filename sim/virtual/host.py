@@ -19,7 +19,9 @@ from consensus.bft.messages import Vote
 from consensus.core import NEVER, CoreView, Record
 from consensus.raft.messages import AppendEntriesReply
 from node.disk import JOURNAL, SNAPSHOT, Append, DiskError, Job, NoSpace, Op, Sync, SyncDirectory
+from node.io.config.plugins import is_plugin
 from node.protocol import Answer, Outcome, QueryRefused
+from node.replica.output_check import MessageCheck, ProtocolError
 from node.replica.replica import Replica
 from node.state.state import ReplicatedState, WatchedState
 from node.storage import forgetting
@@ -216,7 +218,9 @@ class Host(Receiver):
         """Handle an exception of a core, replica or state machine: end the run or only the process (see `World`)."""
         frames = traceback.extract_tb((error.__cause__ or error).__traceback__)
         where = f"{frames[-1].filename.rsplit('/', 1)[-1]}:{frames[-1].lineno}" if frames else "?"
-        text = f"{self.name}: {type(error).__name__}: {error} ({where})"
+        text = f"{self.name}: {type(error).__name__}: {error}"
+        if not isinstance(error, ProtocolError):  # its place is that of the check, not that of the mistake
+            text += f" ({where})"
         if self.world.on_crash == "stop":
             raise CoreFailed(text) from error
         self.world.core_error = self.world.core_error or text
@@ -955,6 +959,7 @@ def recover(host: Host) -> tuple[Replica, list[Record], list[str]]:
         settings=host.settings,
         requests=requests,
         domains=world.plan.power_domains,
+        plugin_check=MessageCheck(host.name, world.names) if is_plugin(world.plan.protocol) else None,
     )
     host.healing = bool(found.recovered.after_damage)
     return replica, core.state_records() if host.healing else found.recovered.records, found.notes

@@ -18,7 +18,7 @@ from sim.virtual import subjects
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.environment import ActiveFault, CoreFailed, Course
 from sim.virtual.faults import catalogue
-from sim.virtual.final_checks import check_run
+from sim.virtual.final_checks import check_run, check_stalled_run, check_state_records
 from sim.virtual.healing import Healing, Stuck
 from sim.virtual.host import Host
 from sim.virtual.lasting_rounds import LastingRounds
@@ -85,7 +85,11 @@ class World(BaseWorld):
         marks.clear()
         result = RunResult(self.plan, OK)
         try:
-            self._play(result)
+            try:
+                self._play(result)
+            except Stuck:
+                check_stalled_run(self)
+                raise
             if self.core_error:
                 raise CoreFailed(self.core_error)
         except Violation as violation:
@@ -165,6 +169,7 @@ class World(BaseWorld):
         check_run(self)
         for hook in self.observers.finished:
             hook()
+        check_state_records(self)
 
     def _sum_up(self, result: RunResult) -> None:
         """Fill in the numbers of the result."""

@@ -24,7 +24,7 @@ from consensus.core import Core, NodeId
 from consensus.moved import MOVED_EXAMPLES
 from node.machine import Machine
 
-FIRST_KIND: Final = 100
+FIRST_KIND: Final = wire.FIRST_PLUGIN_KIND
 """The messages of plugin protocols have kinds (type numbers) from here on (`consensus.wire`)."""
 PATH_VARIABLE: Final = "RIDETHROUGH_PLUGIN_PATH"
 """Environment variable with more folders to search for plugins, after Python's own. `LocalCluster` sets it for its nodes."""

@@ -75,11 +75,9 @@ PONGS_BYTES: Final = 64 << 10
 NODE_CONNECTIONS: Final = MAX_CALLERS
 """Number of client connections that another node may always open, even if the limit on clients is reached. It needs them to
 submit the writes that it receives over HTTP."""
-_PEER_KINDS: Final = frozenset({*range(1, 40), *range(45, 50)})
-"""Message types that are passed to the replica: the consensus protocol, hashes of replicas' states, snapshots. For the numbers,
-see `consensus.wire`."""
-_PEER_FRAMES: Final = _PEER_KINDS | {40, 41, 42, 43, 44}
-"""Message types that are decoded for a peer of a BFT cluster: the above, and Hello, SharedSettings, Ping, Pong, Goodbye."""
+_PEER_FRAMES: Final = wire.PEER_KINDS | {40, 41, 42, 43, 44}
+"""Message types that are decoded for a peer of a BFT cluster: those for the replica, and Hello, SharedSettings, Ping, Pong,
+Goodbye."""
 _REQUESTS: Final = frozenset({OpenSession, Submit, Query, StatusRequest, Introduce, SignedOpen, SignedSubmit, UnreachableMembers})
 _OPERATOR_REQUESTS: Final = frozenset({ChangeMembers, StateWanted, ChunkRequest, HistoryRequest})
 """Requests that change the members or fetch a backup. No node may pass them on (`ClientConnection.is_own`)."""
@@ -337,7 +335,7 @@ class IncomingConnections:
 
     async def _read_peer(self, frames: FrameStream, peer: str, role: str, messages: list[Any]) -> str:
         kind_of = wire.kind_of
-        kinds = _PEER_KINDS | plugins.message_kinds(self._config.protocol)
+        kinds = wire.PEER_KINDS | plugins.message_kinds(self._config.protocol)
         outbox = Outbox(frames, PONGS_BYTES, flush_soon=self._reactor.flush_soon)
 
         def handle(messages: list[Any]) -> str | None:

@@ -19,6 +19,7 @@ from node.io.security.keys import SigningKeyError
 from node.io.server.applied_log import AppliedLog
 from node.io.server.protocols import make_core
 from node.machine import ApplyFailed, Machine
+from node.replica.output_check import ProtocolError, RealMessageCheck
 from node.replica.replica import Replica, Settings
 from node.state.state import ReplicatedState, WatchedState
 from node.storage import first_state, forgetting
@@ -42,7 +43,9 @@ class NodeFailed(Exception):
 
 
 def explain(error: Exception) -> str:
-    """Returns why a node must stop after an error of its state machine or its disk."""
+    """Returns why a node must stop after an error of its protocol, its state machine or its disk."""
+    if isinstance(error, ProtocolError):
+        return f"the protocol {error}"
     if isinstance(error, ApplyFailed):
         return (
             f"{error}. Other nodes have applied this entry, so this node must not continue without it. It tries again after a"
@@ -132,6 +135,9 @@ def recover(config: NodeConfig, disk: FileDisk) -> Replica:
         state = ReplicatedState(machine, first_limits, config.witness)
     if config.first_state is not None and found.newest is None:
         _begin_with_first_state(state, config.source.parent if config.source else Path(), config.first_state.root)
+    plugin_check = None
+    if plugins.is_plugin(config.protocol):
+        plugin_check = RealMessageCheck(config.node, [member.id for member in config.members])
     try:
         return Replica(
             node=config.node,
@@ -145,6 +151,7 @@ def recover(config: NodeConfig, disk: FileDisk) -> Replica:
             settings=settings,
             requests=requests,
             domains={member.id: member.domain for member in config.members},
+            plugin_check=plugin_check,
         )
     except NewerFormat as error:
         raise NodeFailed(f"{config.data}: {error}", code=2) from None

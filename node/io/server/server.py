@@ -47,6 +47,7 @@ from node.io.server.watches import RemovalWatch, watch_battery, watch_certificat
 from node.machine import ApplyFailed
 from node.protocol import Answer, SharedSettings
 from node.replica.finality import Proof
+from node.replica.output_check import ProtocolError
 from node.replica.replica import Effects
 from node.requests.queries import Read, T
 from node.storage.snapshot import SnapshotError
@@ -339,7 +340,7 @@ class Node:
                 self._recovery_jobs += effects.jobs
                 self._report(effects.events)
                 again = effects.again
-        except (DiskError, ApplyFailed) as error:
+        except (DiskError, ApplyFailed, ProtocolError) as error:
             raise NodeFailed(explain(error)) from error
 
     async def _run_http(self, thread: HttpThread) -> None:
@@ -366,7 +367,8 @@ class Node:
             return None
         try:
             return self._take_turn()
-        except (DiskError, ApplyFailed) as error:  # any call of the replica may ask for the free space of a failed disk
+        except (DiskError, ApplyFailed, ProtocolError) as error:
+            # Any call of the replica may ask for the free space of a failed disk.
             self._stop_after(error)
             return None
 
@@ -392,7 +394,7 @@ class Node:
 
     def _take_turn(self) -> float | None:
         """Pass received messages to the replica, and carry out the effects that it returns. Returns the same as `_turn`. Raises
-        DiskError and ApplyFailed."""
+        DiskError, ApplyFailed and ProtocolError."""
         replica, times = self.replica, self._turn_times
         self._client_pace.renew()
         times.begin(now_us())
@@ -488,7 +490,7 @@ class Node:
         for name, fields in events:
             if self.metrics is not None:
                 self.metrics.event(name, fields)
-            if name in ("diverged", "rolled_back", "log_conflict"):
+            if name in ("diverged", "rolled_back", "log_conflict", "bad_message"):
                 log.error(name, **fields)
             elif name in ("disk_full", "bad_snapshot"):
                 log.warning(name, **fields)

@@ -12,7 +12,9 @@ from typing import Any, Final
 
 from consensus.core import Core, EntryKind, NodeId, Out, Record, SnapshotMeta, entry_position
 from consensus.raft.membership import of_names
+from node.io.config.plugins import is_plugin
 from node.protocol import StateWanted
+from node.replica.output_check import MessageCheck, check_records
 from sim.explore.exhaust.protocol import LATER, NOW, ExplorableProtocol, canonical
 
 # Inputs of a node, besides messages.
@@ -125,6 +127,7 @@ class NodeTable:
         self.protocol = protocol
         self.members = (*members, protocol.byzantine.name) if protocol.byzantine else tuple(members)
         self._founders = founders or self.members
+        self._is_plugin = is_plugin(protocol.name)
         self._witnesses, self._priorities = witnesses, priorities or {}
         self.facts: list[Facts] = []
         self.messages: list[Message] = []
@@ -281,6 +284,8 @@ class NodeTable:
                 disk = self.protocol.make(node.name, self._founders)
                 disk.recover(node.journal, node.snapshot)
                 node.journal = [*disk.state_records()]
+                if self._is_plugin:
+                    check_records(node.journal, "`state_records()`")
             error = self.protocol.alarm(node.core)
         except Exception as raised:
             error = f"{type(raised).__name__}: {raised}"
@@ -295,6 +300,11 @@ class NodeTable:
         return Transition(self._number(node), numbers, tuple(applied), error, granted=granted)
 
     def _carry_out(self, node: _Node, out: Out, sent: list[tuple[NodeId, Any]], applied: list[tuple[int, bytes]]) -> None:
+        if self._is_plugin:
+            check = MessageCheck(node.name, dict.fromkeys((*self.members, *self._founders)))
+            out.now[:] = check.received(out.now)
+            check.received(out.wait)  # a real node encodes these when they leave, so it sends later changes, too
+            check_records(out.records, "`out.records`")
         sent += out.now
         if out.records:
             node.writing.append((out.ticket, list(out.records)))

@@ -1,0 +1,225 @@
+"""Checks that the wire format can carry a message, and that it arrives as it was sent. This is for the messages of plugin
+protocols (`node.replica.output_check`). `consensus.wire` checks a message only when it arrives, far from the code that made it.
+
+docs/reference/plugins.md has these rules as a table.
+"""
+
+from __future__ import annotations
+
+import inspect
+import reprlib
+from collections.abc import Callable
+from functools import cache
+from typing import Any, Final, get_args, get_origin
+
+from consensus import wire
+
+MAX_DEPTH: Final = 100
+"""How deeply lists and dicts may be nested in a field of any type. msgpack has a higher limit, which depends on its version."""
+_PACKED_INTS: Final = range(-(1 << 63), 1 << 64)
+_OVERHEAD_BYTES: Final = 9
+"""msgpack needs at most this much for a number, or for the header of any other value."""
+
+
+class Unsendable(ValueError):
+    """A message cannot be sent, or would arrive as another one. The text names its class, the field and the rule."""
+
+
+class _BadValue(Exception):
+    """`path`: where the value is in its field, such as `[2]['a']`. Each container adds its part on the way out."""
+
+    def __init__(self, value: Any, rule: str) -> None:
+        self.value, self.rule, self.path = value, rule, ""
+
+
+_Check = Callable[[Any], int]
+"""Returns an upper bound on the encoded size of a value, so that only very long messages must be encoded. Raises _BadValue."""
+
+
+def check_message(message: Any) -> None:
+    """Check the class, the fields and the length of a message to a peer. Raises Unsendable."""
+    cls: type = type(message)
+    max_bytes = 2 * _OVERHEAD_BYTES
+    for name, check in _checks_of(cls):
+        try:
+            max_bytes += check(getattr(message, name))
+        except _BadValue as bad:
+            raise Unsendable(f"{cls.__name__}.{name}{bad.path} is {show(bad.value)}, but {bad.rule}") from None
+        except AttributeError:
+            raise Unsendable(f"{cls.__name__}.{name} is not set, but every field is sent") from None
+    if max_bytes <= wire.MAX_FRAME_BYTES:
+        return
+    size = len(wire.encode(message))
+    if size > wire.MAX_FRAME_BYTES:
+        longest = max(wire.field_types(cls) or (), key=lambda name: len(wire.pack(getattr(message, name))))
+        raise Unsendable(
+            f"{cls.__name__}.{longest} makes the message {size:,} bytes long, but the limit is {wire.MAX_FRAME_BYTES:,}: "
+            "send it in parts"
+        )
+
+
+def as_received(message: Any) -> Any:
+    """Returns the message as a peer gets it: an equal one that shares no list with it. Raises Unsendable."""
+    check_message(message)
+    cls: type = type(message)
+    try:
+        received = cls(*[_copied(getattr(message, name)) for name, _ in _checks_of(cls)])
+    except Exception as error:
+        raise Unsendable(f"the receiver cannot make {cls.__name__} from its fields: {type(error).__name__}: {error}") from None
+    if hasattr(cls, "__post_init__"):
+        for name, _ in _checks_of(cls):
+            sent, arrived = getattr(message, name), getattr(received, name)
+            if repr(sent) != repr(arrived):  # `!=` would hold for NaN, and not for 1 and 1.0
+                raise Unsendable(
+                    f"{cls.__name__}.{name} is {show(sent)}, but arrives as {show(arrived)}: __post_init__ runs again at the "
+                    "receiver"
+                )
+    return received
+
+
+def _copied(value: Any) -> Any:
+    if type(value) is dict:
+        return {key: _copied(item) for key, item in value.items()}
+    if type(value) is not list:
+        return value
+    if {list, dict}.isdisjoint(map(type, value)):
+        return value.copy()
+    return [_copied(item) for item in value]
+
+
+def show(value: Any) -> str:
+    """Returns a value and its type, cut to a length that suits an error message."""
+    if value is None:
+        return "None"
+    if type(value) is int and value.bit_length() > 128:  # `repr` refuses very long numbers
+        return f"an int of {value.bit_length()} bits"
+    return f"{reprlib.repr(value)} ({type(value).__name__})"
+
+
+@cache
+def _checks_of(cls: type) -> tuple[tuple[str, _Check], ...]:
+    """Returns (name, check) for each field of a message class. Raises Unsendable if no message of this class can be sent."""
+    types = wire.field_types(cls)
+    if types is None:
+        raise Unsendable(
+            f"the class {cls.__name__} is not registered: a message is a dataclass with @register(kind) as its first decorator, "
+            f"and a kind of its own from {wire.FIRST_PLUGIN_KIND} on"
+        )
+    kind = wire.kind_of_class(cls)
+    if kind < wire.FIRST_PLUGIN_KIND and kind not in wire.PEER_KINDS:
+        raise Unsendable(f"{cls.__name__} has the kind {kind}, but those of a protocol begin at {wire.FIRST_PLUGIN_KIND}")
+    for field in getattr(cls, "__dataclass_fields__", {}).values():
+        if field.name in types and (field.kw_only or not field.init) and not _takes_by_position(cls, len(types)):
+            raise Unsendable(
+                f"{cls.__name__}.{field.name} has kw_only=True or init=False, but the receiver passes all fields by position"
+            )
+    return tuple((name, _check_for(hint)) for name, hint in types.items())
+
+
+def _takes_by_position(cls: type, count: int) -> bool:
+    try:
+        inspect.signature(cls).bind(*range(count))
+    except TypeError:
+        return False
+    return True
+
+
+def _check_for(hint: Any) -> _Check:
+    """Returns the check for one of the types that `wire.register` accepts."""
+    if hint is Any:
+        return _check_plain
+    origin, args = get_origin(hint), get_args(hint)
+    if origin is None:
+        return _single(hint)
+    if origin is list:
+        return _list_of(args[0])
+    if origin is dict:
+        return _check_dict
+    inner = _check_for(args[0] if args[1] is type(None) else args[1])
+    return lambda value: _OVERHEAD_BYTES if value is None else inner(value)
+
+
+def _wrong_type(value: Any, declared: type) -> _BadValue:
+    name = declared.__name__
+    if value is None:
+        return _BadValue(value, f"the declared type is {name}; only `... | None` allows None")
+    return _BadValue(value, f"the declared type is {name}, and the value must have exactly that type")
+
+
+def _single(declared: Any) -> _Check:
+    def check(value: Any) -> int:
+        if type(value) is not declared:
+            raise _wrong_type(value, declared)
+        if declared is int and not 0 <= value <= wire.MAX_INT:
+            raise _BadValue(value, "an int must be from 0 to 2**63 - 1")
+        if declared is str:
+            return _check_text(value)
+        return _OVERHEAD_BYTES + len(value) if declared is bytes else _OVERHEAD_BYTES
+
+    return check
+
+
+def _check_text(text: str) -> int:
+    try:
+        return _OVERHEAD_BYTES + len(text.encode())
+    except UnicodeEncodeError:
+        raise _BadValue(text, "a str must be encodable as UTF-8") from None
+
+
+def _list_of(hint: Any) -> _Check:
+    check_item = _check_for(hint)
+
+    def check(value: Any) -> int:
+        if type(value) is not list:
+            raise _wrong_type(value, list)
+        if hint is bytes and wire.is_bytes_list(value):  # lists of entries are long
+            return _OVERHEAD_BYTES * (1 + len(value)) + sum(map(len, value))
+        max_bytes = _OVERHEAD_BYTES
+        for place, item in enumerate(value):
+            try:
+                max_bytes += check_item(item)
+            except _BadValue as bad:
+                bad.path = f"[{place}]{bad.path}"
+                raise
+        return max_bytes
+
+    return check
+
+
+def _check_dict(value: Any) -> int:
+    if type(value) is not dict:
+        raise _wrong_type(value, dict)
+    return _check_plain(value)
+
+
+def _check_plain(value: Any, depth: int = 0) -> int:
+    """Check a value whose type the wire format does not know: that of an `Any` field, or anything in a dict."""
+    kind = type(value)
+    if kind is list or kind is dict:
+        return _check_container(value, depth)
+    if kind is str:
+        return _check_text(value)
+    if kind is bytes:
+        return _OVERHEAD_BYTES + len(value)
+    if kind is int:
+        if value not in _PACKED_INTS:
+            raise _BadValue(value, "an int in a dict or an Any field must be from -2**63 to 2**64 - 1")
+    elif value is not None and kind not in (bool, float):
+        raise _BadValue(value, "only None, bool, int, float, str, bytes, list and dict arrive as they were sent")
+    return _OVERHEAD_BYTES
+
+
+def _check_container(value: Any, depth: int) -> int:
+    if depth == MAX_DEPTH:
+        raise _BadValue(value, f"lists and dicts may be nested at most {MAX_DEPTH} deep")
+    is_dict = type(value) is dict
+    max_bytes = _OVERHEAD_BYTES
+    for key, item in value.items() if is_dict else enumerate(value):
+        if is_dict and type(key) not in (str, bytes):
+            raise _BadValue(value, f"the keys of a dict must be str or bytes, not {show(key)}")
+        try:
+            max_bytes += _check_plain(key) + _check_plain(item, depth + 1)
+        except _BadValue as bad:
+            bad.path = f"[{reprlib.repr(key)}]{bad.path}"[:80]
+            raise
+    return max_bytes
