@@ -70,8 +70,10 @@ class CutDisk:
                 raise OSError(errno.EIO, f"mke2fs failed in {tempfile.gettempdir()}: {made.stderr.decode(errors='replace')}")
             if self._slowable:
                 file = stack.enter_context(slow_file(image, self.folder))
-                path, self._delay = file.path, file.delay
-            self._loop = stack.enter_context(calls.loop_device(path))
+                self._loop, self._delay = stack.enter_context(calls.loop_device(file.path)), file.delay
+                file.close_path()
+            else:
+                self._loop = stack.enter_context(calls.loop_device(path))
             stack.callback(self._unmount)
             self.mount()
             give(self.folder)

@@ -227,5 +227,6 @@ def loop_device(file: str) -> Iterator[Loop]:
                         continue  # another process has just taken this device
                     text = f"cannot attach {path}, which needs Linux 5.8 or newer: {error.strerror}"
                     raise OSError(error.errno, text) from error
+                backing.close()  # the device has its own reference
                 yield Loop(device.fileno(), path)
                 return

@@ -15,7 +15,7 @@ import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final
+from typing import IO, Final
 
 from sim.local.janitor import bare_python
 from sim.local.recorded_disk.recorder import Recorder, mount_file
@@ -27,11 +27,16 @@ _END_SECONDS: Final = 5
 
 
 class SlowFile:
-    """`path`: where the file can be opened."""
+    """`path`: where the file can be opened, until `close_path`."""
 
-    def __init__(self, path: str, control: int) -> None:
-        self.path = path
+    def __init__(self, file: IO[bytes], control: int) -> None:
+        self.path = f"/proc/self/fd/{file.fileno()}"
+        self._file = file
         self._control = control
+
+    def close_path(self) -> None:
+        """Call this before any delay. To close the file waits behind a flush, and each new process closes what it inherits."""
+        self._file.close()
 
     def delay(self, seconds: float) -> None:
         """Let each flush take this long, including one that has begun. It may be infinite. Reads and writes wait behind it."""
@@ -61,7 +66,7 @@ def slow_file(image: int, folder: Path) -> Iterator[SlowFile]:
                 )  # fmt: skip
             stack.callback(_end, server)
             file = stack.enter_context(point.open("r+b", 0))
-        yield SlowFile(f"/proc/self/fd/{file.fileno()}", control)
+        yield SlowFile(file, control)
 
 
 def _end(server: subprocess.Popen[bytes]) -> None:

@@ -213,6 +213,27 @@ def test_no_sync_returns_on_a_hung_disk_until_the_hang_ends_or_the_power_fails(l
     assert in_isolation(work) == [None, 0, None, -signal.SIGKILL]
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("disks")
+def test_the_harness_can_start_a_process_while_a_disk_hangs(log: Path) -> None:
+    """A partition runs `nft`, and so once waited for ever during a hang."""
+
+    def work(_: Isolation) -> int | None:
+        with scratch() as folder, CutDisk(folder / "a", slowable=True) as disk:
+            disk.hang()
+            with started(["sh", "-c", "echo 1 >>file; echo; sync file"], log, disk.folder) as program:
+                rescue = threading.Timer(20, disk.delay, [0])
+                rescue.start()
+                program.wait(0.3)
+                subprocess.run(["true"], check=True)
+                rescue.cancel()
+                code = program.wait(0.3)
+                disk.delay(0)
+                return code
+
+    assert in_isolation(work) is None
+
+
 # The network
 
 PARTITION = """
