@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import math
+from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -122,20 +122,20 @@ def measure(span: Span, operations: Sequence[Operation], timeout_us: int) -> Pha
 
 
 def _outage_us(span: Span, operations: Sequence[Operation], acks: Sequence[int]) -> int:
-    """Returns the longest time in which a write was waiting and none was acknowledged. The plain gap between acknowledgements
+    """Returns the longest time in which writes were tried and none was acknowledged. The plain gap between acknowledgements
     would make a light load look like an outage."""
-    writes = sorted((one for one in operations if one.op == "write"), key=lambda one: one.invoke)
-    longest_us, sent = 0, 0
-    waiting_until = -math.inf  # when the last of the writes sent so far has its outcome
+    unsent = deque(sorted((one for one in operations if one.op == "write"), key=lambda one: one.invoke))
+    longest_us = 0
+    waiting_until_us = 0  # when the last of the writes sent so far has its outcome
     for begin_us, end_us in gaps(acks, span.begin_us, span.end_us):
-        while sent < len(writes) and writes[sent].invoke <= begin_us:
-            returned = writes[sent].returned
-            waiting_until = max(waiting_until, math.inf if returned is None else returned)
-            sent += 1
-        if waiting_until > begin_us:
-            longest_us = max(longest_us, end_us - begin_us)
-        elif sent < len(writes):
-            longest_us = max(longest_us, end_us - writes[sent].invoke)
+        since_us = begin_us if waiting_until_us > begin_us else end_us
+        while unsent and unsent[0].invoke < end_us:
+            write = unsent.popleft()
+            settled_us = span.end_us if write.returned is None else write.returned
+            if settled_us > begin_us:
+                since_us = min(since_us, max(write.invoke, begin_us))
+            waiting_until_us = max(waiting_until_us, settled_us)
+        longest_us = max(longest_us, min(end_us, waiting_until_us) - since_us)
     return longest_us
 
 

@@ -26,6 +26,8 @@ PANELS: Final = {
 MARKERS: Final = "os^Dv"
 """One fewer than there are colours, so that 30 lines look different."""
 WIDTH_INCHES: Final = 6.5
+WIDE_RANGE: Final = 5
+"""An axis is logarithmic if its highest mean is more than this many times its lowest."""
 WORLDS: Final = {
     VIRTUAL: "virtual time, in which computing (signatures, for example) takes no time",
     LOCAL: "real processes on one machine",
@@ -63,8 +65,11 @@ def draw(result: GridResult, means: Means, event: str, to: Path) -> None:
             if phase == phases[0]:
                 axes.set_ylabel(PANELS[figure])
             axes.grid(axis="y")
-        for axes in grid.flat:  # only now, because a limit that is set ends the scaling of all panels of its row
-            axes.set_ylim(bottom=0)
+        # Only now, because a limit that is set ends the scaling of all panels of its row.
+        for axes, (figure, _) in zip(grid.flat, panels, strict=True):
+            _scale(
+                axes, [one.mean for cell in means.values() for one in cell.values() if (one.event, one.figure) == (event, figure)]
+            )
         if event != LOAD:
             for axes, phase in zip(grid[0], phases, strict=True):
                 axes.set_title(f"{phase} {event}")
@@ -104,6 +109,20 @@ def _draw_left_out(axes: Any, result: GridResult, place: float, cell: Cell, pane
             axes.plot(place, getattr(one, figure), color=plots.colour(number), marker="x", markersize=4)
 
 
+def _scale(axes: Any, means: Sequence[float | None]) -> None:
+    """Begin at 0. But if a fault multiplies a figure, only a logarithmic axis still shows the differences without the fault."""
+    from matplotlib.ticker import LogLocator, NullLocator
+
+    known = [mean for mean in means if mean is not None]
+    if known and max(known) > WIDE_RANGE * min(known) > 0:
+        axes.set_yscale("log")
+        axes.set_ylim(bottom=min(known) / 1.5)
+        axes.yaxis.set_major_locator(LogLocator(subs=(1, 2, 5) if max(known) < 200 * min(known) else (1,)))
+        axes.yaxis.set_minor_locator(NullLocator())
+    else:
+        axes.set_ylim(bottom=0)
+
+
 def _name_steps(axes: Any, result: GridResult) -> None:
     axis = result.axes[0]
     labels = [label_of(step) for step in axis.steps]
@@ -115,7 +134,8 @@ def _name_steps(axes: Any, result: GridResult) -> None:
 def _caption(result: GridResult) -> str:
     where = WORLDS.get(result.world, f"{result.world}, {WORLDS[LOCAL]}")
     caption = f"Writes in the scenario {result.scenario}, on {where}. "
-    caption += f"Means of {result.seeds} seeds with 95 % intervals." if result.seeds > 1 else "One seed, so no intervals."
+    seeds = str(result.seeds) if result.passed else f"up to {result.seeds}"
+    caption += f"Means of {seeds} seeds with 95 % intervals." if result.seeds > 1 else "One seed, so no intervals."
     if result.not_passed:
         caption += f" {len(result.not_passed)} runs did not pass and are in no mean; crosses show their figures."
     if result.missing:

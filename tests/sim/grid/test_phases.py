@@ -59,6 +59,12 @@ def test_an_outage_is_only_the_time_in_which_a_write_waits() -> None:
     assert second(operation(500, 2500)).write_outage_ms == 1000
 
 
+def test_refusals_are_an_outage_only_as_long_as_they_go_on() -> None:
+    refused = [Operation("write", "c1", sent_ms * 1000, sent_ms * 1000 + 4000, "refused") for sent_ms in (1100, 1200, 1300)]
+    assert second(refused[0]).write_outage_ms == 4
+    assert second(*refused).write_outage_ms == 204
+
+
 def test_a_phase_without_length_has_no_figures() -> None:
     found = measure(Span("cut 1", "", "after", 5, 5), [operation(0, 1)], timeout_us=1)
     assert (found.duration_s, found.goodput_per_s, found.write_outage_ms) == (0, None, None)
