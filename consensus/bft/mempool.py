@@ -20,7 +20,7 @@ from consensus.marks import sometimes
 Check = Callable[[int, bytes], str | None]
 """Validates a batch (kind, payload). Returns the reason why it is invalid, or None if it is valid."""
 
-_IGNORED_US: Final = 10_000_000
+IGNORED_US: Final = 10_000_000
 """Microseconds for which unrequested batches of a member are ignored after it has sent an invalid one. Checking a batch may take
 tens of milliseconds, and honest members never send an invalid one."""
 
@@ -120,7 +120,7 @@ class Mempool:
                 for block in self._sync.got_batch(digest):
                     self._sync.drop(block)
             else:
-                self._ignored[sender] = now + _IGNORED_US
+                self._ignored[sender] = now + IGNORED_US
             raise Rejected("a batch with an invalid payload")
         added = payloads.add(sender, kind, payload, now, digest=digest) if from_author else None
         if added is None and wanted:

@@ -30,8 +30,10 @@ from node.effects import Effects
 from node.io.config.config import BFT, NodeConfig
 from node.io.security import keys
 from node.io.security.keys import SigningKeyError
+from node.io.server.http_thread import Caller
 from node.io.server.recovery import NodeFailed
 from node.io.server.server import Node, now_us
+from node.requests.queries import OWN
 from sim.faults.byzantine.client_lies import STRATEGIES
 from sim.faults.byzantine.lie_counts import LIES_FILE, Lies
 from sim.faults.byzantine.naming import ByzantineSetupError, strategy_name
@@ -93,11 +95,15 @@ class LyingNode(Node):
         effects.peers = self._altered(effects.peers, now)
         effects.bulk = self._altered(effects.bulk, now)
         effects.clients = [
-            (connection, altered)
-            for connection, message in effects.clients
-            for altered in self._count_lies(message, functools.partial(self._strategy.answer, message, now))
+            (connection, altered) for connection, message in effects.clients for altered in self._told(connection, message, now)
         ]
         super()._carry_out(effects)
+
+    def _told(self, connection: object, message: Any, now: int) -> list[Any]:
+        """Return what a client gets in place of a reply. The node's own HTTP server would crash on a lie about popular items."""
+        if isinstance(connection, Caller) and connection.owner == OWN:
+            return [message]
+        return self._count_lies(message, functools.partial(self._strategy.answer, message, now))
 
     def _altered(self, messages: Iterable[Send], now: int) -> list[Send]:
         """Return what the strategy sends to the node's peers in place of these messages."""

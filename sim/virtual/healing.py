@@ -9,6 +9,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
+from consensus.bft.mempool import IGNORED_US
 from consensus.raft import RaftCore
 from node.io.config.plugins import is_plugin
 from node.protocol import Consistency
@@ -141,7 +142,9 @@ class Healing:
         they cannot, because the plan has left no quorum without them."""
         world = self._world
         self.heal()
-        if self.wait(lambda: not world.forgetful()) or self.divergence_has_spread():
+        # The others ignore the batches of a member that has sent an invalid one, and so its nonce.
+        penalty = IGNORED_US if any(world.hosts[name].lied for name in world.forgetful()) else 0
+        if self.wait(lambda: not world.forgetful(), world.plan.patience + penalty) or self.divergence_has_spread():
             return True
         if world.plan.over_budget and len(world.lost()) + len(world.forgetful()) > world.budget:
             return False

@@ -7,6 +7,7 @@ import json
 import random
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -18,10 +19,12 @@ from node.admin.errors import ClusterError
 from node.effects import Effects
 from node.io.client.client import Client, open_client
 from node.io.config import file as config_file
+from node.io.server.http_thread import Caller
 from node.io.server.recovery import NodeFailed
 from node.io.server.server import Node
 from node.kv import get, put
 from node.protocol import Consistency
+from node.requests.queries import OWN
 from sim.cli.cluster.status import evidence
 from sim.faults.byzantine.lie_counts import LIES_FILE, Lies, read_lies
 from sim.faults.byzantine.strategy import ByzantineContext, Send, Strategy
@@ -200,3 +203,10 @@ def test_the_folder_of_a_cluster_records_the_byzantine_nodes_until_others_are_ch
     with pytest.raises(ClusterError, match="did you mean 'silent'"):
         LocalCluster(tmp_path / "e", nodes=4, domains=4, protocol="bft", byzantine="2:silence")
     assert not (tmp_path / "e").exists()
+
+
+def test_a_liar_lies_to_clients_but_not_to_its_own_http_server() -> None:
+    """A drill with random faults found that the server crashed on the list of popular items that it got."""
+    liar = SimpleNamespace(_count_lies=lambda message, alter: alter(), _strategy=SimpleNamespace(answer=lambda *_: ["lie"]))
+    assert LyingNode._told(liar, Caller(OWN, print), "truth", 0) == ["truth"]
+    assert LyingNode._told(liar, Caller("client/a", print), "truth", 0) == ["lie"]

@@ -44,6 +44,7 @@ from sim.virtual.world import observed
 # an-older-disk-of-a-member-that-is-added-again: the leader had forgotten a removed member and its acknowledgements. The oracle
 # still expected an alarm. an-older-disk-that-is-also-damaged: the node knew that it had lost entries, so the leader did not
 # remind it. But it had acknowledged more than its older journal said, and would have voted for a candidate without them.
+# bft-a-former-liar-rejoins-late: the others ignored its nonce for ten seconds, as they should. The check allowed only six.
 PLANS = sorted((Path(__file__).parent / "plans").glob("*.json"))
 
 
