@@ -148,7 +148,7 @@ def judge(
     )
     acks = acknowledgements(operations)
     quorum = Quorum(facts, scenario)
-    scenario = quorum.allowing_failed_reads(operations, acks)
+    scenario = quorum.relaxed(operations, acks)
     for fault in facts["faults"]:
         if fault["kind"] in (MEMBERS, *ON_DISKS):
             fault["counts"]["longest_pause_us"] = longest_gap(acks, fault["at_us"], fault["until_us"])

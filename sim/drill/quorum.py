@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Final, TypedDict
+from typing import Any, Final, TypedDict
 
 from consensus.quorum import majority
 from sim.check.history import Operation
@@ -21,7 +21,7 @@ from sim.scenario.targets import stopped_by_partition
 
 RESUME_US: Final = 30_000_000
 """When a quorum is back, writes must resume within this time. Processes may have to start, and time-outs may have grown."""
-WAIVED: Final = ("max_outage_ms", "max_progress_ms", "rank_requests_may_fail")
+WAIVED: Final = ("max_outage_ms", "max_progress_ms", "rank_requests_may_fail", "max_quality_change")
 """The keys of [require] whose defaults do not apply without a quorum."""
 RECONNECT_US: Final = 1_000_000
 """When writes have resumed, every client has found a node again within this time."""
@@ -179,20 +179,27 @@ class Quorum:
     def _beyond_during(self, begin_us: int, end_us: int, after_us: int) -> list[Episode]:
         return [episode for episode in self.beyond if begin_us < episode.end_us + after_us and episode.begin_us < end_us]
 
-    def allowing_failed_reads(self, operations: Sequence[Operation], acks: Sequence[int]) -> Scenario:
-        """Return the scenario, in which as many requests may fail as did while no quorum was left."""
+    def relaxed(self, operations: Sequence[Operation], acks: Sequence[int]) -> Scenario:
+        """Return the scenario with the limits on requests and on quality that apply to this run."""
         scenario = self._scenario
-        if "rank_requests_may_fail" in scenario.stated or not self.beyond:
+        if not self.beyond:
             return scenario
+        limits: dict[str, Any] = {
+            "rank_requests_may_fail": scenario.require.rank_requests_may_fail + self._failed_without_quorum(operations, acks),
+            # The updates that have waited may be learned in another order, or not at all.
+            "max_quality_change": 1.0,
+        }
+        unstated = {key: value for key, value in limits.items() if key not in scenario.stated}
+        return replace(scenario, require=replace(scenario.require, **unstated))
+
+    def _failed_without_quorum(self, operations: Sequence[Operation], acks: Sequence[int]) -> int:
         queries = [one for one in operations if one.op == "query"]
-        if scenario.workload.machine == "ranking":
+        if self._scenario.workload.machine == "ranking":
             failed = [one for one in queries if failure(one)]
         else:
             failed = [one for one in queries if one.consistency == "any" and one.outcome != "ok"]
         times = [(episode.begin_us, _resumed_us(episode, acks) + RECONNECT_US) for episode in self.beyond]
-        excused = sum(any(one.invoke < end and begin <= (one.returned or end) for begin, end in times) for one in failed)
-        allowed = scenario.require.rank_requests_may_fail + excused
-        return replace(scenario, require=replace(scenario.require, rank_requests_may_fail=allowed))
+        return sum(any(one.invoke < end and begin <= (one.returned or end) for begin, end in times) for one in failed)
 
     def statement(self, of_cuts_alone: bool) -> str:
         """Return a sentence for the verdict, or an empty string. `of_cuts_alone`: whether cuts without a fault count."""

@@ -175,7 +175,9 @@ def check_quality(name: str, quality: Quality, required: Requirements) -> Check:
         passed = passed and quality.with_cuts >= quality.reference - required.max_quality_below_reference
         detail += f", reference {quality.reference:.4f}"
     if quality.reference is None and required.max_quality_change >= 1:
-        return Check(name, passed, f"{detail}; [require] max_quality_change allows any change", 0, needs_count=False)
+        return Check(
+            name, passed, f"{detail}; no limit on the change applies ([require] max_quality_change)", 0, needs_count=False
+        )
     # A model that never ranks the right item, even without cuts, has nothing to lose.
     return Check(name, passed, detail, int(quality.without_cuts > 0))
 

@@ -87,7 +87,9 @@ def test_a_time_without_a_quorum_excuses_no_other_outage_and_no_other_failed_rea
     assert list(found.stopping_cuts(acks((20, 25)), 60 * S)) == [1]
     assert not found.stopping_cuts(acks((1, 3), (20, 25)), 60 * S)
     reads = [Operation("query", "c", at * S, at * S + 1, "failed", consistency="any") for at in (2, 21, 24, 40)]
-    assert found.allowing_failed_reads(reads, acks((20, 25))).require.rank_requests_may_fail == 2
+    required = found.relaxed(reads, acks((20, 25))).require
+    assert (required.rank_requests_may_fail, required.max_quality_change) == (2, 1)
+    assert quorum(tmp_path, cut(1, 4, "n1")).relaxed(reads, acks()).require.max_quality_change < 1
 
 
 SMALL = '[cluster]\nnodes = 3\n[workload]\nmachine = "kv"\nper_s = 40\n'

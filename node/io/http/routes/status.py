@@ -10,6 +10,7 @@ from node.io.http.calls import Call, Route, status_of
 from node.io.http.wire import RETRY_AFTER, HttpError, Response, bad_request, json_response, unavailable
 from node.io.monitoring.metrics import CONTENT_TYPE
 from node.replica.finality import NoProof, to_json
+from node.replica.status import is_rejoining
 from node.version import VERSION
 
 _EXTENSIONS: Final = ["binary_tensor_data", "model_configuration", "parameters", "statistics"]
@@ -40,6 +41,8 @@ def reason_not_to_serve(status: dict[str, Any]) -> str | None:
         return str(status["not_a_member"])
     if status.get("witness"):
         return "this node is a witness: it votes and stores the log, but answers no queries"
+    if is_rejoining(status):
+        return "this member has lost its disk, and has not rejoined yet"
     if status.get("stopping"):
         return "the node is shutting down"
     return None

@@ -40,8 +40,10 @@ async def test_a_leader_that_no_quorum_has_confirmed_lately_is_not_ready_to_writ
     assert "2500 ms" in write.json["error"]
 
 
-@pytest.mark.parametrize("wrong", [{"quarantined": "quarantined: n1 differs at 7"}, {"stopping": True}])
-async def test_a_quarantined_or_stopping_node_is_alive_but_not_ready(wrong: dict[str, Any]) -> None:
+@pytest.mark.parametrize(
+    "wrong", [{"quarantined": "quarantined: n1 differs at 7"}, {"stopping": True}, {"facts": {"rejoining": True}}]
+)
+async def test_a_quarantined_rejoining_or_stopping_node_is_alive_but_not_ready(wrong: dict[str, Any]) -> None:
     node = FakeNode()
     node.state |= wrong
     app = App(node)
