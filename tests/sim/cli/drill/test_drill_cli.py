@@ -124,11 +124,13 @@ def test_a_short_drill_of_real_bft_nodes_passes(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_a_run_whose_fault_had_no_effect_is_void_and_not_passed(tmp_path: Path) -> None:
     plan = tmp_path / "calm.toml"
-    no_traffic = '[[faults]]\nat_s = 1\nfor_s = 0.5\nkind = "partition"\npairs = ["leader>n1", "n1>leader"]\n'
-    plan.write_text('[cluster]\nnodes = 1\ndomains = 1\n[workload]\nmachine = "kv"\n' + no_traffic, encoding="utf-8")
+    cut = '[[cuts]]\nat_s = 1\ndark_s = 2\ndomain = "A"\n'
+    pause_in_the_dark = '[[faults]]\nat_s = 2\nfor_s = 0.5\nkind = "pause"\nnode = "n1"\n'
+    plan.write_text('[workload]\nmachine = "kv"\n' + cut + pause_in_the_dark, encoding="utf-8")
     done = drill("run", str(plan), "--out", str(tmp_path / "run"), "--json")
     verdict = verdict_of(done)
     assert done.returncode == 4
+    assert "its node had no power" in done.stdout
     assert verdict["void"] is True
     assert verdict["passed"] is False
 
@@ -330,7 +332,7 @@ def test_a_drill_against_a_running_cluster_leaves_it_running_with_power_in_all_d
 def test_the_log_of_a_bft_cluster_is_replayed_with_the_limits_of_that_cluster(tmp_path: Path) -> None:
     plan, out = tmp_path / "quiet.toml", tmp_path / "run"
     cluster = '[cluster]\nnodes = 4\ndomains = 4\nprotocol = "bft"\n'
-    plan.write_text(f'seconds = 1\n{cluster}[workload]\nmachine = "kv"\n', encoding="utf-8")
+    plan.write_text(f'seconds = 1\n{cluster}[workload]\nmachine = "kv"\n[require]\nmin_cuts = 0\n', encoding="utf-8")
     limits = {"max_sessions": 100, "max_result_bytes": 1 << 24, "max_state_bytes": 1 << 25}
     with LocalCluster(tmp_path / "mine", nodes=4, domains=4, machine="kv", protocol="bft", settings={"limits": limits}) as mine:
         verdict = verdict_of(drill("run", str(plan), "--against", str(mine.folder), "--out", str(out), "--json"))
