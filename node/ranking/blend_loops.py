@@ -152,7 +152,7 @@ def _vote(value: Any, repeats: Any, rule: Any) -> Any:
 
 
 @part
-def _faded(packed: Any, epoch: Any) -> Any:
+def faded(packed: Any, epoch: Any) -> Any:
     """Return the amount in an element of `recent` as of an epoch."""
     age = epoch - (packed >> 32)
     return (packed & _AMOUNT) >> age if 0 <= age < 32 else 0
@@ -267,7 +267,7 @@ def learn(
             rule[CLOCK] = min(rule[CLOCK] + step, 1 << 60)
         epoch = rule[CLOCK] >> EPOCH_SHIFT
         step = (step * (ONE + ((rule[CLOCK] >> (EPOCH_SHIFT - 16)) & 0xFFFF))) >> 16
-        amount = _faded(recent[item], epoch) + (step if value > 0 else -step)
+        amount = faded(recent[item], epoch) + (step if value > 0 else -step)
         recent[item] = (epoch << 32) | min(max(amount, 0), _AMOUNT)
         popularity[item] += value
 
@@ -398,6 +398,12 @@ def _product(V: Any, slot: Any, narrow: Any) -> Any:
     return value
 
 
+@part
+def recent_scale(clock: Any, weight: Any) -> Any:
+    """Return the factor, in Q16, by which faded amounts of recent popularity count in a score."""
+    return (weight << 34) // (ONE + ((clock >> (EPOCH_SHIFT - 16)) & 0xFFFF))
+
+
 @inlined
 def _add_recent(
     recent: Any, epoch: Any, scale: Any, hidden: Any, untrained: Any, untrained_score: Any, least: Any, slots: Any, scores: Any
@@ -406,7 +412,7 @@ def _add_recent(
     scale &= _AMOUNT  # changes nothing, but allows a faster multiplication
     if slots.shape[0] == 0:
         for slot in range(known):
-            votes = (_faded(recent[slot], epoch) * scale) >> 16
+            votes = (faded(recent[slot], epoch) * scale) >> 16
             trained_score = max(scores[slot] + votes, least)
             score = untrained_score + votes if untrained[slot] else trained_score
             scores[slot] = SKIP if hidden[slot] else score
@@ -417,7 +423,7 @@ def _add_recent(
         if slot >= 0 and hidden[slot]:
             scores[place] = SKIP
         elif 0 <= slot < known:
-            votes = (_faded(recent[slot], epoch) * scale) >> 16
+            votes = (faded(recent[slot], epoch) * scale) >> 16
             scores[place] = untrained_score + votes if untrained[slot] else max(scores[place] + votes, least)
         else:
             scores[place] = UNKNOWN_SCORE
@@ -461,7 +467,7 @@ def blend(
             slot = place if every else slots[place]
             if 0 <= slot < known:
                 scores[place] += (np.int64(b[slot]) << 16) + _product(V, slot, narrow)
-    scale = (recent_weight << 34) // (ONE + ((clock >> (EPOCH_SHIFT - 16)) & 0xFFFF))
+    scale = recent_scale(clock, recent_weight)
     _add_recent(recent, clock >> EPOCH_SHIFT, scale, hidden, untrained, UNTRAINED_SCORE, UNKNOWN_SCORE, slots, scores)
 
 

@@ -118,7 +118,7 @@ _engines: Final[list[Any]] = []
 def _load() -> dict[str, Loop]:
     """Return all loops by name, from the cache if possible."""
     if compiler.is_disabled():
-        from node.ranking.blend_loops import LOOPS
+        from node.ranking.sketch_loops import LOOPS
 
         return {name: function for name, (_, function) in LOOPS.items()}
     return _link(compiler.machine_code())
@@ -134,6 +134,9 @@ blend: Final = _loops["blend"]
 add_recent: Final = _loops["add_recent"]
 apply_history: Final = _loops["apply_history"]
 cosines: Final = _loops["cosines"]
+sketch_blocks: Final = _loops["sketch_blocks"]
+bound_blocks: Final = _loops["bound_blocks"]
+shortlist: Final = _loops["shortlist"]
 touch_row: Final = _loops["touch_row"]
 undo: Final = _loops["undo"]
 find_slots: Final = _loops["find_slots"]

@@ -31,7 +31,7 @@ DATA_OFFSET, SHAPE_OFFSET, STRIDES_OFFSET = (object.__basicsize__ + WORD_BYTES *
 """The offsets at which the machine code expects the addresses of an array's data, shape and strides (`PyArrayObject_fields`).
 They follow the header of every Python object, which is longer in free-threaded Python."""
 
-_SOURCES: Final = ("blend_loops.py", "compiler.py", "layout.py", "loops.py", "store_loops.py")
+_SOURCES: Final = ("blend_loops.py", "compiler.py", "layout.py", "loops.py", "sketch_loops.py", "store_loops.py")
 
 _packed: Final[dict[str, bytes]] = {}
 """Name of a cache file -> its contents. Without a writable cache folder, this process still compiles only once."""
@@ -110,12 +110,13 @@ def _compile() -> Code:
     """Compile all loops. Takes over 20 s."""
     import numba
 
-    from node.ranking.blend_loops import LOOPS
+    from node.ranking.sketch_loops import LOOPS
+    from node.ranking.store_loops import WITHOUT_WRAPPERS
 
     pointer = numba.types.CPointer(numba.int64)  # type: ignore[no-untyped-call]
     code: Code = []
     for name, (text, function) in LOOPS.items():
-        dispatcher = numba.njit(text, error_model="numpy")(function)
+        dispatcher = numba.njit(text, error_model="numpy", **WITHOUT_WRAPPERS)(function)
         (kinds,) = dispatcher.nopython_signatures
         plain = _by_address(name, dispatcher, kinds.args, returns=kinds.return_type != numba.types.void)
         whole = numba.cfunc(numba.int64(pointer))(plain)

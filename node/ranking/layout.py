@@ -94,6 +94,22 @@ UNDO_LOGS: Final = 2
 """Address of UNDO_COUNT addresses, each that of the header of an undo log."""
 GUARD_SIZE: Final = 3
 MARK_SHIFT: Final = 3
+# A change mark has a bit for each of its readers.
+FOR_DIGEST: Final = 1
+FOR_SKETCH: Final = 2
+CHANGED: Final = FOR_DIGEST | FOR_SKETCH
+
+TILE_BLOCKS: Final = 16
+TILE: Final = TILE_BLOCKS * BLOCK
+"""The number of items whose rounded factors lie together in a sketch (`node.ranking.sketch`)."""
+# Indexes in a sketch's notes on a block. `node.ranking.sketch_loops` has the formula.
+STEP_SHIFT: Final = 0
+MIDDLE: Final = 1
+WIDEST: Final = 2
+"""The largest sum of an item's rounded factors, without their signs."""
+PEAK: Final = 3
+"""Like an element of `recent`, and at least that of each item."""
+NOTES_SIZE: Final = 4
 
 # Indexes in the header of an undo log.
 FROZEN_ROWS: Final = 0

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from math import isqrt
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 import numpy as np
 
@@ -12,11 +13,12 @@ from node.machine import QueryError
 from node.ranking import compiled, recent
 from node.ranking.commands import show
 from node.ranking.ids import Id
-from node.ranking.layout import RECORDED, SHRINK, SKIP, SLOT, UNKNOWN_SCORE, UNTRAINED_SCORE, Bytes, Int32s, Int64s
+from node.ranking.layout import BLOCK, RECORDED, SHRINK, SKIP, SLOT, UNKNOWN_SCORE, UNTRAINED_SCORE, Bytes, Int32s, Int64s
 from node.ranking.queries import MODEL, POPULARITY, STATIC, Rank, Ranking
 from node.ranking.settings import ModelSettings
-from node.ranking.state import NEIGHBOUR_COLUMNS, State, Version
-from node.ranking.store import grown, zeros
+from node.ranking.sketch import Sketch
+from node.ranking.state import ITEMS, NEIGHBOUR_COLUMNS, PublishedVersion, State, Version
+from node.ranking.store import Table, grown, zeros
 
 History = tuple[int, Int32s, Int64s]
 """(row, rings, totals): a row of arrays like `State.ring` and `State.total`."""
@@ -24,6 +26,12 @@ Blending = tuple[Int64s, tuple[Any, ...]]
 """An array for scores, and the arguments after the first with which `node.ranking.blend_loops.blend` fills it."""
 _FACTOR_COLUMNS: Final = ("items", "history", "biases")
 _BLENDED: Final = ("users", *_FACTOR_COLUMNS, *NEIGHBOUR_COLUMNS)
+SKETCHED_ITEMS: Final = 30_000
+"""With fewer items, it is quicker to score them all than to use a sketch."""
+SPARE_BLOCKS: Final = 4
+"""A ranking of k items begins with the k blocks that have the highest bounds, and this many more."""
+MOST_LISTED: Final = 1 / 8
+"""If more than this share of the blocks needs exact scores, all items get them: in their order, that is quicker."""
 
 
 class Ranker:
@@ -38,6 +46,9 @@ class Ranker:
         self._narrow: Int32s = np.zeros(state.settings.factors, np.int32)
         self._places: Int32s = np.zeros(0, np.int32)
         self._none_untrained: Bytes = np.zeros(0, np.uint8)
+        self._listed: Int64s = np.zeros(0, np.int64)
+        self._sketches: WeakKeyDictionary[Table, Sketch] = WeakKeyDictionary()
+        """By the table of items of their version, with which they end."""
 
     def rank(self, wanted: Rank, users: Iterable[Id | None], name: str, version: Version) -> Iterator[Ranking]:
         """Yield the answer to a query for each of `users`, who count instead of `wanted.user`. `name`: that of the version. The
@@ -47,6 +58,7 @@ class Ranker:
         if self._blend and len(self._places) < state.item_count:
             self._places = grown(self._places, state.item_count)
             self._none_untrained = zeros((len(self._places),), np.uint8)
+            self._listed = zeros((len(self._places),), np.int64)
         session, excluded = self._known(wanted.session), self._known(wanted.exclude)
         if wanted.exclude_seen:
             excluded += session
@@ -57,10 +69,15 @@ class Ranker:
         top_scores, top_items = np.empty(size, np.int64), np.empty(size, np.int64)
         has_texts = bool(state.item_texts) or wanted.has_text_candidates
         shared = self._shared_arguments(wanted, session, slots, version)
+        sketch = self._current_sketch(version, size) if shared is not None and wanted.candidates is None else None
         for identity in users:
             user = None if identity is None else state.user_slots.get(identity)
             if user is None and wanted.strict:
                 raise QueryError(f"user {show(identity)} is unknown: nothing was observed of that user")
+            if user is not None and sketch and (found := self._from_shortlist(user, wanted, excluded, sketch, version)):
+                codes, best = found
+                yield Ranking(MODEL, name, [state.item_id(code, None) for code in codes] if has_texts else codes, best)
+                continue
             if user is not None and shared is not None:
                 source, (scores, arguments) = MODEL, shared
                 compiled.blend(user, *arguments)
@@ -73,9 +90,60 @@ class Ranker:
             if withheld:
                 scores[withheld] = SKIP
             filled = compiled.best(scores, identities, top_scores, top_items, size) if size else 0
-            codes: list[Any] = top_items.tolist()[:filled]
+            codes = top_items.tolist()[:filled]
             items = [state.item_id(code, wanted.candidates) for code in codes] if has_texts else codes
             yield Ranking(source, name, items, top_scores.tolist()[:filled])
+
+    def _current_sketch(self, version: Version, size: int) -> Sketch | None:
+        """Return the sketch of a version, unless scoring every item is quicker. `size`: of the ranking."""
+        if version.item_count < SKETCHED_ITEMS or not 0 < size <= MOST_LISTED * version.item_count / BLOCK - SPARE_BLOCKS:
+            return None
+        table = (version if isinstance(version, PublishedVersion) else self._state).tables[ITEMS]
+        if table not in self._sketches:
+            self._sketches[table] = Sketch(self._state.settings.factors)
+        return self._sketches[table] if self._sketches[table].renew(table, version) else None
+
+    def _from_shortlist(
+        self, user: int, wanted: Rank, excluded: list[int], sketch: Sketch, version: Version
+    ) -> tuple[list[Any], list[int]] | None:
+        """Return the codes and scores of a user's best items, or None if too many could be among them."""
+        assert self._blend is not None
+        bounds = sketch.bounds(user, self._state, version, self._blend)
+        count = wanted.k + SPARE_BLOCKS
+        promising = np.argpartition(bounds, -count)[-count:]
+        codes, scores = self._best_of(promising, user, wanted, excluded, version)
+        # Items that the version does not know are in no block. They matter only if the others do not suffice.
+        if len(scores) < wanted.k or scores[-1] <= UNKNOWN_SCORE:
+            return None
+        # At least k items have this score, so each of the best k does, whichever way a tie is decided.
+        bounds[promising] = SKIP
+        rivals = np.flatnonzero(bounds >= scores[-1])
+        if not len(rivals):
+            return codes, scores
+        if len(rivals) > MOST_LISTED * len(bounds):
+            return None
+        return self._best_of(np.concatenate([promising, rivals]), user, wanted, excluded, version)
+
+    def _best_of(
+        self, blocks: Int64s, user: int, wanted: Rank, excluded: list[int], version: Version
+    ) -> tuple[list[Any], list[int]]:
+        """Rank the items of some blocks, and the user's neighbours, by their exact scores."""
+        state, blend = self._state, self._blend
+        assert blend is not None
+        neighbours = version.neighbours, version.strengths, version.strength_sums
+        count = compiled.shortlist(user, state.ring, state.total, blend.window, *neighbours, blocks, self._places, self._listed)
+        slots = self._listed[:count]
+        scores, arguments = self._blending(
+            blend=blend, ring=state.ring, total=state.total, neighbours=neighbours, slots=slots, version=version,
+            tables=(version.users, version.items, version.history, version.biases),
+        )  # fmt: skip
+        compiled.blend(user, *arguments)
+        self._apply_history(user, wanted.exclude_seen, slots, scores)
+        if excluded:
+            _leave_out(excluded, slots, scores)
+        top_scores, top_items = np.empty(wanted.k, np.int64), np.empty(wanted.k, np.int64)
+        filled = compiled.best(scores, state.item_ids[slots], top_scores, top_items, wanted.k)
+        return top_items[:filled].tolist(), top_scores[:filled].tolist()
 
     def _withheld_candidates(self, wanted: Rank, slots: Int64s) -> list[int]:
         """Return the places of those candidates that are no items, and must not be returned: excluded, deleted or hidden ids."""

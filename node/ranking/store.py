@@ -23,7 +23,7 @@ import numpy.typing as npt
 
 from consensus.marks import sometimes
 from node.ranking import compiled, layout
-from node.ranking.layout import MARK_SHIFT, Bytes, Int64s
+from node.ranking.layout import CHANGED, FOR_DIGEST, MARK_SHIFT, Bytes, Int64s
 
 Array = npt.NDArray[Any]
 
@@ -229,7 +229,7 @@ class Table:
 
     def append(self, count: int = 1) -> None:
         """Add rows of zeros, for which there must be room. They need not be touched until the table is frozen."""
-        self._marks[self.rows >> MARK_SHIFT : ((self.rows + count - 1) >> MARK_SHIFT) + 1] = 1
+        self._marks[self.rows >> MARK_SHIFT : ((self.rows + count - 1) >> MARK_SHIFT) + 1] = CHANGED
         self.rows += count
 
     def touch(self, row: int) -> None:
@@ -242,7 +242,7 @@ class Table:
             for row in rows.tolist():
                 compiled.touch_row(self.guard, row)
         else:
-            self._marks[rows >> MARK_SHIFT] = 1
+            self._marks[rows >> MARK_SHIFT] = CHANGED
 
     def erase(self, rows: Int64s) -> None:
         """Set some rows to zero."""
@@ -252,15 +252,15 @@ class Table:
 
     def touch_all(self) -> None:
         """Let the next digest hash all rows. This does not permit changing them."""
-        self._marks[: -(-self.rows >> MARK_SHIFT)] = 1
+        self._marks[: -(-self.rows >> MARK_SHIFT)] = CHANGED
 
-    def take_changes(self, block: int) -> Int64s:
-        """Return the blocks of `block` rows in which something was touched since the last call."""
+    def take_changes(self, block: int, reader: int = FOR_DIGEST) -> Int64s:
+        """Return the blocks of `block` rows in which something was touched since this reader's last call."""
         blocks, marks = -(-self.rows // block), block >> MARK_SHIFT
         changed = np.zeros(blocks * marks, np.uint8)
         used = self._marks[: len(changed)]
-        changed[: len(used)] = used
-        used[:] = 0
+        np.bitwise_and(used, reader, out=changed[: len(used)])
+        used &= CHANGED ^ reader
         return np.flatnonzero(changed.view(f"u{marks}") != 0)
 
     def freeze(self, names: list[str] | None = None) -> dict[str, FrozenColumn]:

@@ -16,6 +16,7 @@ from numba.core import cgutils
 from numba.extending import intrinsic
 
 from node.ranking.layout import (
+    CHANGED,
     FIRST_COLUMN,
     FREE_PAGE,
     FROZEN_ROWS,
@@ -34,6 +35,8 @@ from node.ranking.layout import (
 
 LOOPS: Final[dict[str, tuple[str, Callable[..., Any]]]] = {}
 """Name -> (signature, function) of every loop that Python calls."""
+WITHOUT_WRAPPERS: Final[dict[str, Any]] = {"no_cpython_wrapper": True, "no_cfunc_wrapper": True}
+"""Options of numba for a function that only compiled code calls. The wrappers for other callers take long to compile."""
 
 
 def loop(signature: str) -> Callable[[Any], Any]:
@@ -48,13 +51,13 @@ def loop(signature: str) -> Callable[[Any], Any]:
 
 def part(function: Any) -> Any:
     """Mark a function that only the loops call. It is compiled into them."""
-    return njit(function)
+    return njit(function, **WITHOUT_WRAPPERS)
 
 
 def inlined(function: Any) -> Any:
     """Like `part`, for a function that does less work than passing its arrays to it would take."""
     options: dict[str, Any] = {"forceinline": True, "_nrt": False}  # the second: count no references to the arrays
-    return njit(function, **options)
+    return njit(function, **options, **WITHOUT_WRAPPERS)
 
 
 # ------------------------------------------------------------------------------------------------ memory by address
@@ -180,7 +183,7 @@ def _save(logs: Any, count: Any, row: Any) -> None:
 @part
 def touch(guard: Any, row: Any) -> None:
     """Announce that a row of a table is about to change. Must be called before the write. `guard`: `Table.guard`."""
-    _store8(guard[MARKS], row >> MARK_SHIFT, 1)
+    _store8(guard[MARKS], row >> MARK_SHIFT, CHANGED)
     if guard[UNDO_COUNT]:
         _save(guard[UNDO_LOGS], guard[UNDO_COUNT], row)
 

@@ -5,6 +5,7 @@ python -m sim.bench.serve.baseline SCORING ITEMS PORT
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import json
 import sys
@@ -13,6 +14,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 import numpy as np
+import numpy.typing as npt
 
 from node.ranking import commands, queries
 from node.ranking.settings import ModelSettings
@@ -21,22 +23,25 @@ from sim.local.folder.ports import HOST
 
 PACKAGES: Final = ("uvicorn", "uvloop", "httptools")
 
-Rank = Callable[[int, int], dict[str, Any]]
-"""Returns the response for (user, k)."""
+BATCHED_ITEMS: Final = 50_000
+"""From so many items on, numpy gains more by ranking the waiting requests together than collecting them costs."""
+
+Rank = Callable[[list[int], int], list[dict[str, Any]]]
+"""Returns the responses for (users, k)."""
 
 
 def same_scoring(items: int) -> Rank:
     """Rank as a node does, with `RankingMachine.rank_each`, and learn as much as the cluster."""
     machine, writes, due = workload.model(items), workload.writes(items), 0.0
 
-    def rank(user: int, k: int) -> dict[str, Any]:
+    def rank(users: list[int], k: int) -> list[dict[str, Any]]:
         nonlocal due
         now = time.monotonic()
-        (ranking,) = machine.rank_each(workload.query(user, k), (user,))
+        rankings = list(machine.rank_each(workload.query(None, k), users))
         if now >= due:  # no timer, which would use the processor while another system is measured
             machine.apply([commands.observe(next(writes))])
             due = max(due + 1 / workload.WRITES_PER_S, now)
-        return {"source": ranking.source, "items": ranking.items, "scores": ranking.scores}
+        return [{"source": ranking.source, "items": ranking.items, "scores": ranking.scores} for ranking in rankings]
 
     return rank
 
@@ -46,11 +51,15 @@ def numpy_scoring(items: int) -> Rank:
     rng, factors = np.random.default_rng(1), ModelSettings().factors
     of_users, of_items = (rng.standard_normal((rows, factors), np.float32) for rows in (workload.USERS, items))
 
-    def rank(user: int, k: int) -> dict[str, Any]:
-        scores = of_items @ of_users[user]
+    def response(scores: npt.NDArray[np.float32], k: int) -> dict[str, Any]:
         best = np.argpartition(scores, -k)[-k:]
         best = best[np.argsort(-scores[best])]
         return {"source": queries.MODEL, "items": best.tolist(), "scores": scores[best].tolist()}
+
+    def rank(users: list[int], k: int) -> list[dict[str, Any]]:
+        if len(users) == 1:
+            return [response(of_items @ of_users[users[0]], k)]
+        return [response(scores, k) for scores in of_users[users] @ of_items.T]
 
     return rank
 
@@ -58,7 +67,28 @@ def numpy_scoring(items: int) -> Rank:
 SCORINGS: Final = {"same": same_scoring, "numpy": numpy_scoring}
 
 
-def serve(rank: Rank, port: int) -> None:
+class Batches:
+    """Ranks together the requests that arrive in one turn of the event loop. They all have the same k."""
+
+    def __init__(self, rank: Rank) -> None:
+        self._rank = rank
+        self._waiting: list[tuple[int, asyncio.Future[dict[str, Any]]]] = []
+
+    def ask(self, user: int, k: int) -> Awaitable[dict[str, Any]]:
+        """Return the response to come."""
+        loop = asyncio.get_running_loop()
+        if not self._waiting:
+            loop.call_soon(self._answer, k)
+        self._waiting.append((user, loop.create_future()))
+        return self._waiting[-1][1]
+
+    def _answer(self, k: int) -> None:
+        waiting, self._waiting = self._waiting, []
+        for (_, future), response in zip(waiting, self._rank([user for user, _ in waiting], k), strict=True):
+            future.set_result(response)
+
+
+def serve(rank: Rank, port: int, batches: Batches | None) -> None:
     """Answer every request as a rank request, until the process is killed."""
     import uvicorn
 
@@ -70,7 +100,8 @@ def serve(rank: Rank, port: int) -> None:
             message = await receive()
             body, more = body + message.get("body", b""), message.get("more_body", False)
         request = json.loads(body)
-        answer = encode(rank(request["inputs"][0]["data"][0], request["parameters"]["k"])).encode()
+        users, k = request["inputs"][0]["data"], request["parameters"]["k"]
+        answer = encode(rank(users, k)[0] if batches is None else await batches.ask(users[0], k)).encode()
         headers = [(b"content-type", b"application/json"), (b"content-length", b"%d" % len(answer))]
         await send({"type": "http.response.start", "status": 200, "headers": headers})
         await send({"type": "http.response.body", "body": answer})
@@ -82,5 +113,11 @@ def serve(rank: Rank, port: int) -> None:
     )  # fmt: skip
 
 
+def main(scoring: str, items: int, port: int) -> None:
+    """Be the server."""
+    rank = SCORINGS[scoring](items)
+    serve(rank, port, Batches(rank) if scoring == "numpy" and items >= BATCHED_ITEMS else None)
+
+
 if __name__ == "__main__":
-    serve(SCORINGS[sys.argv[1]](int(sys.argv[2])), int(sys.argv[3]))
+    main(sys.argv[1], int(sys.argv[2]), int(sys.argv[3]))

@@ -11,7 +11,7 @@ import signal
 import socket
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from itertools import cycle
@@ -40,6 +40,8 @@ SHARES: Final = (0.1, 0.25, 0.5, 0.75, 1.0)
 """The offered loads, as shares of what the scoring loop alone does on one core."""
 CONNECTIONS: Final = (1, 16)
 """Of the closed loops. An open loop has the larger number to each server."""
+_TRAINED_A_S: Final = 2000
+"""Items that a slow machine trains in a second."""
 _WRITE_CONNECTIONS: Final = 4
 _FRESH: Final = b'"tier":"fresh"'
 """A node says this only of an answer from the model, from a state that is known to be current."""
@@ -85,12 +87,12 @@ def _measure_size(items: int, plan: Plan, folder: Path, result: ServingResults, 
         say(f"{items:,} items, {system.name}: {what}")
         result.runs.append(_run(system, items, load, plan.seconds))
 
-    say(f"{items:,} items: the scoring loop alone")
+    say(f"{items:,} items: training the model, then the scoring loop alone")
     machine = workload.model(items)
     limit = _limit(machine, items, plan.seconds)
     result.limits.append(limit)
     loads = [Load(rate=rate) for rate in plan.rates or [float(f"{share * limit.per_s:.2g}") for share in SHARES]]
-    say(f"{items:,} items: starting the servers")
+    say(f"{items:,} items: starting and training the servers")
     with ExitStack() as stack:
         three = stack.enter_context(_cluster(NODES, items, folder / "three"))
         systems = [three.system(OWN)]
@@ -124,7 +126,7 @@ class _Nodes:
         self._cluster = OwnCluster(folder, RAFT, members, servers, size=1)
         self._leader = ""
 
-    def submit(self, in_order: Sequence[bytes]) -> None:
+    def submit(self, in_order: Iterable[bytes]) -> None:
         """Submit commands one by one, because their order decides the model, and note who is the leader. Raises ClientError."""
 
         async def submit() -> None:
@@ -167,12 +169,12 @@ def _baseline(name: str, scoring: str, processes: int, items: int, folder: Path)
     # Threads would only slow down so small a product.
     program = ["env", f"PYTHONPATH={ROOT}", "OPENBLAS_NUM_THREADS=1", sys.executable, "-m", "sim.bench.serve.baseline"]
     with Servers(folder, {f"{scoring}-{port}": [*program, scoring, str(items), str(port)] for port in ports}) as servers:
-        _wait_for_ports(name, ports, servers)
+        _wait_for_ports(name, ports, servers, training_s=processes * items / _TRAINED_A_S)
         yield _System(name, ports, servers.pids, _FROM_MODEL)
 
 
-def _wait_for_ports(name: str, ports: Sequence[int], servers: Servers) -> None:
-    deadline = time.monotonic() + 2 * START_S
+def _wait_for_ports(name: str, ports: Sequence[int], servers: Servers, training_s: float = 0) -> None:
+    deadline = time.monotonic() + 2 * START_S + training_s
     for port in ports:
         while not _listens(port):
             if time.monotonic() > deadline:

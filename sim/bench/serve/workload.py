@@ -3,41 +3,62 @@
 from __future__ import annotations
 
 import json
-import random
 from collections.abc import Iterator
-from itertools import islice
 from typing import Any, Final
+
+import numpy as np
 
 from node.ranking import commands
 from node.ranking.commands import MAX_ROWS, SERVING
+from node.ranking.layout import Int64s
 from node.ranking.machine import RankingMachine
 from node.ranking.queries import Rank
 from node.ranking.settings import ModelSettings
 
 USERS: Final = 2000
+"""The users who ask for rankings. A large catalogue is trained by more."""
+LEAST_AN_ITEM: Final = 10
+"""Interactions of every item before the measurement."""
+POPULAR_AN_ITEM: Final = 2
+"""So many more for each item go mostly to the few that are popular."""
 HISTORY: Final = 20
-"""Interactions of each user before the measurement. That fills the part of a history which a ranking reads."""
+"""Interactions of an average user before the measurement, at least. That fills the part of a history which a ranking reads."""
+LONGEST_HISTORY: Final = 60
+TASTES: Final = 50
+"""Users and items have one of these, by the remainder of their ids."""
+OWN_TASTE: Final = 0.8
+"""The share of an item's interactions that come from users with its taste. The others come from those with the next one."""
 K: Final = 10
 WRITES_PER_S: Final = 50
 ROWS_A_WRITE: Final = 20
 
 
-def interactions(items: int, seed: int) -> Iterator[tuple[int, int]]:
-    """Yield (user, item) without end. The users take turns, and items with low ids are more popular."""
-    rng = random.Random(seed)
-    while True:
-        for user in range(USERS):
-            yield user, int(items * rng.random() ** 3)
+def users_of(items: int) -> int:
+    """Returns how many users train a catalogue."""
+    return max(USERS, (LEAST_AN_ITEM + POPULAR_AN_ITEM) * items // LONGEST_HISTORY // TASTES * TASTES)
 
 
-def first_commands(items: int) -> list[bytes]:
-    """Returns the commands that create all items and give each user a history."""
-    catalogue = [(item, None, None) for item in range(items)]
-    rows = list(islice(interactions(items, seed=1), USERS * HISTORY))
-    return [
-        *(commands.upsert_items(catalogue[start : start + MAX_ROWS]) for start in range(0, items, MAX_ROWS)),
-        *(commands.observe(rows[start : start + MAX_ROWS]) for start in range(0, len(rows), MAX_ROWS)),
-    ]
+def _popular(items: int, count: int, rng: np.random.Generator) -> Int64s:
+    """Draw items. Those with low ids are more popular."""
+    return (items * rng.random(count) ** 3).astype(np.int64)
+
+
+def _with_users(taken: Int64s, items: int, rng: np.random.Generator) -> list[tuple[int, int]]:
+    """Return (user, item) for each of the items `taken`."""
+    tastes = (taken + (rng.random(len(taken)) > OWN_TASTE)) % TASTES
+    users = TASTES * rng.integers(users_of(items) // TASTES, size=len(taken)) + tastes
+    return list(zip(users.tolist(), taken.tolist(), strict=True))
+
+
+def first_commands(items: int) -> Iterator[bytes]:
+    """Yield the commands that create all items, train each, and give each user a history."""
+    for start in range(0, items, MAX_ROWS):
+        yield commands.upsert_items([(item, None, None) for item in range(start, min(start + MAX_ROWS, items))])
+    rng = np.random.default_rng(1)
+    popular = _popular(items, max(POPULAR_AN_ITEM * items, USERS * HISTORY - LEAST_AN_ITEM * items), rng)
+    taken = rng.permutation(np.concatenate([np.arange(items).repeat(LEAST_AN_ITEM), popular]))
+    for start in range(0, len(taken), MAX_ROWS):
+        yield commands.observe(_with_users(taken[start : start + MAX_ROWS], items, rng))
 
 
 def model(items: int) -> RankingMachine:
@@ -49,9 +70,9 @@ def model(items: int) -> RankingMachine:
 
 def writes(items: int) -> Iterator[list[tuple[int, int]]]:
     """Yield the interactions of each write during the measurement."""
-    rows = interactions(items, seed=2)
+    rng = np.random.default_rng(2)
     while True:
-        yield list(islice(rows, ROWS_A_WRITE))
+        yield _with_users(_popular(items, ROWS_A_WRITE, rng), items, rng)
 
 
 def query(user: int | None, k: int = K) -> Rank:

@@ -1,0 +1,137 @@
+"""Tests that a ranking with the sketch of a catalogue is the plain one, bit for bit, and that its bounds hold."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from node.ranking import commands, queries, ranker
+from node.ranking.commands import LIVE, MAX_ROWS, SERVING, Status
+from node.ranking.layout import BLOCK, LIMIT, ONE
+from node.ranking.machine import RankingMachine
+from node.ranking.queries import Rank
+from node.ranking.settings import ModelSettings
+
+ITEMS, USERS = 2100, 12
+"""More than two tiles, and a last block that is not full."""
+
+
+class Model:
+    def __init__(self, seed, monkeypatch, model=3, **settings):
+        self.rng, self.patch, self.items = np.random.default_rng(seed), monkeypatch, ITEMS
+        self.settings = ModelSettings(neighbours=8, **settings)
+        self.machine = RankingMachine()
+        self.apply(commands.configure(self.settings, model=model))
+        self.add_items(range(ITEMS))
+        self.shortcuts = 0
+        shortlisted = ranker.Ranker._from_shortlist
+
+        def counted(*arguments):
+            found = shortlisted(*arguments)
+            self.shortcuts += found is not None
+            return found
+
+        monkeypatch.setattr(ranker.Ranker, "_from_shortlist", counted)
+        monkeypatch.setattr(ranker, "MOST_LISTED", 1)
+        monkeypatch.setattr(ranker, "SPARE_BLOCKS", 0)  # so that the first blocks often do not suffice
+
+    def apply(self, *made):
+        for result in self.machine.apply(list(made)):
+            assert commands.decode_result(result).status == Status.OK
+
+    def add_items(self, ids):
+        shuffled = self.rng.permutation(list(ids)).tolist()  # ties go by ids, which are not in the order of the slots
+        for start in range(0, len(shuffled), MAX_ROWS):
+            self.apply(commands.upsert_items([(item, None, None) for item in shuffled[start : start + MAX_ROWS]]))
+
+    def some(self, count):
+        return self.rng.choice(self.items, count, replace=False).tolist()
+
+    def learn(self, rows):
+        for _ in range(-(-rows // MAX_ROWS)):
+            count = min(rows, MAX_ROWS)
+            items = (self.items * self.rng.random(count) ** 2).astype(int)
+            values = self.rng.choice([1, 1, 1, 5, -1], count)
+            self.apply(commands.observe_columns((items % USERS).tolist(), items.tolist(), values.tolist()))
+
+    def set(self, table, rows, choices):
+        width = 1 if table == "bias" else self.settings.factors
+        for start in range(0, len(rows), 16):
+            part = rows[start : start + 16]
+            self.apply(commands.set_factors(table, part, self.rng.choice(choices, (len(part), width)).tolist()))
+
+    def rankings(self, wanted, sketched_items):
+        self.patch.setattr(ranker, "SKETCHED_ITEMS", sketched_items)
+        return list(self.machine.rank_each(wanted, range(USERS)))
+
+    def compare(self, version=SERVING):
+        wanted = Rank(None, 1, None, False, version, False)
+        for _ in range(16):  # until the sketch is complete
+            self.rankings(wanted, 0)
+        best = [ranking.items[0] for ranking in self.rankings(wanted, math.inf)]
+        for k, seen, exclude in ((1, False, None), (3, True, best), (10, False, best), (30, True, None), (900, False, None)):
+            asked = replace(wanted, k=k, exclude_seen=seen, exclude=exclude)
+            assert self.rankings(asked, 0) == self.rankings(asked, math.inf)
+
+    def check_bounds(self):
+        """Without neighbours, no item's score may exceed the bound of its block."""
+        state, (sketch,) = self.machine._state, self.machine._ranker._sketches.values()
+        slots = {item: slot for slot, item in enumerate(state.item_ids[: state.item_count].tolist())}
+        for user in range(USERS):
+            bounds = sketch.bounds(state.user_slots.get(user), state, state.live(), state.settings)
+            for first in range(0, ITEMS, 700):
+                asked = queries.rank(user, 700, candidates=list(range(first, first + 700)))
+                exact = queries.decode_ranking(self.machine.query(asked))
+                assert all(score <= bounds[slots[item] // BLOCK] for item, score in zip(exact.items, exact.scores, strict=True))
+
+
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("model", [2, 3])
+def test_the_ranking_of_a_model_that_keeps_changing_is_the_plain_one(seed, model, monkeypatch):
+    made = Model(seed, monkeypatch, model, half_life=200)
+    made.learn(8000)
+    made.compare()
+
+    def grow():
+        made.add_items(range(made.items, made.items + 1000))
+        made.items += 1000
+
+    def favour():
+        made.set("bias", made.some(2), [LIMIT >> 4])
+
+    changes = [
+        lambda: made.learn(1),
+        favour,
+        lambda: made.apply(commands.hide(made.some(200))),
+        lambda: made.apply(commands.publish("one")),
+        grow,
+        lambda: made.learn(2000),
+        lambda: made.apply(commands.delete_items(made.some(100))),
+        lambda: made.apply(commands.rollback("one", reset=True)),
+        lambda: made.learn(300),
+    ]
+    for change in changes:
+        change()
+        made.machine.digest()  # it reads the same marks of changes
+        made.compare()
+        made.compare(LIVE)
+    assert made.shortcuts > 1000
+
+
+@pytest.mark.parametrize("factors", [1, 16, 128])
+@pytest.mark.parametrize(
+    "choices",
+    [[0], [-ONE, ONE], [-LIMIT, LIMIT], [LIMIT], [-LIMIT, -1, 0, 1, 127, 128, ONE, LIMIT], list(range(-3 * ONE, 3 * ONE, 997))],
+    ids=["zero", "ties", "limits", "all at the limit", "mixed", "dense"],
+)
+def test_the_bounds_hold_and_ties_are_decided_alike_in_extreme_models(factors, choices, monkeypatch):
+    made = Model(factors, monkeypatch, factors=factors, neighbour_weight=0, recent_weight=4096 * (len(choices) > 2))
+    made.learn(600)
+    for table, rows in (("item", ITEMS), ("bias", ITEMS), ("history", 300), ("user", USERS)):
+        made.set(table, list(range(rows)), choices)
+    made.compare()
+    made.check_bounds()
+    assert made.shortcuts
