@@ -135,3 +135,31 @@ def test_the_bounds_hold_and_ties_are_decided_alike_in_extreme_models(factors, c
     made.compare()
     made.check_bounds()
     assert made.shortcuts
+
+
+def test_the_bound_allows_for_factors_that_are_all_rounded_down_to_zero(monkeypatch):
+    made = Model(1, monkeypatch, neighbour_weight=0, recent_weight=0)
+    made.learn(600)
+    made.set("item", list(range(ITEMS)), [(1 << 17) - 1])  # just below half of the step that the outliers force
+    made.set("bias", list(range(ITEMS)), [0])
+    made.set("user", list(range(USERS)), [100 * ONE])
+    outliers = made.machine._state.item_ids[:ITEMS:BLOCK].tolist()
+    made.apply(commands.set_factors("item", outliers, [[-LIMIT] + [0] * 15] * len(outliers)))
+    made.compare()
+    made.check_bounds()
+
+
+def test_an_item_is_found_that_is_only_the_neighbour_of_a_neighbour(monkeypatch):
+    made = Model(1, monkeypatch, recent_weight=0)
+    favoured = made.machine._state.item_ids[:BLOCK].tolist()
+    last, between, far = made.machine._state.item_ids[1000:1003].tolist()
+    made.set("bias", favoured, [ONE // 2])
+    for user in range(100, 200, 2):
+        made.apply(commands.observe([(user, last), (user, between), (user + 1, between), (user + 1, far)]))
+    made.apply(commands.observe([(0, last)]))
+    made.set("bias", [far], [-ONE])
+    monkeypatch.setattr(ranker, "SKETCHED_ITEMS", 0)
+    for _ in range(20):
+        (ranking,) = made.machine.rank_each(Rank(None, 1, None, True, SERVING, False, exclude=[between]), [0])
+        assert ranking.items == [far]
+    assert made.shortcuts
