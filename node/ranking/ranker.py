@@ -91,7 +91,7 @@ class Ranker:
                 scores[withheld] = SKIP
             filled = compiled.best(scores, identities, top_scores, top_items, size) if size else 0
             codes = top_items.tolist()[:filled]
-            items = [state.item_id(code, wanted.candidates) for code in codes] if has_texts else codes
+            items: list[Any] = [state.item_id(code, wanted.candidates) for code in codes] if has_texts else codes
             yield Ranking(source, name, items, top_scores.tolist()[:filled])
 
     def _current_sketch(self, version: Version, size: int) -> Sketch | None:

@@ -48,7 +48,7 @@ def sketch_blocks(blocks: Any, V: Any, b: Any, recent: Any, tiles: Any, notes: A
         shift = 0
         while max(np.int64(largest), np.int64(highest) - middle) > LARGEST << shift:
             shift += 1
-        half, widest, peak = (1 << shift) >> 1, 0, 0
+        half, widest, peak = (1 << shift) >> 1, np.int64(0), 0
         tile = np.uint64(block // TILE_BLOCKS)
         for slot in range(first, first + BLOCK):
             row, lane = np.uint64(min(slot, stop - 1)), np.uint64(slot % TILE)  # the last item fills up the last block

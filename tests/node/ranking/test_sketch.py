@@ -152,7 +152,7 @@ def test_the_bound_allows_for_factors_that_are_all_rounded_down_to_zero(monkeypa
 def test_an_item_is_found_that_is_only_the_neighbour_of_a_neighbour(monkeypatch):
     made = Model(1, monkeypatch, recent_weight=0)
     favoured = made.machine._state.item_ids[:BLOCK].tolist()
-    last, between, far = made.machine._state.item_ids[1000:1003].tolist()
+    last, between, far = made.machine._state.item_ids[1000:1600:200].tolist()
     made.set("bias", favoured, [ONE // 2])
     for user in range(100, 200, 2):
         made.apply(commands.observe([(user, last), (user, between), (user + 1, between), (user + 1, far)]))
