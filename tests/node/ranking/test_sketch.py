@@ -157,7 +157,8 @@ def test_an_item_is_found_that_is_only_the_neighbour_of_a_neighbour(monkeypatch)
     for user in range(100, 200, 2):
         made.apply(commands.observe([(user, last), (user, between), (user + 1, between), (user + 1, far)]))
     made.apply(commands.observe([(0, last)]))
-    made.set("bias", [far], [-ONE])
+    made.set("bias", [last, between, far], [-ONE])
+    made.set("item", [last, between, far], [0])
     monkeypatch.setattr(ranker, "SKETCHED_ITEMS", 0)
     for _ in range(20):
         (ranking,) = made.machine.rank_each(Rank(None, 1, None, True, SERVING, False, exclude=[between]), [0])
