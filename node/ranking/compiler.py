@@ -111,12 +111,12 @@ def _compile() -> Code:
     import numba
 
     from node.ranking.sketch_loops import LOOPS
-    from node.ranking.store_loops import WITHOUT_WRAPPERS
 
     pointer = numba.types.CPointer(numba.int64)  # type: ignore[no-untyped-call]
     code: Code = []
     for name, (text, function) in LOOPS.items():
-        dispatcher = numba.njit(text, error_model="numpy", **WITHOUT_WRAPPERS)(function)
+        # Only `whole` calls it. The entries for other callers would take long to compile.
+        dispatcher = numba.njit(text, error_model="numpy", no_cpython_wrapper=True, no_cfunc_wrapper=True)(function)
         (kinds,) = dispatcher.nopython_signatures
         plain = _by_address(name, dispatcher, kinds.args, returns=kinds.return_type != numba.types.void)
         whole = numba.cfunc(numba.int64(pointer))(plain)

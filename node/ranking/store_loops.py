@@ -35,8 +35,6 @@ from node.ranking.layout import (
 
 LOOPS: Final[dict[str, tuple[str, Callable[..., Any]]]] = {}
 """Name -> (signature, function) of every loop that Python calls."""
-WITHOUT_WRAPPERS: Final[dict[str, Any]] = {"no_cpython_wrapper": True, "no_cfunc_wrapper": True}
-"""Options of numba for a function that only compiled code calls. The wrappers for other callers take long to compile."""
 
 
 def loop(signature: str) -> Callable[[Any], Any]:
@@ -51,13 +49,14 @@ def loop(signature: str) -> Callable[[Any], Any]:
 
 def part(function: Any) -> Any:
     """Mark a function that only the loops call. It is compiled into them."""
-    return njit(function, **WITHOUT_WRAPPERS)
+    options: dict[str, Any] = {"no_cfunc_wrapper": True}  # an entry for C code would only take time to compile
+    return njit(function, **options)
 
 
 def inlined(function: Any) -> Any:
     """Like `part`, for a function that does less work than passing its arrays to it would take."""
     options: dict[str, Any] = {"forceinline": True, "_nrt": False}  # the second: count no references to the arrays
-    return njit(function, **options, **WITHOUT_WRAPPERS)
+    return njit(function, **options)
 
 
 # ------------------------------------------------------------------------------------------------ memory by address

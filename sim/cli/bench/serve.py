@@ -52,7 +52,7 @@ def serve(
 ) -> None:  # fmt: skip
     """Measure rank requests over HTTP while the model learns, beside uvicorn and the scoring loop alone.
 
-    Takes about four minutes. Exits with 1 if a system gave no answer from the model, or the cluster did not learn."""
+    Takes about eight minutes. Exits with 1 if a system gave no answer from the model, or the cluster did not learn."""
     check_files(files, as_json)
     if to is not None:
         for path in (to, _image_of(to)):

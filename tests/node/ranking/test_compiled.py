@@ -21,7 +21,18 @@ from structlog.testing import capture_logs
 from node import cache
 from node.io.server import recovery
 from node.io.server.command import main as node_command
-from node.ranking import RankingMachine, RankingSettings, blend_loops, commands, compiled, compiler, loops, queries, warm
+from node.ranking import (
+    RankingMachine,
+    RankingSettings,
+    blend_loops,
+    commands,
+    compiled,
+    compiler,
+    loops,
+    queries,
+    sketch_loops,
+    warm,
+)
 from node.ranking.settings import ModelSettings
 from node.ranking.slots import IN_DICTIONARY
 from node.ranking.state import State
@@ -53,10 +64,11 @@ def test_the_name_of_the_cache_changes_with_whatever_changes_the_machine_code(mo
 
 
 def test_the_cache_depends_on_every_source_file_that_the_loops_import() -> None:
-    imported = {line.split()[1] for line in Path(blend_loops.__file__).read_text().splitlines() if line.startswith("from node")}
+    lines = [line for module in (blend_loops, sketch_loops) for line in Path(module.__file__).read_text().splitlines()]
+    imported = {line.split()[1] for line in lines if line.startswith("from node")}
     assert {f"{name.removeprefix('node.ranking.')}.py" for name in imported} == set(compiler._SOURCES) - {
         "compiler.py",
-        "blend_loops.py",
+        "sketch_loops.py",
     }
 
 
