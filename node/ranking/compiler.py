@@ -113,10 +113,11 @@ def _compile() -> Code:
     from node.ranking.sketch_loops import LOOPS
 
     pointer = numba.types.CPointer(numba.int64)  # type: ignore[no-untyped-call]
+    # Only `whole` calls a loop. The entries for other callers would take long to compile.
+    options: dict[str, Any] = {"error_model": "numpy", "no_cpython_wrapper": True, "no_cfunc_wrapper": True}
     code: Code = []
     for name, (text, function) in LOOPS.items():
-        # Only `whole` calls it. The entries for other callers would take long to compile.
-        dispatcher = numba.njit(text, error_model="numpy", no_cpython_wrapper=True, no_cfunc_wrapper=True)(function)
+        dispatcher = numba.njit(text, **options)(function)
         (kinds,) = dispatcher.nopython_signatures
         plain = _by_address(name, dispatcher, kinds.args, returns=kinds.return_type != numba.types.void)
         whole = numba.cfunc(numba.int64(pointer))(plain)
