@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final, Protocol
 
 from consensus.core import offering
@@ -113,6 +113,14 @@ class HasCostlyQueries(Protocol):
         """Return how many of the slowest queries take about 10 ms together. A turn answers no more, but at least one."""
 
 
+class SharesQueries(Protocol):
+    """Optional addition to `Machine`, for a machine that answers some queries faster together than one by one."""
+
+    def query_together(self, queries: Iterator[bytes]) -> list[bytes]:
+        """Take as many of the waiting `queries` as can be answered together in about 10 ms, and return what `query` would for the
+        first of them. It may be none. The others that were taken are passed to `query`; so are all, if this raises."""
+
+
 class HasFormats(Protocol):
     """Optional addition to `Machine`, for a machine that has gained commands since an earlier release. Formats are numbered, and
     each has all commands of the one before. `node.requests.formats` says how nodes use this."""
@@ -151,6 +159,7 @@ class MachineAbilities:
         self.slow_commands: HasSlowCommands | None = offering(machine, "extra_bytes")
         self.cheaper_queries: HasCheaperQueries | None = offering(machine, "cheaper")
         self.costly_queries: HasCostlyQueries | None = offering(machine, "queries_a_turn")
+        self.shared_queries: SharesQueries | None = offering(machine, "query_together")
         self.formats: HasFormats | None = offering(machine, "format_of")
         self.surges: WatchesSurges | None = offering(machine, "surge_percent")
 

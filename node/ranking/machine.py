@@ -5,14 +5,16 @@ the tables themselves."""
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
+from itertools import islice
 from typing import Any, Final
 
 import msgpack
 import numpy as np
 
 from node.machine import QueryError, apply_each
-from node.ranking import costs, import_counts, layout, lists, recent, snapshots, switching
+from node.ranking import costs, import_counts, layout, lists, ranker, recent, snapshots, switching
 from node.ranking.commands import (
     FORMAT,
     LIVE,
@@ -31,8 +33,7 @@ from node.ranking.fallback import Fallback
 from node.ranking.ids import Id
 from node.ranking.layout import LEARNED, LIMIT, RECORDED
 from node.ranking.learner import Learner
-from node.ranking.queries import ImportProgress, Rank, Ranking, Rows, decode_query, decode_ranking, rank
-from node.ranking.ranker import Ranker
+from node.ranking.queries import ImportProgress, Rank, Ranking, Rows, decode_query, decode_ranking, encode_ranking, rank
 from node.ranking.rows import encode_rows
 from node.ranking.settings import FIXED, RankingSettings
 from node.ranking.state import ITEMS, USERS, Image, State, Version, bytes_of_rows
@@ -100,7 +101,7 @@ class RankingMachine:
         """Use another state, or the same one with other settings."""
         self._state = state
         self._learner = Learner(state)
-        self._ranker = Ranker(state, self.settings.static)
+        self._ranker = ranker.Ranker(state, self.settings.static)
         self.fallback = Fallback(state, self._popular)
 
     # ---------------------------------------------------------------------------------------------- commands
@@ -478,12 +479,30 @@ class RankingMachine:
         if isinstance(wanted, Rows):
             return encode_rows(self._state, self._version(wanted.version)[1], wanted.table, wanted.first, wanted.details)
         (ranking,) = self.rank_each(wanted, (wanted.user,))
-        answer: bytes = msgpack.packb((ranking.source, ranking.version, ranking.items, ranking.scores))
-        return answer
+        return encode_ranking(ranking)
+
+    def query_together(self, queries: Iterator[bytes]) -> list[bytes]:
+        """Answer queries that differ only in their users, with one pass over a large catalogue (`node.machine.SharesQueries`)."""
+        if self._state.item_count < ranker.SKETCHED_ITEMS:
+            return []
+        wanted = decode_query(next(queries, b""))
+        if not isinstance(wanted, Rank):
+            return []
+        together = self._ranker.users_together(wanted, self._version(wanted.version)[1])
+        if together < 2:
+            return []
+        users = [wanted.user]
+        for query in islice(queries, together - 1):
+            other = decode_query(query)
+            if not isinstance(other, Rank) or replace(other, user=wanted.user) != wanted:
+                break
+            users.append(other.user)
+        return [encode_ranking(ranking) for ranking in self.rank_each(wanted, users)]
 
     def rank_each(self, wanted: Rank, users: Iterable[Id | None]) -> Iterator[Ranking]:
         """Yield the answer to a decoded query for each of `users`, who count instead of its own user. Their ids must have the
-        stored form (`node.ranking.ids`). Nothing may be applied meanwhile. Raises QueryError."""
+        stored form (`node.ranking.ids`). Nothing may be applied meanwhile. Several users may be taken before the first
+        is answered. Raises QueryError."""
         return self._ranker.rank(wanted, users, *self._version(wanted.version))
 
     def cheaper(self, query: bytes) -> bytes | None:

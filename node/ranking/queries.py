@@ -178,6 +178,12 @@ def rows(table: str, version: str = SERVING, first: int = 0, *, details: bool = 
     return _pack((int(QueryKind.ROWS), table, version, first, *([True] if details else [])))
 
 
+def encode_ranking(ranking: Ranking) -> bytes:
+    """Return the answer to RANK."""
+    answer: bytes = msgpack.packb((ranking.source, ranking.version, ranking.items, ranking.scores))
+    return answer
+
+
 def decode_ranking(answer: bytes) -> Ranking:
     """Decode the answer to RANK."""
     return Ranking(*msgpack.unpackb(answer))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice, repeat
 from math import isqrt
 from typing import Any, Final
 from weakref import WeakKeyDictionary
@@ -32,6 +33,9 @@ SPARE_BLOCKS: Final = 4
 """A ranking of k items begins with the k blocks that have the highest bounds, and this many more."""
 MOST_LISTED: Final = 1 / 8
 """If more than this share of the blocks needs exact scores, all items get them: in their order, that is quicker."""
+MOST_TOGETHER: Final = 16
+PRODUCTS_TOGETHER: Final = 80_000_000
+"""So many users share a pass over a sketch, unless that has more products of factors. Nothing is applied for these 10 ms."""
 
 
 class Ranker:
@@ -52,7 +56,7 @@ class Ranker:
 
     def rank(self, wanted: Rank, users: Iterable[Id | None], name: str, version: Version) -> Iterator[Ranking]:
         """Yield the answer to a query for each of `users`, who count instead of `wanted.user`. `name`: that of the version. The
-        state must not change meanwhile. Raises QueryError."""
+        state must not change meanwhile. Takes up to `users_together` of the users at a time. Raises QueryError."""
         state = self._state
         identities, slots = state.candidates(wanted.candidates, wanted.has_text_candidates)
         if self._blend and len(self._places) < state.item_count:
@@ -69,12 +73,12 @@ class Ranker:
         top_scores, top_items = np.empty(size, np.int64), np.empty(size, np.int64)
         has_texts = bool(state.item_texts) or wanted.has_text_candidates
         shared = self._shared_arguments(wanted, session, slots, version)
-        sketch = self._current_sketch(version, size) if shared is not None and wanted.candidates is None else None
-        for identity in users:
+        together = self.users_together(wanted, version)
+        for identity, bounds in self._with_bounds(users, together, session, version) if together else zip(users, repeat(None)):
             user = None if identity is None else state.user_slots.get(identity)
             if user is None and wanted.strict:
                 raise QueryError(f"user {show(identity)} is unknown: nothing was observed of that user")
-            if user is not None and sketch and (found := self._from_shortlist(user, wanted, excluded, sketch, version)):
+            if bounds is not None and (found := self._from_shortlist(bounds, wanted, user, session, excluded, version)):
                 codes, best = found
                 yield Ranking(MODEL, name, [state.item_id(code, None) for code in codes] if has_texts else codes, best)
                 continue
@@ -94,51 +98,77 @@ class Ranker:
             items: list[Any] = [state.item_id(code, wanted.candidates) for code in codes] if has_texts else codes
             yield Ranking(source, name, items, top_scores.tolist()[:filled])
 
-    def _current_sketch(self, version: Version, size: int) -> Sketch | None:
-        """Return the sketch of a version, unless scoring every item is quicker. `size`: of the ranking."""
-        if version.item_count < SKETCHED_ITEMS or not 0 < size <= MOST_LISTED * version.item_count / BLOCK - SPARE_BLOCKS:
-            return None
-        table = (version if isinstance(version, PublishedVersion) else self._state).tables[ITEMS]
+    def users_together(self, wanted: Rank, version: Version) -> int:
+        """Return how many users of such a query share a pass over the sketch. Returns 0 if scoring every item is quicker, or the
+        only way."""
+        items = version.item_count
+        if items < SKETCHED_ITEMS or not 0 < wanted.k <= MOST_LISTED * items / BLOCK - SPARE_BLOCKS:
+            return 0
+        if self._blend is None or wanted.candidates is not None or wanted.similar_to is not None:
+            return 0
+        if not version.learned or version.is_copying(_BLENDED):
+            return 0
+        fitting = PRODUCTS_TOGETHER // (items * max(self._blend.factors, 16))
+        return 1 if wanted.session else min(max(fitting, 1), MOST_TOGETHER)
+
+    def _with_bounds(
+        self, users: Iterable[Id | None], together: int, session: list[int], version: Version
+    ) -> Iterator[tuple[Id | None, Int64s | None]]:
+        """Yield each user with `Sketch.bounds`, or with None if the user is unknown or the sketch is not complete yet."""
+        state, blend, waiting = self._state, self._blend, iter(users)
+        assert blend is not None
+        table = (version if isinstance(version, PublishedVersion) else state).tables[ITEMS]
         if table not in self._sketches:
-            self._sketches[table] = Sketch(self._state.settings.factors)
-        return self._sketches[table] if self._sketches[table].renew(table, version) else None
+            self._sketches[table] = Sketch(blend.factors)
+        sketch = self._sketches[table]
+        for first in waiting:
+            if not sketch.renew(table, version):
+                yield first, None
+            elif session:
+                user = None if first is None else state.user_slots.get(first)
+                history = self._history(user, session)
+                assert history is not None
+                row, ring, total = history
+                yield first, sketch.bounds([row], ring, total, self._factors_of(user, history, version), version, blend)[0]
+            else:
+                group = [first, *islice(waiting, together - 1)]
+                slots = [None if identity is None else state.user_slots.get(identity) for identity in group]
+                known = [slot for slot in slots if slot is not None]
+                bounds = iter(sketch.bounds(known, state.ring, state.total, version.users, version, blend))
+                for identity, slot in zip(group, slots, strict=True):
+                    yield identity, None if slot is None else next(bounds)
 
     def _from_shortlist(
-        self, user: int, wanted: Rank, excluded: list[int], sketch: Sketch, version: Version
+        self, bounds: Int64s, wanted: Rank, user: int | None, session: list[int], excluded: list[int], version: Version
     ) -> tuple[list[Any], list[int]] | None:
         """Return the codes and scores of a user's best items, or None if too many could be among them."""
-        assert self._blend is not None
-        bounds = sketch.bounds(user, self._state, version, self._blend)
         count = wanted.k + SPARE_BLOCKS
-        promising = np.argpartition(bounds, -count)[-count:]
-        codes, scores = self._best_of(promising, user, wanted, excluded, version)
+        promising = bounds.argpartition(-count)[-count:]
+        codes, scores = self._best_of(promising, wanted, user, session, excluded, version)
         # Items that the version does not know are in no block. They matter only if the others do not suffice.
         if len(scores) < wanted.k or scores[-1] <= UNKNOWN_SCORE:
             return None
         # At least k items have this score, so each of the best k does, whichever way a tie is decided.
         bounds[promising] = SKIP
-        rivals = np.flatnonzero(bounds >= scores[-1])
+        (rivals,) = (bounds >= scores[-1]).nonzero()
         if not len(rivals):
             return codes, scores
         if len(rivals) > MOST_LISTED * len(bounds):
             return None
-        return self._best_of(np.concatenate([promising, rivals]), user, wanted, excluded, version)
+        return self._best_of(np.concatenate([promising, rivals]), wanted, user, session, excluded, version)
 
     def _best_of(
-        self, blocks: Int64s, user: int, wanted: Rank, excluded: list[int], version: Version
+        self, blocks: Int64s, wanted: Rank, user: int | None, session: list[int], excluded: list[int], version: Version
     ) -> tuple[list[Any], list[int]]:
         """Rank the items of some blocks, and the user's neighbours, by their exact scores."""
-        state, blend = self._state, self._blend
-        assert blend is not None
+        state, history = self._state, self._history(user, session)
+        assert history is not None
         neighbours = version.neighbours, version.strengths, version.strength_sums
-        count = compiled.shortlist(user, state.ring, state.total, blend.window, *neighbours, blocks, self._places, self._listed)
+        count = compiled.shortlist(*history, state.settings.window, *neighbours, blocks, self._places, self._listed)
         slots = self._listed[:count]
-        scores, arguments = self._blending(
-            blend=blend, ring=state.ring, total=state.total, neighbours=neighbours, slots=slots, version=version,
-            tables=(version.users, version.items, version.history, version.biases),
-        )  # fmt: skip
-        compiled.blend(user, *arguments)
-        self._apply_history(user, wanted.exclude_seen, slots, scores)
+        scores = self._model_scores(user, history, slots, version)
+        if user is not None:
+            self._apply_history(user, wanted.exclude_seen, slots, scores)
         if excluded:
             _leave_out(excluded, slots, scores)
         top_scores, top_items = np.empty(wanted.k, np.int64), np.empty(wanted.k, np.int64)
@@ -211,9 +241,7 @@ class Ranker:
     def _model_scores(self, user: int | None, history: History, slots: Int64s, version: Version) -> Int64s:
         window = self._state.settings.window
         row, ring, total = history
-        users = version.some("users", [] if user is None else [user])
-        if ring is not self._state.ring:  # the loop uses the same row of both
-            users = users[:0] if user is None else users[user : user + 1]
+        users = self._factors_of(user, history, version)
         if version.is_copying(_FACTOR_COLUMNS):
             tables = users, *_factors_for(history, window, slots, version)
         else:
@@ -231,6 +259,13 @@ class Ranker:
         )
         compiled.blend(row, *arguments)
         return scores
+
+    def _factors_of(self, user: int | None, history: History, version: Version) -> Int32s:
+        """Return a table in which the user's factors, if there are any, have the same row as the history."""
+        users: Int32s = version.some("users", [] if user is None else [user])
+        if history[1] is self._state.ring:
+            return users
+        return users[:0] if user is None else users[user : user + 1]
 
     def _blending(
         self, blend: ModelSettings, ring: Int32s, total: Int64s, tables: Sequence[Any], neighbours: Sequence[Any], slots: Int64s,

@@ -10,9 +10,9 @@ from typing import Final
 import numpy as np
 
 from node.ranking import compiled, recent
-from node.ranking.layout import BLOCK, FOR_SKETCH, NOTES_SIZE, TILE, TILE_BLOCKS, Bytes, Int64s
+from node.ranking.layout import BLOCK, FOR_SKETCH, NOTES_SIZE, TILE, TILE_BLOCKS, Bytes, Int32s, Int64s
 from node.ranking.settings import ModelSettings
-from node.ranking.state import State, Version
+from node.ranking.state import Version
 from node.ranking.store import Array, Table, grown, zeros
 
 MOST_STALE: Final = 1 / 2
@@ -31,7 +31,6 @@ class Sketch:
         self._current: Bytes = np.zeros(0, np.uint8)
         """1 for each block that is as in the table."""
         self._context: Int64s = np.zeros(factors, np.int64)
-        self._rounded: Array = np.zeros(factors + 1, np.int16)
         self._products: Array = np.zeros(TILE, np.int16)
 
     def renew(self, table: Table, version: Version) -> bool:
@@ -50,12 +49,16 @@ class Sketch:
             self._current[renewed] = 1
         return are_few
 
-    def bounds(self, user: int, state: State, version: Version, settings: ModelSettings) -> Int64s:
-        """Return for each block a score that none of its items exceeds, except for the user's neighbours. Needs `renew`."""
-        bounds: Int64s = np.empty(-(-version.item_count // BLOCK), np.int64)
+    def bounds(
+        self, rows: list[int], ring: Int32s, total: Int64s, users: Int32s, version: Version, settings: ModelSettings
+    ) -> Int64s:
+        """Return for some users, and each block, a score that none of its items exceeds, except for the user's neighbours. Needs
+        `renew`. `rows`: of the users in the histories `ring` and `total`, and in their factors `users`."""
+        bounds: Int64s = np.empty((len(rows), -(-version.item_count // BLOCK)), np.int64)
+        rounded, scales = np.empty((len(rows), settings.factors + 1), np.int16), np.empty((len(rows), 2), np.int64)
         compiled.bound_blocks(
-            user, state.ring, state.total, settings.window, version.users, version.history, recent.clock(version),
-            settings.recent_weight, self._tiles, self._notes, self._context, self._rounded, self._products, bounds,
+            np.array(rows, np.int64), ring, total, settings.window, users, version.history, recent.clock(version),
+            settings.recent_weight, self._tiles, self._notes, self._context, rounded, scales, self._products, bounds,
         )  # fmt: skip
         return bounds
 

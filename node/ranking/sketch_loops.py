@@ -63,40 +63,61 @@ def sketch_blocks(blocks: Any, V: Any, b: Any, recent: Any, tiles: Any, notes: A
         notes[block, PEAK] = (epoch << 32) | peak
 
 
+@inlined
+def _multiply(tile: Any, weights: Any, products: Any) -> None:
+    """Write `q . d` to `products` for each item of a tile. Four factors at a time spare most loads and stores of the sums.
+    With `weights` of more than 16 bits, the compiler would use wider products, which take four times as long."""
+    rows, lanes = tile.shape
+    for lane in range(lanes):
+        products[lane] = 0
+    for four in range(rows >> 2):
+        f = 4 * four
+        p, q, r, s = tile[f], tile[f + 1], tile[f + 2], tile[f + 3]
+        a, b, c, d = weights[f], weights[f + 1], weights[f + 2], weights[f + 3]
+        for lane in range(lanes):
+            products[lane] += np.int16(p[lane] * a + q[lane] * b + r[lane] * c + s[lane] * d)
+    for f in range(rows & ~3, rows):
+        a = weights[f]
+        for lane in range(lanes):
+            products[lane] += np.int16(tile[f, lane] * a)
+
+
 @loop(
-    "void(int64, int32[:, ::1], int64[::1], int64, int32[:, ::1], int32[:, ::1], int64, int64, int8[:, :, ::1], int64[:, ::1],"
-    "int64[::1], int16[::1], int16[::1], int64[::1])"
+    "void(int64[::1], int32[:, ::1], int64[::1], int64, int32[:, ::1], int32[:, ::1], int64, int64, int8[:, :, ::1],"
+    "int64[:, ::1], int64[::1], int16[:, ::1], int64[:, ::1], int16[::1], int64[:, ::1])"
 )
 def bound_blocks(
-    user: Any, ring: Any, total: Any, window: Any, U: Any, P: Any, clock: Any, recent_weight: Any, tiles: Any, notes: Any,
-    context: Any, rounded: Any, products: Any, bounds: Any,
+    users: Any, ring: Any, total: Any, window: Any, U: Any, P: Any, clock: Any, recent_weight: Any, tiles: Any, notes: Any,
+    context: Any, rounded: Any, scales: Any, products: Any, bounds: Any,
 ) -> None:  # fmt: skip
-    """Write to `bounds` a score for each block that `node.ranking.blend_loops.blend` exceeds only for the user's neighbours.
-    `context`, `rounded` and `products` are buffers."""
-    factors = context.shape[0]
-    context_of(user, -1, DISLIKED, P.shape[0], window, U, P, ring, total, context)
-    length = ONE
-    for f in range(factors):
-        length += abs(context[f])
-    step = length // (LARGEST_SUM - factors // 2 - 1) + 1  # each element may gain a half by rounding
-    for f in range(factors + 1):
-        rounded[f] = ((context[f] if f < factors else ONE) + (step >> 1)) // step
-    epoch, scale = clock >> EPOCH_SHIFT, recent_scale(clock, recent_weight)
-    for tile in range(-(-bounds.shape[0] // TILE_BLOCKS)):
-        for lane in range(TILE):
-            products[lane] = 0
+    """Write to `bounds`, for each user and block, a score that `node.ranking.blend_loops.blend` exceeds only for the user's
+    neighbours. The four arguments before `bounds` are buffers: for each user, `rounded` gets d, and `scales` t and sum(|c|).
+
+    Fetching a tile from memory takes longer than its products, so all users get their turn while it is in the cache."""
+    factors, blocks = context.shape[0], bounds.shape[1]
+    for place in range(users.shape[0]):
+        context_of(users[place], -1, DISLIKED, P.shape[0], window, U, P, ring, total, context)
+        length = ONE
+        for f in range(factors):
+            length += abs(context[f])
+        step = length // (LARGEST_SUM - factors // 2 - 1) + 1  # each element may gain a half by rounding
         for f in range(factors + 1):
-            weight = rounded[f]
-            for lane in range(TILE):
-                products[lane] += np.int16(tiles[tile, f, lane] * weight)
-        for part in range(min(TILE_BLOCKS, bounds.shape[0] - tile * TILE_BLOCKS)):
-            block, top = np.uint64(tile * TILE_BLOCKS + part), np.int16(-32768)
-            for lane in range(BLOCK):
-                top = max(top, products[np.uint64(part * BLOCK + lane)])
-            bracket = step * np.int64(top) + ((step * notes[block, WIDEST] + length + 1) >> 1)
-            votes = (faded(notes[block, PEAK], epoch) * scale) >> 16
-            bound = bracket * (1 << notes[block, STEP_SHIFT]) + notes[block, MIDDLE] * ONE + votes
-            bounds[block] = bound if notes[block, PEAK] >> 32 <= epoch else UNBOUNDED
+            rounded[place, f] = ((context[f] if f < factors else ONE) + (step >> 1)) // step
+        scales[place, 0], scales[place, 1] = step, length
+    epoch, scale = clock >> EPOCH_SHIFT, recent_scale(clock, recent_weight)
+    for tile in range(-(-blocks // TILE_BLOCKS)):
+        for place in range(users.shape[0]):
+            _multiply(tiles[tile], rounded[place], products)
+            step, length = scales[place, 0], scales[place, 1]
+            for part in range(min(TILE_BLOCKS, blocks - tile * TILE_BLOCKS)):
+                block, top = np.uint64(tile * TILE_BLOCKS + part), np.int16(-32768)
+                for lane in range(products.shape[0] // TILE_BLOCKS):  # a constant would be unrolled, and not vectorised
+                    product = products[np.uint64(part * BLOCK + lane)]
+                    top = product if product > top else top  # `max` would compare 64 bits
+                bracket = step * np.int64(top) + ((step * notes[block, WIDEST] + length + 1) >> 1)
+                votes = (faded(notes[block, PEAK], epoch) * scale) >> 16
+                bound = bracket * (1 << notes[block, STEP_SHIFT]) + notes[block, MIDDLE] * ONE + votes
+                bounds[place, block] = bound if notes[block, PEAK] >> 32 <= epoch else UNBOUNDED
 
 
 @inlined

@@ -60,6 +60,8 @@ class Queryable(Protocol):
 
     def queries_a_turn(self) -> int | None: ...
 
+    def query_together(self, queries: Iterator[bytes]) -> list[bytes]: ...
+
 
 @dataclass(slots=True, eq=False)
 class PendingQuery:
@@ -138,6 +140,27 @@ class PinnedQueries:
         self.items = items
         self.entry = min((item.query.entry for item in items), default=NEVER)
         self.due = min((item.pinned_until for item in items), default=NEVER)
+
+
+class _Offered:
+    """Iterates over the queries that can be answered now. Each leaves its queue only when it is asked for."""
+
+    def __init__(self, scheduler: QueryScheduler, applied_index: int, now: int, refused: Refusals) -> None:
+        self.taken: list[PendingQuery] = []
+        self._scheduler = scheduler
+        self._applied_index = applied_index
+        self._now = now
+        self._refused = refused
+
+    def __iter__(self) -> _Offered:
+        return self
+
+    def __next__(self) -> bytes:
+        item = self._scheduler.take(self._applied_index, self._now, self._refused) if len(self.taken) < QUERIES_A_TURN else None
+        if item is None:
+            raise StopIteration
+        self.taken.append(item)
+        return item.query.query
 
 
 class QueryScheduler:
@@ -389,13 +412,29 @@ class QueryScheduler:
             elif isinstance(reply := self._run(item, substitute, state, node, now, effects), Answer):
                 substitutes[substitute] = reply
             effects.clients.append((item.connection, reply))
-        for _ in range(min(self._a_turn, self.answerable)):
+        room = self._a_turn
+        if self.answerable > 1 and not self.settings.model:
+            room -= self._answer_together(state, node, now, effects)
+        for _ in range(min(room, self.answerable)):
             if now < self.model_free_at:
                 return
             chosen = self.take(state.applied_index, now, effects.clients)
             if chosen is None:
                 return
             effects.clients.append((chosen.connection, self._run(chosen, chosen.query.query, state, node, now, effects)))
+
+    def _answer_together(self, state: Queryable, node: NodeId, now: int, effects: Effects) -> int:
+        """Answer the queries that the machine takes at once (`node.machine.SharesQueries`). Returns their number."""
+        offered = _Offered(self, state.applied_index, now, effects.clients)
+        try:
+            results = state.query_together(offered)
+        except Exception:  # `_run` finds out which query has caused it
+            results = []
+        for item, result in zip(offered.taken, results, strict=False):
+            effects.clients.append((item.connection, self._answer_with(result, item, state, now)))
+        for item in offered.taken[len(results) :]:
+            effects.clients.append((item.connection, self._run(item, item.query.query, state, node, now, effects)))
+        return len(offered.taken)
 
     def read_now(self, read: Read[T], state: ReplicatedState, now: int) -> tuple[Answer, list[T]] | None:
         """Call `read` without a queue. Returns an answer without a result, which describes the state, and the results of `read`.
@@ -425,8 +464,11 @@ class QueryScheduler:
             effects.events.append(("query_failed", {"error": repr(error)[:300], "query": query.hex()[:200]}))
             reason = f"the state machine failed on this query ({type(error).__name__}); see the log of {node}"
             return QueryRefused(asked.request, Code.BAD_QUERY, reason, None)
+        return self._answer_with(result, item, state, now)
+
+    def _answer_with(self, result: bytes, item: PendingQuery, state: Queryable, now: int) -> Answer:
         self.answered += item.owner != OWN
-        return Answer(asked.request, state.applied_index, state.chain, self.age(now), self.tier(now), result)
+        return Answer(item.query.request, state.applied_index, state.chain, self.age(now), self.tier(now), result)
 
     def take(self, applied_index: int, now: int, refused: Refusals) -> PendingQuery | None:
         """Return the next query to answer from the current state, which is that of entry `applied_index`. Returns None if there

@@ -7,7 +7,7 @@ chain value at the same index have the same log up to there."""
 from __future__ import annotations
 
 import reprlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from hashlib import sha256
 from typing import Final
@@ -309,6 +309,11 @@ class ReplicatedState:
         """Return how many queries fit into a turn, or None if the machine sets no limit (`node.machine.HasCostlyQueries`)."""
         machine = self.abilities.costly_queries
         return None if machine is None else machine.queries_a_turn()
+
+    def query_together(self, queries: Iterator[bytes]) -> list[bytes]:
+        """Return the answers to the first few of some queries, or to none (`node.machine.SharesQueries`)."""
+        machine = self.abilities.shared_queries
+        return [] if machine is None else machine.query_together(queries)
 
     def digest(self) -> bytes:
         """Return a 32-byte hash of the state machine, the sessions and the limits."""

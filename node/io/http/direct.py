@@ -12,7 +12,7 @@ from __future__ import annotations
 import json
 import re
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
@@ -38,8 +38,11 @@ if TYPE_CHECKING:
 QUICK_S: Final = 0.0004
 """Most CPU time for a ranking that counts as quick. Meanwhile the server reads no other request, and the 24 that a node admits
 must not wait for `BEHIND_S`, which would be taken for overload."""
+SHARED_S: Final = 0.002
+"""Requests that were read together may take so much longer in all. That is for the pass over a large catalogue that they share.
+Over TLS, each request is read alone."""
 HOLD_S: Final = 0.002
-"""After this time, no further ranking begins before the replica could take a turn."""
+"""After this time, no further ranking or shared pass begins before the replica could take a turn."""
 MAX_SLOW: Final = 3
 PAUSE_FACTOR: Final = 100
 LONGEST_PAUSE_S: Final = 1.0
@@ -72,6 +75,8 @@ class DirectRanking:
         self._forms: dict[tuple[bytes, bytes], _Form] = {}
         """By the body before the user's id, and after it."""
         self._slow = 0
+        self._shared_s = 0.0
+        """What is left of `SHARED_S`."""
         self._paused_until = 0.0
 
     def responses(self, offers: Sequence[Offer], is_crowded: bool) -> list[bytes]:
@@ -89,6 +94,7 @@ class DirectRanking:
                 places, users = batches.get(found[0]) or batches.setdefault(found[0], ([], []))
                 places.append(place)
                 users.append(found[1])
+        self._shared_s = 0.0 if is_crowded else SHARED_S
         is_bft, answered = state.backend.protocol == BFT, 0
         for form, (places, users) in batches.items():
             while users and (ranked := self._rank(form.query, users)):
@@ -112,20 +118,20 @@ class DirectRanking:
         """Returns the rankings of the first users, or None if the replica is busy or the model too slow."""
 
         def read(machine: RankingMachine) -> list[Ranking]:
-            rankings, until = [], time.monotonic() + HOLD_S
-            for ranking in machine.rank_each(query, users):
-                rankings.append(ranking)
-                if time.monotonic() > until:
-                    break
-            return rankings
+            return list(machine.rank_each(query, _until(time.monotonic() + HOLD_S, users)))
 
         began, used = time.monotonic(), time.thread_time()
         if began < self._paused_until:
             return None
         ranked = self._state.backend.read_now(read)
-        now, allowed = time.monotonic(), QUICK_S * (len(ranked[1]) if ranked else 1)
-        # Waiting for a processor does not count: the handler's way would be slower still.
-        is_slow = now - began > allowed and (ranked is None or time.thread_time() - used > allowed)
+        now = time.monotonic()
+        if ranked is None:
+            is_slow = now - began > QUICK_S
+        else:
+            # Waiting for a processor does not count: the handler's way would be slower still.
+            excess = max(time.thread_time() - used - QUICK_S * len(ranked[1]), 0.0)
+            is_slow = excess > self._shared_s
+            self._shared_s = max(self._shared_s - excess, 0.0)
         self._slow = self._slow + 1 if is_slow else 0
         if self._slow >= MAX_SLOW:
             self._paused_until = now + min(PAUSE_FACTOR * (now - began), LONGEST_PAUSE_S)
@@ -161,6 +167,14 @@ class DirectRanking:
                 self._forms.clear()
             self._forms[around] = form
         return form, query.user
+
+
+def _until(deadline: float, users: list[Id | None]) -> Iterator[Id | None]:
+    """Yield users, at least one, until one is asked for after the deadline."""
+    for user in users:
+        yield user
+        if time.monotonic() > deadline:
+            return
 
 
 def _takes_any_user(around: tuple[bytes, bytes], wanted: Inference) -> bool:

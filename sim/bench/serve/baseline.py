@@ -1,6 +1,6 @@
 """A plain ASGI application behind uvicorn, without replication, durability, validation or metrics.
 
-python -m sim.bench.serve.baseline SCORING ITEMS PORT
+python -m sim.bench.serve.baseline SCORING ITEMS PORT SNAPSHOT
 """
 
 from __future__ import annotations
@@ -11,12 +11,14 @@ import json
 import sys
 import time
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
 
 from node.ranking import commands, queries
+from node.ranking.machine import RankingMachine
 from node.ranking.settings import ModelSettings
 from sim.bench.serve import workload
 from sim.local.folder.ports import HOST
@@ -24,15 +26,16 @@ from sim.local.folder.ports import HOST
 PACKAGES: Final = ("uvicorn", "uvloop", "httptools")
 
 BATCHED_ITEMS: Final = 50_000
-"""From so many items on, numpy gains more by ranking the waiting requests together than collecting them costs."""
+"""From so many items on, both scorings gain more by ranking the waiting requests together than collecting them costs."""
 
 Rank = Callable[[list[int], int], list[dict[str, Any]]]
 """Returns the responses for (users, k)."""
 
 
-def same_scoring(items: int) -> Rank:
-    """Rank as a node does, with `RankingMachine.rank_each`, and learn as much as the cluster."""
-    machine, writes, due = workload.model(items), workload.writes(items), 0.0
+def same_scoring(items: int, snapshot: Path) -> Rank:
+    """Rank as a node does, with `RankingMachine.rank_each`, and learn as much as the cluster. `snapshot`: of the model."""
+    machine, writes, due = RankingMachine(), workload.writes(items), 0.0
+    machine.restore(snapshot.read_bytes())
 
     def rank(users: list[int], k: int) -> list[dict[str, Any]]:
         nonlocal due
@@ -62,9 +65,6 @@ def numpy_scoring(items: int) -> Rank:
         return [response(scores, k) for scores in of_users[users] @ of_items.T]
 
     return rank
-
-
-SCORINGS: Final = {"same": same_scoring, "numpy": numpy_scoring}
 
 
 class Batches:
@@ -113,11 +113,11 @@ def serve(rank: Rank, port: int, batches: Batches | None) -> None:
     )  # fmt: skip
 
 
-def main(scoring: str, items: int, port: int) -> None:
-    """Be the server."""
-    rank = SCORINGS[scoring](items)
-    serve(rank, port, Batches(rank) if scoring == "numpy" and items >= BATCHED_ITEMS else None)
+def main(scoring: str, items: int, port: int, snapshot: Path) -> None:
+    """Be the server. `scoring`: `same` or `numpy`."""
+    rank = same_scoring(items, snapshot) if scoring == "same" else numpy_scoring(items)
+    serve(rank, port, Batches(rank) if items >= BATCHED_ITEMS else None)
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], int(sys.argv[2]), int(sys.argv[3]))
+    main(sys.argv[1], int(sys.argv[2]), int(sys.argv[3]), Path(sys.argv[4]))

@@ -40,8 +40,8 @@ SHARES: Final = (0.1, 0.25, 0.5, 0.75, 1.0)
 """The offered loads, as shares of what the scoring loop alone does on one core."""
 CONNECTIONS: Final = (1, 16)
 """Of the closed loops. An open loop has the larger number to each server."""
-_TRAINED_A_S: Final = 2000
-"""Items that a slow machine trains in a second."""
+_SNAPSHOT: Final = "model"
+"""The file from which the baselines get the trained model."""
 _WRITE_CONNECTIONS: Final = 4
 _FRESH: Final = b'"tier":"fresh"'
 """A node says this only of an answer from the model, from a state that is known to be current."""
@@ -89,6 +89,7 @@ def _measure_size(items: int, plan: Plan, folder: Path, result: ServingResults, 
 
     say(f"{items:,} items: training the model, then the scoring loop alone")
     machine = workload.model(items)
+    (folder / _SNAPSHOT).write_bytes(machine.snapshot())
     limit = _limit(machine, items, plan.seconds)
     result.limits.append(limit)
     loads = [Load(rate=rate) for rate in plan.rates or [float(f"{share * limit.per_s:.2g}") for share in SHARES]]
@@ -168,13 +169,14 @@ def _baseline(name: str, scoring: str, processes: int, items: int, folder: Path)
     ports = list(range(base, base + processes))
     # Threads would only slow down so small a product.
     program = ["env", f"PYTHONPATH={ROOT}", "OPENBLAS_NUM_THREADS=1", sys.executable, "-m", "sim.bench.serve.baseline"]
-    with Servers(folder, {f"{scoring}-{port}": [*program, scoring, str(items), str(port)] for port in ports}) as servers:
-        _wait_for_ports(name, ports, servers, training_s=processes * items / _TRAINED_A_S)
+    programs = {f"{scoring}-{port}": [*program, scoring, str(items), str(port), str(folder / _SNAPSHOT)] for port in ports}
+    with Servers(folder, programs) as servers:
+        _wait_for_ports(name, ports, servers)
         yield _System(name, ports, servers.pids, _FROM_MODEL)
 
 
-def _wait_for_ports(name: str, ports: Sequence[int], servers: Servers, training_s: float = 0) -> None:
-    deadline = time.monotonic() + 2 * START_S + training_s
+def _wait_for_ports(name: str, ports: Sequence[int], servers: Servers) -> None:
+    deadline = time.monotonic() + 2 * START_S
     for port in ports:
         while not _listens(port):
             if time.monotonic() > deadline:

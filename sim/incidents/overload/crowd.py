@@ -9,7 +9,7 @@ microseconds. Start with `Crowd.run`.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from heapq import heappop, heappush
 from typing import Any, Final
@@ -71,6 +71,9 @@ class _Model:
 
     def queries_a_turn(self) -> int | None:
         return None
+
+    def query_together(self, queries: Iterator[bytes]) -> list[bytes]:
+        return []
 
 
 class _Node:

@@ -14,6 +14,7 @@ from node.ranking.layout import BLOCK, LIMIT, ONE
 from node.ranking.machine import RankingMachine
 from node.ranking.queries import Rank
 from node.ranking.settings import ModelSettings
+from node.ranking.sketch import Sketch
 
 ITEMS, USERS = 2100, 12
 """More than two tiles, and a last block that is not full."""
@@ -36,6 +37,7 @@ class Model:
 
         monkeypatch.setattr(ranker.Ranker, "_from_shortlist", counted)
         monkeypatch.setattr(ranker, "MOST_LISTED", 1)
+        monkeypatch.setattr(ranker, "MOST_TOGETHER", 7)
         monkeypatch.setattr(ranker, "SPARE_BLOCKS", 0)  # so that the first blocks often do not suffice
 
     def apply(self, *made):
@@ -65,23 +67,24 @@ class Model:
 
     def rankings(self, wanted, sketched_items):
         self.patch.setattr(ranker, "SKETCHED_ITEMS", sketched_items)
-        return list(self.machine.rank_each(wanted, range(USERS)))
+        return list(self.machine.rank_each(wanted, [*range(3), "a stranger", *range(3, USERS), None, 0]))
 
     def compare(self, version=SERVING):
         wanted = Rank(None, 1, None, False, version, False)
-        for _ in range(16):  # until the sketch is complete
-            self.rankings(wanted, 0)
+        self.rankings(wanted, 0)  # then the sketch is complete
         best = [ranking.items[0] for ranking in self.rankings(wanted, math.inf)]
         for k, seen, exclude in ((1, False, None), (3, True, best), (10, False, best), (30, True, None), (900, False, None)):
             asked = replace(wanted, k=k, exclude_seen=seen, exclude=exclude)
             assert self.rankings(asked, 0) == self.rankings(asked, math.inf)
+        asked = replace(wanted, k=5, exclude_seen=True, session=[best[0], *self.some(2)])
+        assert self.rankings(asked, 0) == self.rankings(asked, math.inf)
 
     def check_bounds(self):
         """Without neighbours, no item's score may exceed the bound of its block."""
         state, (sketch,) = self.machine._state, self.machine._ranker._sketches.values()
         slots = {item: slot for slot, item in enumerate(state.item_ids[: state.item_count].tolist())}
-        for user in range(USERS):
-            bounds = sketch.bounds(state.user_slots.get(user), state, state.live(), state.settings)
+        rows, live = state.user_slots.find(list(range(USERS))), state.live()
+        for user, bounds in enumerate(sketch.bounds(rows, state.ring, state.total, live.users, live, state.settings)):
             for first in range(0, ITEMS, 700):
                 asked = queries.rank(user, 700, candidates=list(range(first, first + 700)))
                 exact = queries.decode_ranking(self.machine.query(asked))
@@ -121,7 +124,7 @@ def test_the_ranking_of_a_model_that_keeps_changing_is_the_plain_one(seed, model
     assert made.shortcuts > 1000
 
 
-@pytest.mark.parametrize("factors", [1, 16, 128])
+@pytest.mark.parametrize("factors", [1, 6, 16, 128])
 @pytest.mark.parametrize(
     "choices",
     [[0], [-ONE, ONE], [-LIMIT, LIMIT], [LIMIT], [-LIMIT, -1, 0, 1, 127, 128, ONE, LIMIT], list(range(-3 * ONE, 3 * ONE, 997))],
@@ -164,3 +167,63 @@ def test_an_item_is_found_that_is_only_the_neighbour_of_a_neighbour(monkeypatch)
         (ranking,) = made.machine.rank_each(Rank(None, 1, None, True, SERVING, False, exclude=[between]), [0])
         assert ranking.items == [far]
     assert made.shortcuts
+
+
+@pytest.fixture
+def sketched(monkeypatch):
+    """A model whose sketch is complete, and the number of users in each later pass over it."""
+    made, passes = Model(1, monkeypatch), []
+    made.learn(3000)
+    made.rankings(Rank(None, 3, None, False, SERVING, False), 0)
+    bounds = Sketch.bounds
+    monkeypatch.setattr(Sketch, "bounds", lambda self, rows, *rest: passes.append(len(rows)) or bounds(self, rows, *rest))
+    return made, passes
+
+
+def test_users_that_are_asked_together_share_passes_of_limited_work(sketched, monkeypatch):
+    made, passes = sketched
+    wanted = Rank(None, 3, None, False, SERVING, False)
+    list(made.machine.rank_each(wanted, range(USERS)))
+    monkeypatch.setattr(ranker, "PRODUCTS_TOGETHER", 4 * ITEMS * 16)
+    list(made.machine.rank_each(wanted, range(USERS)))
+    assert passes == [7, 5, 4, 4, 4]
+
+
+def test_a_long_series_of_rankings_takes_up_a_sketch_that_was_incomplete_at_its_start(sketched):
+    made, passes = sketched
+    made.learn(3000)
+    list(made.machine.rank_each(Rank(None, 3, None, False, SERVING, False), [0] * 30))
+    assert 20 < sum(passes) < 30
+
+
+def test_a_session_without_a_known_user_is_ranked_from_the_sketch(sketched):
+    made, passes = sketched
+    before = made.shortcuts
+    made.machine.query(queries.rank(None, 3, session=made.some(3)))
+    assert (passes, made.shortcuts - before) == ([1], 1)
+
+
+@pytest.mark.parametrize(
+    ("asked", "answered", "left"),
+    [
+        ([queries.rank(user, 3) for user in range(9)], 7, 2),
+        ([queries.rank(1, 3), queries.rank("a stranger", 3), queries.rank(2, 4), queries.rank(3, 3)], 2, 1),
+        ([queries.rank(1, 3), queries.rank(2, 3, exclude=[5]), queries.rank(3, 3)], 1, 1),
+        ([queries.rank(1, 3), queries.stats(), queries.rank(3, 3)], 1, 1),
+        ([queries.rank(1, 3, candidates=[1, 2]), queries.rank(2, 3)], 0, 1),
+        ([queries.stats(), queries.rank(2, 3)], 0, 1),
+    ],
+)
+def test_queries_are_answered_together_while_they_differ_only_in_their_users(sketched, asked, answered, left):
+    made, passes = sketched
+    waiting = iter(asked)
+    results = made.machine.query_together(waiting)
+    assert len(passes) == min(answered, 1)
+    assert results == [made.machine.query(query) for query in asked[:answered]]
+    assert len(list(waiting)) == left
+
+
+def test_a_small_catalogue_takes_no_queries_together(monkeypatch):
+    waiting = iter([queries.rank(1, 3)] * 2)
+    assert Model(1, monkeypatch).machine.query_together(waiting) == []
+    assert len(list(waiting)) == 2

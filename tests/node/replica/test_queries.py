@@ -4,6 +4,7 @@ answered from the state right after the log entry that it names."""
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import islice
 from types import SimpleNamespace
 from typing import Any
 
@@ -175,6 +176,40 @@ def test_a_machine_with_costly_queries_gets_fewer_in_a_turn(offered: int, answer
         bench.replica.receive_client("alice", Query(request, Consistency.ANY, 0, 1000, get(b"k")), bench.now)
     assert len(said(bench)) == answered
     assert bench.effects.again
+
+
+@pytest.mark.parametrize(
+    ("waiting", "takes", "answers", "replies"),
+    [
+        (40, 0, 0, "aaa"),
+        (40, 1, 0, "aaa"),
+        (40, 2, 2, "tta"),
+        (40, 6, 5, "ttttta"),
+        (40, 4, None, "aaaa"),
+        (40, 99, 99, "t" * QUERIES_A_TURN),
+        (2, 99, 99, "tt"),
+        (1, 99, 99, "a"),
+    ],
+)
+def test_each_query_that_a_machine_takes_together_gets_one_answer(waiting, takes, answers, replies) -> None:
+    """`replies`: t for one that was answered together, a for one answered alone. `answers`: None if the machine fails."""
+
+    def query_together(queries):
+        taken = list(islice(queries, takes))
+        if answers is None:
+            raise ValueError
+        return [b"together" + query for query in taken[:answers]]
+
+    bench = leading()
+    bench.state.abilities.costly_queries = SimpleNamespace(queries_a_turn=lambda: 3)
+    bench.state.abilities.shared_queries = SimpleNamespace(query_together=query_together)
+    asked = [get(b"%d" % request) for request in range(waiting)]
+    for request, query in enumerate(asked):
+        bench.replica.receive_client("alice", Query(request, Consistency.ANY, 0, 1000, query), bench.now)
+    expected = [
+        b"together" + query if how == "t" else bench.state.query(query) for how, query in zip(replies, asked, strict=False)
+    ]
+    assert [(reply.request, reply.result) for reply in said(bench)] == list(enumerate(expected))
 
 
 def test_a_turn_computes_each_cheaper_answer_once(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -145,6 +145,32 @@ def test_the_replica_can_take_a_turn_within_a_long_batch(clock: SimpleNamespace,
     assert [bool(response) for response in responses] == [place < sum(batches) for place in range(16)]
 
 
+class SharingNode(FreeNode):
+    """Takes all users at once, for a pass of `shared_s`."""
+
+    def rank_each(self, wanted: queries.Rank, users: Any) -> Iterator[queries.Ranking]:
+        group = list(users)
+        self.clock.now += self.shared_s + len(group) * 0.9 * direct.QUICK_S
+        return super().rank_each(wanted, group)
+
+
+@pytest.mark.parametrize(("share", "is_crowded", "calls"), [(0.9, False, 6), (1.5, False, 3), (0.9, True, 3)])
+def test_requests_that_were_read_together_may_share_a_longer_pass(
+    clock: SimpleNamespace, share: float, is_crowded: bool, calls: int
+) -> None:
+    node = SharingNode(clock=clock, shared_s=share * direct.SHARED_S)
+    app = App(node)
+    for _ in range(6):
+        app.direct.responses([(*posted(ask_for(user)), 0.0) for user in range(16)], is_crowded)
+    assert node.batches == [16] * calls
+
+
+def test_the_time_for_a_shared_pass_is_given_once(clock: SimpleNamespace) -> None:
+    node = SlowNode(clock=clock, seconds=0.0012)
+    App(node).direct.responses([(*posted(ask_for(user)), 0.0) for user in range(16)], False)
+    assert node.batches == [2] * (1 + direct.MAX_SLOW)
+
+
 async def test_each_request_of_a_batch_gets_its_own_response(clock: SimpleNamespace) -> None:
     node = SlowNode(clock=clock, seconds=0.0003)
     node._answer = lambda wanted: msgpack.packb(["model", "v1", [wanted.user] * wanted.k, [-wanted.user] * wanted.k])
