@@ -33,6 +33,9 @@ They follow the header of every Python object, which is longer in free-threaded 
 
 _SOURCES: Final = ("blend_loops.py", "compiler.py", "layout.py", "loops.py", "sketch_loops.py", "store_loops.py")
 
+_MOST_INLINED: Final = 30
+"""Python passes more arguments than these as a tuple, and numba cannot inline such a call."""
+
 _packed: Final[dict[str, bytes]] = {}
 """Name of a cache file -> its contents. Without a writable cache folder, this process still compiles only once."""
 
@@ -109,6 +112,7 @@ def _numba_version() -> str:
 def _compile() -> Code:
     """Compile all loops. Takes over 20 s."""
     import numba
+    from numba.core.sigutils import normalize_signature
 
     from node.ranking.sketch_loops import LOOPS
 
@@ -117,16 +121,17 @@ def _compile() -> Code:
     options: dict[str, Any] = {"error_model": "numpy", "no_cpython_wrapper": True, "no_cfunc_wrapper": True}
     code: Code = []
     for name, (text, function) in LOOPS.items():
-        dispatcher = numba.njit(text, **options)(function)
-        (kinds,) = dispatcher.nopython_signatures
-        plain = _by_address(name, dispatcher, kinds.args, returns=kinds.return_type != numba.types.void)
-        whole = numba.cfunc(numba.int64(pointer))(plain)
+        kinds, result = normalize_signature(text)  # type: ignore[no-untyped-call]
+        # As a function of its own, the loop would be optimised and turned into machine code once more, for nothing.
+        loop = numba.njit(inline="always" if len(kinds) <= _MOST_INLINED else "never", **options)(function)
+        plain = _by_address(name, loop, kinds, returns=result != numba.types.void)
+        whole = numba.cfunc(numba.int64(pointer), error_model="numpy")(plain)
         module = llvm.parse_assembly(whole.inspect_llvm())
         target = llvm.Target.from_triple(module.triple).create_target_machine(
             cpu=llvm.get_host_cpu_name(), features=llvm.get_host_cpu_features().flatten(), opt=3, jit=True
         )
         foreign = [one.name for one in (*module.functions, *module.global_variables) if one.is_declaration]
-        arrays = [hasattr(kind, "ndim") for kind in kinds.args]
+        arrays = [hasattr(kind, "ndim") for kind in kinds]
         code.append((name, whole.native_name, arrays, target.emit_object(module), foreign))
     return code
 

@@ -167,6 +167,11 @@ def use_every_loop() -> list[bytes]:
         queries.rank(None, 5, [3, 4, 99], session=[20], version="live"), queries.similar(20, 5, version="live"),
     ):  # fmt: skip
         found.append(machine.query(query))
+    with pytest.MonkeyPatch.context() as patch:
+        for name, value in (("SKETCHED_ITEMS", 0), ("SPARE_BLOCKS", 0), ("MOST_LISTED", 64)):
+            patch.setattr(f"node.ranking.ranker.{name}", value)
+        for user, session in ((1, None), (1, None), (1, [20]), (None, [20])):
+            found.append(machine.query(queries.rank(user, 1, session=session, version="live")))
     return found
 
 
