@@ -237,11 +237,20 @@ _WHOLE_PAGE: Final = "# Benchmarks\n\n`make bench` measures these figures and wr
 """The beginning of a page that an earlier release wrote, without markers. It contains nothing else, so it is replaced."""
 
 
+def has_section(path: Path, tool: str) -> bool:
+    """Returns whether `tool` has written to the page at `path`. Raises like `with_section`."""
+    return path.is_file() and _markers(tool)[0] in path.read_text(encoding="utf-8")
+
+
+def _markers(tool: str) -> tuple[str, str]:
+    return f"<!-- begin: {tool} -->", f"<!-- end: {tool} -->"
+
+
 def with_section(path: Path, tool: str, section: str) -> str:
     """Returns the page at `path` with `section` between the markers of `tool`, so that tools and people can share a page. A page
     without these markers gets the section at its end. Raises OSError, and ValueError if the page is no text in UTF-8 or its
     markers are not one pair."""
-    begin, end = f"<!-- begin: {tool} -->", f"<!-- end: {tool} -->"
+    begin, end = _markers(tool)
     text = path.read_text(encoding="utf-8") if path.is_file() else ""
     if not text.strip() or text.startswith(_WHOLE_PAGE):
         text = "# Benchmarks"

@@ -5,21 +5,26 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from math import ceil
 from pathlib import Path
 from statistics import fmean
 from textwrap import fill
 from typing import Final
 
+from node.io.config.config import BFT, RAFT
 from sim.bench.loads import Load
 from sim.bench.page import shown
 from sim.bench.results import Run
 from sim.bench.statistics import Interval, mean_interval
+from sim.bench.targets import ratio_of, ratio_text
 from sim.bench.wan.results import WanRun
 from sim.report import plots
 
 ONE: Final = Load(1)
 FULL: Final = Load(1000)
 FAILOVER: Final = Load(rate=200, failover=True)
+RATIO_COLUMNS: Final = ("divided by Raft", "updates/s, 1,000 in flight", "median, one update in flight")
+_CHARTS_IN_A_LINE: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +33,8 @@ class Row:
 
     title: str
     values: Mapping[str, Interval]
+    load: Load | None = None
+    """The load on real nodes; None for simulated ones."""
 
 
 def labels(protocols: Sequence[str]) -> dict[str, str]:
@@ -37,12 +44,12 @@ def labels(protocols: Sequence[str]) -> dict[str, str]:
 
 
 def rows(protocols: Sequence[str], runs: Sequence[Run], wan: Sequence[WanRun]) -> list[Row]:
-    def row(title: str, samples: Callable[[str], list[float]]) -> Row:
-        return Row(title, {protocol: mean_interval(found) for protocol in protocols if (found := samples(protocol))})
+    def row(title: str, samples: Callable[[str], list[float]], load: Load | None = None) -> Row:
+        return Row(title, {protocol: mean_interval(found) for protocol in protocols if (found := samples(protocol))}, load)
 
     def real(title: str, load: Load, value: Callable[[Run], float]) -> Row:
         valid = [run for run in runs if run.load == str(load) and not run.void]
-        return row(title, lambda protocol: [value(run) for run in valid if run.system == protocol])
+        return row(title, lambda protocol: [value(run) for run in valid if run.system == protocol], load)
 
     def simulated(title: str, chosen: Sequence[WanRun]) -> Row:
         def samples(protocol: str) -> list[float]:
@@ -61,6 +68,21 @@ def rows(protocols: Sequence[str], runs: Sequence[Run], wan: Sequence[WanRun]) -
     ]
 
 
+def ratio_rows(protocols: Sequence[str], runs: Sequence[Run]) -> list[tuple[str, ...]]:
+    """Returns a row of `RATIO_COLUMNS` for each protocol that is not built in."""
+    groups = {(run.system, run.load): run.group for run in runs}
+
+    def ratio(protocol: str, load: Load, field: str) -> str:
+        own, raft = groups.get((protocol, str(load))), groups.get((RAFT, str(load)))
+        return ratio_text(ratio_of(runs, field, own, raft) if own and raft else None)
+
+    return [
+        (label, ratio(protocol, FULL, "per_s"), ratio(protocol, ONE, "p50_ms"))
+        for protocol, label in labels(protocols).items()
+        if protocol not in (RAFT, BFT)
+    ]
+
+
 def table(protocols: Sequence[str], found: Sequence[Row]) -> tuple[list[str], list[list[str]]]:
     """Returns the titles of the columns, and the rows."""
     body = [[row.title, *(shown(row.values[one]) if one in row.values else "-" for one in protocols)] for row in found]
@@ -69,8 +91,9 @@ def table(protocols: Sequence[str], found: Sequence[Row]) -> tuple[list[str], li
 
 def plot(protocols: Sequence[str], found: Sequence[Row], path: Path, caption: str) -> None:
     """Draw a chart for each row, with a bar for each protocol. Raises OSError."""
-    with plots.plotting(path, 7.0, 2.2 + 0.45 * len(protocols), caption) as canvas:
-        charts = canvas.subplots(2, (len(found) + 1) // 2, sharey=True).flat
+    lines = ceil(len(found) / _CHARTS_IN_A_LINE)
+    with plots.plotting(path, 7.0, 0.8 + lines * (0.7 + 0.225 * len(protocols)), caption) as canvas:
+        charts = canvas.subplots(lines, _CHARTS_IN_A_LINE, sharey=True).flat
         for axes, row in zip(charts, found, strict=False):
             for place, protocol in enumerate(protocols):
                 if (value := row.values.get(protocol)) is not None:

@@ -23,6 +23,7 @@ from sim.bench.wan.results import WanRun, simulate
 from sim.cli.bench.measurement import Measurement, check_files, folder_option, from_option, json_option, out_option, write_files
 from sim.cli.bench.output import check_output, console, fail, read_result, say, show_machines, show_table
 from sim.cli.bench.protocol_option import check_protocol, protocols_option
+from sim.cli.bench.throughput import SECTION as TARGETS_SECTION
 from sim.cli.bench.wan import usual_setup
 from sim.cli.command_line import Finite
 
@@ -70,8 +71,7 @@ def protocols_(
     text, table = json.dumps(result, indent=2), comparison.table(names, rows)
     write_files(files, text, Run, runs, lambda path: comparison.plot(names, rows, path, caption))
     if to is not None:
-        comparison.plot(names, rows, _image_of(to), caption)
-        to.write_text(page.with_section(to, SECTION, _section(table, caption, notes)), encoding="utf-8")
+        _write_page(to, names, rows, runs, caption, notes)
     if as_json:
         echo(text)
     else:
@@ -135,12 +135,22 @@ def _check_page(path: Path, as_json: bool) -> None:
         fail(2, f"{path} cannot take the results: {error}", as_json)
 
 
-def _section(table: tuple[list[str], list[list[str]]], caption: str, notes: Sequence[str]) -> str:
+def _write_page(
+    path: Path, names: Sequence[str], rows: Sequence[comparison.Row], runs: Sequence[Run], caption: str, notes: Sequence[str]
+) -> None:
+    """Write the section and its plot. A page gives each load one value: if it has the section of `targets`, which measures the
+    speed of Raft and BFT, this one only relates the speed of other protocols to Raft's."""
+    ratios = []
+    if RAFT in names and page.has_section(path, TARGETS_SECTION):
+        rows = [row for row in rows if row.load not in (comparison.ONE, comparison.FULL)]
+        ratios = comparison.ratio_rows(names, runs)
     parts = [
         "## Protocols",
         "`make bench` measures these figures and writes this section, with `ridethrough bench protocols --page FILE`.",
-        page.table(*table),
+        page.table(*comparison.table(names, rows)),
+        *([page.table(comparison.RATIO_COLUMNS, ratios)] if ratios else []),
         page.bullets(caption, *notes),
-        f"![Throughput, failover and WAN latency of each protocol](../images/{quote(IMAGE)})",
+        f"![The figures of each protocol as bars](../images/{quote(IMAGE)})",
     ]
-    return "\n\n".join(parts)
+    comparison.plot(names, rows, _image_of(path), caption)
+    path.write_text(page.with_section(path, SECTION, "\n\n".join(parts)), encoding="utf-8")

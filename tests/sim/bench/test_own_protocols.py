@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from dataclasses import fields
+import re
+from dataclasses import asdict, fields
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +13,7 @@ from click.testing import CliRunner, Result
 
 from consensus import wire
 from sim.bench import protocols
+from sim.bench.page import with_section
 from sim.bench.results import Run
 from sim.bench.scale import measure_scale
 from sim.bench.wan.results import WanRun
@@ -105,6 +107,29 @@ def test_the_table_has_means_of_valid_runs_and_a_dash_for_what_was_not_measured(
     expected = [["2,000", "-"], ["500.0", "-"], ["-", "2.00"], ["150.0", "-"], ["-", "10.00"], ["-", "20.00"]]
     assert [row[1:] for row in rows] == expected
     assert list(protocols.labels(("a:Mine", "b:Mine")).values()) == ["a:Mine", "b:Mine"]
+
+
+@pytest.mark.simulation
+def test_a_page_with_the_section_of_targets_gets_no_second_value_for_a_load(tmp_path: Path) -> None:
+    for name in ("reference", "images"):
+        (tmp_path / name).mkdir()
+    page, stored = tmp_path / "reference/page.md", tmp_path / "result.json"
+    runs = []
+    for system, per_s, p50_ms in (("raft", 8000.0, 2.0), (PAXOS, 4000.0, 3.0), ("bft", 1000.0, 9.0)):
+        runs.append(run(system, protocols.FULL, per_s=per_s))
+        runs.append(run(system, protocols.ONE, p50_ms=p50_ms))
+        runs.append(run(system, protocols.FAILOVER, longest_gap_ms=150.0))
+    empty = {"wan": [], "method": "", "environment": {}, "machines": {}, "notes": [], "problems": []}
+    stored.write_text(json.dumps({**empty, "protocols": ["raft", PAXOS, "bft"], "runs": [asdict(one) for one in runs]}))
+
+    assert bench("protocols", "--from", stored, "--page", page).exit_code == 0
+    assert "| 8,000 | 4,000 | 1,000 |" in page.read_text()
+
+    page.write_text(with_section(page, throughput.SECTION, "the speed of Raft and BFT"))
+    assert bench("protocols", "--from", stored, "--page", page).exit_code == 0
+    rows = re.findall(r"^\| .*\d \|$", page.read_text(), re.M)
+    assert rows == ["| failover: longest gap, ms | 150.0 | 150.0 | 150.0 |", "| Paxos | 0.5 | 1.5 |"]
+    assert "updates/s" not in (tmp_path / "images/benchmarks-protocols.svg").read_text()
 
 
 @pytest.mark.process

@@ -1,5 +1,5 @@
 """Tests the documented set-up with a real Prometheus that watches a deployed cluster. With `pytest -s`, it prints the delays that
-docs/how-to/monitor-a-cluster.md quotes."""
+docs/reference/benchmarks.md quotes."""
 
 from __future__ import annotations
 
