@@ -51,12 +51,21 @@ many seconds, because each switch sends all unsettled commands again."""
 
 
 class Bundle:
-    """Commands with one signature, and where they were sent."""
+    """Commands with one signature, where they were sent, and what nodes have reported about all of them together.
 
-    __slots__ = ("attempts", "full", "message", "retry_at", "sent_at", "sent_to", "unsettled")
+    Usually every node reports the same outcome for the whole bundle. Comparing these messages is much cheaper than keeping the
+    reports of each command. As soon as anything else happens, the bundle is *itemised*: the reports move to the commands
+    (`PendingCommand.reports`), and are counted there from then on."""
 
-    def __init__(self, message: SignedSubmit) -> None:
+    __slots__ = (
+        "_itemised", "_outcome", "_reporters", "attempts", "commands", "full", "message", "retry_at", "sent_at", "sent_to",
+        "unsettled",
+    )  # fmt: skip
+
+    def __init__(self, message: SignedSubmit, commands: list[PendingCommand]) -> None:
         self.message = message
+        self.commands = commands
+        """In the order of `message.seqs`, including those that are settled by now."""
         self.unsettled = len(message.seqs)
         """How many of its commands have no outcome yet."""
         self.attempts = 0
@@ -69,6 +78,38 @@ class Bundle:
         cleared first."""
         self.retry_at: float | None = None
         """When to send it again, for example after a refusal. If None, it is sent again when no answer has come in time."""
+        self._outcome: Outcome | None = None
+        self._reporters: set[str] = set()
+        """The nodes that have reported `_outcome`."""
+        # Commands that are signed again bring their reports with them.
+        self._itemised = any(pending.reports is not None for pending in commands)
+
+    def count_whole(self, node: str, outcome: Outcome) -> int:
+        """Record a node's report on the whole bundle, and return how many nodes have reported the same. Returns 0 and records
+        nothing if the report must be counted for each command instead."""
+        if self._itemised or outcome.seqs != self.message.seqs:
+            return 0
+        if self._outcome is None:
+            self._outcome = outcome
+        elif outcome != self._outcome:
+            return 0
+        self._reporters.add(node)
+        return len(self._reporters)
+
+    def itemise(self) -> None:
+        """Move the reports on the whole bundle to its unsettled commands. Call this before `PendingCommand.reports` is used."""
+        self._itemised = True
+        outcome, self._outcome = self._outcome, None
+        if outcome is None:
+            return
+        for position, pending in enumerate(self.commands):
+            if not pending.done:
+                pending.reports = dict.fromkeys(sorted(self._reporters), _report(outcome, position))
+
+
+def _report(outcome: Outcome, position: int) -> tuple[int, int, bytes, bytes]:
+    """Returns what an outcome says about one of its commands. Nodes must agree on all of it."""
+    return outcome.index, outcome.places[position], outcome.results[position], outcome.chain
 
 
 class Bundles:
@@ -101,12 +142,16 @@ class Bundles:
         seqs, commands = [pending.seq for pending in part], [pending.command for pending in part]
         key = self._key
         signature = key.sign(submit_statement(self._cluster, session, low, seqs, commands, self._hash)) + SUFFIXES[self._hash]
-        bundle = Bundle(SignedSubmit(session, low, seqs, commands, key.public, signature))
+        bundle = Bundle(SignedSubmit(session, low, seqs, commands, key.public, signature), part)
         self._bundles[bundle] = None
         self.signatures += 1
         for seq in seqs:
             self._bundle_of[seq] = bundle
         return bundle
+
+    def itemise(self, seq: int) -> None:
+        """Call `Bundle.itemise` for the bundle that contains an unsettled command."""
+        self._bundle_of[seq].itemise()
 
     def settle(self, seq: int) -> None:
         """A command was settled. Removes its bundle if all commands in it are settled now."""
@@ -117,6 +162,7 @@ class Bundles:
 
     def remove(self, bundle: Bundle) -> None:
         """Remove a bundle whose unsettled commands will be signed again."""
+        bundle.itemise()
         del self._bundles[bundle]
 
     def clear(self) -> None:
@@ -306,10 +352,8 @@ class BftWrites(Commands):
     def _send(self, bundle: Bundle, channel: Channel, now: float) -> bool:
         """Send a bundle to a node. Returns False if too much is waiting to be sent to it; the bundle is then sent later."""
         sent = channel.put(bundle.message)
-        open_ = self._open
-        for seq in bundle.message.seqs:
-            pending = open_.get(seq)
-            if pending is None:
+        for pending in bundle.commands:
+            if pending.done:
                 continue
             if sent:
                 pending.attempts += 1
@@ -424,24 +468,41 @@ class BftWrites(Commands):
         if not len(seqs) == len(places) == len(results):
             raise ProtocolViolation(f"an Outcome with {len(seqs)} numbers, {len(places)} places and {len(results)} results")
         node, need = channel.node, self._need
-        index, chain = message.index, message.chain
-        for seq, place, result in zip(seqs, places, results, strict=True):
+        bundle = self.bundles.find(seqs[0]) if seqs else None
+        agreeing = 0 if bundle is None else bundle.count_whole(node, message)
+        if agreeing >= need:
+            self._settle_whole(message)
+        elif not agreeing and not self._open.keys().isdisjoint(seqs):  # the slower nodes report on settled commands
+            self._count_each(node, message)
+        if self._fresh:
+            self._wake()
+
+    def _settle_whole(self, outcome: Outcome) -> None:
+        """Settle the commands of a bundle, because enough nodes have reported this outcome."""
+        for position, seq in enumerate(outcome.seqs):
+            pending = self._open.get(seq)
+            if pending is not None:  # the callback of an earlier command may have closed the client
+                self._settle(pending, outcome, position)
+
+    def _count_each(self, node: str, outcome: Outcome) -> None:
+        """Record a node's report for each command in it, and settle those on which enough nodes agree now."""
+        for position, seq in enumerate(outcome.seqs):
             pending = self._open.get(seq)
             if pending is None:
                 continue  # already settled
-            report = (index, place, result, chain)
-            if need > 1 and not confirmed(pending, node, report, need):
-                continue
-            del self._open[seq]
-            self.bundles.settle(seq)
-            pending.index = index
-            pending.place = place
-            pending.chain = chain
-            pending.result = result
-            pending.reports = None
-            pending.settle()
-        if self._fresh:
-            self._wake()
+            self.bundles.itemise(seq)
+            if confirmed(pending, node, _report(outcome, position), self._need):
+                self._settle(pending, outcome, position)
+
+    def _settle(self, pending: PendingCommand, outcome: Outcome, position: int) -> None:
+        del self._open[pending.seq]
+        self.bundles.settle(pending.seq)
+        pending.index = outcome.index
+        pending.place = outcome.places[position]
+        pending.chain = outcome.chain
+        pending.result = outcome.results[position]
+        pending.reports = None
+        pending.settle()
 
     def on_refused(self, channel: Channel, message: Refused) -> None:
         """A node refuses commands or a request for a session. It does so when they arrive, or when their log entry is
@@ -492,6 +553,7 @@ class BftWrites(Commands):
         effect, because all members apply the same check to the same bytes."""
         if message.code == Code.BAD_COMMAND and message.seqs != bundle.message.seqs:
             return  # a late refusal of an earlier, larger bundle; the malformed command may be in the other half
+        bundle.itemise()
         refused = set(message.seqs)
         unsettled = [self._open[seq] for seq in bundle.message.seqs if seq in refused and seq in self._open]
         rejected = [pending for pending in unsettled if confirmed(pending, node, message.code, self._need)]
@@ -610,6 +672,7 @@ class BftWrites(Commands):
         problem = f"; latest problem: {pending.last_problem}" if pending.last_problem else ""
         refused = self._refused_certificate()
         if pending.session is not None:
+            self.bundles.itemise(pending.seq)
             self.bundles.settle(pending.seq)
         if pending.attempts:
             reports = f"; {len(pending.reports)} nodes reported on it, {self._need} must agree" if pending.reports else ""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import random
 from typing import Any
 
 import pytest
@@ -353,3 +354,93 @@ async def test_a_client_that_was_busy_itself_does_not_take_its_node_for_silent(
         client.writes.tick()
         await trio.sleep(0.2)
         assert (client.leader, len(bundles(signed_world))) == (preferred, 2)
+
+
+def silence(signed_world: SignedWorld) -> list[SignedPeer]:
+    """Let no node answer by itself any more, and return the nodes."""
+    peers = [peer for peer in signed_world.peers.values() if isinstance(peer, SignedPeer)]
+    for peer in peers:
+        peer.keeps = True
+    return peers
+
+
+@pytest.mark.parametrize("lie", [1, 2])
+async def test_a_command_is_settled_exactly_when_the_latest_reports_of_enough_nodes_on_it_agree(
+    autojump_clock: MockClock, signed_world: SignedWorld, lie: int
+) -> None:
+    """Reports on whole bundles and on parts of them, true and false, are mixed at random and compared with a plain count."""
+    rng = random.Random(lie)
+    async with open_client(signed_world.members, cluster=CLUSTER, dial=signed_world.dial, seed=1, signing=Signing(lie)) as client:
+        await client.submit(b"a")
+        peers = silence(signed_world)
+        for _ in range(60):
+            commands = [client.begin(b"b", deadline_s=600) for _ in range(3)]
+            await trio.sleep(0.001)
+            latest: dict[int, dict[str, bytes]] = {pending.seq: {} for pending in commands}
+            expected: dict[int, bytes] = {}
+            while len(expected) < len(commands):
+                peer = rng.choice(peers)
+                seqs = list(latest) if rng.random() < 0.7 else rng.sample(list(latest), rng.randrange(4))
+                results = [b"false" if rng.random() < 0.1 else b"true %d" % seq for seq in seqs]
+                peer.push(Outcome(101, 9, CHAIN, seqs, seqs, results))
+                await trio.sleep(0.001)
+                for seq, result in zip(seqs, results, strict=True):
+                    latest[seq][peer.name] = result
+                    if list(latest[seq].values()).count(result) > lie:
+                        expected.setdefault(seq, result)
+                assert {pending.seq: pending.result for pending in commands if pending.done} == expected
+            assert all(pending.place == pending.seq for pending in commands)
+
+
+async def test_a_report_on_a_bundle_still_counts_after_its_commands_were_signed_again(
+    autojump_clock: MockClock, signed_world: SignedWorld
+) -> None:
+    async with client_of(signed_world) as client:
+        await client.submit(b"a")
+        first, second, third, _ = silence(signed_world)
+        commands = [client.begin(b"b", deadline_s=60), client.begin(b"c", deadline_s=60)]
+        await trio.sleep(0.01)
+        outcome = Outcome(101, 9, CHAIN, [2, 3], [0, 1], [b"did b", b"did c"])
+        first.push(outcome)
+        second.push(Refused(0, 101, [2, 3], int(Code.FULL), "too many results are remembered", None))
+        assert isinstance(client.writes, BftWrites)
+        signatures = client.writes.bundles.signatures
+        await trio.sleep(1)
+        assert client.writes.bundles.signatures > signatures
+        assert not any(pending.done for pending in commands)
+        third.push(outcome)
+        await trio.sleep(0.01)
+        assert [pending.outcome().result for pending in commands] == outcome.results
+
+
+async def test_a_refusal_replaces_what_its_node_has_reported_on_the_bundle(
+    autojump_clock: MockClock, signed_world: SignedWorld
+) -> None:
+    async with client_of(signed_world) as client:
+        await client.submit(b"a")
+        first, second, *_ = silence(signed_world)
+        pending = client.begin(b"b", deadline_s=60)
+        outcome = Outcome(101, 9, CHAIN, [2], [0], [b"did b"])
+        for peer, message in (first, outcome), (first, Refused(0, 101, [2], int(Code.FORGOTTEN), "no", None)), (second, outcome):
+            await trio.sleep(0.01)
+            peer.push(message)
+        await trio.sleep(0.01)
+        assert not pending.done
+
+
+async def test_a_command_that_expires_counts_the_reports_on_its_bundle_and_leaves_them_to_the_others(
+    autojump_clock: MockClock, signed_world: SignedWorld
+) -> None:
+    async with client_of(signed_world) as client:
+        await client.submit(b"a")
+        first, second, *_ = silence(signed_world)
+        hasty, patient = client.begin(b"b", deadline_s=0.1), client.begin(b"c", deadline_s=60)
+        await trio.sleep(0.01)
+        outcome = Outcome(101, 9, CHAIN, [2, 3], [0, 1], [b"did b", b"did c"])
+        first.push(outcome)
+        with pytest.raises(OutcomeUnknown, match="1 nodes reported on it, 2 must agree"):
+            await hasty.wait()
+        second.push(outcome)
+        await trio.sleep(0.01)
+        assert patient.outcome().result == b"did c"
+        assert hasty.error is not None
