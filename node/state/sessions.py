@@ -350,6 +350,8 @@ class Sessions:
             # still be opened by a later entry.
             gone = session is not None or name // PLACES <= reached
             return ([_unknown(name, seqs)] if gone else []), gone
+        if seqs and min(seqs) > session.high:
+            return [], False  # all are new, as usual; `done` would make a row of every remembered result
         done, low = session.done, session.low
         answers: list[Outcome | Refused] = []
         forgotten: list[int] = []

@@ -8,6 +8,7 @@ is not valid in a later session."""
 from __future__ import annotations
 
 import struct
+from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -139,8 +140,8 @@ class RequestCheck:
     """The hash function that is allowed besides SHA-256. Older versions of this program know no other one."""
     _formats: HasFormats | None = None
     """The machine, if it has formats of commands."""
-    _verified: dict[Signed, None] = field(default_factory=dict)
-    """Requests with a valid signature, oldest first."""
+    _verified: OrderedDict[Signed, None] = field(default_factory=OrderedDict)
+    """Requests with a valid signature, oldest first. A plain dict would scan its deleted entries to find the oldest one."""
 
     def check(self, kind: int, payload: bytes) -> str | None:
         """Return None if a batch may enter the log, else what is wrong with it. Never raises an exception."""
@@ -189,7 +190,7 @@ class RequestCheck:
             sometimes("a signed request comes again and is not verified twice")
             return None
         if group[0] == SIGNED_COMMANDS:
-            problem = self._bad_bundle(group)
+            problem = self._bad_bundle(group[2], group[3], group[4])
             if problem is not None:
                 return problem
         if not self._verify(*signed):
@@ -197,28 +198,43 @@ class RequestCheck:
             return FORGED
         # This comes last, because checking thousands of commands costs more than verifying one signature.
         if group[0] == SIGNED_COMMANDS:
-            check = self._machine_check
-            for seq, command in zip(group[3], group[4], strict=True):
-                problem = check_command(check, command)
-                if problem is not None:
-                    return f"command {seq}: {problem}"
+            problem = self._bad_command(group[3], group[4])
+            if problem is not None:
+                return problem
         if len(self._verified) >= REMEMBERED:
-            del self._verified[next(iter(self._verified))]
+            self._verified.popitem(last=False)
         self._verified[signed] = None
         return None
 
-    def _bad_bundle(self, group: Sequence[Any]) -> str | None:
-        _, _, low, seqs, commands, _, _ = group
+    def _bad_command(self, seqs: list[int], commands: list[bytes]) -> str | None:
+        """Return what the machine finds wrong with the first malformed command, or None."""
+        check = self._machine_check
+        for position, command in enumerate(commands):
+            problem = check_command(check, command)
+            if problem is not None:
+                return f"command {seqs[position]}: {problem}"
+        return None
+
+    def _bad_bundle(self, low: int, seqs: list[int], commands: list[bytes]) -> str | None:
+        """Return which limit a well-formed bundle exceeds, or None. Every member runs this for every command, so it has plain
+        loops over typed lists: compiled, they are several times as fast as `min`, `max`, `sum` and `zip`."""
         if not seqs:
             return "a bundle without commands"
         if len(seqs) > WINDOW:
             return f"{len(seqs)} commands at once; the limit is {WINDOW}"
-        if max(seqs) > low + WINDOW or min(seqs) < 1:
-            return f"sequence numbers must lie between 1 and {low + WINDOW} ({WINDOW} above the settled ones)"
-        if len(commands) > 1 and sum(map(len, commands)) > BUNDLE_BYTES:
+        highest = low + WINDOW
+        for seq in seqs:
+            if not 1 <= seq <= highest:
+                return f"sequence numbers must lie between 1 and {highest} ({WINDOW} above the settled ones)"
+        size = 0
+        for command in commands:
+            size += len(command)
+        if len(commands) > 1 and size > BUNDLE_BYTES:
             return f"a bundle of more than {BUNDLE_BYTES} bytes; sign fewer commands at once"
         limit = self._max_command_bytes
-        for seq, command in zip(seqs, commands, strict=True):
+        if size <= limit:
+            return None
+        for position, command in enumerate(commands):
             if len(command) > limit:
-                return f"command {seq} has {len(command)} bytes; the limit is {limit}"
+                return f"command {seqs[position]} has {len(command)} bytes; the limit is {limit}"
         return None

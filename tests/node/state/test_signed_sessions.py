@@ -200,3 +200,14 @@ def test_a_replay_of_the_log_returns_signed_commands_with_their_places() -> None
     effects = replay.apply(world.log[-1])
     assert [(e.session, e.seq, e.place, e.command) for e in effects] == [(session, 1, 1, word(b"1")), (session, 2, 2, word(b"2"))]
     assert replay.digest() == world.state.digest()
+
+
+def test_the_newest_command_is_recalled_and_the_next_one_is_not() -> None:
+    world, ann = World(), Signer("ann")
+    session = world.open(ann)
+    ((_, outcome),) = world.commit(ann.group(session, 0, [1], [word(b"1")]))
+    recall, reached = world.state.sessions.recall, len(world.log)
+    assert recall(session, [1], ann.key, reached) == ([outcome], True)
+    assert recall(session, [2, 1], ann.key, reached) == ([outcome], False)
+    assert recall(session, [2], ann.key, reached) == ([], False)
+    assert recall(session, [], ann.key, reached) == ([], True)
