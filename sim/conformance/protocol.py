@@ -20,7 +20,7 @@ from consensus.bft.core import BftCore
 from consensus.bft.timing import Timing
 from consensus.core import Core, Out
 from sim.conformance.options import chosen
-from sim.conformance.protocol_bench import Bench, stand, storm
+from sim.conformance.protocol_bench import LEADERLESS, Bench, stand, storm
 from sim.explore.swarm import Options, draw
 from sim.faults.byzantine.committee import committee, notary
 from sim.virtual import subjects
@@ -161,6 +161,26 @@ def test_every_node_serves_read_barriers_unless_the_protocol_has_vital_members(m
                 break
         else:
             pytest.fail(f"{node.name} serves no read barrier in a healthy cluster; a follower must ask its leader for one")
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_leader_that_is_cut_off_passes_no_read_barrier_that_misses_its_successors_entries(seed: int, make: Any) -> None:
+    """Campaigns seldom find this: their clients also write to the old leader, and its barriers may wait for those entries."""
+    bench = Bench(make, 4, seed)
+    bench.settle()
+    old, before = lead(bench), len(bench.payloads())
+    bench.arrives = lambda source, dest, data: old.name not in (source, dest)
+    for token in range(600):
+        for node in bench.hosts.values():
+            if node is not old and node.up.observe().role in ("leader", LEADERLESS):
+                bench.propose(node, b"%d" % token)
+                break
+        bench.run(5_000)
+        bench.read(old, token)  # `Bench` checks the answer
+        if len(bench.payloads()) > before + 5:
+            break
+    bench.arrives = lambda source, dest, data: True
+    bench.settle()
 
 
 # ------------------------------------------------------------------------------------------------------ rules 1 to 5
