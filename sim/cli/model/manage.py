@@ -80,7 +80,7 @@ def publish(version: str, expected: str | None, folder: Path) -> dict[str, Any]:
 @click.option("--reset", is_flag=True, help="Also set the model that learns, and popularity, back to VERSION.")
 @common
 def rollback(version: str, expected: str | None, reset: bool, folder: Path) -> dict[str, Any]:
-    """Let an existing VERSION serve, or `live`, the one that learns.
+    """Let an existing VERSION serve, or `live`, the one that learns. `configure` lists the versions.
 
     After bad data, use --reset. Without it, the next `publish` brings back what was learned from that data. With it,
     files that were imported since VERSION can be imported again."""
