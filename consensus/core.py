@@ -298,7 +298,8 @@ class Core(Protocol):
         `CoreView.certified_snapshot`."""
 
     def snapshot_installed(self, meta: SnapshotMeta, now: int, out: Out) -> None:
-        """Called when a snapshot that `Out.install` or `Out.lender` has requested is durable and restored."""
+        """Called when a peer's snapshot is durable and restored. `Out.install` or `Out.lender` has requested it, or the replica
+        has fetched it to repair its state. From now on, hand out only the entries after it."""
 
     def resign(self, now: int, out: Out) -> None:
         """Stop leading, and do not try to lead again until `rejoin`. The node still votes and follows. Safe to call at any

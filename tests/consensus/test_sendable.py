@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from consensus import wire
-from consensus.core import Out, Role
+from consensus.core import Core, Out, Role
 from consensus.sendable import MAX_DEPTH, Unsendable, as_received
 
 PAGE = (Path(__file__).parents[2] / "docs/reference/plugins.md").read_text(encoding="utf-8")
@@ -77,8 +77,13 @@ def test_the_page_has_the_types_and_limits_of_the_code() -> None:
         assert words in PAGE
 
 
+def test_the_contract_on_the_page_has_every_method_of_a_core() -> None:
+    named = [name for row in rows("The contract of a core") for name in re.findall(r"(\w+)\(", row[0])]
+    assert sorted(named) == sorted(name for name in vars(Core) if not name.startswith("_"))
+
+
 def test_the_contract_on_the_page_has_every_field_of_out() -> None:
-    named = [name for row in rows("The contract of a core") for name in re.findall(r"\w+", row[0])]
+    named = [name for row in rows("The output of a core") for name in re.findall(r"\w+", row[0])]
     assert sorted(named) == sorted(Out.__slots__)
 
 

@@ -49,6 +49,8 @@ SMALLER: Final = {
     r"(drill grid .*)4,7,10,13(.*--seeds) \d+": r"\g<1>4\2 2",
     r"drill run default": "drill run quick",
     r"(drill explore --seeds) 30": r"\1 1 --first 2 --world virtual",
+    r"partition explore .*--out found$": r"\g<0> --jobs 1",  # all seeds, because the page goes on with one of them
+    r"partition shrink .*--out small$": r"\g<0>",  # to its end, because the page explains the result
     r"(partition explore (?!.*--(mutant|plugin|own|stop-after)).*--seeds) \d+": r"\1 8",
     r"(partition (twins|byzzfuzz) .*--(scenarios|seeds)) \d+": r"\1 20",
     r"(partition explore .*--minutes) \d+": r"\1 0.1",
@@ -90,8 +92,6 @@ GIVEN: Final = {
         "for name in before after; do ridethrough bench throughput --in-flight 10 --seconds 1 --repeat 1 --out $name.json; done"
     ),
     r"bounded\(500\)": "ridethrough model observe 42:10 1:20 1:30; sleep 1",
-    r"hasty_leader:": "sed 's/out.wait.append((peer, Append(/out.now.append((peer, Append(/' sim/examples/fixed_leader.py"
-    " > hasty_leader.py",
     r"toy:Toy.*runs/second": "sed -i 's/file.write(value)/&; file.flush(); os.fsync(file.fileno())/' store.py",
     r"toy:Toy.*runs/third": "sed -i 's/os.replace.*/&; d = os.open(folder, os.O_RDONLY); os.fsync(d); os.close(d)/' store.py",
     r"cluster switch-leaders": (
@@ -179,6 +179,8 @@ def follow(page: Path, sandbox: Sandbox) -> None:
     sandbox.prepare(page, [command for command in COMMANDS[page] if is_run(command)])
     given, lacking, wrong = dict(GIVEN), [], []
     for step in STEPS[page]:
+        if step.edit is not None:
+            step.edit.apply(sandbox.folder)
         commands = [command for command in step.commands if is_run(command)]
         if lacks := [lack for rule, ask in NEEDS.items() if any(re.search(rule, one) for one in commands) and (lack := ask())]:
             lacking.append(f"{step}: {lacks[0]}")

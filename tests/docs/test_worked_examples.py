@@ -69,7 +69,7 @@ def test_the_example_check_finds_the_example_mutant_and_nothing_else() -> None:
 
 
 def test_without_rule_1_the_example_protocol_loses_what_its_leader_had_not_synced(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The broken version from the page: the leader's messages to its followers do not wait for the disk."""
+    """In this version, the leader's messages to its followers do not wait for the disk."""
     plain = FixedLeader.timeout
 
     def hasty(self: FixedLeader, now: int, out: Out) -> None:

@@ -40,19 +40,44 @@ SECONDS: Final = 900
 
 _FENCE: Final = re.compile(r"^```(\w*)\n(.*?)^```$", re.M | re.S)
 _SAVED: Final = re.compile(r"[Ss]ave [^`]*`([\w.-]+)`[^`]*:\s+```\w*\n(.*?)^```$", re.M | re.S)
+_EDITED: Final = re.compile(r"\b(?:Add|Change)\s[^`]*`(\w+\.py)`:\s+\Z")
 _PORT: Final = re.compile(r"(?<=http://127\.0\.0\.1:)\d+")
 _USES_CLUSTER: Final = re.compile(r"ridethrough (cluster|model (?!evaluate))|clusters/default|http://127\.0\.0\.1:")
 _ENDLESS: Final = re.compile(r"ridethrough cluster dashboard\b")
 
 
 @dataclass(frozen=True, slots=True)
+class Edit:
+    """Code that a page tells its reader to add to the end of a file, or a diff whose parts are separated by lines with `@@`."""
+
+    file: str
+    text: str
+    is_diff: bool
+
+    def apply(self, folder: Path) -> None:
+        path = folder / self.file
+        source = path.read_text(encoding="utf-8") if path.exists() else ""
+        path.write_text(self._patched(source) if self.is_diff else f"{source}\n{self.text}", encoding="utf-8")
+
+    def _patched(self, source: str) -> str:
+        for part in self.text.split("@@\n"):
+            lines = part.splitlines(keepends=True)
+            old = "".join(line[1:] for line in lines if not line.startswith("+"))
+            new = "".join(line[1:] for line in lines if not line.startswith("-"))
+            assert source.count(old) == 1, f"{self.file} must have this exactly once:\n{old}"
+            source = source.replace(old, new)
+        return source
+
+
+@dataclass(frozen=True, slots=True)
 class Step:
-    """Commands that a page shows together, and what it says that they print."""
+    """Commands that a page shows together, and what it says that they print. Or, without commands, an edit of a file."""
 
     page: str
     line: int
     commands: tuple[str, ...]
     shown: str | None
+    edit: Edit | None = None
 
     def __str__(self) -> str:
         return f"{self.page}:{self.line}"
@@ -62,7 +87,7 @@ def steps(page: Path) -> Iterator[Step]:
     """Yields the commands of a page.
 
     In a block with prompts, each prompt is a step. A shell block is one step, and a block that directly follows it is its output.
-    A complete Python program is a step, too, if its output follows."""
+    A complete Python program is a step, too, if its output follows. So is a block after "Add ... `FILE`:" or "Change `FILE`:"."""
     text = page.read_text(encoding="utf-8")
     name = page.relative_to(ROOT).as_posix()
     for block, after in pairwise([*_FENCE.finditer(text), None]):
@@ -71,7 +96,9 @@ def steps(page: Path) -> Iterator[Step]:
         kind, body = block.groups()
         follows = after is not None and after[1] in OUTPUT and not text[block.end() : after.start()].strip()
         shown = after[2] if after is not None and follows else None
-        if kind in SHELL:
+        if kind in ("python", "diff") and (edited := _EDITED.search(text, 0, block.start())):
+            yield Step(name, line, (), None, Edit(edited[1], body, is_diff=kind == "diff"))
+        elif kind in SHELL:
             yield Step(name, line, tuple(_split(body)), shown)
         elif kind == "python" and body.startswith(("from ", "import ")) and shown is not None:
             yield Step(name, line, (f"python -c {shlex.quote(body)}",), shown)
@@ -276,7 +303,7 @@ class Sandbox:
 
 _VARIES: Final = re.compile(
     r"\b(?=[a-f]*\d)(?=\d*[a-f])[0-9a-f]{8,}\b"  # a hash
-    r"|(?:-?\d[\d,.]*)+"
+    r"|(?:-?\d[\d,.]*)+(?: ± \d[\d,.]*)?"  # a benchmark with one repetition has no intervals
     r"|(?<=│ )(?:leader|follower|fresh|stale)\b"  # in a table of nodes
     r"|(?<= s  cut )[A-Z]\b|(?<= s  restored )[A-Z]\b"  # the domain that a drill cuts depends on who leads
     r"|(?<=hedged: )\w+"
