@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any, Final
 
+import msgpack
 import numpy as np
 import numpy.typing as npt
 
@@ -35,7 +36,7 @@ Rank = Callable[[list[int], int], list[dict[str, Any]]]
 def same_scoring(items: int, snapshot: Path) -> Rank:
     """Rank as a node does, with `RankingMachine.rank_each`, and learn as much as the cluster. `snapshot`: of the model."""
     machine, writes, due = RankingMachine(), workload.writes(items), 0.0
-    machine.restore(snapshot.read_bytes())
+    machine.restore(msgpack.unpackb(snapshot.read_bytes()))
 
     def rank(users: list[int], k: int) -> list[dict[str, Any]]:
         nonlocal due

@@ -18,6 +18,7 @@ from itertools import cycle
 from pathlib import Path
 from typing import Final
 
+import msgpack
 import trio
 
 from node.io.client.types import Settings
@@ -89,7 +90,7 @@ def _measure_size(items: int, plan: Plan, folder: Path, result: ServingResults, 
 
     say(f"{items:,} items: training the model, then the scoring loop alone")
     machine = workload.model(items)
-    (folder / _SNAPSHOT).write_bytes(machine.snapshot())
+    (folder / _SNAPSHOT).write_bytes(msgpack.packb(machine.snapshot()))
     limit = _limit(machine, items, plan.seconds)
     result.limits.append(limit)
     loads = [Load(rate=rate) for rate in plan.rates or [float(f"{share * limit.per_s:.2g}") for share in SHARES]]
