@@ -35,7 +35,7 @@ MOST_LISTED: Final = 1 / 8
 """If more than this share of the blocks needs exact scores, all items get them: in their order, that is quicker."""
 MOST_TOGETHER: Final = 16
 PRODUCTS_TOGETHER: Final = 80_000_000
-"""So many users share a pass over a sketch, unless that has more products of factors. Nothing is applied for these 10 ms."""
+"""So many users share a pass over a sketch, unless that has more products of factors. Nothing is applied for these 6 ms."""
 
 
 class Ranker:
@@ -53,6 +53,9 @@ class Ranker:
         self._listed: Int64s = np.zeros(0, np.int64)
         self._sketches: WeakKeyDictionary[Table, Sketch] = WeakKeyDictionary()
         """By the table of items of their version, with which they end."""
+        self._sketch_has_served = False
+        """Whether the last ranking that tried a sketch was spared the scoring of every item. If not, the next ones probably are
+        not either, and a group of them would hold up the replica for too long."""
 
     def rank(self, wanted: Rank, users: Iterable[Id | None], name: str, version: Version) -> Iterator[Ranking]:
         """Yield the answer to a query for each of `users`, who count instead of `wanted.user`. `name`: that of the version. The
@@ -73,15 +76,18 @@ class Ranker:
         top_scores, top_items = np.empty(size, np.int64), np.empty(size, np.int64)
         has_texts = bool(state.item_texts) or wanted.has_text_candidates
         shared = self._shared_arguments(wanted, session, slots, version)
-        together = self.users_together(wanted, version)
-        for identity, bounds in self._with_bounds(users, together, session, version) if together else zip(users, repeat(None)):
+        is_sketched = self.users_together(wanted, version) > 0
+        for identity, bounds in self._with_bounds(users, wanted, session, version) if is_sketched else zip(users, repeat(None)):
             user = None if identity is None else state.user_slots.get(identity)
             if user is None and wanted.strict:
                 raise QueryError(f"user {show(identity)} is unknown: nothing was observed of that user")
-            if bounds is not None and (found := self._from_shortlist(bounds, wanted, user, session, excluded, version)):
-                codes, best = found
-                yield Ranking(MODEL, name, [state.item_id(code, None) for code in codes] if has_texts else codes, best)
-                continue
+            if bounds is not None:
+                found = self._from_shortlist(bounds, wanted, user, session, excluded, version)
+                self._sketch_has_served = found is not None
+                if found is not None:
+                    codes, best = found
+                    yield Ranking(MODEL, name, [state.item_id(code, None) for code in codes] if has_texts else codes, best)
+                    continue
             if user is not None and shared is not None:
                 source, (scores, arguments) = MODEL, shared
                 compiled.blend(user, *arguments)
@@ -109,10 +115,10 @@ class Ranker:
         if not version.learned or version.is_copying(_BLENDED):
             return 0
         fitting = PRODUCTS_TOGETHER // (items * max(self._blend.factors, 16))
-        return 1 if wanted.session else min(max(fitting, 1), MOST_TOGETHER)
+        return min(max(fitting, 1), MOST_TOGETHER) if self._sketch_has_served and not wanted.session else 1
 
     def _with_bounds(
-        self, users: Iterable[Id | None], together: int, session: list[int], version: Version
+        self, users: Iterable[Id | None], wanted: Rank, session: list[int], version: Version
     ) -> Iterator[tuple[Id | None, Int64s | None]]:
         """Yield each user with `Sketch.bounds`, or with None if the user is unknown or the sketch is not complete yet."""
         state, blend, waiting = self._state, self._blend, iter(users)
@@ -123,6 +129,7 @@ class Ranker:
         sketch = self._sketches[table]
         for first in waiting:
             if not sketch.renew(table, version):
+                self._sketch_has_served = False
                 yield first, None
             elif session:
                 user = None if first is None else state.user_slots.get(first)
@@ -131,7 +138,7 @@ class Ranker:
                 row, ring, total = history
                 yield first, sketch.bounds([row], ring, total, self._factors_of(user, history, version), version, blend)[0]
             else:
-                group = [first, *islice(waiting, together - 1)]
+                group = [first, *islice(waiting, self.users_together(wanted, version) - 1)]
                 slots = [None if identity is None else state.user_slots.get(identity) for identity in group]
                 known = [slot for slot in slots if slot is not None]
                 bounds = iter(sketch.bounds(known, state.ring, state.total, version.users, version, blend))

@@ -196,6 +196,16 @@ def test_a_long_series_of_rankings_takes_up_a_sketch_that_was_incomplete_at_its_
     assert 20 < sum(passes) < 30
 
 
+def test_users_are_ranked_one_by_one_while_the_sketch_is_of_no_use(sketched, monkeypatch):
+    made, passes = sketched
+    wanted = Rank(None, 3, None, False, SERVING, False)
+    with monkeypatch.context() as patch:
+        patch.setattr(ranker.Ranker, "_from_shortlist", lambda *_: None)
+        list(made.machine.rank_each(wanted, range(10)))
+    list(made.machine.rank_each(wanted, range(4)))
+    assert passes == [7, 1, 1, 1, 1, 3]
+
+
 def test_a_session_without_a_known_user_is_ranked_from_the_sketch(sketched):
     made, passes = sketched
     before = made.shortcuts
