@@ -1,4 +1,4 @@
-"""Tests that the page of benchmarks names a command for its figures, and that its summary repeats what its tables say."""
+"""Tests that the page of benchmarks names a command for its figures, and that its summary and the README repeat its tables."""
 
 from __future__ import annotations
 
@@ -38,6 +38,12 @@ def test_each_figure_of_the_summary_stands_in_a_table_of_the_section_that_it_lin
         figures = set(FIGURE.findall(row))
         assert figures, f"no figure with its interval: {row}"
         assert figures <= figures_in_tables(by_anchor[anchor]), f"copy the measured figure into the summary: {row}"
+
+
+def test_each_figure_of_the_readme_stands_in_a_table() -> None:
+    figures = set(FIGURE.findall((ROOT / "README.md").read_text(encoding="utf-8")))
+    assert figures
+    assert figures <= figures_in_tables(PAGE)
 
 
 def test_each_section_names_a_command_that_repeats_its_figures() -> None:
