@@ -147,7 +147,9 @@ def ask_as_kubernetes_does(node: RealNode, where: ClusterAddress, folder: Path) 
         shutil.copy(certificate.with_name("key.pem"), folder / "probe-key.pem")
         return subprocess.run([sys.executable, "-c", program, what], env=environment, stderr=subprocess.DEVNULL).returncode
 
-    assert (probe("live", where.tls.certificate), probe("ready", where.tls.certificate)) == (0, 0)
+    # A node looks only now and then whether it has become a member (`RemovalWatch`), and Kubernetes asks again, too.
+    wait_until(lambda: probe("ready", where.tls.certificate) == 0, "the new member is ready")
+    assert probe("live", where.tls.certificate) == 0
     # The node refuses this certificate, as it would an expired one.
     assert probe("ready", node.log.with_name("cert.pem")) == 0
     node.process.kill()
