@@ -157,7 +157,8 @@ def _field(statement: ast.AnnAssign, text: str) -> _Field | None:
 
 def _container(hint: ast.expr) -> bool:
     """Whether a type hint is that of a container, for which None is not a valid value."""
-    return _name(hint.value if isinstance(hint, ast.Subscript) else hint) in ("list", "dict", "set", "deque", "bytearray")
+    name = _name(hint.value if isinstance(hint, ast.Subscript) else hint)
+    return name in ("list", "dict", "OrderedDict", "set", "deque", "bytearray")
 
 
 def _on_one_line(expression: ast.expr, text: str) -> str:
