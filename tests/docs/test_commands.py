@@ -116,7 +116,8 @@ EXIT_CODES: Final = {
 FAILURE: Final = re.compile(r"error:|FAILED|violation|VIOLATION|liveness|not linearizable")
 """Output that shows a failure, after which any exit code is accepted."""
 ATTEMPTS: Final = 3
-"""A drill that is void because the machine stalled has no verdict to compare, and is run again."""
+NO_RESULT: Final = re.compile(f"{BUSY_MACHINE}|bench: void: .*behind its schedule")
+"""A drill or a benchmark that is void because the machine stalled has nothing to compare, and is run again."""
 
 
 def _refusal(check: Callable[[], object], error: type[Exception]) -> str:
@@ -200,7 +201,7 @@ def carry_out(step: Step, commands: list[str], sandbox: Sandbox) -> Iterator[str
     for command in commands:
         for _ in range(ATTEMPTS):
             done = sandbox.run(sandbox.with_ports(adapted(command), ROOT / step.page))
-            if BUSY_MACHINE not in " ".join(done.stdout.split()):
+            if not NO_RESULT.search(" ".join(done.stdout.split())):
                 break
         printed += done.stdout
         allowed = next((codes for rule, codes in EXIT_CODES.items() if re.search(rule, command)), (0,))
@@ -218,7 +219,7 @@ WITH_EXPERIMENTS: Final = [page for page in OTHER_PAGES if any(map(EXPERIMENT.se
 @pytest.mark.slow
 @pytest.mark.parametrize("page", TUTORIALS, ids=name_of)
 def test_a_tutorial_prints_what_it_shows(page: Path, sandbox: Sandbox, cores: Cores) -> None:
-    has_deadlines = any("drill run" in command for command in COMMANDS[page])
+    has_deadlines = any(re.search("drill run|ridethrough bench", command) for command in COMMANDS[page])
     with cores.alone() if has_deadlines else contextlib.nullcontext():
         follow(page, sandbox)
 
