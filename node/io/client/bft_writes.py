@@ -31,7 +31,7 @@ from node.io.client.types import (
     backoff,
     code_name,
 )
-from node.protocol import Code, Introduce, Leader, Outcome, Refused, SessionOpened, SignedOpen, SignedSubmit
+from node.protocol import NOT_ALL_UPGRADED, Code, Introduce, Leader, Outcome, Refused, SessionOpened, SignedOpen, SignedSubmit
 from node.state.signed_requests import BUNDLE_BYTES, SUFFIXES, open_statement, submit_statement
 
 _BUNDLE_COMMANDS: Final = 4096
@@ -58,8 +58,8 @@ class Bundle:
     (`PendingCommand.reports`), and are counted there from then on."""
 
     __slots__ = (
-        "_itemised", "_outcome", "_reporters", "attempts", "commands", "full", "message", "retry_at", "sent_at", "sent_to",
-        "unsettled",
+        "_itemised", "_outcome", "_reporters", "attempts", "commands", "full", "holders", "message", "retry_at", "sent_at",
+        "sent_to", "unsettled",
     )  # fmt: skip
 
     def __init__(self, message: SignedSubmit, commands: list[PendingCommand]) -> None:
@@ -76,6 +76,8 @@ class Bundle:
         self.sent_to: dict[str, Channel] = {}
         """Nodes that it was sent to, with the connection used. If all nodes have had it and it must be sent again, this record is
         cleared first."""
+        self.holders: list[str] = []
+        """For each copy that was sent and not refused, the node that got it."""
         self.retry_at: float | None = None
         """When to send it again, for example after a refusal. If None, it is sent again when no answer has come in time."""
         self._outcome: Outcome | None = None
@@ -364,6 +366,7 @@ class BftWrites(Commands):
         bundle.sent_at = now
         if sent:
             bundle.attempts += 1
+            bundle.holders.append(channel.node)
             bundle.retry_at = None
         else:
             self._send_later(bundle, now)
@@ -527,6 +530,9 @@ class BftWrites(Commands):
                 self._open[seq].last_problem = problem
         if not bundles:
             return
+        for bundle in bundles:
+            if node in bundle.holders and message.seqs == bundle.message.seqs:
+                bundle.holders.remove(node)
         if code == Code.UNKNOWN_SESSION:
             self._session_unknown[node] = None
             if len(self._session_unknown) >= self._need:
@@ -559,6 +565,8 @@ class BftWrites(Commands):
         rejected = [pending for pending in unsettled if confirmed(pending, node, message.code, self._need)]
         if not rejected:
             return
+        if bundle.holders and message.reason.startswith(NOT_ALL_UPGRADED):
+            return  # each node decides this by its own connections, so another one may have accepted its copy
         if message.code == Code.FORGOTTEN or len(bundle.message.seqs) == 1:
             for pending in rejected:
                 del self._open[pending.seq]

@@ -15,7 +15,7 @@ from trio.testing import MockClock
 from node.io.client.bft_writes import BftWrites
 from node.io.client.client import BadCommand, Event, NotDone, OutcomeUnknown, SessionLost, Signing, open_client
 from node.io.security.keys import verify
-from node.protocol import Code, Leader, Outcome, Refused, SessionOpened, SignedOpen, SignedSubmit
+from node.protocol import NOT_ALL_UPGRADED, Code, Leader, Outcome, Refused, SessionOpened, SignedOpen, SignedSubmit
 from node.state.signed_requests import submit_statement
 
 
@@ -337,6 +337,41 @@ async def test_a_late_refusal_of_a_larger_bundle_does_not_fail_a_valid_command(
             peer.push(Refused(0, 101, [2, 3], int(Code.BAD_COMMAND), "one of them is malformed", None))
         await trio.sleep(0.1)
         assert not pending.done
+
+
+def too_new(peer: Any, message: SignedSubmit) -> list[Any]:
+    return [Refused(0, message.session, message.seqs, int(Code.BAD_COMMAND), f"{NOT_ALL_UPGRADED}, and be connected", None)]
+
+
+@pytest.mark.parametrize("commands", [[b"b"], [b"b", b"c"]], ids=["alone", "in a bundle"])
+async def test_a_command_that_one_node_has_accepted_does_not_fail_because_the_others_miss_a_member(
+    autojump_clock: MockClock, signed_world: SignedWorld, commands: list[bytes]
+) -> None:
+    async with client_of(signed_world) as client:
+        await client.submit(b"a")
+        accepting = first_of(client, signed_world)
+        accepting.keeps = True
+        for peer in signed_world.peers.values():
+            if peer is not accepting:
+                peer.scripts[SignedSubmit] = too_new
+        pendings = [client.begin(command, deadline_s=60) for command in commands]
+        await trio.sleep(20)
+        sent = next(m for m in accepting.heard if type(m) is SignedSubmit and m.commands == commands)
+        assert sum(sent in peer.heard for peer in signed_world.peers.values()) >= 3
+        signed_world.order(sent)
+        await trio.sleep(0.1)
+        assert [pending.outcome().result for pending in pendings] == [b"did " + command for command in commands]
+
+
+async def test_a_command_that_is_too_new_for_every_node_fails_at_once(
+    autojump_clock: MockClock, signed_world: SignedWorld
+) -> None:
+    async with client_of(signed_world) as client:
+        await client.submit(b"a")
+        for peer in signed_world.peers.values():
+            peer.scripts[SignedSubmit] = too_new
+        with trio.fail_after(1), pytest.raises(BadCommand, match=NOT_ALL_UPGRADED):
+            await client.submit(b"b")
 
 
 async def test_a_client_that_was_busy_itself_does_not_take_its_node_for_silent(
