@@ -23,7 +23,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from types import CodeType, FunctionType
 from typing import IO, Any, Final, TypeVar
@@ -146,10 +146,11 @@ class Runner:
     # ---------------------------------------------------------------------------------------------- changing code
 
     def _find_functions(self) -> None:
-        files = {str(ROOT / change.file): change.file for change in self._changes}
+        real_path = cache(os.path.realpath)  # a package may have been imported through a link
+        files = {real_path(ROOT / change.file): change.file for change in self._changes}
         for found in gc.get_objects():
-            if type(found) is FunctionType and found.__code__.co_filename in files:
-                self._functions[files[found.__code__.co_filename]].append(found)
+            if type(found) is FunctionType and (file := files.get(real_path(found.__code__.co_filename))):
+                self._functions[file].append(found)
         for file in files.values():
             self._codes[file] = {code: name for name, code in _compile(file, (ROOT / file).read_bytes()).items()}
 

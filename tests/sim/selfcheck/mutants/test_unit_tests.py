@@ -46,6 +46,13 @@ def test_a_change_survives_until_a_test_fails_or_hangs_because_of_it(tmp_path: P
     assert [row["result"] for row in second["changes"] if row["before"] == ENOUGH] == [NOTICED]
 
 
+def test_code_that_is_imported_through_a_link_is_changed_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "link").symlink_to(ROOT)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path / "link"))
+    _, found = swept(tmp_path, "def test_all():\n    assert has_majority('abc', {'a', 'b', 'c'})")
+    assert found["counts"][NOTICED] > 0
+
+
 def test_a_test_that_fails_without_any_change_is_an_error_and_not_a_detection(tmp_path: Path) -> None:
     code, found = swept(tmp_path, "def test_wrong():\n    assert has_majority('abc', {'a'})")
     assert code == 2
