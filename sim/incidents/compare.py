@@ -19,7 +19,7 @@ from typing import Final
 from node.ranking import queries
 from sim import invocation
 from sim.check.history import Operation, read_history
-from sim.check.verdict import AlarmsJson, GoodputJson, exit_code
+from sim.check.verdict import AlarmsJson, GoodputJson, exit_code, sentence
 from sim.drill import run as drills
 from sim.drill.live import Live, Watcher
 from sim.engine import processes
@@ -77,6 +77,8 @@ class Outcome:
     ndcg_by_tier: dict[str, float] = dataclasses.field(default_factory=dict)
     """Tier (`fresh`, `stale`, `popularity`) -> `ndcg` of its answers that came in time. `old`: that of the fresh ones, had
     they been given `OLD_S` seconds later. `random`: that of random items."""
+    summary: str = ""
+    """The verdict in a sentence, which says why a run has failed or is void."""
 
     @property
     def name(self) -> str:
@@ -136,6 +138,7 @@ def run_one(
         judged=configuration.judged,
         exit_code=exit_code(verdict),
         failed=failed,
+        summary=sentence(verdict),
         acknowledged=verdict["acked_updates"],
         lost=verdict["acked_updates_lost"] + len(HARM.intersection(failed)),
         leader_changes=_leader_changes(folder),

@@ -108,7 +108,8 @@ GIVEN: Final = {
 EXIT_CODES: Final = {
     r"drill run \./void\.toml": (VOID,),
     r"explore .*--plugin my_bug": (1,),
-    r"(replay|debug) .*--mutant|sim\.probes .*--mutant": (0, 1),  # the mutant may be noticed
+    r"drill placement docs/examples/site\.toml": (1,),
+    r"(replay|debug) .*--mutant|selfcheck\.probes .*--mutant": (0, 1),  # the mutant may be noticed
     r"bench soak": (0, 1),  # in half a minute, memory is still growing
     r"bench compare": (0, 1),  # one short run may be slower than another by chance
 }

@@ -15,6 +15,7 @@ from rich.table import Table
 from node.admin.console import Console
 from node.io.terminal import echo
 from sim import invocation
+from sim.check.verdict import FAILED, PASSED, VOID
 from sim.drill import run as drills
 from sim.drill.live import Live
 from sim.incidents import compare
@@ -30,8 +31,7 @@ AFTER_ALL_S: Final = 12.0
 def replay(
     chosen: tuple[str, ...], seed: int, world: str, jobs: int | None, folder: Path, as_json: bool, console: Console
 ) -> int:
-    """Run the incidents and print the comparison. Returns the exit code: 1 if the protected configuration with separate feeds
-    failed, or if any configuration lost an acknowledged write; otherwise 0. Raises ScenarioError and the exceptions of
+    """Run the incidents and print the comparison. Returns the exit code (`judge`). Raises ScenarioError and the exceptions of
     `sim.drill.run`."""
     incidents: dict[str, Incident] = {}
     for one in map(load, chosen or names()):
@@ -58,9 +58,25 @@ def replay(
             output.print(_table(incidents[name], outcomes))
             output.print(staleness(outcomes), highlight=False)
         output.print(f"comparison.html and post-mortem.html of each incident are in {folder}", soft_wrap=True)
-    failed = any(compare.protected(outcomes).exit_code != 0 for outcomes in played.values())
-    lost = any(outcome.lost for outcomes in played.values() for outcome in outcomes)
-    return int(failed or lost)
+    return judge(played, console)
+
+
+def judge(played: dict[str, list[Outcome]], console: Console) -> int:
+    """Print what keeps the incidents from passing, and return the exit code. `FAILED`: the protected configuration with separate
+    feeds failed, or any configuration lost an acknowledged write. Otherwise `VOID` if that configuration was void."""
+    codes = []
+    for name, outcomes in played.items():
+        for outcome in outcomes:
+            code = outcome.exit_code if outcome.judged else PASSED
+            if outcome.lost:
+                code = FAILED
+            if code != PASSED:
+                codes.append(code)
+                word = "VOID" if code == VOID else "FAILED"
+                console.print(f"{word}: {name}, {outcome.name}: {outcome.summary}", soft_wrap=True)
+    if FAILED in codes:
+        return FAILED
+    return VOID if codes else PASSED
 
 
 def _run_locally(incident: Incident, seed: int, folder: Path, console: Console) -> list[Outcome]:

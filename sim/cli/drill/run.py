@@ -238,7 +238,7 @@ def incidents(names: tuple[str, ...], seed: int, world: str, jobs: int | None, o
     """Run models of real outages: NAMES from `list`, or all.
 
     Each is run four times with the same load: with all nodes on one power feed or on separate feeds, and with or without
-    protection against overload. Exit code 1 if a check fails with separate feeds and protection."""
+    protection against overload. Exit code 1 if a check fails with separate feeds and protection, 4 if that run is void."""
     replay(names, seed, world, jobs, out, as_json)
 
 

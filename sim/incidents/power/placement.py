@@ -117,7 +117,7 @@ def advice(grid: Grid, nodes: Mapping[str, str], found: Study) -> list[str]:
     lines = []
     for part, domains in found.shared.items():
         lines.append(f"{', '.join(domains)} are separate power domains, but all depend on {part}")
-    for what, sets in (("writes", found.stops_writes), ("ranking", found.stops_ranking)):
+    for what, sets in (("writes", found.stops_writes), ("rankings", found.stops_ranking)):
         lines.append(f"{what} stop if these fail:" if sets else f"{what} survive any {MAX_AT_ONCE} failures at the same time")
         lines += [f"  {' and '.join(one.parts)} (no power for {', '.join(one.dark)})" for one in sets[:MAX_SHOWN]]
         if len(sets) > MAX_SHOWN:

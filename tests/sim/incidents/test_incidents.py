@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import html
+import io
 from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
@@ -11,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from node.admin.console import Console
+from sim.check.verdict import FAILED, PASSED, VOID
 from sim.cli.drill import incidents as command
 from sim.incidents import compare
 from sim.incidents import incident as incidents
@@ -179,6 +181,26 @@ def test_the_results_of_an_incident_of_ones_own_are_in_the_folder_for_results(
     files = {file.name for file in (results if world == "local" else results / "own").iterdir()}
     assert {"comparison.json", "comparison.html", "post-mortem.html", "separate-feeds-protected"} <= files
     assert {file.name for file in tmp_path.iterdir()} == {"own.toml", "results"}
+
+
+@pytest.mark.parametrize(
+    ("protected", "other", "code", "printed"),
+    [
+        ({}, {"exit_code": FAILED}, PASSED, []),
+        ({"exit_code": VOID}, {}, VOID, ["VOID: own, separate feeds, protected"]),
+        ({"exit_code": FAILED}, {}, FAILED, ["FAILED: own, separate feeds, protected"]),
+        ({"exit_code": VOID}, {"lost": 1}, FAILED, ["VOID: own, separate feeds, protected", "FAILED: own, one feed, protected"]),
+    ],
+)
+def test_an_incident_that_does_not_pass_says_why_and_a_void_one_has_not_failed(protected, other, code, printed, outcomes) -> None:
+    played = [
+        dataclasses.replace(outcomes[PROTECTED.name], **protected),
+        dataclasses.replace(outcomes[Configuration(ONE_FEED, True).name], **other),
+    ]
+    output = io.StringIO()
+    assert command.judge({"own": played}, Console(file=output)) == code
+    assert all(outcome.summary for outcome in played)
+    assert output.getvalue().splitlines() == [f"{line}: {one.summary}" for line, one in zip(printed, played, strict=False)]
 
 
 def test_two_incidents_of_the_same_name_are_refused(tmp_path: Path) -> None:
