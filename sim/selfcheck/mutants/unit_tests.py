@@ -148,6 +148,7 @@ class Runner:
     def _find_functions(self) -> None:
         real_path = cache(os.path.realpath)  # a package may have been imported through a link
         files = {real_path(ROOT / change.file): change.file for change in self._changes}
+        gc.unfreeze()  # tests/conftest.py freezes what it has collected, and frozen objects are not listed
         for found in gc.get_objects():
             if type(found) is FunctionType and (file := files.get(real_path(found.__code__.co_filename))):
                 self._functions[file].append(found)

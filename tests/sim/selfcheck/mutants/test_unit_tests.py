@@ -53,6 +53,13 @@ def test_code_that_is_imported_through_a_link_is_changed_too(tmp_path: Path, mon
     assert found["counts"][NOTICED] > 0
 
 
+def test_code_is_changed_for_the_projects_own_tests_too() -> None:
+    # Unlike a file in another folder, they load tests/conftest.py, which hides objects from the garbage collector.
+    arguments = ["sweep", QUORUM, "--tests", "tests/consensus/test_quorum.py", "--json"]
+    done = subprocess.run([sys.executable, "scripts/partition.py", *arguments], cwd=ROOT, capture_output=True, check=False)
+    assert json.loads(done.stdout)["counts"][NOTICED] > 0
+
+
 def test_a_test_that_fails_without_any_change_is_an_error_and_not_a_detection(tmp_path: Path) -> None:
     code, found = swept(tmp_path, "def test_wrong():\n    assert has_majority('abc', {'a'})")
     assert code == 2
