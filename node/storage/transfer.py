@@ -72,6 +72,8 @@ class Transfer:
         """Peer -> (index of the snapshot of which it was last sent a piece, when that was)."""
         self._asked: dict[NodeId, None] = {}
         """Peers that have been asked for pieces of the current snapshot."""
+        self._denying: set[NodeId] = set()
+        """Those of them that have said, since the last piece arrived, that they do not have it."""
 
     def fetch(self, source: NodeId, meta: SnapshotMeta, now: int) -> list[tuple[NodeId, ChunkRequest]]:
         """Start or continue to fetch a snapshot that `source` offers. Returns the request to send, if any. A newer snapshot
@@ -84,6 +86,9 @@ class Transfer:
         self.source, self._offered_at = source, now
         if renewed:
             self.piece_timeout, self._repeated, self._asked_at = PIECE_TIMEOUT_US, 0, now
+        if self.assembly is not None and self.assembly.meta.index < meta.index and self._is_gone(self.assembly.meta):
+            sometimes("a snapshot that its signers have deleted is given up at once")
+            self.assembly = None
         # In a BFT cluster, newer snapshots are certified all the time. If each of them replaced the one that is being fetched,
         # the transfer of a large state might never end.
         arrives = self._distrust and now < self._stalled_at
@@ -97,9 +102,15 @@ class Transfer:
             self._piece_time = min(2 * self._piece_time, STALLED)
         self.assembly = snapshot.Assembly(meta, self._identity, self._lazy)
         self._asked.clear()
+        self._denying.clear()
         self._asked_at = now
         self._stalled_at = now + STALLED
         return self._ask(now)
+
+    def _is_gone(self, wanted: SnapshotMeta) -> bool:
+        """Whether all peers that were asked deny having the snapshot, so that no piece is on its way. They must be a third of the
+        members or more: Byzantine peers alone could otherwise make this node begin again and again."""
+        return self._denying >= self._asked.keys() and 3 * len(self._denying) >= len(wanted.members)
 
     def timeout(self, now: int) -> list[tuple[NodeId, ChunkRequest]]:
         """Request the missing piece again, if it is due. Returns the request to send, if any."""
@@ -129,6 +140,7 @@ class Transfer:
             return []
         if chunk.pieces == 0 and self._distrust:
             sometimes("a peer denies a snapshot that a quorum has")
+            self._denying.add(sender)
             return []
         if chunk.pieces == 0:
             sometimes("a snapshot is gone while it is fetched")
@@ -143,6 +155,7 @@ class Transfer:
             raise
         if not taken:
             return []
+        self._denying.clear()
         self._stalled_at = min(now + STALLED, self._stalled_at + self._piece_time)
         self.piece_timeout = min(max(PIECE_TIMEOUT_US, 2 * (now - self._asked_at)), MAX_PIECE_TIMEOUT)
         self._asked_at, self._repeated = now, 0

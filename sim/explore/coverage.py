@@ -187,6 +187,7 @@ OWN_MARKS: Final[dict[str, tuple[str, ...]]] = {
         "a query is held for the entry that it is to be answered from",
         "a query was held for an entry that does not come",
         "a peer denies a snapshot that a quorum has",
+        "a snapshot that its signers have deleted is given up at once",
         "a new file of the journal begins when a quorum has signed the snapshot",
     ),
 }

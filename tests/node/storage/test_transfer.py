@@ -257,8 +257,15 @@ def test_if_peers_may_be_byzantine_pieces_are_accepted_from_every_peer_that_was_
     assert stranger.receive("nobody asked", served(far, ChunkRequest(9, 0)), 1) == []
 
 
-def manifest(index: int) -> Manifest:
-    return make_manifest(ME, index, 1, bytes(32), ["me", "you"], [b"state"])
+FOUR = ("a", "b", "c", "me")
+
+
+def manifest(index: int, members: tuple[str, ...] = ("me", "you")) -> Manifest:
+    return make_manifest(ME, index, 1, bytes(32), members, [b"state"])
+
+
+def of_four(index: int) -> SnapshotMeta:
+    return manifest(index, FOUR).meta
 
 
 def meta(index: int) -> SnapshotMeta:
@@ -295,6 +302,39 @@ def test_each_piece_of_the_first_snapshot_protects_it_from_newer_ones_for_one_mo
     assert here.fetch("you", meta(9), PIECE_TIMEOUT_US) == []
     assert here.fetch("you", meta(12), STALLED + PIECE_TIME - 1) == []
     assert here.fetch("you", meta(12), STALLED + PIECE_TIME) == [("you", ChunkRequest(12, 0))]
+
+
+@pytest.mark.parametrize(
+    ("asked", "denying", "next_index"),
+    [
+        ("ab", "ab", 12),
+        ("a", "a", 9),  # it may be Byzantine
+        ("abc", "ab", 9),  # a piece from `c` may be on its way
+    ],
+)
+def test_a_snapshot_is_given_up_at_once_only_if_honest_peers_have_deleted_it(asked: str, denying: str, next_index: int) -> None:
+    here = Transfer(MemoryDisk(), ME, distrust=True)
+    for peer in asked:
+        here.fetch(peer, of_four(9), 0)
+    for peer in denying:
+        here.receive(peer, Chunk(9, 0, 0, b""), 1)
+    here.fetch("c", of_four(12), 2)
+    assert here.assembly is not None
+    assert here.assembly.meta.index == next_index
+
+
+def test_denials_do_not_count_against_the_next_snapshot_or_after_a_piece() -> None:
+    here = Transfer(MemoryDisk(), ME, distrust=True)
+    for peer in "ab":
+        here.fetch(peer, of_four(9), 0)
+        here.receive(peer, Chunk(9, 0, 0, b""), 0)
+    assert here.fetch("a", of_four(9), 0) == [("a", ChunkRequest(9, 0))]
+    assert here.fetch("b", of_four(12), 0) == [("b", ChunkRequest(12, 0))]
+    assert here.fetch("a", of_four(15), 0) == [("a", ChunkRequest(12, 0))]
+    for peer in "ab":
+        here.receive(peer, Chunk(12, 0, 0, b""), 0)
+    here.receive("a", Chunk(12, 0, 2, manifest(12, FOUR).encode()), 0)
+    assert here.fetch("b", of_four(15), 0) == [("b", ChunkRequest(12, 1))]
 
 
 def test_a_piece_that_arrives_after_the_transfer_was_given_up_is_ignored() -> None:
