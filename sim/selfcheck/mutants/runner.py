@@ -14,12 +14,13 @@ import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import as_completed
+from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
 
 from sim import installation
 from sim.engine import threads
 from sim.installation import ROOT
-from sim.selfcheck.mutants.catalogue import CORE, HARNESS, LIVENESS, LOCAL, Mutant, MutantError, focus_of, load, mutate, pick
+from sim.selfcheck.mutants.catalogue import CORE, HARNESS, LOCAL, Mutant, MutantError, focus_of, load, mutate, pick
 from sim.selfcheck.mutants.findings import Control, Finding, Table, Terms, seed_factor
 from sim.selfcheck.mutants.worker import ERROR, HANGS, MAX_HANGS, NO_LIMIT_S, TIMEOUT_S, Order, Row, is_caught, run_order
 
@@ -119,9 +120,9 @@ def by_seeds(finding: Finding, terms: Terms) -> None:
 
 
 def by_scopes(finding: Finding, terms: Terms) -> None:
-    """Search the scopes of `ridethrough partition exhaust`, if the safeguard is for safety and in the protocol itself."""
+    """Search the scopes of `ridethrough partition exhaust`, if the safeguard is in the protocol itself."""
     mutant = finding.mutant
-    if mutant.purpose == LIVENESS or not mutant.files[0].startswith(f"consensus/{mutant.protocol}/"):
+    if not mutant.files[0].startswith(f"consensus/{mutant.protocol}/"):
         return
     for row in run_order(Order(protocol=mutant.protocol, mutants=[mutant.name], scope_s=SCOPE_S)):
         if row["outcome"] == "violation":
@@ -157,7 +158,13 @@ def _seeds_by_focus(findings: Sequence[Finding]) -> dict[str, int]:
 def by_unit_tests(finding: Finding, terms: Terms) -> None:
     """Run the unit tests. They set up rare cases, and check some rules that no simulated run checks, such as how many messages an
     update may cost."""
-    finding.test = failing_test(finding.mutant.name, terms.budget) or ""
+    mutant = finding.mutant
+    # All tests take longer than the usual budget, so those of the changed package come first.
+    nearest = Path("tests", mutant.files[0]).parent
+    if (ROOT / nearest).is_dir():
+        finding.test = failing_test(mutant.name, terms.budget, [nearest.as_posix()]) or ""
+    if not finding.test:
+        finding.test = failing_test(mutant.name, terms.budget) or ""
 
 
 def tests_of(protocol: str) -> tuple[str, ...]:

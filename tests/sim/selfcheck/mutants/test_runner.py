@@ -25,7 +25,7 @@ from sim.installation import ROOT
 from sim.selfcheck.mutants import runner as mutants_runner
 from sim.selfcheck.mutants.catalogue import Mutant, MutantError, load, pick
 from sim.selfcheck.mutants.findings import Finding, Terms, line, markdown
-from sim.selfcheck.mutants.runner import by_lost_ability, by_seeds, pursue, run_control, seeds
+from sim.selfcheck.mutants.runner import by_lost_ability, by_scopes, by_seeds, by_unit_tests, pursue, run_control, seeds
 from sim.selfcheck.mutants.worker import Order, plan_of, run_order
 from sim.virtual import plan as plans
 
@@ -326,3 +326,19 @@ def test_the_table_for_the_docs_has_a_line_for_every_mutant() -> None:
     assert any("NOT CAUGHT" in row for row in lines)
     told: Callable[[Finding], str] = line
     assert all(told(finding) for finding in findings)
+
+
+def test_the_unit_tests_of_the_changed_package_run_first(monkeypatch: pytest.MonkeyPatch) -> None:
+    def only_in_time_alone(_name: str, _seconds: float, tests: Any = ()) -> str | None:
+        return "a test" if tests == ["tests/consensus/raft"] else None
+
+    monkeypatch.setattr(mutants_runner, "failing_test", only_in_time_alone)
+    (mutant,) = pick(["borrows-over-confirmed-entries"])
+    assert pursue(Finding(mutant=mutant), [by_unit_tests], Terms()).test == "a test"
+
+
+@pytest.mark.slow
+def test_a_scope_also_catches_a_mutant_of_liveness(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(mutants_runner, "SCOPE_S", 3.0)
+    (mutant,) = pick(["new-member-asks-for-nothing"])
+    assert pursue(Finding(mutant=mutant), [by_scopes], Terms()).scope == "witness-and-new-member"
