@@ -168,6 +168,15 @@ def test_a_query_outside_a_turn_gets_the_same_answer_or_none() -> None:
     assert read_now(query) is None
 
 
+def test_no_query_gets_around_the_capacity_of_a_simulated_model(monkeypatch: pytest.MonkeyPatch) -> None:
+    bench = Bench(Settings(barrier=NEVER, digest=NEVER, model=1_000_000))
+    monkeypatch.setattr(bench.state, "query_together", lambda queries: [b"shared" for _ in queries])
+    assert bench.replica.read_now(lambda machine: [b"at once"], bench.now) is None
+    for request in (1, 2, 3):
+        bench.replica.receive_client("alice", Query(request, Consistency.ANY, 0, 10_000_000, get(b"k")), bench.now)
+    assert len(said(bench)) == 1
+
+
 @pytest.mark.parametrize(("offered", "answered"), [(0, 1), (3, 3), (1000, QUERIES_A_TURN)])
 def test_a_machine_with_costly_queries_gets_fewer_in_a_turn(offered: int, answered: int) -> None:
     bench = leading()

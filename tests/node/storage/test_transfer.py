@@ -323,6 +323,15 @@ def test_a_snapshot_is_given_up_at_once_only_if_honest_peers_have_deleted_it(ask
     assert here.assembly.meta.index == next_index
 
 
+def test_exactly_a_third_of_the_members_includes_an_honest_one() -> None:
+    six = (*FOUR, "d", "e")
+    here = Transfer(MemoryDisk(), ME, distrust=True)
+    for peer in "ab":
+        here.fetch(peer, manifest(9, six).meta, 0)
+        here.receive(peer, Chunk(9, 0, 0, b""), 0)
+    assert here.fetch("c", manifest(12, six).meta, 0) == [("c", ChunkRequest(12, 0))]
+
+
 def test_denials_do_not_count_against_the_next_snapshot_or_after_a_piece() -> None:
     here = Transfer(MemoryDisk(), ME, distrust=True)
     for peer in "ab":
