@@ -265,6 +265,8 @@ class _Run:
             if not fault["bit"]:
                 missed[f"during {fault['label']}"] = (fault["at_us"], fault["until_us"])
         cuts = self._verdict["cuts"]
+        if len(cuts) < required.min_cuts:  # a cut waits until the nodes have recovered from the one before
+            missed["to recover in time for all cuts"] = (facts["load_begin_us"], self._end_us)
         untrapped = required.cut_between_write_and_fsync and not any(cut["between_write_and_fsync"] for cut in cuts)
         nothing_dropped = required.unsynced_bytes and not any(cut["unsynced_bytes_dropped"] for cut in cuts)
         leader_spared = required.leader_cut and not any(cut["leader_domain"] for cut in cuts)

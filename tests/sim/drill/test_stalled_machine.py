@@ -110,7 +110,7 @@ def fault(kind: str, at_us: int, until_us: int, **more: Any) -> dict[str, Any]:
     return {"label": kind, "kind": kind, "what": "", **times, "progress": True, "bit": True, "pairs": [], "counts": {}, **more}
 
 
-def verdict_of(folder: Path, history: list[Operation], *more: Check, **changed: Any) -> Any:
+def verdict_of(folder: Path, history: list[Operation], *more: Check, min_cuts: int = 1, **changed: Any) -> Any:
     """Judge an invented run with a cut from 1 s to 2 s. `changed`: facts of run.json."""
     facts = {
         "begin_us": 0, "load_begin_us": 0, "load_end_us": END_US, "duration_s": 21, "faults": [], "unsteady": "", "stopped": "",
@@ -118,7 +118,7 @@ def verdict_of(folder: Path, history: list[Operation], *more: Check, **changed: 
                   "unsynced_bytes_dropped": 1, "nodes": ["n1"]}],
         "writes_unsettled": 0, "writes_begun": 1, "caught_up": True, "behind": [], "surprises": [], "digests": {"n1": []},
     } | changed  # fmt: skip
-    required = Requirements(min_cuts=1, min_writes_per_s=10, max_progress_ms=1000, min_in_time=0.99, max_recovery_s=2)
+    required = Requirements(min_cuts=min_cuts, min_writes_per_s=10, max_progress_ms=1000, min_in_time=0.99, max_recovery_s=2)
     plan = replace(scenario.load("bridge"), require=required, stop=ServiceThreshold(0.9, 2))
     plan = replace(plan, faults=plan.faults[:1] * len(facts["faults"]))
     recorded = RecordedRun(facts, history, {}, {}, {})
@@ -211,6 +211,14 @@ def test_a_run_that_is_void_anyway_names_the_machine_if_that_was_busy(tmp_path: 
     verdict = verdict_of(tmp_path, operations(), faults=[fault("members", 5 * S, 9 * S, bit=False)])
     assert exit_code(verdict) == VOID
     assert (f"{BUSY_MACHINE} during members" in sentence(verdict)) is (waiting == 0.5)
+
+
+@pytest.mark.parametrize("waiting", [0.1, 0.5])
+def test_a_run_with_too_few_cuts_names_the_machine_if_that_was_busy(tmp_path: Path, waiting: float) -> None:
+    record(tmp_path, samples(waiting=waiting))
+    verdict = verdict_of(tmp_path, operations(), min_cuts=2)
+    assert exit_code(verdict) == VOID
+    assert (f"{BUSY_MACHINE} to recover in time" in sentence(verdict)) is (waiting == 0.5)
 
 
 # A whole run folder
