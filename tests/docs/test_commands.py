@@ -200,7 +200,9 @@ def carry_out(step: Step, commands: list[str], sandbox: Sandbox) -> Iterator[str
     """Run the commands of a step, and yield what is wrong."""
     printed = ""
     for command in commands:
-        for _ in range(ATTEMPTS):
+        for attempt in range(ATTEMPTS):
+            if attempt and (out := re.search(r"drill .*--out (runs/[\w-]+)", command)):
+                shutil.rmtree(sandbox.folder / out[1], ignore_errors=True)  # a drill takes only an empty folder
             done = sandbox.run(sandbox.with_ports(adapted(command), ROOT / step.page))
             if not NO_RESULT.search(" ".join(done.stdout.split())):
                 break
