@@ -117,7 +117,8 @@ EXIT_CODES: Final = {
 FAILURE: Final = re.compile(r"error:|FAILED|violation|VIOLATION|liveness|not linearizable")
 """Output that shows a failure, after which any exit code is accepted."""
 ATTEMPTS: Final = 3
-NO_RESULT: Final = re.compile(f"{BUSY_MACHINE}|bench: void: .*behind its schedule")
+VOID_BENCHMARK: Final = "bench: void: .*behind its schedule"
+NO_RESULT: Final = re.compile(f"{BUSY_MACHINE}|{VOID_BENCHMARK}")
 """A drill or a benchmark that is void because the machine stalled has nothing to compare, and is run again."""
 
 
@@ -196,6 +197,12 @@ def follow(page: Path, sandbox: Sandbox) -> None:
         pytest.skip("; ".join(lacking))
 
 
+def with_void_figures(printed: str) -> str:
+    """Returns the output with a number in place of each figure that a benchmark withholds because its client was late. Whether
+    a machine keeps a schedule to 5 ms says nothing about the page; the rest of the output is still compared."""
+    return re.sub(r"(?<= )-(?= |$)", "0", printed, flags=re.M) if re.search(VOID_BENCHMARK, printed) else printed
+
+
 def carry_out(step: Step, commands: list[str], sandbox: Sandbox) -> Iterator[str]:
     """Run the commands of a step, and yield what is wrong."""
     printed = ""
@@ -206,7 +213,7 @@ def carry_out(step: Step, commands: list[str], sandbox: Sandbox) -> Iterator[str
             done = sandbox.run(sandbox.with_ports(adapted(command), ROOT / step.page))
             if not NO_RESULT.search(" ".join(done.stdout.split())):
                 break
-        printed += done.stdout
+        printed += with_void_figures(done.stdout)
         allowed = next((codes for rule, codes in EXIT_CODES.items() if re.search(rule, command)), (0,))
         if "Traceback" in done.stdout or not (done.returncode in allowed or FAILURE.search(step.shown or "")):
             yield f"{step}: {done.args}\nended with {done.returncode}, and printed:\n{done.stdout}"
@@ -279,6 +286,14 @@ def test_output_is_compared_by_its_words_and_form() -> None:
     assert is_shown("domain A has no power: ... seed 99)\n...\n│ n1 │ follower │ 00aa11bb@9 │", printed)
     assert not is_shown("domain B has no power", printed)
     assert not is_shown("unsynced bytes: 83 ... domain A", printed)
+
+
+def test_a_figure_may_be_missing_only_from_a_benchmark_that_says_why() -> None:
+    shown, table = "failover: longest gap, ms 170.4 ± 59.5 199.8 ± 56.8", "failover: longest gap, ms   -   -\n"
+    reason = "bench: void: raft, repetition 1: the load client fell 14 ms behind its schedule while the servers had slack\n"
+    assert is_shown(shown, with_void_figures(table + reason))
+    assert not is_shown(shown, with_void_figures(table))
+    assert not is_shown(shown, with_void_figures(reason))
 
 
 def test_files_that_a_page_tells_to_save_are_found() -> None:
