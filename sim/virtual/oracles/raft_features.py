@@ -167,7 +167,9 @@ class PromptReads(Oracle):
     def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         links = world.plan.weather
-        self._fast = links.low + links.spread <= FAST_MESSAGE and not links.loss
+        # With a slow model, a read may wait for the queries before it, long after their clients have stopped sending.
+        slow_model = bool(world.plan.settings.get("model"))
+        self._fast = links.low + links.spread <= FAST_MESSAGE and not links.loss and not slow_model
         self._changed_at = 0
         self._asked: set[int] = set()
         """`id` of each read that is checked."""

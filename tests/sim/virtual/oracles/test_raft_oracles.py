@@ -94,10 +94,11 @@ def test_a_candidate_may_give_up_for_a_good_reason(where: Any, after: Any) -> No
 # ------------------------------------------------------------------------------------------------- reads
 
 
-def read(took: int, began: int = READS_SETTLED_US, spread: int = 100, active: bool = False) -> None:
+def read(took: int, began: int = READS_SETTLED_US, spread: int = 100, active: bool = False, model: int = 0) -> None:
     """Let a linearizable read take `took` microseconds. It begins `began` microseconds after everything was repaired."""
     weather = SimpleNamespace(low=60, spread=spread, loss=0.0)
-    here: Any = SimpleNamespace(plan=SimpleNamespace(weather=weather), phase="healed", phase_began=1_000_000)
+    plan = SimpleNamespace(weather=weather, settings={"model": model})
+    here: Any = SimpleNamespace(plan=plan, phase="healed", phase_began=1_000_000)
     here.clients = [SimpleNamespace(active=active)]
     oracle = PromptReads(here)
     operation = Operation("query", "c1", 1_000_000 + began, None, "unknown", consistency="linearizable", node="n2")
@@ -116,6 +117,7 @@ def test_a_read_may_take_long_in_a_cluster_that_is_busy_slow_or_just_repaired() 
     read(LONGEST_READ_US + 1, began=READS_SETTLED_US - 1)
     read(LONGEST_READ_US + 1, spread=4_000)
     read(LONGEST_READ_US + 1, active=True)
+    read(LONGEST_READ_US + 1, model=30_000)
 
 
 # ------------------------------------------------------------------------------------------------- later terms
