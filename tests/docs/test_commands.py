@@ -116,7 +116,7 @@ EXIT_CODES: Final = {
 """Commands that need not end with 0, although their page shows no failure."""
 FAILURE: Final = re.compile(r"error:|FAILED|violation|VIOLATION|liveness|not linearizable")
 """Output that shows a failure, after which any exit code is accepted."""
-ATTEMPTS: Final = 3
+ATTEMPTS: Final = 5
 VOID_BENCHMARK: Final = "bench: void: .*behind its schedule"
 NO_RESULT: Final = re.compile(f"{BUSY_MACHINE}|{VOID_BENCHMARK}")
 """A drill or a benchmark that is void because the machine stalled has nothing to compare, and is run again."""

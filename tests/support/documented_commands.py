@@ -307,6 +307,7 @@ _VARIES: Final = re.compile(
     r"|(?<=│ )(?:leader|follower|fresh|stale)\b"  # in a table of nodes
     r"|(?<= s  cut )[A-Z]\b|(?<= s  restored )[A-Z]\b"  # the domain that a drill cuts depends on who leads
     r"|(?<=hedged: )\w+"
+    r"|(?<=\d )times?\b"  # a shortened drill may have only one cut
 )
 """Text that may differ from one run to the next."""
 _PROGRESS: Final = re.compile(r"^(importing|exporting): .*\n", re.M)
