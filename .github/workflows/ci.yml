@@ -11,7 +11,7 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: 150
     # .ci/run installs Debian 12's packages. The tests mount loop devices and make network namespaces.
     container:
       image: python:3.11-bookworm
