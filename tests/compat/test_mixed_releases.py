@@ -6,10 +6,12 @@ import contextlib
 import json
 import subprocess
 import sys
+import time
 import urllib.request
 from pathlib import Path
 
 import pytest
+from real_node import wait_until
 
 from node.admin.errors import ClusterError
 from node.io.client import BadCommand
@@ -76,6 +78,25 @@ def rankings(cluster, feed, names):
     return found
 
 
+def once_connected(command):
+    """Returns the result of a command that needs every member. A node serves before all the others have dialled it again, and
+    until then it refuses such a command, which has no effect."""
+    deadline = time.monotonic() + 60
+    while True:
+        try:
+            return command()
+        except BadCommand as refusal:
+            if "does not hear" not in str(refusal) or time.monotonic() > deadline:
+                raise
+        time.sleep(0.1)
+
+
+def refusal_of(command):
+    with pytest.raises(BadCommand) as refusal:
+        command()
+    return str(refusal.value)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "options", [{"nodes": 3, "witnesses": 1}, {"nodes": 4, "protocol": "bft", "leaders": "names"}], ids=["raft", "bft"]
@@ -92,19 +113,18 @@ def test_a_cluster_is_switched_only_without_old_members_and_refuses_them_afterwa
             answers = rankings(cluster, feed, serving)
             assert answers == [answers[0]] * len(serving)
         with pytest.raises(BadCommand, match=r"older"):
-            feed.hide(1)
+            once_connected(lambda: feed.hide(1))
         with pytest.raises(ClusterError, match=f"an older release runs on {last};" if "leaders" in options else "only BFT"):
             switch_leaders(cluster, 60, print)
         cluster.stop(last)
-        with pytest.raises(BadCommand, match=f"does not hear {last}"):
-            feed.configure(model=2)
+        wait_until(lambda: f"does not hear {last}" in refusal_of(lambda: feed.configure(model=2)), f"{last} to be missed")
         cluster.install(last, ROOT)
         cluster.start(last, wait=60)
         before = feed.stats()
         assert before["model"] == 1
         assert not any("diverged" in cluster.log(name) for name in cluster.names)
 
-        feed.configure(model=2, max_users=99)
+        once_connected(lambda: feed.configure(model=2, max_users=99))
         after = feed.stats()
         assert (after["model"], after["settings"]["max_users"], after["recorded"]) == (2, 99, before["recorded"])
         assert feed.hide(1).changed == 1
@@ -145,7 +165,7 @@ def test_model_2_ranks_as_in_its_release_and_is_switched_only_without_its_nodes(
         answers = rankings(cluster, feed, cluster.names)
         assert answers == [answers[0]] * 3
         cluster.upgrade("n3")
-        feed.configure(model=3)
+        once_connected(lambda: feed.configure(model=3))
         after = feed.stats()
         assert (after["model"], after["settings"]["max_users"]) == (3, 99)
         answers = rankings(cluster, feed, cluster.names)
