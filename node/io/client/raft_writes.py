@@ -60,7 +60,9 @@ class RaftWrites(Commands):
         self.term = 0
         """The highest term that a node has announced."""
         self._hinted = False
-        """Whether `leader` comes from a refusal, and not from an announcement."""
+        """Whether `leader` is a guess, and not from the announcement with the highest term."""
+        self._claims: dict[Channel, int] = {}
+        """The connected nodes whose latest announcement says that they lead, with its term."""
         self._hints = 0
         """How many hints were followed in a row; see `_MAX_HINTS`."""
         self._no_space = False
@@ -173,6 +175,10 @@ class RaftWrites(Commands):
     def on_leader(self, channel: Channel, message: Leader) -> None:
         """A node announces a leader. The announcement with the highest term counts."""
         term, leader = message.term, message.leader
+        if leader == channel.node:
+            self._claims[channel] = term
+        else:
+            self._claims.pop(channel, None)
         if term < self.term or (term == self.term and (leader is None or (self.leader is not None and not self._hinted))):
             return
         changed = leader != self.leader
@@ -192,6 +198,7 @@ class RaftWrites(Commands):
 
     def on_down(self, channel: Channel, reason: str) -> None:
         """A connection was lost. Answers that were expected over it will not arrive."""
+        self._claims.pop(channel, None)
         for pending in self._open.values():
             if pending.awaiting is channel:
                 pending.awaiting = None
@@ -414,7 +421,7 @@ class RaftWrites(Commands):
     def _probe(self, now: float) -> None:
         """Look for a leader when none is known or connected, by sending one request to some node. Its refusal may name the
         leader. The first call only starts a short wait: nodes announce every new leader, so a request is needed only if that
-        message is lost."""
+        message is lost. New commands are not used for this: until they are sent, they are certainly not applied."""
         ceiling = min(self._settings.resend_max_ms, 100 << min(self._probes, 8)) / 1000
         self._probe_after = now + ceiling / 2 + self._rng.uniform(0, ceiling / 2)
         self._probes += 1
@@ -430,3 +437,14 @@ class RaftWrites(Commands):
             if pending.awaiting is None:
                 self._send_again(channel, [pending], "looking for a leader")
                 return
+        self._follow_claim()
+
+    def _follow_claim(self) -> None:
+        """Turn to a node that says that it leads, although a higher term was announced. That term may belong to a candidate that
+        is cut off, or older copies of disks have forgotten it. No further announcement would come then."""
+        if not self._claims:
+            return
+        node = max(self._claims, key=self._claims.__getitem__).node
+        self.leader, self._hinted = node, True
+        self._events(Event(self._sender.now(), "leader", node, "claimed by itself"))
+        self._leader_moved(f"{node} says that it leads")

@@ -18,7 +18,8 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    with LocalCluster(tmp_path / "c", nodes=3, machine="kv") as running:
+    # The tests need the first leader to stay. On a busy machine, the default timeout would cause elections.
+    with LocalCluster(tmp_path / "c", nodes=3, machine="kv", settings={"timing": {"election_ms": 1500}}) as running:
         yield running
 
 

@@ -10,7 +10,7 @@ from client_peer import Peer, World, client_of, gather
 from trio.testing import MockClock
 
 from node.io.client.client import OutcomeUnknown
-from node.io.client.types import NodeUnavailable
+from node.io.client.types import NodeUnavailable, NotDone
 from node.protocol import Code, Leader, Submit
 
 
@@ -53,6 +53,39 @@ async def test_an_announcement_with_an_earlier_term_is_ignored(autojump_clock: M
         world.peers["n3"].push(Leader("n1", 1))
         await trio.sleep(0.01)
         assert client.leader == "n2"
+
+
+@pytest.mark.parametrize("term", [2, 6], ids=["the same term", "an earlier term"])
+async def test_a_leader_whose_disk_has_forgotten_a_term_is_found(autojump_clock: MockClock, world: World, term: int) -> None:
+    async with client_of(world) as client:
+        await client.submit(b"x")
+        world.peers["n1"].push(Leader("n1", term))
+        await trio.sleep(0.01)
+        world.peers["n1"].reachable = False
+        await world.peers["n1"].cut_connections()
+        world.lead("n2")  # in term 2
+        assert (await client.submit(b"y", deadline_s=1)).attempts == 1
+        assert client.leader == "n2"
+
+
+async def test_a_candidate_that_is_cut_off_does_not_hide_the_leader(autojump_clock: MockClock, world: World) -> None:
+    async with client_of(world) as client:
+        await client.submit(b"x")
+        world.peers["n3"].push(Leader(None, world.term + 1))
+        await trio.sleep(0.01)
+        assert client.leader is None
+        assert (await client.submit(b"y", deadline_s=1)).attempts == 1
+        assert client.leader == "n1"
+
+
+async def test_a_leader_that_has_stepped_down_gets_no_new_command(autojump_clock: MockClock, world: World) -> None:
+    async with client_of(world) as client:
+        await client.submit(b"x")
+        world.lead(None)
+        await trio.sleep(0.01)
+        with pytest.raises(NotDone, match="no leader is known"):
+            await client.submit(b"y", deadline_s=1)
+    assert [submit.commands for submit in world.submits()] == [[b"x"]]
 
 
 async def test_nodes_that_name_each_other_do_not_keep_a_client_busy(autojump_clock: MockClock, world: World) -> None:
