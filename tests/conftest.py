@@ -22,9 +22,7 @@ CORES = pytest.StashKey[Cores]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption(
-        "--rewrite", action="store_true", help="test_transcripts.py: update the transcripts instead of comparing them"
-    )
+    parser.addoption("--rewrite", action="store_true", help="update the cores' transcripts and the dashboard's screenshot")
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -1,6 +1,6 @@
 """Tests the dashboard in a real browser, with a real cluster. Run by `make test-browser`; needs Debian's package `chromium`.
 
-Also takes the screenshot of the dashboard for the documentation."""
+With `--rewrite`, it also replaces the manual's screenshot of the dashboard."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def test_the_leader_moves_when_its_domain_is_switched_off_and_a_cut_link_is_show
         stop(process)
 
 
-def test_the_dashboard_shows_a_running_drill_but_its_switches_are_disabled(tmp_path: Path) -> None:
+def test_the_dashboard_shows_a_running_drill_but_its_switches_are_disabled(tmp_path: Path, pytestconfig: pytest.Config) -> None:
     run = tmp_path / "quick-drill"
     command = [sys.executable, "scripts/drill.py", "run", "quick", "--synthetic", "--seed", "7", "--out", str(run)]
     drill = subprocess.Popen(
@@ -126,8 +126,9 @@ def test_the_dashboard_shows_a_running_drill_but_its_switches_are_disabled(tmp_p
     finally:
         drill.send_signal(signal.SIGINT)
         drill.wait(30)
-    save_small(tmp_path / "page.png", SCREENSHOT)
-    assert SCREENSHOT.stat().st_size < 200_000
+    picture = SCREENSHOT if pytestconfig.getoption("--rewrite") else tmp_path / "small.png"
+    save_small(tmp_path / "page.png", picture)
+    assert picture.stat().st_size < 200_000
 
 
 def test_a_finished_run_is_played_back_in_a_narrow_dark_window(tmp_path: Path) -> None:
