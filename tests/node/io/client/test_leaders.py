@@ -78,6 +78,17 @@ async def test_a_candidate_that_is_cut_off_does_not_hide_the_leader(autojump_clo
         assert client.leader == "n1"
 
 
+async def test_of_two_nodes_that_say_that_they_lead_the_later_one_is_tried(autojump_clock: MockClock, world: World) -> None:
+    async with client_of(world) as client:
+        await client.submit(b"x")
+        world.lead("n2", tell=False)  # n1 does not know yet that it is deposed
+        world.peers["n2"].push(Leader("n2", world.term))
+        world.peers["n3"].push(Leader(None, world.term + 1))
+        await trio.sleep(0.01)
+        assert client.leader is None
+        assert (await client.submit(b"y", deadline_s=1)).attempts == 1
+
+
 async def test_a_leader_that_has_stepped_down_gets_no_new_command(autojump_clock: MockClock, world: World) -> None:
     async with client_of(world) as client:
         await client.submit(b"x")
