@@ -27,6 +27,5 @@ def warm(say: Callable[[str], None] | None = None) -> None:
     anything waits for a node. Its messages go to `say`, by default to standard error."""
     from node.ranking import compiler
 
-    if not compiler.is_disabled():
-        compiler.machine_code(say or compiler.print_message)
+    compiler.load(say or compiler.print_message)
     import node.ranking.compiled  # noqa: F401

@@ -1,7 +1,8 @@
 """Compiles the model's loops (`node.ranking.loops`) to machine code, once for each machine, and keeps that in the cache folder.
 
-A starting node only reads the cached code, without numba. Importing numba takes 0.4 s of processor time. That matters when all
-nodes on a machine start at the same time after a power failure, while clients wait."""
+Usually the result is object code (`node.ranking.object_code`), which a starting node loads without numba. Importing numba takes
+0.4 s of processor time. That matters when all nodes on a machine start at the same time after a power failure, while clients
+wait. With a numba or numpy whose internals differ from the known ones, `node.ranking.public_numba` takes over."""
 
 from __future__ import annotations
 
@@ -11,7 +12,7 @@ import importlib.metadata
 import importlib.util
 import os
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
@@ -21,23 +22,22 @@ import msgpack
 import numpy as np
 
 from node import cache
+from node.ranking import object_code
+from node.ranking.object_code import BrokenAssumption, Loop, ObjectFile
 
-Code = list[tuple[str, str, list[bool], bytes, list[str]]]
-"""For each loop: (name, symbol, which arguments are arrays, object file, external names that it refers to)."""
+Say = Callable[[str], None]
 
-WORD_BYTES: Final = 8
-"""Bytes of an address or a size."""
-DATA_OFFSET, SHAPE_OFFSET, STRIDES_OFFSET = (object.__basicsize__ + WORD_BYTES * place for place in (0, 2, 3))
-"""The offsets at which the machine code expects the addresses of an array's data, shape and strides (`PyArrayObject_fields`).
-They follow the header of every Python object, which is longer in free-threaded Python."""
+_SOURCES: Final = ("blend_loops.py", "layout.py", "loops.py", "sketch_loops.py", "store_loops.py")
+"""The loops, and what they import."""
+_TOOLS: Final = ("compiler.py", "object_code.py", "public_numba.py")
 
-_SOURCES: Final = ("blend_loops.py", "compiler.py", "layout.py", "loops.py", "sketch_loops.py", "store_loops.py")
-
-_MOST_INLINED: Final = 30
-"""Python passes more arguments than these as a tuple, and numba cannot inline such a call."""
+_KEEP_LOCK: Final = ("initialise", "touch_row", "undo", "find_slots", "link_slots", "unlink_slot", "list_seen")
+"""Loops that keep Python's global interpreter lock; the others run without it. These are called for single rows, and while a
+snapshot is made, getting the lock back may take half a millisecond each time."""
 
 _packed: Final[dict[str, bytes]] = {}
 """Name of a cache file -> its contents. Without a writable cache folder, this process still compiles only once."""
+_loaded: Final[dict[str, Loop]] = {}
 
 
 def is_disabled() -> bool:
@@ -52,13 +52,83 @@ def print_message(message: str) -> None:
             print(message, file=sys.stderr, flush=True)
 
 
-def machine_code(say: Callable[[str], None] = print_message) -> Code:
-    """Return the code of all loops, from the cache if possible. Otherwise `say` is told what takes so long."""
+def load(say: Say = print_message) -> dict[str, Loop]:
+    """Return all loops by name, from the cache if possible. `say` is told what takes long, and if the slower way is taken."""
+    if not _loaded:
+        _loaded.update(_load(say))
+    return _loaded
+
+
+def store(folder: Path) -> None:
+    """Put the code into this cache folder, also if another one has it. Raises OSError.
+
+    The loops are not run, so root can do this in a folder that belongs to a service."""
+    if _object_files(print_message) is None:
+        _numba_cache(print_message)
+    for name, packed in _packed.items():
+        cache.write(folder, name, packed)
+
+
+def _load(say: Say) -> dict[str, Loop]:
+    if is_disabled():
+        from node.ranking.sketch_loops import LOOPS
+
+        return {name: function for name, (_, function) in LOOPS.items()}
+    if (files := _object_files(say)) is not None:
+        return object_code.link(files, _KEEP_LOCK)
+    from node.ranking import public_numba
+
+    return public_numba.load(_numba_cache(say), _KEEP_LOCK)
+
+
+def _object_files(say: Say) -> list[ObjectFile] | None:
+    """Return the object code of all loops. If it cannot be used with this numba and numpy, say why, and return None."""
+    try:
+        object_code.check_layout()  # at each start, because another build of numpy may have the same version
+        made = _cached(_cache_name(), _object_files_or_reason, say)
+        if isinstance(made, str):
+            raise BrokenAssumption(made)
+    except BrokenAssumption as reason:
+        say(
+            f"numba {_numba_version()} with numpy {np.__version__} cannot make the fastest form of the ranking model ({reason}). "
+            "The model uses numba's public interface instead. Its results are the same, but a node starts about a second later. "
+            "To avoid that, install the versions in Ridethrough's constraints.txt."
+        )
+        return None
+    return [ObjectFile(*file) for file in made]
+
+
+def _object_files_or_reason() -> list[ObjectFile] | str:
+    """Compile the loops, or return why that failed. The reason is cached, too, so that no later start tries in vain."""
+    try:
+        return object_code.make()
+    except BrokenAssumption as reason:
+        return str(reason)
+    except (MemoryError, OSError):  # these say nothing about numba
+        raise
+    except Exception as error:  # changed internals can raise anything; a mistake in a loop is raised again by the other way
+        first_line, _, _ = str(error).strip().partition("\n")
+        return f"{type(error).__name__}: {first_line}"
+
+
+def _numba_cache(say: Say) -> dict[str, bytes]:
+    """Return the files in which numba keeps the compiled loops."""
+    from node.ranking import public_numba
+
+    name = f"{_cache_name()}.{public_numba.stamp()}"
+    files: dict[str, bytes] = _cached(name, lambda: public_numba.make(_KEEP_LOCK), say)
+    return files
+
+
+def _cached(name: str, compile_: Callable[[], object], say: Say) -> Any:
+    """Return the result of `compile_`, from the cache file with this name if possible."""
 
     def make() -> bytes:
         say("compiling the ranking model (once on each machine, about half a minute)")
-        packed: bytes = msgpack.packb(_compile())
-        say("compiled the ranking model")
+        made = compile_()
+        if not isinstance(made, str):
+            say("compiled the ranking model")
+        packed: bytes = msgpack.packb(made)
         return packed
 
     def waiting() -> None:
@@ -67,35 +137,27 @@ def machine_code(say: Callable[[str], None] = print_message) -> Code:
     def not_kept(reason: str) -> None:
         say(f"the compiled model cannot be kept ({reason}), so every start compiles it; set {cache.VARIABLE} to another folder")
 
-    name = _cache_name()
     if name not in _packed:
         _packed[name] = cache.read_or_make(name, make, waiting, not_kept)
-    code: Code = msgpack.unpackb(_packed[name])
-    return code
-
-
-def store(folder: Path) -> None:
-    """Put the code into this cache folder, also if another one has it. Raises OSError.
-
-    It is not run, so root can do this in a folder that belongs to a service."""
-    cache.write(folder, _cache_name(), msgpack.packb(machine_code()))
+    return msgpack.unpackb(_packed[name])
 
 
 def _cache_name() -> str:
     """Return the name of the cache file. It contains a hash of everything that the machine code depends on."""
     checksum = hashlib.sha256()
-    for source in _SOURCES:
+    for source in (*_SOURCES, *_TOOLS):
         checksum.update(_as_imported(source))
     versions = (sys.version, np.__version__, llvmlite.__version__, _numba_version())
     machine = (llvm.get_process_triple(), llvm.get_host_cpu_name(), llvm.get_host_cpu_features().flatten())
     options = sorted((name, value) for name, value in os.environ.items() if name.startswith("NUMBA_"))
-    checksum.update(repr((versions, machine, options, DATA_OFFSET, SHAPE_OFFSET, STRIDES_OFFSET)).encode())
+    offsets = (object_code.DATA_OFFSET, object_code.SHAPE_OFFSET, object_code.STRIDES_OFFSET)
+    checksum.update(repr((versions, machine, options, offsets)).encode())
     return f"machine-code.{checksum.hexdigest()[:24]}"
 
 
 def _as_imported(source: str) -> bytes:
-    """Return the text of one of `_SOURCES`. An import hook may replace that of the file, as for a mutant. Such a process must
-    neither load the code of the file's text, nor store its own code under that name."""
+    """Return the text of a module of this package. An import hook may replace that of the file, as for a mutant. Such a process
+    must neither load the code of the file's text, nor store its own code under that name."""
     spec: Any = importlib.util.find_spec(f"node.ranking.{source.removesuffix('.py')}")
     text: bytes = spec.loader.get_data(spec.origin)
     return text
@@ -107,82 +169,3 @@ def _numba_version() -> str:
         return importlib.metadata.version("numba")
     except importlib.metadata.PackageNotFoundError:
         return ""
-
-
-def _compile() -> Code:
-    """Compile all loops. Takes over 20 s."""
-    import numba
-    from numba.core.sigutils import normalize_signature
-
-    from node.ranking.sketch_loops import LOOPS
-
-    pointer = numba.types.CPointer(numba.int64)  # type: ignore[no-untyped-call]
-    # Only `whole` calls a loop. The entries for other callers would take long to compile.
-    options: dict[str, Any] = {"error_model": "numpy", "no_cpython_wrapper": True, "no_cfunc_wrapper": True}
-    code: Code = []
-    for name, (text, function) in LOOPS.items():
-        kinds, result = normalize_signature(text)  # type: ignore[no-untyped-call]
-        # As a function of its own, the loop would be optimised and turned into machine code once more, for nothing.
-        loop = numba.njit(inline="always" if len(kinds) <= _MOST_INLINED else "never", **options)(function)
-        plain = _by_address(name, loop, kinds, returns=result != numba.types.void)
-        whole = numba.cfunc(numba.int64(pointer), error_model="numpy")(plain)
-        module = llvm.parse_assembly(whole.inspect_llvm())
-        target = llvm.Target.from_triple(module.triple).create_target_machine(
-            cpu=llvm.get_host_cpu_name(), features=llvm.get_host_cpu_features().flatten(), opt=3, jit=True
-        )
-        foreign = [one.name for one in (*module.functions, *module.global_variables) if one.is_declaration]
-        arrays = [hasattr(kind, "ndim") for kind in kinds]
-        code.append((name, whole.native_name, arrays, target.emit_object(module), foreign))
-    return code
-
-
-def _by_address(name: str, loop: Any, kinds: Sequence[Any], returns: bool) -> Any:
-    """Return a function for numba to compile, which calls `loop`. It takes one array of numbers: the loop's arguments, where an
-    array is represented by the address of its numpy object. `kinds`: numba's types of the arguments. `returns`: whether the loop
-    returns a value; if not, the function returns 0."""
-    known: dict[str, Any] = {"loop": loop}
-    values = []
-    for place, kind in enumerate(kinds):
-        if hasattr(kind, "ndim"):
-            known[f"array_{place}"] = _reader(kind)
-            values.append(f"array_{place}(row[{place}])")
-        else:
-            values.append(f"row[{place}]")
-    call = f"loop({', '.join(values)})"
-    exec(f"def {name}(row): {f'return {call}' if returns else f'{call}; return 0'}", known)
-    return known[name]
-
-
-def _reader(kind: Any) -> Any:
-    """Return a function for use in compiled code. It returns the array of numba type `kind` whose numpy object is at a given
-    address."""
-    from llvmlite import ir
-    from numba import int64
-    from numba.extending import intrinsic
-    from numba.np.arrayobj import make_array, populate_array
-
-    word = ir.IntType(64)
-
-    def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-        def load(address: Any, place: int) -> Any:
-            at = builder.add(address, word(place))
-            return builder.load(builder.inttoptr(at, ir.PointerType(word)))
-
-        (address,) = arguments
-        data, sizes, steps = (load(address, place) for place in (DATA_OFFSET, SHAPE_OFFSET, STRIDES_OFFSET))
-        array = make_array(kind)(context, builder)  # type: ignore[no-untyped-call]
-        populate_array(  # type: ignore[no-untyped-call]
-            array,
-            data=builder.inttoptr(data, ir.PointerType(context.get_value_type(kind.dtype))),
-            shape=[load(sizes, WORD_BYTES * place) for place in range(kind.ndim)],
-            strides=[load(steps, WORD_BYTES * place) for place in range(kind.ndim)],
-            itemsize=word(kind.dtype.bitwidth // 8),
-            meminfo=None,
-        )
-        return array._getvalue()
-
-    @intrinsic
-    def array_at(typing: Any, address: Any) -> Any:
-        return kind(int64), generate
-
-    return array_at

@@ -12,7 +12,6 @@ from typing import Any, Final
 import numpy as np
 from llvmlite import ir
 from numba import config, njit, types
-from numba.core import cgutils
 from numba.extending import intrinsic
 
 from node.ranking.layout import (
@@ -47,15 +46,28 @@ def loop(signature: str) -> Callable[[Any], Any]:
     return enter
 
 
+def _if_accepted(**options: Any) -> dict[str, Any]:
+    """Return these undocumented options of numba, or none if it refuses them. The loops are right without them, only slower."""
+    try:
+        njit("void()", **options)(lambda: None)
+    except Exception:  # how numba refuses is undocumented, too
+        return {}
+    return options
+
+
+_NO_ENTRY_FOR_C: Final = _if_accepted(no_cfunc_wrapper=True)
+"""An entry for C code would only take time to compile."""
+_NO_REFERENCE_COUNTS: Final = _if_accepted(_nrt=False)
+
+
 def part(function: Any) -> Any:
     """Mark a function that only the loops call. It is compiled into them."""
-    options: dict[str, Any] = {"no_cfunc_wrapper": True}  # an entry for C code would only take time to compile
-    return njit(function, **options)
+    return njit(function, **_NO_ENTRY_FOR_C)
 
 
 def inlined(function: Any) -> Any:
     """Like `part`, for a function that does less work than passing its arrays to it would take."""
-    options: dict[str, Any] = {"forceinline": True, "_nrt": False}  # the second: count no references to the arrays
+    options: dict[str, Any] = {"forceinline": True, **_NO_REFERENCE_COUNTS}
     return njit(function, **options)
 
 
@@ -105,7 +117,9 @@ def _accessors(kind: Any) -> tuple[Any, Any]:
 
 
 def _emit_copy(builder: Any, target: Any, source: Any, size: Any) -> None:
-    cgutils.raw_memcpy(builder, _pointer(builder, target, 8), _pointer(builder, source, 8), size, 1)  # type: ignore[no-untyped-call]
+    arguments = [_pointer(builder, target, 8), _pointer(builder, source, 8), size]
+    copy = builder.module.declare_intrinsic("llvm.memcpy", [argument.type for argument in arguments])
+    builder.call(copy, [*arguments, ir.IntType(1)(0)])  # not volatile
 
 
 def _emit_fence(builder: Any, *_: Any) -> None:
@@ -130,7 +144,7 @@ def _emit_dot(builder: Any, address: Any, index: Any, other: Any) -> Any:
     low = builder.mul(*(builder.ashr(builder.shl(one, half), half) for one in both))
     high = builder.mul(*(builder.ashr(one, half) for one in both))
     kind = ir.FunctionType(ir.IntType(64), [pairs])
-    total = cgutils.get_or_insert_function(builder.module, kind, f"llvm.vector.reduce.add.v{lanes}i64")  # type: ignore[no-untyped-call]
+    total = builder.module.declare_intrinsic(f"llvm.vector.reduce.add.v{lanes}i64", fnty=kind)
     return builder.call(total, [builder.add(low, high)])
 
 
@@ -138,7 +152,7 @@ def _emit_prefetch(builder: Any, address: Any, index: Any, _: Any) -> None:
     word = ir.IntType(32)
     place = _pointer(builder, builder.add(address, builder.shl(index, index.type(2))), 8)
     kind = ir.FunctionType(ir.VoidType(), [place.type, word, word, word])
-    hint = cgutils.get_or_insert_function(builder.module, kind, "llvm.prefetch.p0")  # type: ignore[no-untyped-call]
+    hint = builder.module.declare_intrinsic("llvm.prefetch.p0", fnty=kind)
     builder.call(hint, [place, word(0), word(3), word(1)])  # for reading, into all caches, as data
 
 

@@ -3,9 +3,7 @@ compiled for."""
 
 from __future__ import annotations
 
-import ctypes
 import importlib.metadata
-import itertools
 import subprocess
 import sys
 from pathlib import Path
@@ -16,26 +14,13 @@ import numpy as np
 import pytest
 import structlog
 from click.testing import CliRunner
+from every_loop import use_every_loop
 from structlog.testing import capture_logs
 
 from node import cache
 from node.io.server import recovery
 from node.io.server.command import main as node_command
-from node.ranking import (
-    RankingMachine,
-    RankingSettings,
-    blend_loops,
-    commands,
-    compiled,
-    compiler,
-    loops,
-    queries,
-    sketch_loops,
-    warm,
-)
-from node.ranking.settings import ModelSettings
-from node.ranking.slots import IN_DICTIONARY
-from node.ranking.state import State
+from node.ranking import blend_loops, compiled, compiler, loops, object_code, sketch_loops, warm
 
 
 @pytest.mark.process
@@ -54,7 +39,7 @@ def test_the_name_of_the_cache_changes_with_whatever_changes_the_machine_code(mo
         lambda: monkeypatch.setattr(compiler.llvm, "get_process_triple", lambda: "another system"),
         lambda: monkeypatch.setattr(compiler.llvm, "get_host_cpu_name", lambda: "another processor"),
         lambda: monkeypatch.setenv("NUMBA_BOUNDSCHECK", "1"),
-        lambda: monkeypatch.setattr(compiler, "DATA_OFFSET", 0),
+        lambda: monkeypatch.setattr(object_code, "DATA_OFFSET", 0),
     ]
     names = {compiler._cache_name()}
     for change in changes:
@@ -66,18 +51,16 @@ def test_the_name_of_the_cache_changes_with_whatever_changes_the_machine_code(mo
 def test_the_cache_depends_on_every_source_file_that_the_loops_import() -> None:
     lines = [line for module in (blend_loops, sketch_loops) for line in Path(module.__file__).read_text().splitlines()]
     imported = {line.split()[1] for line in lines if line.startswith("from node")}
-    assert {f"{name.removeprefix('node.ranking.')}.py" for name in imported} == set(compiler._SOURCES) - {
-        "compiler.py",
-        "sketch_loops.py",
-    }
+    assert {f"{name.removeprefix('node.ranking.')}.py" for name in imported} == set(compiler._SOURCES) - {"sketch_loops.py"}
 
 
 @pytest.fixture
 def compilations(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[None]:
     """Empties the cache. Each compilation takes the code that this process has, and adds an element to the list."""
-    code, calls = compiler.machine_code(), []
+    code, calls = compiler._object_files(print), []
     monkeypatch.setattr(compiler, "_packed", {})
-    monkeypatch.setattr(compiler, "_compile", lambda: calls.append(None) or code)
+    monkeypatch.setattr(compiler, "_loaded", {})
+    monkeypatch.setattr(object_code, "make", lambda: calls.append(None) or code)
     monkeypatch.setattr(cache, "folders", lambda: iter([tmp_path / "cache"]))
     return calls
 
@@ -87,6 +70,7 @@ def test_compiling_is_announced_on_standard_error_and_happens_once(compilations:
     printed = capsys.readouterr()
     assert (printed.out, printed.err.split()[0]) == ("", "compiling")
     compiler._packed.clear()  # as in the next process
+    compiler._loaded.clear()
     warm()
     assert capsys.readouterr() == ("", "")
     assert len(compilations) == 1
@@ -113,76 +97,6 @@ def test_the_node_command_fills_the_first_cache_folder_even_if_another_has_the_c
     refused = CliRunner().invoke(node_command, ["--compile"])
     assert refused.exit_code == 2
     assert "/dev/null/cache: cannot store" in refused.stderr
-
-
-def test_arrays_of_this_python_have_the_expected_layout() -> None:
-    assert compiled._layout_is_as_expected()
-
-
-def test_every_other_layout_is_noticed_without_a_crash(monkeypatch: pytest.MonkeyPatch) -> None:
-    # Most of these offsets hold counts, flags or zero, which are then followed as addresses.
-    right = (compiler.DATA_OFFSET, compiler.SHAPE_OFFSET, compiler.STRIDES_OFFSET)
-    accepted = []
-    for offsets in itertools.product(range(0, right[-1] + 32, 8), repeat=3):
-        for name, offset in zip(("DATA_OFFSET", "SHAPE_OFFSET", "STRIDES_OFFSET"), offsets, strict=True):
-            monkeypatch.setattr(compiled, name, offset)
-        if compiled._layout_is_as_expected():
-            accepted.append(offsets)
-    assert accepted == [right]
-
-
-@pytest.mark.parametrize("address", [1, 4096, -8, 1 << 62])
-def test_reading_an_invalid_address_raises_an_error(address: int) -> None:
-    with pytest.raises(OSError, match="Bad address"):
-        compiled._words_at(address, 1)
-    words = (ctypes.c_int64 * 2)(7, -1)
-    assert compiled._words_at(ctypes.addressof(words), 2) == (7, -1)
-
-
-def use_every_loop() -> list[bytes]:
-    """Returns the answers and digests of a model that learns, ranks and is restored."""
-    found = []
-    machine = RankingMachine(RankingSettings(factors=4))
-    for _ in range(2):
-        machine.apply([commands.observe([(user, item) for user in range(9) for item in range(9)])])
-        machine.apply([commands.publish("one"), commands.observe([(1, 2)]), commands.publish("two")])
-        for query in (
-            queries.rank(1, 5), queries.rank(1, 5, [3, 4, 99]), queries.rank(1, 5, version="one"),
-            queries.rank(None, 5), queries.rank(1, 5, exclude_seen=True),
-        ):  # fmt: skip
-            found.append(machine.query(query))
-        found.append(machine.digest())
-        chunks = machine.snapshot()
-        machine = RankingMachine(RankingSettings(factors=4))
-        machine.restore(chunks)
-    state = State(ModelSettings(), model=2)
-    for user in range(IN_DICTIONARY + 2):
-        state.add_users([user])
-    state.seen_count[0] = 1
-    found.append(bytes([state.remove_users([IN_DICTIONARY])[0] % 256, *state.seen(0)]))
-    machine.apply([commands.upsert_item(1, title="touched")])
-    machine.apply([commands.configure(ModelSettings(factors=4)), commands.observe([(1, 20), (1, 21), (2, 20)])])
-    for query in (
-        queries.rank(1, 5, exclude_seen=True, version="live"), queries.rank(None, 5, version="live"),
-        queries.rank(None, 5, [3, 4, 99], session=[20], version="live"), queries.similar(20, 5, version="live"),
-    ):  # fmt: skip
-        found.append(machine.query(query))
-    with pytest.MonkeyPatch.context() as patch:
-        for name, value in (("SKETCHED_ITEMS", 0), ("SPARE_BLOCKS", 0), ("MOST_LISTED", 64)):
-            patch.setattr(f"node.ranking.ranker.{name}", value)
-        for user, session in ((1, None), (1, None), (1, [20]), (None, [20])):
-            found.append(machine.query(queries.rank(user, 1, session=session, version="live")))
-    return found
-
-
-def test_with_another_layout_of_arrays_the_model_gives_the_same_bits(monkeypatch: pytest.MonkeyPatch) -> None:
-    expected = use_every_loop()
-    # Seen from the address that `id` returns, every field now lies one word earlier than the machine code expects.
-    monkeypatch.setattr(compiled, "id", lambda array: id(array) + 8, raising=False)
-    monkeypatch.delattr(compiled, "_packing_arguments")
-    for name, loop in compiled._load().items():
-        monkeypatch.setattr(compiled, name, loop)
-    assert use_every_loop() == expected
 
 
 @pytest.mark.slow
